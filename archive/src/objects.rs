@@ -42,6 +42,10 @@ pub trait Objects: fmt::Debug + Send + Sync + 'static {
 
     /// Removes an object. Succeeds if there is none.
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()>;
+
+    /// Says that the cluster has archived here. From then on, the directory of a node fails with
+    /// [`ObjectError::Vanished`] while it has no archive. Other stores have no mount points, and ignore the call.
+    fn expect_archive(&self) {}
 }
 
 /// An operation on an object store failed. `object` is the URL of the object, or of the folder to be
@@ -61,9 +65,9 @@ pub enum ObjectError {
          archive"
     )]
     NoBucket { object: String, said: String },
-    /// The directory exists, but without the archive that this node has used there.
+    /// The directory exists, but without the archive that this cluster has used there.
     #[error(
-        "E1622 {directory} no longer contains the archive that this node has used: mount its volume; only if the \
+        "E1622 {directory} no longer contains the archive that this cluster has used: mount its volume; only if the \
          archive is lost forever, run `mkdir {directory}/clusters` and restart the nodes"
     )]
     Vanished { directory: String },

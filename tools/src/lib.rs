@@ -101,7 +101,7 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
         Command::Import(import) => {
             Box::pin(import::run(import, &online(Patience::Work).await?, output)).await
         }
-        Command::Backup(backup) => Box::pin(backup::run(backup, profile, output)).await,
+        Command::Backup(backup) => Box::pin(backup::run(backup, profile, names_profile, output)).await,
         Command::Restore(restore) => {
             Box::pin(restore::run(restore, &online(Patience::Copy).await?, output)).await
         }

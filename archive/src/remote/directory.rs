@@ -258,6 +258,12 @@ impl Objects for Directory {
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
         self.run(name, Self::remove)
     }
+
+    fn expect_archive(&self) {
+        if let Some(binding) = &self.binding {
+            binding.expect_archive();
+        }
+    }
 }
 
 #[cfg(test)]

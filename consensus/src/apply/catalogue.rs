@@ -19,7 +19,7 @@
 //! | `defaults` | settings of all channels whose names begin alike |
 //! | `consumers` | which group stores a consumer group |
 //! | `share_groups` | settings and subscriptions of share groups |
-//! | `nodes` | joining, registering, draining, removing; zones |
+//! | `nodes` | joining, registering, draining, removing; zones; the directories in which they archive |
 //! | `groups` | groups, their replicas, and reports about their members |
 //! | `producers` | producer ids, and which of them may be older than a channel |
 //! | `events`, `notes`, `audit` | the list of events; what nodes report for it; the events of changes |
@@ -139,6 +139,8 @@ pub struct Catalogue {
     losses: losses::Losses,
     /// The failed restore drills whose records nobody has verified since.
     failed_drills: PersistentMap<LogId, FailedDrill>,
+    /// The URLs of the directories in which the cluster has archived.
+    archives: BTreeSet<String>,
 }
 
 /// A node in the catalogue.
@@ -211,6 +213,7 @@ impl Catalogue {
             events: events::Events::default(),
             losses: losses::Losses::default(),
             failed_drills: PersistentMap::default(),
+            archives: BTreeSet::new(),
         }
     }
 
@@ -256,6 +259,7 @@ impl Catalogue {
             }
             MetaCommand::ForgetConsumerGroups { claims } => Ok(self.forget_consumer_groups(claims)),
             MetaCommand::ChangeShareGroup { name, change } => self.change_share_group(&name, change),
+            MetaCommand::UseArchive { url } => Ok(self.use_archive(url)),
             MetaCommand::Record { sender, first, notes } => self.record(sender, first, notes),
             MetaCommand::AcknowledgeLoss { number } => Ok(self.acknowledge_loss(number)),
             MetaCommand::Audited(Audited { cause, command }) => {

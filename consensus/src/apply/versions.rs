@@ -34,6 +34,9 @@ pub const APPLY_VERSION: u16 = 2;
 /// From this apply version on, a log knows the owners of its producers.
 pub const OWNERS_VERSION: u16 = 2;
 
+/// From this apply version on, the catalogue knows the directories of the archive.
+const ARCHIVES_VERSION: u16 = 2;
+
 /// The apply version with which tests play the next release. A node supports it only if its configuration asks
 /// for it, and never in a release build. Its only new feature is the cursor [`TEST_CURSOR`].
 pub const TEST_APPLY_VERSION: u16 =
@@ -58,6 +61,8 @@ pub(crate) fn since(command: &Command) -> u16 {
         QUOTAS_VERSION
     } else if is_of_queues(command) {
         QUEUES_VERSION
+    } else if matches!(command, Command::Meta(MetaCommand::UseArchive { .. })) {
+        ARCHIVES_VERSION
     } else {
         GENESIS_VERSION
     }

@@ -119,6 +119,8 @@ encode_enum! {
         24 = RemoveZone { zone: String } => Leader,
         /// Changes a share group, or creates it.
         25 = ChangeShareGroup { name: String, change: ShareChange } => Member,
+        /// Notes that the directory with this URL has an archive of the cluster. A known one is not an error.
+        26 = UseArchive { url: String } => Member,
     }
 }
 

@@ -31,6 +31,7 @@ mod drill;
 mod expiry;
 mod failures;
 mod kept_backups;
+mod mount_point;
 mod overtaking;
 mod removal;
 mod saving;
@@ -84,6 +85,7 @@ pub(super) fn start(
     scheduler.node.spawn("archiving", Pace::OnDemand, async move {
         let mut catalogue = tasks.node.watch_catalogue();
         drop(catalogue.wait_for(|catalogue| catalogue.origin().is_some()).await);
+        mount_point::ask_cluster(&tasks, &config).await;
         let Some(uploader) = Uploader::new(tasks.node.clone(), config, logs) else { return };
         // A task of their own, because one pass may take hours.
         tasks.node.spawn("backups", Pace::Regular, Backups::new(uploader.clone()).run(requests));
@@ -183,6 +185,7 @@ impl Archiving {
             self.archive.check().await?;
             self.is_checked = true;
         }
+        mount_point::tell_cluster(&self.node, &self.config).await;
         self.list_again().await?;
         let mut due = Vec::new();
         for led in &led {

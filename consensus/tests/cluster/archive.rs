@@ -29,6 +29,8 @@ type Hanging = (String, Weak<()>);
 struct Store {
     objects: MemoryObjects,
     refuses: AtomicBool,
+    /// Whether it refuses uploads once the node expects an archive.
+    is_mount_point: bool,
     /// Every operation on a name with this part fails, as if the store were unavailable.
     failing: Mutex<Option<String>>,
     /// If set, no operation ends. Has the name of each one, and a reference that is valid while its caller waits.
@@ -85,6 +87,10 @@ impl Objects for Store {
 
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
         self.unless_failing(name, || self.objects.delete(name))
+    }
+
+    fn expect_archive(&self) {
+        self.refuses.fetch_or(self.is_mount_point, Ordering::Relaxed);
     }
 }
 

@@ -106,17 +106,28 @@ impl Backup {
     }
 }
 
-pub(crate) async fn run(backup: Backup, profile: Option<&Path>, output: &Output) -> Result<()> {
+/// `is_named` says whether the `profile` is on the command line.
+pub(crate) async fn run(
+    backup: Backup,
+    profile: Option<&Path>,
+    is_named: bool,
+    output: &Output,
+) -> Result<()> {
     match backup.action {
         None => take(backup.take, &online::reach(profile, Patience::Work).await?, output).await?,
         Some(Action::List(place)) => output.print(&list::list(&place.open_alone(profile).await?).await?),
         Some(Action::Delete { name, place }) => {
             let archive = place.open_alone(profile).await?;
+            if let Some(profile) = profile.filter(|_| is_named) {
+                place.check_owner(archive.id(), profile).await?;
+            }
             if !archive.backups().await?.contains(&name) {
                 return Err(CliError::NoBackup { name: name.to_string() });
             }
             archive.remove_backup(&name).await?;
-            output.show(&format!("deleted backup {name}"), &json!({ "deleted": name.to_string() }));
+            let cluster = archive.id().to_string();
+            let json = json!({ "deleted": name.to_string(), "cluster": cluster });
+            output.show(&format!("deleted backup {name} of cluster {cluster}"), &json);
         }
     }
     Ok(())

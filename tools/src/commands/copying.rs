@@ -13,6 +13,7 @@
 mod access;
 mod changes;
 mod channel;
+mod positions;
 mod queues;
 mod target;
 
@@ -32,7 +33,8 @@ use tokio::sync::mpsc;
 use crate::error::{CliError, Result};
 pub(super) use access::{Removals, RestoredAccess, check_revocations, restore_access, restore_quotas};
 pub(super) use changes::configure;
-pub(super) use channel::{Created, Positioned, Template, as_text, create, set_positions};
+pub(super) use channel::{Created, Template, as_text, create, is_removing};
+pub(super) use positions::{Positioned, set_positions};
 pub(super) use queues::Scope;
 pub(super) use target::{Copied, Copies, Of, Target};
 

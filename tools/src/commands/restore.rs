@@ -15,6 +15,7 @@
 //! Not here: what the archive contains (`tidelog-archive`).
 
 mod archived;
+mod defaults;
 mod plan;
 mod reading;
 mod report;
@@ -27,8 +28,7 @@ use std::sync::Arc;
 
 use clap::{ArgGroup, Args, ValueHint};
 use tidelog_archive::BackupName;
-use tidelog_client::{Client, ClientError, SettingInfo};
-use tidelog_consensus::apply::Catalogue;
+use tidelog_client::{Client, ClientError};
 use tidelog_wire::ids::Generation;
 
 use crate::commands::backup::Place;
@@ -39,6 +39,7 @@ use crate::output::Output;
 use crate::progress;
 use crate::values::{Until, channel_name, until};
 use archived::{Copier, Partition};
+use defaults::Defaults;
 use plan::{SavedChannel, Wanted};
 use report::Restored;
 use source::Source;
@@ -96,7 +97,7 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     let saved = source.plan(&wanted, until, existing.as_ref(), &mut restored).await?;
     let is_partial = source.backup.as_ref().is_some_and(|backup| backup.is_partial);
     let scope = Scope { is_all: wanted.is_all() && !is_partial, is_own: archive.id() == own };
-    let mut quotas = None;
+    let (mut quotas, mut defaults) = (None, None);
     if let Some(catalogue) = source.state.catalogue.as_ref().filter(|_| scope.is_all) {
         if scope.is_own {
             // Removed users and withdrawn permissions would return.
@@ -104,7 +105,8 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
                 "default settings, users, permissions and quotas: this cluster keeps its own".to_owned(),
             );
         } else {
-            set_cluster(client, catalogue, &mut restored).await?;
+            copying::check_revocations(client, catalogue).await?;
+            defaults = Some(Defaults::begin(client, catalogue).await?);
             restored.set_access(copying::restore_access((client, removals), catalogue).await?);
             quotas = Some(catalogue.quotas());
         }
@@ -118,8 +120,11 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
         scratch: scratch.unwrap_or_else(std::env::temp_dir),
         bar: progress::steps(segments, "restoring segments"),
     });
-    copy_channels(&copier, saved, &mut restored).await?;
+    let proven = copy_channels(&copier, saved, &mut restored).await?;
     copier.bar.finish_and_clear();
+    if let Some(defaults) = defaults {
+        restored.missing.extend(defaults.finish(&proven).await?);
+    }
     let logs: Copies = restored.partitions.iter().map(report::RestoredLog::position).collect();
     let (catalogue, positions) = (source.state.catalogue.as_ref(), &source.state.positions);
     restored.set_positions(copying::set_positions(client, catalogue, positions, (&logs, scope)).await?);
@@ -135,64 +140,19 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     result
 }
 
-/// Checks that this cluster can take the revocations, and restores the default settings.
-async fn set_cluster(client: &Client, catalogue: &Catalogue, restored: &mut Restored) -> Result<()> {
-    copying::check_revocations(client, catalogue).await?;
-    let existing = client.metadata(None).await?.channels;
-    for (beginning, settings) in catalogue.defaults() {
-        let names =
-            existing.iter().map(|channel| channel.name.as_str()).filter(|name| name.starts_with(beginning));
-        let (pattern, set) = (format!("{beginning}*"), copying::as_text(settings));
-        match in_the_way(set_defaults(client, &pattern, set, names).await)? {
-            Ok(None) => {}
-            Ok(Some(name)) => restored.missing.push(format!(
-                "the default settings of `{pattern}`: they would change the existing channel `{name}`, and might remove its records"
-            )),
-            Err(refusal) => restored.missing.push(format!("the default settings of `{pattern}`: {refusal}")),
-        }
-    }
-    Ok(())
-}
-
-/// Sets the defaults of `pattern`, unless that changes one of the `existing` channels. Returns such a channel.
-async fn set_defaults<'a>(
-    client: &Client,
-    pattern: &str,
-    set: Vec<(String, String)>,
-    existing: impl Iterator<Item = &'a str>,
-) -> Result<Option<&'a str>> {
-    let known = client.settings(pattern).await?;
-    let is_set = |(name, value): &(String, String)| {
-        known.iter().any(|known| known.is_set && (&known.name, &known.value) == (name, value))
-    };
-    // An earlier attempt has set them, and has created the channels.
-    if set.iter().all(is_set) {
-        return Ok(None);
-    }
-    for channel in existing {
-        let changes = |known: &SettingInfo| {
-            !known.is_set && set.iter().any(|(name, value)| *name == known.name && *value != known.value)
-        };
-        if client.settings(channel).await?.iter().any(changes) {
-            return Ok(Some(channel));
-        }
-    }
-    copying::configure(client, pattern, &set, &[]).await?;
-    Ok(None)
-}
-
-/// Creates and fills the channels. Leaves out those whose names belong to other records here.
+/// Creates and fills the channels. Leaves out those whose names belong to other records here. Returns the names
+/// of those that are copies of their sources.
 async fn copy_channels(
     copier: &Arc<Copier>,
     saved: Vec<SavedChannel>,
     restored: &mut Restored,
-) -> Result<()> {
+) -> Result<BTreeSet<String>> {
     // All of them first, so that no client creates an empty one.
     let create = |channel: SavedChannel| {
         let copier = Arc::clone(copier);
         async move { Ok((channel.template.name.clone(), in_the_way(copier.create(channel).await)?)) }
     };
-    let mut partitions = Vec::new();
+    let mut partitions: Vec<Partition> = Vec::new();
     for (name, created) in each(saved, AT_ONCE, create).await? {
         match created {
             Ok((created, differences)) => {
@@ -202,6 +162,8 @@ async fn copy_channels(
             Err(conflict) => restored.missing.push(format!("channel `{name}`: {conflict}")),
         }
     }
+    let unproven = partitions.iter().filter(|partition| partition.is_unproven());
+    let unproven: BTreeSet<String> = unproven.map(|partition| partition.target.channel.clone()).collect();
     // Partitions with records first. They show whether an earlier restore has created their channel.
     let (used, empty): (Vec<_>, Vec<_>) = partitions.into_iter().partition(Partition::has_records);
     let mut refused = BTreeSet::new();
@@ -221,7 +183,11 @@ async fn copy_channels(
             }
         }
     }
-    Ok(())
+    if copier.until.is_some() {
+        restored.check_until();
+    }
+    let names = restored.partitions.iter().map(|log| log.channel.clone());
+    Ok(names.filter(|name| !refused.contains(name) && !unproven.contains(name)).collect())
 }
 
 /// Separates an error that concerns only one channel from all others: the cluster refuses it, or has another one

@@ -292,11 +292,19 @@ fn archived_records_of_an_unknown_channel_are_named_and_can_be_restored() {
 }
 
 /// Regression: the restore set the old default retention first, which removed the records of a living channel.
+/// And the channels of a first attempt kept the defaults out for ever.
 #[test]
 fn a_restore_sets_no_default_that_changes_an_existing_channel() {
     let (old, _store, url) = archived_cluster();
     old.json(&["channel", "configure", "logs.*", "--retention-age", "1d"]);
     old.json(&["channel", "configure", "debug.*", "--retention-age", "1d"]);
+    old.json(&["channel", "configure", "logs.*", "--set", "max.message.bytes=65536"]);
+    old.json(&["channel", "configure", "logs.audit*", "--retention-age", "none"]);
+    let channels = ["logs.app", "logs.audit"];
+    for channel in channels {
+        old.create(channel, &[]);
+        old.send(channel, &records(0..10));
+    }
     old.json(&["backup"]);
     let new = Cluster::of(1);
     new.create("logs.kept", &[]);
@@ -309,6 +317,14 @@ fn a_restore_sets_no_default_that_changes_an_existing_channel() {
         );
     }
     assert!(!before.is_null() && new.json(&["channel", "describe", "logs.kept"])["settings"] == before);
+
+    new.delete("logs.kept");
+    new.json(&["restore", "--from", &url]);
+    for channel in channels {
+        let settings =
+            |cluster: &Cluster| cluster.json(&["channel", "describe", channel])["settings"].clone();
+        assert_eq!(settings(&new), settings(&old), "{channel}");
+    }
 }
 
 /// Regression: a channel kept its records by the default of its prefix. Its verified copy under another name got the
@@ -400,4 +416,31 @@ fn an_unknown_channel_does_not_fail_the_restore_of_another_one() {
     new.json(&["restore", "--from", &url, "--channel", "early"]);
     assert!(new.consume(&["early", "--until-end"]) == records(0..100));
     incomplete(&new, &["--from", &url]);
+}
+
+/// Regression: with `--from`, the command ignored `--profile`, and deleted the backup of another cluster.
+#[test]
+fn a_backup_is_not_deleted_with_the_profile_of_another_cluster() {
+    let (cluster, _store, url) = archived_cluster();
+    cluster.json(&["backup", "--name", "night"]);
+    let delete = ["backup", "delete", "night", "--from", &url];
+    let refused = output(&mut Cluster::of(1).command(&delete));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("E3367"), "{refused:?}");
+    cluster.json(&delete);
+}
+
+/// Regression: the restore created an empty channel, named no removed record, and printed "verified".
+#[test]
+fn a_restore_until_a_point_below_the_log_start_is_not_verified() {
+    let (cluster, _store, _) = archived_cluster();
+    cluster.create("orders", &[]);
+    cluster.send("orders", &records(0..100));
+    cluster.json(&["channel", "trim", "orders", "--to", "100"]);
+    cluster.send("orders", &records(100..200));
+    cluster.json(&["backup"]);
+    for (until, end) in [("50", 50), ("1h", 100)] {
+        let restored = incomplete(&cluster, &["--channel", "orders", "--as", until, "--until", until]);
+        assert_eq!(restored["partitions"][0]["removed"], json!([[0, end]]), "{restored}");
+        assert!(restored["missing"].to_string().contains("an older backup"), "{restored}");
+    }
 }

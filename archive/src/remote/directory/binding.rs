@@ -2,7 +2,7 @@
 //!
 //! A node stores the marker of its cluster in the folder `clusters` before it uploads, and nothing removes that folder.
 //! A node that has seen the folder notes the path in its data directory. From then on, that path without the folder
-//! is not the archive. Another path is a new archive.
+//! is not the archive. Another path is a new archive. A new node learns from its cluster that others have seen the folder.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ const NOTE_BYTES_MAX: u64 = 1 << 16;
 #[derive(Debug)]
 pub(super) struct Binding {
     note: PathBuf,
-    /// This process has seen the folder.
+    /// This process or another node has seen the folder.
     is_seen: AtomicBool,
     /// The note is durable, or a thread writes it.
     is_noted: AtomicBool,
@@ -31,6 +31,10 @@ pub(super) struct Binding {
 impl Binding {
     pub(super) fn new(data_dir: &Path) -> Self {
         Self { note: data_dir.join(NOTE), is_seen: AtomicBool::new(false), is_noted: AtomicBool::new(false) }
+    }
+
+    pub(super) fn expect_archive(&self) {
+        self.is_seen.store(true, Ordering::SeqCst);
     }
 
     /// Whether `root` had an archive and has none now. Notes an archive that it finds.

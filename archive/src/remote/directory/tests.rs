@@ -127,3 +127,12 @@ fn an_empty_mount_point_is_not_the_archive() {
     disk.create_dir(Path::new("/archive/clusters")).unwrap();
     put(&node, NAME).unwrap();
 }
+
+/// Regression: only its own data directory could tell a node that a mount point was not the archive.
+#[test]
+fn a_new_node_that_expects_an_archive_refuses_an_empty_mount_point() {
+    let node = directory(&formatted(0)).bound_to(Path::new("/data"));
+    assert_eq!(node.checked(NAME, || Ok(())), Ok(()));
+    node.expect_archive();
+    assert!(matches!(node.checked(NAME, || Ok(())), Err(ObjectError::Vanished { .. })));
+}

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
-    CertificatePurpose, CertificateReport, DiskReport, Finding, FindingKind, GroupHealth, Level, LimitUse,
-    NodeReport,
+    CertificatePurpose, CertificateReport, DiskReport, Drill, Finding, FindingKind, GroupHealth, Level,
+    LimitUse, NodeReport,
 };
 
 use super::draft::{NOTICE, duration, finding, person, run};
@@ -152,6 +152,9 @@ fn archive(report: &NodeReport) -> Option<Finding> {
 
 fn drill(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     let drill = report.archive.as_ref()?.drill.as_ref()?;
+    if drill.log.is_none() {
+        return unreadable_backup(report.node, drill);
+    }
     let (error, logs) = (drill.error.clone()?, Vec::from_iter(drill.log));
     let summary = format!("a restore drill of node {} has failed", report.node);
     let risk = "A restore may lack some records. Clients cannot read those that the nodes no longer have.";
@@ -167,6 +170,21 @@ fn drill(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
             risk,
             run("tidelog backup".to_owned(), effect),
         )
+    })
+}
+
+/// A node reports a backup that it cannot read as a failed drill of no log.
+fn unreadable_backup(node: NodeId, drill: &Drill) -> Option<Finding> {
+    let (error, summary) = (drill.error.clone()?, format!("node {node} cannot read a backup"));
+    let risk = "Its restore may be incomplete. Meanwhile the archive keeps all segments of all channels.";
+    let next = person(
+        "Repair its object in the store. Or restore what you need of it, take a new backup, and remove it with \
+         `tidelog backup delete`: that frees the records that only it has.",
+    );
+    Some(Finding {
+        since: Some(drill.time),
+        evidence: vec![error],
+        ..finding(FindingKind::DrillFailed, Level::Degraded, summary, risk, next)
     })
 }
 

@@ -32,6 +32,8 @@ const WITH_QUOTAS: u16 = 2;
 const WITH_SHARE_GROUPS: u16 = 3;
 /// The version of a catalogue after a restore of access.
 const WITH_TOMBSTONES: u16 = 4;
+/// The version of a catalogue with an archive in a directory.
+const WITH_ARCHIVES: u16 = 5;
 /// Maximum number of replicas of one group in a checkpoint, including those that are to leave.
 const REPLICAS_MAX: usize = 4 * MEMBERS_MAX;
 
@@ -77,7 +79,7 @@ impl Catalogue {
     ///
     /// | field             | size | meaning                                                       |
     /// |-------------------|-----:|---------------------------------------------------------------|
-    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, or 4 after a restore of access; a reader refuses every value it does not know |
+    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, or 5 with an archive in a directory; a reader refuses every value it does not know |
     /// | `kind`            |    1 | 1, a catalogue                                                |
     /// | reserved          |    1 | zero, enforced                                                |
     /// | `next_generation` |    8 | never decreases                                               |
@@ -107,6 +109,7 @@ impl Catalogue {
     /// | `quotas`          | list | from version 2 on, and not empty in that: entity as in entries, optional rates (8) for writing and for reading; ascending by entity |
     /// | `share_groups`    | list | from version 3 on, and not empty in that: text name, list of: text setting, text value; list of: text channel, number (8), active (1); all ascending by name |
     /// | `tombstones`      | list | from version 4 on, optional: hash of a removal (8); ascending |
+    /// | `archives`        | list | from version 5 on, and not empty in that: text URL; ascending |
     ///
     /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
     /// setting (1), value (8). Both are ascending.
@@ -139,12 +142,17 @@ impl Catalogue {
         if self.state_version() >= WITH_TOMBSTONES {
             out.put(&self.tombstones);
         }
+        if self.state_version() >= WITH_ARCHIVES {
+            out.set(&self.archives, items(NODES_MAX));
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this catalogue.
     fn state_version(&self) -> u16 {
-        if self.tombstones.is_some() {
+        if !self.archives.is_empty() {
+            WITH_ARCHIVES
+        } else if self.tombstones.is_some() {
             WITH_TOMBSTONES
         } else if self.share_groups.iter().len() > 0 {
             WITH_SHARE_GROUPS
@@ -162,7 +170,7 @@ impl Catalogue {
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(bytes);
         let version: u16 = from.get("version")?;
-        if !(STATE_VERSION..=WITH_TOMBSTONES).contains(&version) {
+        if !(STATE_VERSION..=WITH_ARCHIVES).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_CATALOGUE, 0])?;
@@ -207,6 +215,9 @@ impl Catalogue {
         }
         if version >= WITH_TOMBSTONES {
             catalogue.tombstones = from.get("tombstones")?;
+        }
+        if version >= WITH_ARCHIVES {
+            catalogue.archives = from.set("archives", items(NODES_MAX))?;
         }
         if version != catalogue.state_version() {
             return Err(MalformedField { field: "version", problem: "newer than the state needs" });

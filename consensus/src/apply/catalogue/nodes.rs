@@ -5,6 +5,7 @@
 //! the catalogue gives up these replicas and creates new ones on the node. The old incarnation can
 //! never rejoin.
 
+mod archives;
 mod stakes;
 pub(super) mod zones;
 

@@ -51,7 +51,9 @@ pub(super) fn golden() -> Vec<Golden> {
             Command::Meta(MetaCommand::ChangeAccess(AccessChange::Allow(acl)))
         ),
     ];
-    [of_participants, golden_of_homes(), golden_of_quotas()].concat()
+    let archive = Command::Meta(MetaCommand::UseArchive { url: "file:///a".to_owned() });
+    [of_participants, golden_of_homes(), golden_of_quotas(), vec![case!("format-2", "use-archive", archive)]]
+        .concat()
 }
 
 fn golden_of_quotas() -> Vec<Golden> {

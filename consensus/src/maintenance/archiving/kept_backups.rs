@@ -93,6 +93,15 @@ impl KeptBackups {
         self.0.iter().filter_map(|(name, kept)| Some((name, kept.contents.as_ref().err()?))).collect()
     }
 
+    /// A backup whose contents are unknown, although its objects have not changed since `before`. So nobody has deleted
+    /// it between a listing and a read.
+    pub(super) fn unreadable(&self, before: &Self) -> Option<(&BackupName, &String)> {
+        self.0.iter().find_map(|(name, kept)| {
+            let earlier = before.0.get(name).filter(|earlier| earlier.stored == kept.stored)?;
+            earlier.contents.is_err().then_some((name, kept.contents.as_ref().err()?))
+        })
+    }
+
     /// A backup to delete, and why. `before` returns the time before which something has an age.
     pub(super) fn expired(
         &self,

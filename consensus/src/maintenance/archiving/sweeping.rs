@@ -14,13 +14,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidelog_archive::ArchivedSegment;
+use tidelog_archive::{ArchivedSegment, BackupName};
 use tidelog_wire::ids::{GroupId, Offset};
-use tidelog_wire::protocol::{EventKind, Holder};
+use tidelog_wire::protocol::{Drill, EVENT_TEXT_BYTES_MAX, EventKind, Holder};
 
 use super::Archiving;
 use super::failures::Part;
 use super::kept_backups::KeptBackups;
+use crate::entry::events::one_line;
 use crate::maintenance::scheduler::{Led, LedLogs};
 use crate::runtime::{Holds, Remover, ReplicaError, note_attempt};
 
@@ -32,7 +33,11 @@ const DELETIONS_MAX: usize = 16;
 impl Archiving {
     /// Does both for the groups of `led`. Deletes nothing unless the store has just listed the backups.
     pub(super) async fn sweep(&mut self, led: &LedLogs) -> Result<(), ReplicaError> {
-        if led.groups.is_empty() || !self.may_try(Part::Backups) {
+        if led.groups.is_empty() {
+            self.report_unreadable(None);
+            return Ok(());
+        }
+        if !self.may_try(Part::Backups) {
             return Ok(());
         }
         if self.node.clock().now() >= self.backups_at {
@@ -117,8 +122,22 @@ impl Archiving {
             let text = format!("backup `{name}` cannot be read, so the archive keeps all segments");
             self.node.note_event(EventKind::Backup, None, text);
         }
+        self.report_unreadable(backups.unreadable(&before));
         self.archived.set_backups(Arc::clone(&backups));
         Ok(backups)
+    }
+
+    /// Tells the verdict which backup cannot be read, and why.
+    fn report_unreadable(&self, backup: Option<(&BackupName, &String)>) {
+        let found = backup.map(|(name, why)| {
+            let error = one_line(&format!("backup `{name}` cannot be read: {why}"), EVENT_TEXT_BYTES_MAX);
+            (self.node.append_time(), error)
+        });
+        self.node.archive_state(|state| {
+            let since = state.unreadable.as_ref().map(|known| known.time);
+            state.unreadable =
+                found.map(|(now, error)| Drill { time: since.unwrap_or(now), error: Some(error), log: None });
+        });
     }
 }
 

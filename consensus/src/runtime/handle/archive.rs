@@ -41,7 +41,7 @@ impl NodeHandle {
     /// The state of the archive, for the logs that this node leads. `None` without an archive.
     #[must_use]
     pub fn archive_report(&self) -> Option<ArchiveReport> {
-        let (archive, ArchiveState { failing, passed, .. }) =
+        let (archive, ArchiveState { failing, passed, unreadable, .. }) =
             (self.shared.archive.as_ref()?, self.archive_state(|state| state.clone())?);
         let failed = self.failed_drills().into_iter().max_by_key(|(_, drill)| drill.time);
         let failed = failed.map(|(log, FailedDrill { time, text, .. })| Drill {
@@ -54,7 +54,7 @@ impl NodeHandle {
             lag_seconds: self.shared.metrics.archive_lag_s.get(),
             lag_seconds_max: archive.lag_max.as_secs(),
             failing: failing.map(|(since, error)| (since.seen_from(self.moment()), error)),
-            drill: failed.or(passed),
+            drill: failed.or(unreadable).or(passed),
         })
     }
 

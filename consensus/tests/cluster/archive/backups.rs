@@ -81,6 +81,7 @@ async fn a_backup_keeps_its_segments_until_it_is_deleted_or_expires() {
     assert_eq!(archived.segments_without(1).await, [0]);
 }
 
+/// Regression: a backup that could not be read was only an event, and the verdict stayed healthy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_manifest_keeps_everything_and_a_lost_one_what_the_checkpoints_have() {
     let mut archived = Archived::start(|_| {}).await;
@@ -93,6 +94,8 @@ async fn a_damaged_manifest_keeps_everything_and_a_lost_one_what_the_checkpoints
     archived.cluster.ready().await;
     archived.trim(2).await;
     archived.cluster.has_event("backup `first` cannot be read").await;
+    let error = || archived.report().drill.and_then(|drill| drill.error).unwrap_or_default();
+    archived.cluster.until("the report names the backup", || error().contains("`first`")).await;
     // A pass deletes this one, and then whatever it takes for free.
     archived.complete_backup("moment", Some(MOMENT_MS)).await;
     archived.cluster.clock.jump(Duration::from_millis(MOMENT_MS));
@@ -102,6 +105,7 @@ async fn a_damaged_manifest_keeps_everything_and_a_lost_one_what_the_checkpoints
 
     archived.lose("/first/manifest").await;
     assert_eq!(archived.segments_without(1).await, [0]);
+    assert_eq!(error(), "");
 }
 
 #[tokio::test(flavor = "multi_thread")]

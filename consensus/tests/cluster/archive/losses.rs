@@ -84,6 +84,19 @@ async fn a_backup_uploads_what_the_store_has_lost_or_changed() {
     assert_eq!(archived.whole_until(archived.log).await, Offset(20));
 }
 
+/// Regression: a node that had never seen the directory of the archive took an empty mount point for a new one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_learns_from_the_catalogue_that_its_directory_must_have_an_archive() {
+    let mut archived = Archived::start(|config| "file:///archive/".clone_into(&mut config.url)).await;
+    archived.cluster.knows(0, "the directory", |catalogue| catalogue.has_archive("file:///archive")).await;
+    archived.cluster.stop(0).await;
+    let empty = Arc::new(Store { is_mount_point: true, ..Store::default() });
+    archived.cluster.config_mut(0).archive.as_mut().unwrap().objects = Arc::<Store>::clone(&empty);
+    archived.cluster.start(0).await;
+    archived.cluster.until("archiving fails", || archived.report().failing.is_some()).await;
+    assert!(empty.objects.list("").await.unwrap().is_empty());
+}
+
 /// Regression: the local limits trusted an upload of long ago, and removed the only whole copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_node_reads_the_archived_copy_back_before_it_removes_its_own() {

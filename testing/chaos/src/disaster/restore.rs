@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::backups::check_list;
 use super::check::{Expected, Report};
-use super::model::{Observed, PREFIXES, RETENTION_RECORDS};
+use super::model::{Observed, RETENTION_RECORDS};
 use super::site::{Listed, Ran};
 use super::world::{Lost, World, ensure_none};
 use crate::error::{ChaosError, Result};
@@ -118,10 +118,7 @@ impl World<'_> {
 
     /// A client creates a lost channel again, and writes to it. The operator deletes it after a restore.
     async fn restore_onto_other_records(&mut self, lost: &Lost, arguments: &[&str]) -> Result<()> {
-        let mut channels = lost.model.now.channels.iter().collect::<Vec<_>>();
-        // A restore leaves out the defaults that would change an existing channel.
-        channels.retain(|(name, _)| !PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
-        let Some((name, channel)) = self.rng.choice(channels) else { return Ok(()) };
+        let Some((name, channel)) = self.rng.choice(&lost.model.now.channels) else { return Ok(()) };
         self.history.count("restores onto a channel with other records");
         self.create(name, u32::try_from(channel.logs.len()).unwrap_or(1), &[]).await?;
         let mut logs = self.model.current_logs();

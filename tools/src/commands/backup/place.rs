@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use tidelog_archive::{Archive, ArchiveId, Objects, remote};
-use tidelog_client::{ArchiveInfo, Client};
+use tidelog_client::{ArchiveInfo, Client, Profile};
 use tidelog_consensus::archived::ArchivedState;
 use tidelog_wire::ids::GroupId;
 
@@ -38,6 +38,18 @@ impl Place {
             Some(url) => self.choose(url, None).await,
             None => Ok(self.open(&online::reach(profile, Patience::Work).await?).await?.0),
         }
+    }
+
+    /// Fails if `--from` has led to the `archive` of another cluster than that of `profile`.
+    pub(super) async fn check_owner(&self, archive: ArchiveId, profile: &Path) -> Result<()> {
+        let Some(url) = &self.from else { return Ok(()) };
+        let mut is_own = Profile::load(profile)?.cluster == archive.cluster;
+        // A cluster that was bootstrapped again has the same profile. A lost one does not answer.
+        if is_own && let Ok(running) = online::connect(Some(profile), Patience::Look)?.archive().await {
+            is_own = running.origin == archive.origin;
+        }
+        let other = format!("the cluster {archive} in {url}");
+        if is_own { Ok(()) } else { Err(CliError::TwoClusters { profile: profile.to_owned(), other }) }
     }
 
     /// Opens the archive for the cluster of `client`. With `--from`, that is its own only if `--cluster` says so.

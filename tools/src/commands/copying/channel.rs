@@ -1,29 +1,28 @@
-//! The channel around the copied logs: its settings, cursors and consumer groups.
+//! The channel around the copied logs, and its settings.
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
 use tidelog_client::{
     ChannelOptions, ChannelStart, ChannelState, Client, ClientError, ErrorCode, NewChannel, SettingInfo,
 };
-use tidelog_consensus::apply::catalogue::CommittedLog;
-use tidelog_consensus::apply::{Catalogue, ConsumerGroup, Marks, Positions};
-use tidelog_consensus::entry::{CommittedOffset, Replication, Setting, Settings};
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::entry::{Replication, Setting, Settings};
 use tidelog_engine::replica::LogConfig;
 use tidelog_wire::ids::{Chain, Generation, Offset};
-use tidelog_wire::protocol::Commit;
 
 use super::changes::{PAUSE, TRIES_MAX, configure};
-use super::queues::{CopiedQueues, HELD, Scope, holds_retention, set_queues};
-use super::target::{Copied, Copies};
 use crate::error::{CliError, Result};
 
-/// The settings by which a channel without queues removes records.
-const REMOVING: [Setting; 7] = [
+/// The setting of a channel that waits for its share groups.
+pub(super) const HELD: (&str, &str) = (Setting::RetentionFinished.name(), "false");
+
+/// The settings by which a channel removes records.
+const REMOVING: [Setting; 8] = [
     Setting::CleanupPolicy,
     Setting::RetentionMs,
     Setting::RetentionBytes,
     Setting::RetentionRecords,
+    Setting::RetentionFinished,
     Setting::DeleteUnusedMs,
     Setting::DeleteRetentionMs,
     Setting::MinCompactionLagMs,
@@ -37,6 +36,8 @@ pub(in crate::commands) struct Template {
     settings: Vec<(String, String)>,
     /// The values of [`REMOVING`] that the source had from defaults. The copy gets them as its own.
     inherited: Vec<(String, String)>,
+    /// Those of them that the defaults of this cluster have, too. An earlier attempt may have given them to the copy.
+    redundant: Vec<(String, String)>,
     has_delays: bool,
     /// Whether it has [`HELD`] until its share groups are back.
     holds_retention: bool,
@@ -64,6 +65,7 @@ impl Template {
             inherited: known
                 .map(|(catalogue, channel)| inherited(&channel.settings, &catalogue.settings(channel)))
                 .unwrap_or_default(),
+            redundant: Vec::new(),
             has_delays: known.is_some_and(|(_, channel)| channel.settings.delays()),
             holds_retention: catalogue.is_some_and(|catalogue| holds_retention(catalogue, generation)),
         }
@@ -71,16 +73,38 @@ impl Template {
 
     /// Leaves the inherited values to the defaults of this cluster where these are equal. A client that may not read the
     /// defaults keeps all values.
-    pub(in crate::commands) async fn for_cluster(mut self, client: &Client) -> Result<Self> {
+    pub(in crate::commands) async fn for_cluster(mut self, client: &Client) -> Result<Self, ClientError> {
         let defaults = match client.settings(&format!("{}*", self.name)).await {
             Err(error) if error.reply().is_some_and(|reply| reply.code == ErrorCode::Unauthorized) => {
-                Vec::new()
+                return Ok(self);
             }
             defaults => defaults?,
         };
-        self.inherited
-            .retain(|(name, value)| !defaults.iter().any(|here| (&here.name, &here.value) == (name, value)));
+        // Release 0.1 does not know this setting.
+        self.inherited.retain(|(name, _)| name != HELD.0 || defaults.iter().any(|here| here.name == *name));
+        let is_default = |(name, value): &(String, String)| {
+            defaults.iter().any(|here| (&here.name, &here.value) == (name, value))
+        };
+        (self.redundant, self.inherited) =
+            std::mem::take(&mut self.inherited).into_iter().partition(is_default);
         Ok(self)
+    }
+
+    fn is_redundant(&self, setting: &str, value: &str) -> bool {
+        self.redundant.iter().any(|known| known.0 == setting && known.1 == value)
+    }
+
+    /// Resets the own values of the copy that its source had from defaults, where those of this cluster are equal.
+    pub(in crate::commands) async fn inherit_again(&self, client: &Client) -> Result<(), ClientError> {
+        let mut own = client.settings(&self.name).await?;
+        own.retain(|own| own.is_set && self.is_redundant(&own.name, &own.value));
+        let reset: Vec<String> = own.into_iter().map(|own| own.name).collect();
+        if reset.is_empty() { Ok(()) } else { configure(client, &self.name, &[], &reset).await }
+    }
+
+    /// The own value of a setting in the finished copy.
+    pub(super) fn own_value(&self, setting: &str) -> Option<String> {
+        self.settings(false).into_iter().find_map(|(name, value)| (name == setting).then_some(value))
     }
 
     /// The settings of the source, or with `is_unfinished` those of a copy that lacks its share groups.
@@ -104,11 +128,12 @@ impl Template {
         let (name, mut differences) = (&self.name, Vec::new());
         let own =
             client.settings(name).await?.into_iter().filter(|setting| setting.is_set && setting.can_change);
-        let own: BTreeMap<String, String> = own.map(|setting| (setting.name, setting.value)).collect();
+        let mut own: BTreeMap<String, String> = own.map(|setting| (setting.name, setting.value)).collect();
         let is_held = own.get(HELD.0).is_some_and(|value| value == HELD.1);
         let wanted = if is_copy { self.settings(corrects || is_held) } else { self.settings.clone() };
         let set: Vec<_> =
             wanted.iter().filter(|(setting, value)| own.get(setting) != Some(value)).cloned().collect();
+        own.retain(|setting, value| corrects || !self.is_redundant(setting, value));
         let reset: Vec<_> =
             own.into_keys().filter(|own| !wanted.iter().any(|(setting, _)| setting == own)).collect();
         let is_corrected = corrects
@@ -144,6 +169,11 @@ pub(in crate::commands) struct Created {
 pub(in crate::commands) fn as_text(settings: &Settings) -> Vec<(String, String)> {
     let own = settings.iter().filter(|(setting, _)| setting.can_change());
     own.map(|(setting, value)| (setting.name().to_owned(), setting.text(value))).collect()
+}
+
+/// Whether a channel removes records by the setting with this name.
+pub(in crate::commands) fn is_removing(name: &str) -> bool {
+    REMOVING.iter().any(|setting| setting.name() == name)
 }
 
 /// The `effective` values of [`REMOVING`] that are not among the `own` ones, by name.
@@ -202,83 +232,8 @@ pub(in crate::commands) async fn create(
     }
 }
 
-/// The cursors and groups that were set.
-#[derive(Debug, Default, Serialize)]
-pub(in crate::commands) struct Positioned {
-    pub(in crate::commands) cursors: usize,
-    /// Consumer groups that have a commit now for each copied log for which the source had one.
-    pub(in crate::commands) consumer_groups: usize,
-    #[serde(flatten)]
-    pub(in crate::commands) queues: CopiedQueues,
-    /// Consumer groups and share groups that could not be set, with the reason.
-    pub(in crate::commands) failed_groups: Vec<String>,
-}
-
-impl Positioned {
-    /// One line for each group without its offsets, and for each note.
-    pub(in crate::commands) fn failures(&self) -> String {
-        let notes = self.queues.queue_notes.iter().map(|note| format!("\nnote: {note}"));
-        self.failed_groups.iter().map(|failed| format!("\nnot copied: {failed}")).chain(notes).collect()
-    }
-}
-
-/// Sets the cursors and the commits of consumer groups of all copied logs, at most to their ends. Leaves each one
-/// alone that exists already, because clients may have moved it. So a repeated call sets those that are missing.
-/// Then it copies the share groups. `catalogue` is that of the source.
-pub(in crate::commands) async fn set_positions(
-    client: &Client,
-    catalogue: Option<&Catalogue>,
-    positions: &[Positions],
-    (logs, scope): (&Copies, Scope),
-) -> Result<Positioned> {
-    let mut set = Positioned::default();
-    for positions in positions {
-        for (log, Marks { cursors, .. }) in
-            positions.marks.iter().filter(|(_, marks)| !marks.cursors.is_empty())
-        {
-            let Some(Copied { channel, log: here, offsets }) = logs.get(log) else { continue };
-            let known = client.cursors(channel, *here).await?;
-            for (name, offset) in
-                cursors.iter().filter(|(name, _)| !known.iter().any(|known| known.name == **name))
-            {
-                client.set_cursor(channel, *here, name, (*offset).min(offsets.end)).await?;
-                set.cursors += 1;
-            }
-        }
-        for (name, group) in positions.consumers.groups() {
-            let commits = commits_of(group, catalogue, logs);
-            if commits.is_empty() {
-                continue;
-            }
-            match client.add_commits(name, &commits).await {
-                Ok(()) => set.consumer_groups += 1,
-                Err(error) => set.failed_groups.push(format!("consumer group {name}: {error}")),
-            }
-        }
-    }
-    set.queues = set_queues(client, (catalogue, positions), (logs, scope), &mut set.failed_groups).await?;
-    Ok(set)
-}
-
-/// The commits of a consumer group for the copies of its logs.
-fn commits_of(group: &ConsumerGroup, catalogue: Option<&Catalogue>, logs: &Copies) -> Vec<Commit> {
-    let mut commits = BTreeMap::new();
-    // The offsets are ordered by generation, so the newest one of a partition wins.
-    for (log, committed) in &group.offsets {
-        let position = committed.offset.position();
-        // The group has read an earlier channel of this name, so it continues with the first record of this one.
-        let continued = catalogue.and_then(|catalogue| match catalogue.committed_log(*log) {
-            CommittedLog::Continued(log) => Some((log, catalogue.first_offset(log)?)),
-            CommittedLog::Current | CommittedLog::Deleted | CommittedLog::Forgotten => None,
-        });
-        for (log, offset) in continued.into_iter().chain([(*log, position.unwrap_or_default())]) {
-            let Some(Copied { log: here, offsets, .. }) = logs.get(&log) else { continue };
-            // A negative number is no position in a log, so it stays as it is.
-            let CommittedOffset(offset) =
-                position.map_or(committed.offset, |_| offset.min(offsets.end).into());
-            let metadata = committed.metadata.clone();
-            commits.insert(*here, Commit { log: *here, offset, metadata });
-        }
-    }
-    commits.into_values().collect()
+/// Whether the copy of this channel is created with [`HELD`].
+pub(super) fn holds_retention(catalogue: &Catalogue, generation: Generation) -> bool {
+    let channel = catalogue.channel_of(generation);
+    channel.is_some_and(|channel| catalogue.share_groups().of_channel(&channel.name).next().is_some())
 }

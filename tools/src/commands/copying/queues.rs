@@ -24,11 +24,11 @@ use std::ops::Range;
 use serde::Serialize;
 use tidelog_client::{Client, ClientError, DEAD_LETTER_CHANNEL, QueueInfo};
 use tidelog_consensus::apply::{Catalogue, Positions};
-use tidelog_consensus::entry::Setting;
 use tidelog_consensus::entry::queues::QueueKey;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition, QueueId, TimestampMs};
 
 use super::changes::{configure, repeated};
+use super::channel::{HELD, Template, holds_retention};
 use super::target::Copies;
 use crate::concurrently::each;
 use crate::error::{CliError, Result};
@@ -37,8 +37,6 @@ use crate::error::{CliError, Result};
 const AT_ONCE: usize = 16;
 /// Offsets that fit into one request. Further queues of a channel are opened at their first record, and then moved.
 const STARTS_MAX: usize = 2_048;
-/// The setting of a channel that waits for its share groups.
-pub(super) const HELD: (&str, &str) = (Setting::RetentionFinished.name(), "false");
 /// The offset of a log that cannot exist. With any offset, a subscription begins all other logs at their first record.
 const NO_START: (LogId, Offset) =
     (LogId { generation: Generation(0), partition: Partition(0) }, Offset::ZERO);
@@ -57,7 +55,7 @@ pub(in crate::commands) struct Scope {
 pub(in crate::commands) struct CopiedQueues {
     /// Share groups that have their settings, and skip no unfinished record.
     pub(in crate::commands) share_groups: usize,
-    /// Differences from the source that lose no record.
+    /// Differences from the source that skip no copied record.
     pub(in crate::commands) queue_notes: Vec<String>,
     /// Whether a group with a copied queue has a dead-letter channel.
     #[serde(skip)]
@@ -102,12 +100,6 @@ impl Start {
     fn offset(&self) -> Offset {
         self.saved.unwrap_or_default().max(self.copied.start).min(self.copied.end)
     }
-}
-
-/// Whether the copy of this channel is created with [`HELD`].
-pub(super) fn holds_retention(catalogue: &Catalogue, generation: Generation) -> bool {
-    let channel = catalogue.channel_of(generation);
-    channel.is_some_and(|channel| catalogue.share_groups().of_channel(&channel.name).next().is_some())
 }
 
 /// Copies the share groups of the `copies`. Adds to `failures` what it could not do.
@@ -306,6 +298,12 @@ impl Outcome {
         let (mut unused, mut early) = (Vec::new(), Vec::new());
         for start in starts.iter().filter(|start| !start.is_original) {
             let (partition, expected) = (start.log.partition.get(), start.offset());
+            if let Some(saved) = start.saved.filter(|saved| *saved < start.copied.start) {
+                self.notes.push(format!(
+                    "share group {group} does not get the jobs {saved}..{expected} of channel `{channel}`, partition \
+                     {partition}: its saved position is before them, but they are removed or lost"
+                ));
+            }
             let Some(queue) = queues.get(&start.log) else {
                 self.fail(
                     group,
@@ -347,8 +345,8 @@ async fn resume_retention(
     (catalogue, generation): (&Catalogue, Generation),
     is_waiting: bool,
 ) -> Result<bool, ClientError> {
-    let (setting, source) = (Setting::RetentionFinished, catalogue.channel_of(generation));
-    let wanted = source.and_then(|source| source.settings.get(setting)).map(|value| setting.text(value));
+    let template = Template::new(name.to_owned(), Some(catalogue), generation).for_cluster(client).await?;
+    let wanted = template.own_value(HELD.0);
     if wanted.as_deref() == Some(HELD.1) {
         return Ok(false);
     }

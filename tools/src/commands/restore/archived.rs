@@ -81,6 +81,11 @@ impl Partition {
     pub(super) fn has_records(&self) -> bool {
         self.resumed_at != self.saved.begin().0
     }
+
+    /// Whether it has records, although its source has none. Then no chain shows that it is a copy.
+    pub(super) fn is_unproven(&self) -> bool {
+        self.has_records() && self.saved.segments.is_empty()
+    }
 }
 
 impl Copier {
@@ -158,6 +163,9 @@ impl Copier {
             ));
         } else if start > first {
             removed.push(first..start);
+        }
+        if let Some(older) = self.until.and_then(|until| saved.removed_before(until)) {
+            removed.insert(0, older);
         }
         missing.extend(pass.shortcomings(saved));
         let (from, log, offsets, chain) = (saved.log, target.log, [start, end], shown(chain));

@@ -5,6 +5,7 @@
 //! missing, and a deleted one is left out.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use tidelog_archive::{ArchivedSegment, BackupLog, PieceBytes, StoredLog};
 use tidelog_consensus::archived::Extent;
@@ -36,6 +37,8 @@ pub(super) struct SavedLog {
     pub(super) log: LogId,
     /// One history, in order. It may have gaps.
     pub(super) segments: Vec<ArchivedSegment>,
+    /// The log has never had a record below this offset.
+    pub(super) first_ever: Offset,
     /// The first offset to restore.
     pub(super) start: Offset,
     /// The end and its chain in the backup, or in the newest checkpoint.
@@ -68,6 +71,12 @@ impl SavedLog {
     pub(super) fn begin(&self) -> (Offset, Chain) {
         let first = self.segments.first().map(|first| (first.base, first.chain_start));
         first.or(self.known).unwrap_or((self.start, Chain::ZERO))
+    }
+
+    /// The offsets below the start that `until` may want.
+    pub(super) fn removed_before(&self, until: Until) -> Option<Range<Offset>> {
+        let end = if let Until::Offset(offset) = until { offset.min(self.start) } else { self.start };
+        Some(self.first_ever..end).filter(|removed| !removed.is_empty())
     }
 
     /// The offset after the last record that is known to belong to the log.
@@ -191,6 +200,7 @@ impl Source {
         Ok(SavedLog {
             log,
             segments,
+            first_ever: self.first_ever(log),
             start,
             known: Some((end, chain)),
             ends_at_known: true,
@@ -212,8 +222,22 @@ impl Source {
         let start = extent.map_or(stored.start(), |extent| extent.start);
         // Older segments are there only for backups, and have gaps between them.
         segments.retain(|segment| segment.end > start.max(stored.start()));
-        let recorded = self.recorded(log);
-        Ok(SavedLog { log, segments, start, known, ends_at_known: false, closed_at, stored, recorded })
+        let (recorded, first_ever) = (self.recorded(log), self.first_ever(log));
+        Ok(SavedLog {
+            log,
+            segments,
+            first_ever,
+            start,
+            known,
+            ends_at_known: false,
+            closed_at,
+            stored,
+            recorded,
+        })
+    }
+
+    fn first_ever(&self, log: LogId) -> Offset {
+        self.state.catalogue.as_ref().and_then(|catalogue| catalogue.first_ever(log)).unwrap_or_default()
     }
 
     fn recorded(&self, log: LogId) -> Recorded {

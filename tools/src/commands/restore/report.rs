@@ -58,6 +58,7 @@ pub(super) struct RestoredLog {
     /// Offsets that the cluster had, and the archive cannot deliver.
     pub(super) lost: Ranges,
     /// Offsets that retention or a trim has removed since. For a backup: only from the copy, during the restore.
+    /// With `--until`, also those that it had removed before.
     pub(super) removed: Ranges,
     /// `None` if the command has read no batch of a transaction.
     #[serde(skip)]
@@ -85,6 +86,16 @@ impl Restored {
         let place = format!("channel `{}`, partition {}", log.channel, log.partition);
         self.missing.extend(missing.into_iter().map(|what| format!("{place}: {what}")));
         self.partitions.push(log);
+    }
+
+    /// Notes that a restore with `--until` has failed if it has found only removed records.
+    pub(super) fn check_until(&mut self) {
+        let is_empty = |&RestoredLog { offsets: [start, end], .. }: &RestoredLog| start == end;
+        if self.partitions.iter().all(is_empty) && self.partitions.iter().any(|log| !log.removed.is_empty()) {
+            let what = "all records before --until: retention or a trim has removed them; an older backup may have them, \
+                        see `tidelog backup list`";
+            self.missing.push(what.to_owned());
+        }
     }
 
     pub(super) fn set_positions(&mut self, positions: Positioned) {

@@ -195,3 +195,37 @@ async fn a_backup_keeps_the_jobs_that_workers_finish_after_it() {
     cluster.json(&["restore", "--backup", "night", "--channel", "jobs", "--as", "copy"]);
     assert_eq!(accept(&client, "senders", "copy", 5).await, [0, 1, 2, 3, 4]);
 }
+
+/// Regression: a copy got `retention.finished` from the defaults for its new name, and lost the finished jobs that its
+/// source kept.
+#[tokio::test]
+async fn a_copy_keeps_finished_jobs_if_its_source_does() {
+    let (cluster, _store, _) = archived_cluster();
+    let client = client_of(&cluster);
+    cluster.json(&["channel", "configure", "jobs.*", "--set", "retention.finished=true"]);
+    cluster.create("ledger", &[]);
+    cluster.send("ledger", &records(0..10));
+    subscribe(&client, "auditors", "ledger", 5).await;
+    cluster.json(&["backup", "--name", "night"]);
+    for attempt in ["first", "repeated"] {
+        cluster.json(&["restore", "--backup", "night", "--channel", "ledger", "--as", "jobs.copy"]);
+        assert!(!removes_finished(&client, "jobs.copy").await, "{attempt}");
+    }
+}
+
+/// Regression: the source had removed jobs after its last checkpoint, and the result did not say which group skips them.
+#[tokio::test]
+async fn a_restore_names_the_jobs_that_were_removed_after_the_checkpoint_of_their_queue() {
+    let (old, store, url) = archived_cluster();
+    old.create("jobs", &[]);
+    old.send("jobs", &records(0..10));
+    subscribe(&client_of(&old), "senders", "jobs", 2).await;
+    old.json(&["backup"]);
+    drop(old);
+    let recorded = objects(store.path(), "/logs/")[0].with_file_name(format!("{:020}.start", 10));
+    std::fs::write(recorded, "Retention or a trim has removed the records below this offset.\n").unwrap();
+
+    let restored = Cluster::of(1).json(&["restore", "--from", &url]);
+    assert!(has_line(&restored, "queue_notes", &["senders", "jobs 2..10"]), "{restored}");
+    assert!(restored["may_lack_results"].is_string(), "{restored}");
+}

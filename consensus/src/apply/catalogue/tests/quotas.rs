@@ -94,3 +94,13 @@ fn the_tombstones_of_a_restored_catalogue_have_golden_bytes() {
     assert!(decoded == catalogue && decoded.keeps_removed(&item));
     assert_eq!(catalogue.encode(), golden);
 }
+
+#[test]
+fn the_directories_of_the_archive_follow_the_empty_lists_of_earlier_versions() {
+    let mut catalogue = golden_catalogue();
+    let before = catalogue.encode();
+    catalogue.apply(MetaCommand::UseArchive { url: "file:///a".to_owned() });
+    let expected = [&[5, 0][..], &before[2..], &[0; 9], &[1, 0, 0, 0, 9, 0], b"file:///a"].concat();
+    assert_eq!(catalogue.encode(), expected);
+    assert_eq!(Catalogue::decode(&expected).unwrap(), catalogue);
+}

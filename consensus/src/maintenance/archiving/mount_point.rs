@@ -1,0 +1,45 @@
+//! Keeps a new node from archiving into the empty mount point of a missing volume.
+//!
+//! 1. A node that has stored the marker of its cluster in a directory notes the URL in the catalogue.
+//! 2. Before its first access, a node looks its URL up in a current catalogue. If it is there, the directory must have
+//!    an archive.
+//!
+//! Not here: that check, and the node's own note, which also works during an upgrade from release 0.1 (`tidelog-archive`).
+
+use std::time::Duration;
+
+use tidelog_wire::fields::TEXT_BYTES_MAX;
+
+use crate::entry::MetaCommand;
+use crate::entry::events::one_line;
+use crate::maintenance::scheduler::Scheduler;
+use crate::runtime::{ArchiveConfig, NodeHandle};
+
+/// Pause between two attempts to get a current catalogue.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How long a pass repeats its note. The next pass tries again.
+const TELL_WITHIN: Duration = Duration::from_secs(1);
+
+/// The URL as the catalogue has it. `None` unless the store is a directory.
+fn directory(config: &ArchiveConfig) -> Option<String> {
+    config.url.starts_with("file:").then(|| one_line(config.url.trim_end_matches('/'), TEXT_BYTES_MAX))
+}
+
+/// Waits until the node knows whether its cluster has used the directory, and tells the store.
+pub(super) async fn ask_cluster(scheduler: &Scheduler, config: &ArchiveConfig) {
+    let Some(url) = directory(config) else { return };
+    let is_used = || scheduler.node.catalogue().has_archive(&url);
+    while !is_used() && scheduler.current_catalogue().await.is_none() {
+        scheduler.node.executor().sleep(PAUSE).await;
+    }
+    if is_used() {
+        config.objects.expect_archive();
+    }
+}
+
+/// Notes the directory in the catalogue, unless it is there. Call it after the store has worked.
+pub(super) async fn tell_cluster(node: &NodeHandle, config: &ArchiveConfig) {
+    let Some(url) = directory(config).filter(|url| !node.catalogue().has_archive(url)) else { return };
+    let outcome = node.change_catalogue(MetaCommand::UseArchive { url }, TELL_WITHIN).await;
+    tracing::debug!(?outcome, "asked the meta group to note the directory of the archive");
+}

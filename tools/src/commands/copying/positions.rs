@@ -1,0 +1,95 @@
+//! The readers of the copied logs: cursors, consumer groups and share groups.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use tidelog_client::Client;
+use tidelog_consensus::apply::catalogue::CommittedLog;
+use tidelog_consensus::apply::{Catalogue, ConsumerGroup, Marks, Positions};
+use tidelog_consensus::entry::CommittedOffset;
+use tidelog_wire::protocol::Commit;
+
+use super::queues::{CopiedQueues, Scope, set_queues};
+use super::target::{Copied, Copies};
+use crate::error::Result;
+
+/// The cursors and groups that were set.
+#[derive(Debug, Default, Serialize)]
+pub(in crate::commands) struct Positioned {
+    pub(in crate::commands) cursors: usize,
+    /// Consumer groups that have a commit now for each copied log for which the source had one.
+    pub(in crate::commands) consumer_groups: usize,
+    #[serde(flatten)]
+    pub(in crate::commands) queues: CopiedQueues,
+    /// Consumer groups and share groups that could not be set, with the reason.
+    pub(in crate::commands) failed_groups: Vec<String>,
+}
+
+impl Positioned {
+    /// One line for each group without its offsets, and for each note.
+    pub(in crate::commands) fn failures(&self) -> String {
+        let notes = self.queues.queue_notes.iter().map(|note| format!("\nnote: {note}"));
+        self.failed_groups.iter().map(|failed| format!("\nnot copied: {failed}")).chain(notes).collect()
+    }
+}
+
+/// Sets the cursors and the commits of consumer groups of all copied logs, at most to their ends. Leaves each one
+/// alone that exists already, because clients may have moved it. So a repeated call sets those that are missing.
+/// Then it copies the share groups. `catalogue` is that of the source.
+pub(in crate::commands) async fn set_positions(
+    client: &Client,
+    catalogue: Option<&Catalogue>,
+    positions: &[Positions],
+    (logs, scope): (&Copies, Scope),
+) -> Result<Positioned> {
+    let mut set = Positioned::default();
+    for positions in positions {
+        for (log, Marks { cursors, .. }) in
+            positions.marks.iter().filter(|(_, marks)| !marks.cursors.is_empty())
+        {
+            let Some(Copied { channel, log: here, offsets }) = logs.get(log) else { continue };
+            let known = client.cursors(channel, *here).await?;
+            for (name, offset) in
+                cursors.iter().filter(|(name, _)| !known.iter().any(|known| known.name == **name))
+            {
+                client.set_cursor(channel, *here, name, (*offset).min(offsets.end)).await?;
+                set.cursors += 1;
+            }
+        }
+        for (name, group) in positions.consumers.groups() {
+            let commits = commits_of(group, catalogue, logs);
+            if commits.is_empty() {
+                continue;
+            }
+            match client.add_commits(name, &commits).await {
+                Ok(()) => set.consumer_groups += 1,
+                Err(error) => set.failed_groups.push(format!("consumer group {name}: {error}")),
+            }
+        }
+    }
+    set.queues = set_queues(client, (catalogue, positions), (logs, scope), &mut set.failed_groups).await?;
+    Ok(set)
+}
+
+/// The commits of a consumer group for the copies of its logs.
+fn commits_of(group: &ConsumerGroup, catalogue: Option<&Catalogue>, logs: &Copies) -> Vec<Commit> {
+    let mut commits = BTreeMap::new();
+    // The offsets are ordered by generation, so the newest one of a partition wins.
+    for (log, committed) in &group.offsets {
+        let position = committed.offset.position();
+        // The group has read an earlier channel of this name, so it continues with the first record of this one.
+        let continued = catalogue.and_then(|catalogue| match catalogue.committed_log(*log) {
+            CommittedLog::Continued(log) => Some((log, catalogue.first_offset(log)?)),
+            CommittedLog::Current | CommittedLog::Deleted | CommittedLog::Forgotten => None,
+        });
+        for (log, offset) in continued.into_iter().chain([(*log, position.unwrap_or_default())]) {
+            let Some(Copied { log: here, offsets, .. }) = logs.get(&log) else { continue };
+            // A negative number is no position in a log, so it stays as it is.
+            let CommittedOffset(offset) =
+                position.map_or(committed.offset, |_| offset.min(offsets.end).into());
+            let metadata = committed.metadata.clone();
+            commits.insert(*here, Commit { log: *here, offset, metadata });
+        }
+    }
+    commits.into_values().collect()
+}

@@ -1,0 +1,126 @@
+//! Restores the default settings of prefixes.
+//!
+//! 1. Before any channel is created, it sets those that change no existing channel.
+//! 2. After the records, it tries the others again. The chains have now shown which channels an earlier attempt has
+//!    restored. These may change, because their sources had the same defaults.
+//! 3. Those channels got their retention as their own while the defaults were missing. Now they inherit it again.
+//!
+//! No step changes a value by which an existing channel removes records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_client::{Client, ClientError, SettingInfo};
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::entry::Settings;
+
+use crate::commands::copying::{Template, as_text, configure, is_removing};
+use crate::error::{CliError, Result};
+
+/// The defaults of a source, and how far they are restored.
+pub(super) struct Defaults<'a> {
+    client: &'a Client,
+    catalogue: &'a Catalogue,
+    /// The prefixes whose defaults this cluster lacks, with the reason.
+    missing: BTreeMap<&'a str, String>,
+    /// The channels that existed when this command set the defaults for their names.
+    older: BTreeSet<String>,
+}
+
+impl<'a> Defaults<'a> {
+    /// Step 1.
+    pub(super) async fn begin(client: &'a Client, catalogue: &'a Catalogue) -> Result<Self> {
+        let mut defaults = Self { client, catalogue, missing: BTreeMap::new(), older: BTreeSet::new() };
+        defaults.set_all(&BTreeSet::new()).await?;
+        Ok(defaults)
+    }
+
+    /// Steps 2 and 3, with the names of the restored channels. Returns what is still missing.
+    pub(super) async fn finish(mut self, copies: &BTreeSet<String>) -> Result<Vec<String>> {
+        if !self.missing.is_empty() {
+            self.set_all(copies).await?;
+        }
+        for name in self.older.intersection(copies) {
+            let Some(source) = self.catalogue.channel(name) else { continue };
+            let template = Template::new(name.clone(), Some(self.catalogue), source.generation);
+            template.for_cluster(self.client).await?.inherit_again(self.client).await?;
+        }
+        let missing = self.missing.iter();
+        Ok(missing.map(|(prefix, why)| format!("the default settings of `{prefix}*`: {why}")).collect())
+    }
+
+    async fn set_all(&mut self, copies: &BTreeSet<String>) -> Result<()> {
+        let existing = self.client.metadata(None).await?.channels;
+        let mut all: Vec<(&'a str, &'a Settings)> = self.catalogue.defaults().collect();
+        self.missing.clear();
+        // A longer prefix comes first, because it hides the values of a shorter one.
+        while let Some((prefix, settings)) = all.pop() {
+            let names: Vec<String> = existing
+                .iter()
+                .filter(|channel| channel.name.starts_with(prefix))
+                .map(|channel| channel.name.clone())
+                .collect();
+            let why = match self.set(prefix, settings, names, copies).await {
+                Ok(None) => continue,
+                Ok(Some(name)) => format!(
+                    "they would change the existing channel `{name}`, and might remove its records; give it these \
+                     settings with values of its own, and repeat the restore"
+                ),
+                Err(refusal @ CliError::Client(ClientError::Refused { .. })) => refusal.to_string(),
+                Err(error) => return Err(error),
+            };
+            self.missing.insert(prefix, why);
+        }
+        Ok(())
+    }
+
+    /// Sets the defaults of `prefix`, unless one of the `existing` channels is in the way. Returns such a channel.
+    async fn set(
+        &mut self,
+        prefix: &str,
+        settings: &Settings,
+        existing: Vec<String>,
+        copies: &BTreeSet<String>,
+    ) -> Result<Option<String>> {
+        let (pattern, set) = (format!("{prefix}*"), as_text(settings));
+        let known = self.client.settings(&pattern).await?;
+        let is_set = |(name, value): &(String, String)| {
+            known.iter().any(|known| known.is_set && (&known.name, &known.value) == (name, value))
+        };
+        // An earlier attempt has set them, and has created the channels.
+        if set.iter().all(is_set) {
+            return Ok(None);
+        }
+        let mut obstacle = None;
+        for channel in &existing {
+            let (found, is_copy) = (self.client.settings(channel).await?, copies.contains(channel));
+            let changes = |known: &SettingInfo| {
+                !known.is_set
+                    && set.iter().any(|(name, value)| *name == known.name && *value != known.value)
+                    && (!is_copy || is_removing(&known.name))
+                    && !self.is_hidden(prefix, &known.name, channel)
+            };
+            if found.iter().any(changes) {
+                obstacle = Some(channel.clone());
+                // A copy may only wait for the defaults that another channel keeps out.
+                if !is_copy {
+                    break;
+                }
+            }
+        }
+        if obstacle.is_none() {
+            configure(self.client, &pattern, &set, &[]).await?;
+            self.older.extend(existing);
+        }
+        Ok(obstacle)
+    }
+
+    /// Whether `channel` gets `setting` from the restored defaults of a longer prefix than `prefix`.
+    fn is_hidden(&self, prefix: &str, setting: &str, channel: &str) -> bool {
+        self.catalogue.defaults().any(|(longer, settings)| {
+            longer.len() > prefix.len()
+                && channel.starts_with(longer)
+                && !self.missing.contains_key(longer)
+                && settings.iter().any(|(one, _)| one.name() == setting)
+        })
+    }
+}
