@@ -38,6 +38,7 @@ mod intact;
 pub mod majority;
 mod rebuild;
 mod remains;
+mod replay;
 mod state;
 pub mod survey;
 #[cfg(test)]
@@ -352,7 +353,9 @@ fn open(
     for (group, newest) in &state.unreadable {
         let (vote, node) = (found.votes.get(group).copied(), state.node);
         let Some(replica) = only_voter(&state.catalogue, *group, node) else { continue };
-        if let Some(last) = rebuild::skipped_to(dir, &raft_log, (*group, replica), *newest)? {
+        if let Some(last) =
+            rebuild::skipped_to((engine.as_ref(), &state.catalogue), &raft_log, (*group, replica), *newest)?
+        {
             state.skipped.insert(*group, last);
         } else if intact::continues(&raft_log, vote, (*group, replica, node), *newest)? {
             continuing.insert(*group);

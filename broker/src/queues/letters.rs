@@ -6,7 +6,7 @@
 //!
 //! A backup notes all queues before any log end. So it has the letter of each record that it shows as finished.
 //!
-//! While the target is missing or takes no batch, the records stay dead. A record is finished without a letter only if
+//! While the target is missing, is compacted or takes no batch, the records stay dead. A record is finished without a letter only if
 //! a majority has confirmed that the group has no target.
 
 use bytes::Bytes;
@@ -92,6 +92,13 @@ impl Origin<'_> {
             )
         };
         let channel = catalogue.channel(name).filter(|channel| channel.is_live()).ok_or_else(missing)?;
+        let would_replace = self.settings.copies_records && catalogue.settings(channel).compacts();
+        if would_replace {
+            return Err(format!(
+                "the dead-letter channel `{name}` is compacted, so letters with one key would replace each other: run \
+                 `tidelog channel configure {name} --set cleanup.policy=delete`"
+            ));
+        }
         let _turn = self.broker.shared.queues.letter_turn(channel.generation).await;
         let (mut pages, mut space, mut offsets) = (self.pages(), self.space(catalogue, channel), Vec::new());
         for dead in dead.iter().take(LETTERS_MAX) {

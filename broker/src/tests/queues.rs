@@ -261,6 +261,18 @@ async fn dead_records_wait_for_their_channel_and_outlast_the_log() {
     assert_eq!(jobs.take(&worker(2), 10).await, [(2, 1)]);
 }
 
+/// Regression: a compacted channel took letters with the keys of their records, and later kept only one for each key.
+#[tokio::test]
+async fn a_dead_record_waits_while_its_channel_is_compacted() {
+    let jobs = Jobs::start(&[LETTERS, COPIES]).await;
+    create(&jobs.broker, "letters", &[("cleanup.policy", "compact")]).await;
+    jobs.append_plain(2).await;
+    jobs.take(&worker(1), 2).await;
+    jobs.acknowledge(&worker(1), (0, 1), Reject).await.unwrap();
+    let waiting = jobs.until(|info| info.trouble.is_some() || info.dead == 0).await;
+    assert!(waiting.dead == 2 && waiting.trouble.unwrap().contains("`letters` is compacted"));
+}
+
 /// A full disk refuses letters in the same way.
 #[tokio::test]
 async fn a_dead_record_waits_while_its_channel_refuses_the_letter() {

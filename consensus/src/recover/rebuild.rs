@@ -13,13 +13,13 @@
 //!
 //! **Transactions.** The open ones are found in the frames and aborted. Later entries of transactions need the lost state.
 //! Without it they would write other control batches, and so move acknowledged records to other offsets. If the raft log
-//! has such an entry, the checkpoint therefore takes all frames, and skips all entries.
+//! has such an entry, the checkpoint therefore takes all frames, and skips all entries. It does the same if the rebuilt
+//! producers would judge a later batch differently ([`DryRun`]).
 //!
 //! The catalogue has the list of the group's logs, and the first offset of each. So an empty log that
 //! continues an earlier generation of its channel still does.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use tidelog_engine::log::LogError;
@@ -28,6 +28,7 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::intact::{Reach, unless_damaged};
 use super::remains::{later, salvage};
+use super::replay::DryRun;
 use super::{RecoverError, WHY};
 use crate::apply::catalogue::channel::{Channel, ChannelState};
 use crate::apply::catalogue::group_placement::{GroupPlacement, TRANSACTIONS_VERSION};
@@ -45,18 +46,20 @@ pub(crate) fn only_voter(catalogue: &Catalogue, group: GroupId, node: NodeId) ->
     catalogue.only_voter(group).filter(|only| replicas.get(only).is_some_and(|known| known.node == node))
 }
 
-/// The last readable entry of the raft log, if one of those after `newest` belongs to a transaction.
+/// The last readable entry of the raft log, if one of those after `newest` needs the lost state.
 ///
 /// # Errors
 /// The disk refuses a read, or one of these entries gives another node a vote.
 pub(super) fn skipped_to(
-    dir: &Path,
+    (engine, catalogue): (&Engine, &Catalogue),
     raft_log: &dyn RaftLog,
     (group, replica): (GroupId, ReplicaId),
     newest: EntryId,
 ) -> Result<Option<EntryId>, RecoverError> {
     let Some(span) = unless_damaged(raft_log.load(group))?.and_then(|log| log.span) else { return Ok(None) };
-    let (mut last, mut has_transactions, mut has_voter) = (newest, false, false);
+    let Some(placement) = catalogue.group(group) else { return Ok(None) };
+    let mut dry_run = DryRun::after(engine, checkpoint(engine, catalogue, (group, placement), newest)?)?;
+    let (mut last, mut needs_state, mut has_voter) = (newest, false, false);
     for index in newest.index.get().saturating_add(1)..=span.last.get() {
         let found = match raft_log.entries(group, RaftIndex(index), RaftIndex(index.saturating_add(1)), 0) {
             Err(error @ (RaftLogError::Io { .. } | RaftLogError::Full { .. })) => return Err(error.into()),
@@ -64,14 +67,16 @@ pub(super) fn skipped_to(
         };
         let Some(found) = found else { break };
         let command = entry::decode(group, &found).ok().flatten();
-        has_transactions |= command.is_some_and(|command| versions::is_of_transactions(&command));
+        needs_state |= command.is_some_and(|command| {
+            versions::is_of_transactions(&command) || !dry_run.matches(RaftIndex(index), &command)
+        });
         has_voter |= lets_another_count(&found, replica);
         last = EntryId { index: RaftIndex(index), term: Term(found.term) };
     }
-    if has_transactions && has_voter {
-        return Err(RecoverError::NotAlone { dir: dir.to_path_buf(), group });
+    if needs_state && has_voter {
+        return Err(RecoverError::NotAlone { dir: engine.dir().to_path_buf(), group });
     }
-    Ok(has_transactions.then_some(last))
+    Ok(needs_state.then_some(last))
 }
 
 /// Rebuilds the newest checkpoint of each group in `unreadable`, which has the checkpoint's last

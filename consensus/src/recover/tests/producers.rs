@@ -5,7 +5,7 @@ use raft::eraftpb::Entry;
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{Chain, ProducerId};
 
-use super::transactions::{LOG, apply, damage_checkpoints, with_channel};
+use super::transactions::{LOG, apply, commit, damage_checkpoints, with_channel};
 use super::*;
 use crate::entry::Owner;
 use crate::outcome::{Outcome, Refusal};
@@ -77,5 +77,28 @@ fn a_copied_batch_gets_no_producer() {
         Command::Copy { log: LOG, append_time: NOW, base, chain, after: None, batch: batch(0, "paid") };
     for new in after_recoveries(&[copy], &append(BOB, 0, "paid")) {
         assert!(matches!(new, Outcome::Appended { base_offset: Offset(1), duplicate: false, .. }), "{new:?}");
+    }
+}
+
+/// Regression: a rebuilt checkpoint judged the later entries with other producers than the node had had. Their replay
+/// refused acknowledged batches, and the recovery reported no loss of records.
+#[test]
+fn a_rebuilt_checkpoint_takes_the_frames_only_if_a_replay_would_change_them() {
+    for (before, is_skipped) in [(append(BOB, 0, "ordered"), false), (append(EVE, 0, "forged"), true)] {
+        let (_dir, data, storage) = formatted(&[GROUP]);
+        let open_engine = || Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
+        let engine = open_engine();
+        let mut machines = with_channel(&engine);
+        let mut entries = apply(&mut machines, vec![before]);
+        machines.checkpoint_job(GROUP, machines.applied(GROUP).unwrap()).unwrap().run().unwrap();
+        entries.extend(apply(&mut machines, vec![append(BOB, 0, "ordered"), append(BOB, 1, "paid")]));
+        commit(&storage, &engine, entries);
+        drop((machines, engine));
+        damage_checkpoints(&storage, &data);
+
+        assert_eq!(open(&storage, &data, NOW).unwrap().1.skipped.contains_key(&GROUP), is_skipped);
+        accept_loss(&storage, &data, NOW).unwrap();
+        let machines = Machines::open(open_engine(), &[GROUP]).unwrap();
+        assert!(!is_skipped || machines.reader(LOG).unwrap().end() == Offset(3));
     }
 }

@@ -55,6 +55,15 @@ pub(super) fn with_channel(engine: &Arc<Engine>) -> Machines {
     machines
 }
 
+/// Stores committed entries in the raft log, and returns the last index.
+pub(super) fn commit(storage: &Arc<dyn Storage>, engine: &Engine, entries: Vec<Entry>) -> u64 {
+    let last = entries.last().unwrap().index;
+    let hard_state = Some(HardState { term: 1, commit: last, ..HardState::default() });
+    let write = GroupWrite { entries, hard_state, replica: Some(ReplicaId(1)), ..GroupWrite::new(GROUP) };
+    open_raft_log(storage, engine).unwrap().write(&[write], true).unwrap();
+    last
+}
+
 pub(super) fn damage_checkpoints(storage: &Arc<dyn Storage>, data: &Path) {
     let checkpoints = data.join("checkpoints").join(GROUP.to_string());
     for file in storage.list(&checkpoints).unwrap() {
@@ -119,10 +128,7 @@ fn without_checkpoints_the_entries_of_transactions_are_not_applied_again() {
     let (_dir, data, storage) = formatted(&[GROUP]);
     let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
     let entries = write_history(&engine);
-    let last = entries.last().unwrap().index;
-    let hard_state = Some(HardState { term: 1, commit: last, ..HardState::default() });
-    let write = GroupWrite { entries, hard_state, replica: Some(ReplicaId(1)), ..GroupWrite::new(GROUP) };
-    open_raft_log(&storage, &engine).unwrap().write(&[write], true).unwrap();
+    let last = commit(&storage, &engine, entries);
     drop(engine);
     damage_checkpoints(&storage, &data);
 
