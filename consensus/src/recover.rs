@@ -219,6 +219,20 @@ pub fn accept_loss(storage: &Arc<dyn Storage>, dir: &Path, now: TimestampMs) -> 
     }
 }
 
+/// The file that marks this incarnation as retired.
+pub(crate) fn retirement_path(engine: &Engine) -> PathBuf {
+    engine.dir().join(format!("retired-{}", engine.identity().incarnation))
+}
+
+/// Lets a retired directory run again, because the catalogue that has retired it is given up.
+fn end_retirement(engine: &Engine) -> Result<(), RecoverError> {
+    let path = retirement_path(engine);
+    if !engine.storage().facts(&path).is_err_and(|error| is_gone(&error)) {
+        engine.quarantine(&path, WHY)?;
+    }
+    Ok(())
+}
+
 /// Notes the loss, unless other voters have all entries.
 fn note_loss(engine: &Engine, state: &State, now: TimestampMs) -> Result<(), RecoverError> {
     let Loss { kept, by_files, .. } = state.loss(engine)?;

@@ -365,7 +365,12 @@ fn what_a_tenant_causes_alone_leaves_the_cluster_healthy() {
             owner: Owner::Producer { id: None, timeout_ms: 3_600_000 },
             since: ago(age),
         }];
-        let survey = Survey { held, ..Survey::new(&world.catalogue, (NodeId(0), NOW), &world.reports) };
+        // Regression: the clock of the node that judged was ahead, and the transaction counted as overdue.
+        let survey = Survey {
+            held,
+            stamp: NOW,
+            ..Survey::new(&world.catalogue, (NodeId(0), ago(-60)), &world.reports)
+        };
         let health = findings::judge(survey, true).0;
         assert_eq!((health.level, health.findings.len()), (level, 2), "{age} minutes old");
     }

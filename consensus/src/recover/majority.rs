@@ -191,6 +191,7 @@ pub fn accept(
     state.named.clone_from(&named);
     let newest = engine.logs_on_disk()?.into_iter().map(|log| log.generation).max();
     if continues(GroupId::META) {
+        super::end_retirement(&engine)?;
         left.unknown_logs = state.loss(&engine)?.unknown_logs;
     }
     if !left.unknown_logs.is_empty() {

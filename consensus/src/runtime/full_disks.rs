@@ -5,6 +5,8 @@
 //!   commands continue, so that trims and deletions can free space.
 //! - A leader with a full disk refuses appends too, because it could not apply them. It transfers
 //!   its groups to voters with free disk space.
+//! - Meanwhile readers may store only [`POSITION_BYTES_MAX`] of offsets and cursors. The rest of the disk reserve
+//!   is for trims, the ends of transactions, and the next start.
 //! - Appends continue automatically once there is free disk space.
 //!
 //! Each node checks its own disk about every second (`super::threads::checkpointer`). While the
@@ -22,11 +24,16 @@ use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::{NodeId, ReplicaId};
 
 use crate::core::{GroupStatus, Members};
+use crate::entry::{Command, ConsumerCommand, LogCommand};
 
 /// Interval between two notices.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 /// A notice expires after this time.
 const NOTICE_VALID: Duration = Duration::from_secs(5);
+/// What one leader accepts of the positions of readers, until no disk is full any more.
+const POSITION_BYTES_MAX: usize = 4 << 20;
+/// About what the raft log adds to each entry.
+const ENTRY_BYTES: usize = 64;
 
 /// The nodes with a full disk, as far as this node knows.
 pub(super) struct FullDisks {
@@ -45,6 +52,8 @@ struct Known {
     notified_at: Option<Duration>,
     /// When the last notice of each other node arrived.
     others: BTreeMap<NodeId, Duration>,
+    /// The used part of [`POSITION_BYTES_MAX`].
+    position_bytes: usize,
 }
 
 impl FullDisks {
@@ -57,7 +66,11 @@ impl FullDisks {
         let now = self.clock.now();
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.others.retain(|_, notified_at| now.saturating_sub(*notified_at) < NOTICE_VALID);
-        self.any_full.store(known.this_node || !known.others.is_empty(), Ordering::Relaxed);
+        let any_full = known.this_node || !known.others.is_empty();
+        self.any_full.store(any_full, Ordering::Relaxed);
+        if !any_full {
+            known.position_bytes = 0;
+        }
         known
     }
 
@@ -105,6 +118,21 @@ impl FullDisks {
         led.is_some_and(|status| self.is_full(self.here) || !self.has_majority(&status.members))
     }
 
+    /// Whether an entry of `bytes` with positions of readers may be proposed. Counts it if the group refuses appends.
+    pub(super) fn admits_positions(&self, status: Option<&GroupStatus>, bytes: usize) -> bool {
+        if !self.refuses(status) {
+            return true;
+        }
+        let mut known = self.known();
+        let cost = bytes.saturating_add(ENTRY_BYTES);
+        // Large entries leave space for small ones.
+        let fits = cost <= POSITION_BYTES_MAX.saturating_sub(known.position_bytes) / 8;
+        if fits {
+            known.position_bytes += cost;
+        }
+        fits
+    }
+
     /// Whether a majority of the voters has free disk space.
     pub(super) fn has_majority(&self, members: &Members) -> bool {
         let has_space =
@@ -129,6 +157,15 @@ impl FullDisks {
         let mut able = status.peers.iter().filter(|peer| peer.active && peer.caught_up && !peer.learner);
         able.find(|peer| peer.node != self.here && !self.is_full(peer.node)).map(|peer| peer.node)
     }
+}
+
+/// Whether the command stores positions of readers.
+pub(super) const fn has_positions(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Consumers { command: ConsumerCommand::Commit { .. } | ConsumerCommand::Stage { .. }, .. }
+            | Command::Log { command: LogCommand::SetCursor { .. }, .. }
+    )
 }
 
 #[cfg(test)]

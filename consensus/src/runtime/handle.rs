@@ -37,7 +37,7 @@ use super::events::outbox::Outbox;
 use super::executor::watchdog::{Pace, Watchdog};
 use super::executor::{Executor, Job};
 use super::founding::Founding;
-use super::full_disks::FullDisks;
+use super::full_disks::{FullDisks, has_positions};
 use super::snapshots::SnapshotManager;
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::combining_queue::NotTaken;
@@ -200,6 +200,11 @@ impl NodeHandle {
         }
         let shared = Arc::clone(&self.shared);
         let begun = shared.clock.now();
+        let is_of_reader = has_positions(&command);
+        let too_new = versions::refuse_new(&command, || self.catalogue());
+        let (context, data) = entry::encode(command);
+        let bytes = data.len();
+        let size = bytes.saturating_add(context.len());
         let admitted = match appends_to {
             _ if group != GroupId::META && self.may_be_retired() => Err(match self.leader(group) {
                 Some(leader) if leader == shared.identity.node => ProposeError::NotReady { group },
@@ -211,11 +216,13 @@ impl NodeHandle {
             Some(_) if *admission == Admission::Open => {
                 shared.waiters.admit(group, begun).map(|()| *admission = Admission::Admitted)
             }
+            None if is_of_reader
+                && !shared.full_disks.admits_positions(self.status(group).as_deref(), size) =>
+            {
+                Err(ProposeError::DiskFull { group })
+            }
             Some(_) | None => Ok(()),
         };
-        let too_new = versions::refuse_new(&command, || self.catalogue());
-        let (context, data) = entry::encode(command);
-        let bytes = data.len();
         let proposal = Proposal { context: context.into(), data };
         let entered = match too_new {
             Some(refusal) => Err(Reply::Outcome(Outcome::Refused(refusal))),

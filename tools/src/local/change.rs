@@ -1,7 +1,8 @@
 //! Adds, replaces and removes nodes on this machine: their certificates, files and processes.
 //!
 //! A new process starts with `--join` and asks the other members to let it in. Every step can be
-//! repeated, so an interrupted command can simply run again.
+//! repeated, so an interrupted command can simply run again. A repeated addition has no `--join`,
+//! because the node may have got records, and lost its volume since.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -25,8 +26,9 @@ const STOP_SECONDS: u64 = 60;
 pub(crate) async fn add_node(dir: &Path, free: NodeId, server: &Path, seconds: u64) -> Result<NodeId> {
     let _lock = files::lock_folder(dir)?;
     let mut layout = Layout::existing(dir)?;
+    let flags: &[&str] = if layout.begun_node().is_some() { &[] } else { &["--join"] };
     let node = layout.begin_node(free)?;
-    bring(&mut layout, node, server, seconds).await?;
+    bring(&mut layout, node, (server, flags), seconds).await?;
     Ok(NodeId(node))
 }
 
@@ -68,7 +70,7 @@ pub(crate) async fn replace_node(
         drop(held);
         layout.set_replacing(node)?;
     }
-    bring(&mut layout, node, server, seconds).await?;
+    bring(&mut layout, node, (server, &["--join"][..]), seconds).await?;
     Ok(moved_to)
 }
 
@@ -81,9 +83,14 @@ pub(crate) async fn end_node(dir: &Path, node: u64) -> Result<()> {
     layout.forget_node(node)
 }
 
-async fn bring(layout: &mut Layout, node: u64, server: &Path, seconds: u64) -> Result<()> {
+async fn bring(
+    layout: &mut Layout,
+    node: u64,
+    (server, flags): (&Path, &[&str]),
+    seconds: u64,
+) -> Result<()> {
     if layout.process(node).running()?.is_none() {
-        start_with(layout, node, server, &["--join"])?;
+        start_with(layout, node, server, flags)?;
     }
     ready::wait(layout, &[node], seconds).await?;
     layout.keep_server(server)
@@ -122,7 +129,9 @@ pub(crate) async fn make_node(new: &NewNode, server: &Path, seconds: u64) -> Res
     };
     let wrong = || CliError::NoPorts { count: 4, first: base_port, last: u16::MAX };
     let addresses = ports::addresses(Ipv4Addr::LOCALHOST, base_port, number).ok_or_else(wrong)?;
+    let mut arguments = vec!["--config", "config.toml"];
     if !files::exists(&config) {
+        arguments.push("--join");
         certs::issue_node(&new.ca, &folder.join("tls"), new.node)?;
         let own = (number, addresses.peers.to_string());
         let peers = new.members.iter().map(|(node, address)| (node.get(), address.clone())).chain([own]);
@@ -132,7 +141,7 @@ pub(crate) async fn make_node(new: &NewNode, server: &Path, seconds: u64) -> Res
     }
     let process = NodeProcess::of(number, &folder);
     if process.running()?.is_none() {
-        process.start(server, &["--config", "config.toml", "--join"])?;
+        process.start(server, &arguments)?;
     }
     ready::wait_one(number, &process, addresses.admin, seconds).await?;
     Ok(addresses)

@@ -367,6 +367,18 @@ async fn a_restart_never_forces_the_replacement_of_a_directory() {
     assert!(error.contains("config.toml --peers") && !error.contains("--join"), "{error}");
 }
 
+/// Regression: a repeated `add-node` passed `--join`. If the volume of the node was missing, that gave its replicas up.
+#[tokio::test]
+async fn a_repeated_addition_never_forces_the_replacement_of_a_directory() {
+    let (dir, ports) = (folder(), Ports::reserve());
+    Layout::make(dir.path(), single_node(&ports)).unwrap();
+    for is_first in [true, false] {
+        let added = super::change::add_node(dir.path(), NodeId(1), FAILING_SERVER.as_ref(), 20);
+        let error = added.await.unwrap_err().to_string();
+        assert_eq!((error.contains("--peers"), error.contains("--join")), (true, is_first), "{error}");
+    }
+}
+
 /// `replace-node` moved the directory of a node that someone had started by hand, while the node
 /// wrote to it.
 #[tokio::test]

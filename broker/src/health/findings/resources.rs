@@ -72,7 +72,8 @@ fn disk(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     };
     let next = person(
         "Enlarge the disk, or free space: `tidelog channel list` shows the sizes, and `tidelog channel configure` sets \
-         `retention.bytes`. Delete no file in the data directory. With `raft.dir`, check that volume too.",
+         `retention.bytes`. That frees only sealed segments: `tidelog channel delete` frees all of a channel that nobody \
+         needs. Delete no file in the data directory. With `raft.dir`, check that volume too.",
     );
     Some(Finding {
         affected: survey.affected(&refused),

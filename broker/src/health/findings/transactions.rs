@@ -83,7 +83,7 @@ fn describe(survey: &Survey<'_>, trouble: Trouble, mut open: Vec<&OpenRecords>) 
 fn is_up_to_producer(survey: &Survey<'_>, open: &OpenRecords) -> bool {
     let Owner::Producer { timeout_ms, .. } = open.owner else { return false };
     let uptimes_ms = survey.reports.values().map(|report| report.time.get().abs_diff(report.started.get()));
-    uptimes_ms.fold(open.age_ms(survey.time), u64::min) <= u64::from(timeout_ms) + LATE_MS_MAX
+    uptimes_ms.fold(open.age_ms(survey.stamp), u64::min) <= u64::from(timeout_ms) + LATE_MS_MAX
 }
 
 fn evidence(survey: &Survey<'_>, open: &OpenRecords) -> String {

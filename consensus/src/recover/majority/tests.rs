@@ -205,3 +205,17 @@ fn if_the_meta_group_continues_a_group_is_recovered_only_after_the_lost_director
     assert_eq!(voters(GroupId::META).len(), 3, "it does not change");
     assert_eq!(opened.intact.len(), 2);
 }
+
+/// Regression: a retired directory was the last one of its cluster. Its recovery succeeded, and each start halted all replicas.
+#[test]
+fn a_recovery_of_the_meta_group_ends_a_retirement() {
+    let (_dir, data, storage) = left_alone(&THREE, |_| {});
+    let mark = crate::recover::retirement_path(
+        &Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap(),
+    );
+    tidelog_engine::storage::replace_file(storage.as_ref(), &mark, &[]).unwrap();
+    examine(&storage, &data, NOW, (&lost(&[1, 2]), &[]), &[]).unwrap();
+    assert!(mark.exists());
+    accept(&storage, &data, NOW, (&lost(&[1, 2]), &[]), &[]).unwrap();
+    assert!(!mark.exists());
+}

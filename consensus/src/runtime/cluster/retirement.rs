@@ -6,7 +6,7 @@
 //!    entry is committed and a retirement is final, so one peer is proof enough.
 //! 2. It refuses all proposals and linearizable reads at once, and halts its replicas.
 //! 3. It creates the empty file `DATA/retired-<incarnation>`. A start that finds it runs no replica, also if no
-//!    member is reachable. A new incarnation ignores it.
+//!    member is reachable. A new incarnation ignores it, and unsafe recovery of the meta group removes it.
 //!
 //! A node that has just started cannot know yet. So its data groups take no request before it is registered
 //! (`crate::runtime::handle`). That does not help if retired directories are a majority of their old meta group, and
@@ -15,7 +15,6 @@
 //! Not here: when a directory is retired (`super::replacement`, `crate::apply`).
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -26,22 +25,21 @@ use super::question::Question;
 use crate::core::{HaltReason, Input};
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
+use crate::recover::retirement_path;
 use crate::runtime::founding::FoundingError;
 use crate::runtime::handle::NodeHandle;
 
 /// How long the node waits for its peers. A silent one delays the registration by this time.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 
-fn path(engine: &Engine) -> PathBuf {
-    engine.dir().join(format!("retired-{}", engine.identity().incarnation))
-}
-
 /// Whether an earlier start has learned that this incarnation is retired.
 pub(in crate::runtime) fn is_noted(engine: &Engine) -> Result<bool, FoundingError> {
-    match engine.storage().open(&path(engine), OpenMode::Read) {
+    match engine.storage().open(&retirement_path(engine), OpenMode::Read) {
         Ok(_) => Ok(true),
         Err(error) if is_gone(&error) => Ok(false),
-        Err(source) => Err(FoundingError::File { path: path(engine), action: "look for it", source }),
+        Err(source) => {
+            Err(FoundingError::File { path: retirement_path(engine), action: "look for it", source })
+        }
     }
 }
 
@@ -65,8 +63,8 @@ impl NodeHandle {
         }
         self.shared.retired.store(true, Ordering::Release);
         self.halt_retired_replicas();
-        let written =
-            self.with_files(|engine, _| replace_file(engine.storage().as_ref(), &path(engine), &[]));
+        let written = self
+            .with_files(|engine, _| replace_file(engine.storage().as_ref(), &retirement_path(engine), &[]));
         written.await.map_err(|stopping| io::Error::other(stopping.to_string()))?
     }
 

@@ -237,6 +237,19 @@ pub(crate) fn name_task(name: &'static str, pace: Pace) {
     }
 }
 
+/// Waits without a time limit for something that another watched task holds. If that one hangs, it is the stall.
+pub(in crate::runtime) async fn behind_other_task<T>(waiting: impl Future<Output = T>) -> T {
+    let sleep_until = |time: Duration| {
+        if let Some(current) = Watched::current() {
+            locked(&current.progress).sleeps_until = time;
+        }
+    };
+    sleep_until(Duration::MAX);
+    let output = waiting.await;
+    sleep_until(Duration::ZERO);
+    output
+}
+
 /// A sign of progress, for long work that does not use the node's storage.
 pub(crate) fn note_progress() {
     if let Some(current) = Watched::current() {

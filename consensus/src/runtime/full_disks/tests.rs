@@ -94,3 +94,17 @@ fn notices_are_repeated_while_the_disk_is_full() {
     disks.set_full(false);
     assert!(!disks.is_notice_due());
 }
+
+/// Regression: the offset commits of one tenant used up the reserve of a full disk. Then no transaction ended, no trim
+/// worked, and the node could not start.
+#[test]
+fn positions_of_readers_get_only_a_part_of_the_reserve() {
+    let (disks, _, status) = leader_of(1);
+    let admitted = |bytes: usize| (0..100).filter(|_| disks.admits_positions(Some(&status), bytes)).count();
+    for _ in 0..2 {
+        assert_eq!(admitted(400_000), 100);
+        disks.set_full(true);
+        assert_eq!((admitted(400_000), admitted(100)), (3, 100));
+        disks.set_full(false);
+    }
+}

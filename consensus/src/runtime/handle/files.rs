@@ -13,6 +13,7 @@ use tokio::sync::MutexGuard;
 use super::NodeHandle;
 use crate::core::{Input, Members};
 use crate::raft_log::RaftLog;
+use crate::runtime::executor::watchdog::behind_other_task;
 use crate::runtime::replicas::error::ReplicaError;
 use crate::runtime::replicas::repair::group_of;
 use crate::runtime::threads::apply_queue::ApplyInput;
@@ -62,7 +63,7 @@ impl NodeHandle {
     /// Waits until no other scrub or compaction reads. Hold the result while you read one piece. The scrub of
     /// a damaged log holds it until it ends.
     pub(crate) async fn scan_turn(&self) -> MutexGuard<'_, ()> {
-        self.shared.scan_turn.lock().await
+        behind_other_task(self.shared.scan_turn.lock()).await
     }
 
     /// The group of a log, if the catalogue has it.

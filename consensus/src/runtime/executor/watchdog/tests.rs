@@ -123,3 +123,19 @@ async fn only_failures_without_a_success_between_them_are_a_stall_and_only_while
     assert_eq!(attempt(refused).len(), 1);
     assert_eq!(attempt(None), []);
 }
+
+/// Regression: compaction waited for the scrub of a large damaged log, and counted as stalled. The advice was a restart,
+/// which began the scrub again.
+#[tokio::test]
+async fn a_task_that_waits_behind_another_one_is_not_stalled() {
+    let (world, (release, turn)) = (World::new(), tokio::sync::oneshot::channel::<()>());
+    let mut task = world.watchdog.watch("compaction", Pace::Regular, async move {
+        behind_other_task(turn).await.unwrap();
+        std::future::pending::<()>().await;
+    });
+    assert!(task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    assert_eq!(world.stalls_after(HOUR), []);
+    release.send(()).unwrap();
+    assert!(task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    assert_eq!(world.stalls_after(HOUR), [("compaction", StallCause::Silent(HOUR))]);
+}
