@@ -65,6 +65,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long clients wait in the backlog of a node that has started and is not confirmed yet.
 const FIRST_CONFIRMATION_MAX: Duration = Duration::from_secs(5);
 
+/// Longest delay of a stop for the requests that quotas hold.
+const HELD_DRAIN_MAX: Duration = Duration::from_secs(5);
+
 /// Longest wait for the beginning of a login. Clients give up after about that time.
 const QUEUE_MAX: Duration = Duration::from_secs(30);
 
@@ -116,6 +119,8 @@ struct Shared {
     settings: KafkaSettings,
     /// True once the connections accept no more requests.
     finishing: watch::Sender<bool>,
+    /// True once quotas hold no requests with `acks=0` any more. Each connection with such requests has a receiver.
+    draining: watch::Sender<bool>,
     /// Memory for responses.
     budget: Arc<TotalBudget>,
     /// Memory for requests.
@@ -180,6 +185,7 @@ impl KafkaFrontEnd {
             broker,
             settings,
             finishing: watch::Sender::new(false),
+            draining: watch::Sender::new(false),
             request_budget,
             entrance: Entrance::new(connections.div_ceil(2)),
             queue: Entrance::queue(connections),
@@ -192,6 +198,19 @@ impl KafkaFrontEnd {
             accepting.spawn(accept(socket, listener, Arc::clone(&shared)));
         }
         Ok(Self { shared, accepting })
+    }
+
+    /// Appends the requests with `acks=0` that quotas hold, and refuses new connections if there are any. Call it before a
+    /// stop, while the node still leads.
+    pub(crate) async fn drain(&self) {
+        let draining = &self.shared.draining;
+        if draining.send(true).is_ok()
+            && tokio::time::timeout(HELD_DRAIN_MAX, draining.closed()).await.is_err()
+        {
+            tracing::warn!(
+                "the stop may drop records with acks=0 that a quota has held, because their append took too long"
+            );
+        }
     }
 }
 
@@ -223,7 +242,10 @@ async fn accept(socket: tokio::net::TcpListener, listener: Arc<Listener>, shared
             Some(_ended) = connections.join_next() => continue,
             accepted = socket.accept() => accepted,
         };
+        let is_draining = *shared.draining.borrow();
         match accepted {
+            // The client keeps its records for the next leader.
+            Ok(_) if is_draining => {}
             Ok((stream, from)) => {
                 drop(connections.spawn(admit(stream, from, Arc::clone(&listener), Arc::clone(&shared))));
             }

@@ -107,24 +107,26 @@ impl Meter {
     ///
     /// Around these times the request lets others pass, and keeps its place. An append would race with the client's timer,
     /// and the log would get both the request and its repetition.
+    ///
+    /// The client's timer has begun now, or as early as the `backlog` of its connection, if the request was behind others.
     pub async fn admit_timed_produce(
         &self,
         client_id: Option<&str>,
         bytes: usize,
         timeout: Duration,
+        backlog: Duration,
     ) -> Option<Admitted> {
-        let (effects, since, margin) =
-            (&self.broker.shared.effects, self.now(), (timeout / 60).min(MARGIN_MAX));
-        let mut expiry = since;
-        while self.broker.may_write() {
-            expiry = expiry.saturating_add(timeout);
-            let turn = self.admit(Direction::Produce, client_id, wide(bytes), since);
-            if let Ok(admitted) = effects.timeout(expiry.saturating_sub(self.now() + margin), turn).await {
-                return admitted;
+        let (effects, since) = (&self.broker.shared.effects, self.now());
+        while self.broker.may_write() && !self.broker.is_stopping() {
+            let waited = self.now().saturating_sub(since);
+            let open = until_expiry(waited, timeout).min(until_expiry(waited + backlog, timeout));
+            if open.is_zero() {
+                effects.sleep(SLEEP_MAX).await;
+                continue;
             }
-            // librdkafka looks at its timers once a second.
-            if effects.timeout(4 * margin, self.broker.stopped()).await.is_ok() {
-                break;
+            let turn = self.admit(Direction::Produce, client_id, wide(bytes), since);
+            if let Ok(admitted) = effects.timeout(open, turn).await {
+                return admitted;
             }
         }
         None
@@ -238,4 +240,13 @@ impl Meter {
     fn now(&self) -> Duration {
         self.broker.shared.effects.now()
     }
+}
+
+/// For how much longer a request of this `age` may begin. Zero around each multiple of its `timeout`.
+fn until_expiry(age: Duration, timeout: Duration) -> Duration {
+    let margin = (timeout / 60).min(MARGIN_MAX);
+    let phase = (age + margin).as_nanos().checked_rem(timeout.as_nanos()).unwrap_or(0);
+    let phase = Duration::from_nanos(u64::try_from(phase).unwrap_or(u64::MAX));
+    // librdkafka looks at its timers once a second.
+    if age + margin >= timeout && phase < 5 * margin { Duration::ZERO } else { timeout.saturating_sub(phase) }
 }

@@ -9,7 +9,9 @@
 //!
 //! Only a few threads verify at a time, each one batch after the other. That bounds the memory.
 //! Principals and their requests take turns, so nobody keeps a thread for itself. What a request has not
-//! verified within the request limit is refused, and its client sends it again.
+//! verified within the request limit is refused, and its client sends it again. A client that cannot do so gets more time.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_consensus::entry::{EffectiveSettings, Setting};
@@ -28,6 +30,9 @@ use crate::{Broker, BrokerError};
 const INLINE_BYTES_MAX: usize = MIB;
 /// After so many bytes of records, a request passes its thread on to the next one.
 const TURN_BYTES: usize = 4 * MIB;
+
+/// Longest verification of a request that nobody would send again. Only batches that inflate to terabytes need more.
+const UNANSWERED_MAX: Duration = Duration::from_secs(3600);
 
 /// Longest delay of a record: ten years. A time in a smaller unit than milliseconds exceeds it.
 const DELAY_MS_MAX: u64 = 3_653 * 24 * 3_600_000;
@@ -128,27 +133,35 @@ impl From<Bytes> for Checked {
 impl Broker {
     /// Verifies the batches of one request for [`Broker::produce`]. Returns a result for each, in order.
     pub async fn check_batches(&self, batches: Vec<Bytes>) -> Vec<Checked> {
-        self.check_all(batches, Rules::Producer).await
+        self.check_all(batches, Rules::Producer, self.shared.limits.request).await
+    }
+
+    /// As [`Broker::check_batches`], for a client that cannot retry.
+    pub(super) async fn check_unanswered(&self, batches: Vec<Bytes>) -> Vec<Checked> {
+        self.check_all(batches, Rules::Producer, UNANSWERED_MAX).await
     }
 
     /// As [`Broker::check_batches`], for a request with a transactional id.
     pub(super) async fn check_transactional(&self, batches: Vec<Bytes>) -> Vec<Checked> {
-        self.check_all(batches, Rules::Transaction).await
+        self.check_all(batches, Rules::Transaction, self.shared.limits.request).await
     }
 
     /// Verifies a batch for an import or a restore. In a compacted log, it may lack records.
     pub(crate) async fn check_copy(&self, batch: Bytes, is_compacted: bool) -> Checked {
         let rules = if is_compacted { Rules::Compacted } else { Rules::Copy };
-        self.check_all(vec![batch], rules).await.pop().unwrap_or_else(Checked::skipped)
+        self.check_all(vec![batch], rules, self.shared.limits.request)
+            .await
+            .pop()
+            .unwrap_or_else(Checked::skipped)
     }
 
-    async fn check_all(&self, batches: Vec<Bytes>, rules: Rules) -> Vec<Checked> {
+    async fn check_all(&self, batches: Vec<Bytes>, rules: Rules, within: Duration) -> Vec<Checked> {
         if is_cheap(&batches) {
             return batches.into_iter().map(|bytes| Checked::of(bytes, rules)).collect();
         }
         let count = batches.len();
         let (mut checked, mut rest) = (Vec::with_capacity(count), batches.into_iter());
-        let deadline = self.deadline();
+        let deadline = self.shared.effects.after(within);
         // A client without permission gets no thread. The append tells it the reason.
         while checked.len() < count && self.may_write() && !self.shared.effects.has_passed(deadline) {
             let Some(thread) = self.turn(&self.shared.batch_checks, deadline).await else { break };
@@ -281,8 +294,6 @@ fn refusal(error: BatchError) -> BrokerError {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
     use super::*;
@@ -343,6 +354,14 @@ mod tests {
             let checked = broker.check_batches(vec![inflating()]).await;
             assert!(matches!(checked[..], [Checked(Err(BrokerError::NotReady { .. }))]), "{millis} ms");
         }
+    }
+
+    /// Regression: the request limit ended the verification of batches with `acks=0`, and nobody sent them again.
+    #[tokio::test]
+    async fn batches_that_nobody_would_send_again_are_verified_beyond_the_request_limit() {
+        let node = TestNode::start().await;
+        let broker = node.broker(Limits { request: Duration::ZERO, ..LIMITS });
+        assert!(broker.check_unanswered(vec![inflating()]).await[0].has_records());
     }
 
     /// Story: the node acknowledged a header key that is not UTF-8, and kafka-python stopped there.

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use tidelog_consensus::core::ProposeError;
 #[cfg(feature = "defects")]
 use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::{Joined, Permit};
@@ -31,7 +32,7 @@ use super::batches::Checked;
 use super::produce::Acknowledged;
 use super::retries::{Attempt, Order, Retries};
 use super::shares::Progress;
-use super::unanswered::Unanswered;
+use super::unanswered;
 use crate::effects::Deadline;
 use crate::transactions::Protocol;
 use crate::transactions::coordinator::Writer;
@@ -46,7 +47,6 @@ pub struct ProducePipeline {
     late_batches: LateBatches,
     reuses_sequences: AtomicBool,
     cannot_retry: AtomicBool,
-    unanswered: Unanswered,
 }
 
 /// The transactional id of a request, and its protocol.
@@ -97,8 +97,8 @@ impl ProducePipeline {
     /// Begins a connection whose client has the permissions of `broker`.
     #[must_use]
     pub fn new(broker: Arc<Broker>) -> Arc<Self> {
-        let (retries, late_batches, reuses_sequences, cannot_retry, unanswered) = Default::default();
-        Arc::new(Self { broker, retries, late_batches, reuses_sequences, cannot_retry, unanswered })
+        let (retries, late_batches, reuses_sequences, cannot_retry) = Default::default();
+        Arc::new(Self { broker, retries, late_batches, reuses_sequences, cannot_retry })
     }
 
     /// Notes that the client never skips a sequence number within an epoch, and never commits after a failed send. It then
@@ -116,6 +116,25 @@ impl ProducePipeline {
     /// Whether the client has sent a request that takes no answer.
     pub fn cannot_retry(&self) -> bool {
         self.cannot_retry.load(Ordering::Relaxed)
+    }
+
+    /// Sends `records` to the leader, if this node has refused them because it does not lead. If the leader acknowledges
+    /// them, changes their result and returns true. Only for a client that cannot retry.
+    pub async fn forward(&self, produced: &mut Produced, records: Bytes) -> bool {
+        let (Some(log), Some(Err(BrokerError::Propose(error)))) = (produced.log, &produced.result) else {
+            return false;
+        };
+        if !matches!(
+            error,
+            ProposeError::NotLeader { .. } | ProposeError::NoLeader { .. } | ProposeError::Superseded { .. }
+        ) {
+            return false;
+        }
+        let Some(acknowledged) = unanswered::forward(&self.broker, log, records).boxed().await else {
+            return false;
+        };
+        produced.result = Some(Ok(acknowledged));
+        true
     }
 
     fn progress(&self, batches: usize) -> Progress {
@@ -143,7 +162,6 @@ impl ProducePipeline {
         batches: Vec<PartitionBatch<'_>>,
         within: Duration,
     ) -> Later<Vec<Produced>> {
-        self.unanswered.turn().await;
         let broker = &self.broker;
         let deadline = broker.shared.effects.after(within).min(broker.deadline());
         let mut seen = BTreeSet::new();
@@ -152,6 +170,7 @@ impl ProducePipeline {
             || batches.iter().zip(&routes).filter_map(|(batch, route)| Some((route.to_verify()?, batch)));
         let to_verify = verified().map(|(_, batch)| batch.records.clone()).collect();
         let (checked, (mut permits, shares)) = match transaction {
+            None if self.cannot_retry() => (broker.check_unanswered(to_verify).await, Default::default()),
             None => (broker.check_batches(to_verify).await, Default::default()),
             Some(transaction) => {
                 let checked = broker.check_transactional(to_verify).await;
@@ -279,14 +298,16 @@ impl ProducePipeline {
             return Box::pin(std::future::ready(None));
         }
         let (broker, batch) = (Arc::clone(&self.broker), batch.unwrap_or_else(Checked::skipped));
-        if progress.is_patient() {
-            let (effects, mut progress) = (broker.shared.effects.clone(), progress.clone());
+        if let (true, Ok(node)) = (progress.is_patient(), self.broker.attached()) {
+            let (mut progress, within) = (progress.clone(), broker.shared.limits.request);
             let propose = move || {
                 let submitted =
                     broker.submit_batch(&mut progress, log, batch.clone(), resuming_and_permit.clone());
                 broker.appended(log, submitted).boxed()
             };
-            return self.unanswered.append(effects, propose).await.map(Some).boxed();
+            let taken =
+                unanswered::append(&self.broker.shared.effects, propose, move || node.barrier(within));
+            return taken.boxed().await.map(Some).boxed();
         }
         let appended = broker.appended(log, broker.submit_batch(progress, log, batch, resuming_and_permit));
         Box::pin(async move { broker.shared.effects.by(deadline, appended).await })

@@ -2,85 +2,91 @@
 //!
 //! 1. Such a batch waits for space before its proposal (`super::shares`). The raft core may still be busy, because
 //!    followers and administrators use its memory too.
-//! 2. The node then proposes the batch again, until the core takes it or refuses it for another reason. A busy core has
-//!    appended nothing, so no record is stored twice.
-//! 3. The next request of the connection waits for all earlier ones. So only batches that were proposed already can overtake.
+//! 2. The node proposes the batch again until the core takes it, or refuses it for another reason. Only then does it
+//!    propose the next batch of the connection, so none overtakes. It does not wait for the commit.
+//! 3. If another node leads, the front-end may forward the batch there.
+//!
+//! A batch is repeated only after an error that says that nothing was appended. So no record is stored twice.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tidelog_consensus::core::ProposeError;
-use tokio::sync::RwLock;
+use tidelog_wire::ids::LogId;
+use tidelog_wire::protocol::{Answer, Request, Retry};
 
-use crate::{BrokerError, Effects, Later};
+use super::produce::Acknowledged;
+use crate::{Broker, BrokerError, Effects, Later};
 
 /// Pause before a batch is proposed again.
 const PAUSE: Duration = Duration::from_millis(10);
-/// A node that has just started is ready within this time. Otherwise the client must try another one.
+/// A node that has just started is ready within this time, and an election has ended.
 const NOT_READY_MAX: Duration = Duration::from_secs(10);
 
-/// The batches of one connection that get no answer.
-#[derive(Debug, Default)]
-pub(super) struct Unanswered {
-    /// Each batch without an outcome is a reader.
-    unfinished: Arc<RwLock<()>>,
-    was_refused: Arc<AtomicBool>,
+/// Calls `propose` until the raft core has taken the batch, or has refused it for good. Returns the outcome to come.
+/// `barrier` waits until the core has decided that, and returns false if it cannot tell.
+pub(super) async fn append<T: Send + 'static, F: Future<Output = bool>>(
+    effects: &Effects,
+    mut propose: impl FnMut() -> Later<Result<T, BrokerError>>,
+    mut barrier: impl FnMut() -> F,
+) -> Later<Result<T, BrokerError>> {
+    let ready_by = effects.after(NOT_READY_MAX);
+    loop {
+        let mut outcome = propose();
+        let known = if barrier().await {
+            // Otherwise tokio could hide a refusal, to give other tasks a turn.
+            tokio::task::unconstrained(&mut outcome).now_or_never()
+        } else {
+            Some(outcome.as_mut().await)
+        };
+        match known {
+            None => return outcome,
+            Some(Err(BrokerError::Propose(ProposeError::Busy { .. }))) => {}
+            Some(Err(BrokerError::Propose(ProposeError::NotReady { .. })))
+                if !effects.has_passed(ready_by) => {}
+            Some(result) => return Box::pin(std::future::ready(result)),
+        }
+        effects.sleep(PAUSE).await;
+    }
 }
 
-impl Unanswered {
-    /// Completes when the next request may begin.
-    pub(super) async fn turn(&self) {
-        if self.was_refused.load(Ordering::Relaxed) {
-            let _all_finished = self.unfinished.write().await;
-            self.was_refused.store(false, Ordering::Relaxed);
+/// Appends `batch` on the leader of `log`, with the permissions of the client. `None` unless that has acknowledged it.
+pub(super) async fn forward(broker: &Broker, log: LogId, batch: Bytes) -> Option<Acknowledged> {
+    let effects = &broker.shared.effects;
+    let ready_by = effects.after(NOT_READY_MAX);
+    while !effects.has_passed(ready_by) && !broker.is_stopping() {
+        match broker.route(Request::Produce { log }, batch.clone()).await {
+            Ok(Answer::Produced { base_offset, last_offset, chain, append_time, duplicate }) => {
+                return Some(Acknowledged { base_offset, last_offset, chain, append_time, duplicate });
+            }
+            Err(error) if matches!(error.retry, Retry::Here { .. } | Retry::Leader) => {}
+            Ok(_) | Err(_) => break,
         }
     }
-
-    /// Calls `propose`. The returned future calls it again for as long as the node is busy.
-    pub(super) async fn append<T: Send + 'static>(
-        &self,
-        effects: Effects,
-        mut propose: impl FnMut() -> Later<Result<T, BrokerError>> + Send + 'static,
-    ) -> Later<Result<T, BrokerError>> {
-        let unfinished = Arc::clone(&self.unfinished).read_owned().await;
-        let (first, was_refused) = (propose(), Arc::clone(&self.was_refused));
-        Box::pin(async move {
-            let (mut result, ready_by) = (first.await, effects.after(NOT_READY_MAX));
-            while matches!(result, Err(BrokerError::Propose(ProposeError::Busy { .. })))
-                || matches!(result, Err(BrokerError::Propose(ProposeError::NotReady { .. })))
-                    && !effects.has_passed(ready_by)
-            {
-                was_refused.store(true, Ordering::Relaxed);
-                effects.sleep(PAUSE).await;
-                result = propose().await;
-            }
-            drop(unfinished);
-            result
-        })
-    }
+    None
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt as _;
+    use std::future::{pending, ready};
 
     use super::*;
     use crate::test_node::GROUP;
 
+    /// Regression: the node repeated a refused batch after it had proposed the next ones, and so changed their order.
     #[tokio::test(start_paused = true)]
-    async fn a_batch_is_repeated_while_the_core_is_busy_and_the_next_request_waits_for_it() {
-        let busy = || Err(ProposeError::Busy { group: GROUP, retry_after_ms: 1 }.into());
-        let (unanswered, mut results) = (
-            Unanswered::default(),
-            [busy(), Err(ProposeError::NotReady { group: GROUP }.into()), Ok(7)].into_iter(),
-        );
-        let propose = move || std::future::ready(results.next().unwrap()).boxed();
-        let mut appended = unanswered.append(Effects::paused(), propose).await;
-        assert_eq!(unanswered.turn().now_or_never(), Some(()));
-        assert_eq!((&mut appended).now_or_never(), None);
-        assert_eq!(unanswered.turn().now_or_never(), None);
-        assert_eq!(appended.await, Ok(7));
-        assert_eq!(unanswered.turn().now_or_never(), Some(()));
+    async fn the_next_batch_waits_until_the_core_has_taken_this_one_but_not_for_the_commit() {
+        let mut refusals = vec![
+            ProposeError::Busy { group: GROUP, retry_after_ms: 1 },
+            ProposeError::NotReady { group: GROUP },
+        ];
+        let propose = || -> Later<Result<(), BrokerError>> {
+            let Some(refusal) = refusals.pop() else { return Box::pin(pending()) };
+            Box::pin(ready(Err(BrokerError::Propose(refusal))))
+        };
+        let outcome = append(&Effects::paused(), propose, || ready(true)).await;
+        assert!(refusals.is_empty());
+        assert_eq!(outcome.now_or_never(), None);
     }
 }

@@ -45,7 +45,8 @@ impl Broker {
         self.within_quota(asked, QUOTA_WAIT_MAX, |request| Box::pin(self.route(request, payload))).await
     }
 
-    async fn route(&self, request: Request, payload: Bytes) -> Result<Answer, ErrorReply> {
+    /// As [`Broker::call`], for a request that has passed its quota.
+    pub(crate) async fn route(&self, request: Request, payload: Bytes) -> Result<Answer, ErrorReply> {
         let effects = &self.shared.effects;
         let (deadline, mut node, mut is_hinted) = (effects.after(RETRIES_MAX), self.node(), false);
         loop {

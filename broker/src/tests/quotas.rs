@@ -113,3 +113,18 @@ async fn the_throttle_time_of_a_producer_lasts_until_its_next_turn() {
     drop(waiting);
     assert_eq!(first.throttle_time(&admitted), Duration::from_secs(5));
 }
+
+/// Regression: librdkafka had sent many small requests at once, and gave all of them up after 60 s. The node counted the
+/// time of each from its turn on the connection, appended one at that moment, and then also its repetition.
+#[tokio::test]
+async fn no_request_begins_while_the_backlog_of_its_connection_times_out() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    allow_writing(&own, "ann").await;
+    set_quota(&own, "ann", SLOW).await;
+    let (ann, timeout) = (connect(&own, "ann"), Duration::from_secs(30));
+    let begins = |backlog| {
+        ann.admit_timed_produce(None, 1, timeout, Duration::from_secs(backlog)).now_or_never().is_some()
+    };
+    assert_eq!([0, 10, 30, 40, 60, 63].map(begins), [true, true, false, true, false, true]);
+}

@@ -261,6 +261,17 @@ impl NodeHandle {
         }
     }
 
+    /// Waits until the raft core has taken or refused all commands that were submitted before. The future of a refused
+    /// one is then ready. Returns false if the core has not answered `within` this time, or takes no input.
+    pub async fn barrier(&self, within: Duration) -> bool {
+        // The core replies in the order of its inputs, and refuses a read of an unknown group at once.
+        let group = GroupId(u64::MAX);
+        let Ok(waiting) = self.enter(group, (0, None), |token| Input::ReadIndex { group, token }) else {
+            return false;
+        };
+        waiting.reply(within).await == Reply::Failed(ProposeError::NotReady { group })
+    }
+
     /// How many appends may wait for their outcome at the moment. It follows the speed of the node.
     #[must_use]
     pub fn appends_max(&self) -> u64 {

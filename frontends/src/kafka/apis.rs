@@ -92,7 +92,8 @@ pub(super) async fn begin(
             admitted.settle_produce();
         }
         let is_silent = request.acks == produce::ACKS_NONE;
-        let answer = produce::begin(&client, version, request).await;
+        let forwards = is_silent && !matches!(admission, Admission::Free);
+        let answer = produce::begin(&client, version, request, forwards).await;
         let later = Box::pin(async move {
             let mut response = answer.await;
             if !is_silent {

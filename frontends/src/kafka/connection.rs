@@ -18,10 +18,11 @@
 //! | sends other bytes than requests, or a frame above the limit | closes the connection, and counts it as broken |
 //! | stops within a request, or reads its answers too slowly | closes the connection, and counts it as broken |
 //! | has as many unanswered requests or bytes as allowed | reads no further request until one is answered |
-//! | sends a large request while the node's memory for requests is full | reads it when there is space, or closes the connection after three stall times, unless it has used `acks=0` |
+//! | sends a large request while the node's memory for requests is full | reads it when there is space, or closes the connection after three stall times, unless it uses `acks=0` |
 //! | is over its quota | reads the body of its next produce request or fetch later (`throttling`) |
 //! | has a produce request that waits for its quota long after its timeout | closes the connection, and counts it as broken |
 //! | has sent requests with `acks=0`, and closes its socket | reads and appends all that arrive |
+//! | has such requests under a quota, and the node stops or no longer leads | closes its sending side, and appends or forwards all that arrive |
 //! | holds a part of that memory without progress | closes the connection, and counts it as broken |
 
 use std::future::pending;
@@ -29,7 +30,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,7 +46,7 @@ use super::login::{Denied, User, login};
 use super::sessions::Session;
 use super::share_sessions::ShareSession;
 use super::socket::{Layered, Socket};
-use super::throttling::Throttle;
+use super::throttling::{Throttle, is_unanswered};
 use super::{Listener, Shared, apis};
 use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, ResponseBudget, Stalled};
 use crate::connections::ShareInUse;
@@ -78,6 +79,8 @@ pub(super) struct Client {
     pub(super) share_session: std::sync::Mutex<Option<Arc<ShareSession>>>,
     /// Whether it has closed its side of the connection.
     pub(super) has_closed: watch::Sender<bool>,
+    /// Whether the node has forwarded one of its batches to the leader.
+    pub(super) is_misdirected: AtomicBool,
     /// Which replicas serve its fetches, if it names its zone.
     pub(super) zone_reads: Mutex<ZoneReads>,
     /// Its quotas.
@@ -332,14 +335,16 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
         session: Mutex::default(),
         share_session: std::sync::Mutex::default(),
         has_closed: watch::Sender::new(false),
+        is_misdirected: AtomicBool::new(false),
         zone_reads: Mutex::default(),
         transactions: TransactionSession::default(),
         shared,
     });
     client.introduce(&software);
     let (queue, unanswered) = mpsc::channel(limits.requests);
+    let mut throttle = Throttle::new(client.shared.draining.clone());
     let reading = async {
-        match read_requests(&client, &memory, read, queue).await {
+        match read_requests(&client, &memory, &mut throttle, read, queue).await {
             // The node may still have to propose one of its batches again.
             Err(End::Gone) if client.pipeline.cannot_retry() => {
                 client.has_closed.send_replace(true);
@@ -368,17 +373,22 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
 async fn read_requests<R: Socket>(
     client: &Arc<Client>,
     memory: &ConnectionRequests,
+    throttle: &mut Throttle,
     mut read: FrameReader<R>,
     queue: mpsc::Sender<Outgoing>,
 ) -> Result<(), End> {
     let limits = client.shared.settings.limits;
     let mut finishing = client.shared.finishing.subscribe();
     let threads = client.shared.threads.of(client.broker.limited_client());
-    let mut throttle = Throttle::default();
+    // All other principals have only a share of the connections.
+    let is_crowded = || {
+        client.broker.limited_client().is_none() && client.shared.connections.free() <= limits.connections / 4
+    };
     // Fails if the answers have ended, which reports the reason. Nobody else sends, so the slot stays free.
     while queue.reserve().await.is_ok() {
         let begun = tokio::select! {
             begun = timeout(IDLE_MAX, read.is_next()) => begun,
+            () = throttle.drained() => return Ok(()),
             _ = finishing.wait_for(|finishing| *finishing) => return Ok(()),
         };
         match begun {
@@ -395,13 +405,17 @@ async fn read_requests<R: Socket>(
             queue.send(Outgoing::FirstByte(sender)).await.map_err(|_| End::Gone)?;
             sent.await.map_err(|_| End::Gone)
         };
-        let admission = throttle.admit(&client.meter, (&mut read, bytes), begin_answer).await?;
+        let admission = throttle.admit(&client.meter, (&mut read, bytes), begin_answer, is_crowded).await?;
         let Ok(slot) = queue.reserve().await else { return Ok(()) };
         let share = async {
-            match client.pipeline.cannot_retry() && client.broker.may_write() {
-                true => Ok(memory.take(bytes, true).await),
-                false => memory.take_in_time(bytes, client.broker.may_write(), limits.stall).await,
+            let may_write = client.broker.may_write();
+            if !(may_write && client.pipeline.cannot_retry()) {
+                let share = memory.take_in_time(bytes, may_write, limits.stall).await;
+                if share.is_ok() || !may_write || !is_unanswered(&mut read, bytes).await {
+                    return share;
+                }
             }
+            Ok(memory.take(bytes, true).await)
         };
         let share = tokio::select! {
             biased;
@@ -424,7 +438,7 @@ async fn read_requests<R: Socket>(
 
 /// Writes the answers in the order of the requests.
 async fn write_answers<W: AsyncWrite + Unpin>(
-    Client { broker, pipeline, .. }: &Client,
+    Client { broker, pipeline, shared, is_misdirected, .. }: &Client,
     mut out: Outbox<W>,
     mut pending: mpsc::Receiver<Outgoing>,
 ) -> Result<(), End> {
@@ -452,11 +466,13 @@ async fn write_answers<W: AsyncWrite + Unpin>(
         if broker.is_cut_off() {
             return Err(Broken::CutOff.into());
         }
+        let must_leave = || is_misdirected.load(Ordering::Relaxed) || *shared.draining.borrow();
         match reply {
             Reply::Send(answer, budget) => {
                 out.put(answer).await?;
                 drop(budget);
             }
+            Reply::Nothing if must_leave() => out.close().await?,
             Reply::Nothing => {}
             Reply::Close(broken) => {
                 out.flush().await?;

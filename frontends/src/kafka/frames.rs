@@ -58,7 +58,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Returns the first `bytes` of the frame whose size was just read. [`FrameReader::body`] returns them again.
+    /// All calls for one frame must ask for the same number.
     pub(super) async fn peek(&mut self, bytes: usize) -> Result<&[u8], End> {
+        if self.peeked.len() >= bytes {
+            return Ok(&self.peeked);
+        }
         self.peeked.resize(bytes, 0);
         let read = timeout(self.stall, self.read.read_exact(&mut self.peeked)).await;
         read.map_err(|_| Broken::StoppedWithin(self.stall))??;
@@ -142,6 +146,14 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     pub(super) async fn flush(&mut self) -> Result<(), End> {
         let collected = self.collected.split().freeze();
         if collected.is_empty() { Ok(()) } else { self.send(Parts([collected].into())).await }
+    }
+
+    /// Closes the sending side. The client then connects anew, and the node can still read all that it has sent.
+    pub(super) async fn close(&mut self) -> Result<(), End> {
+        self.flush().await?;
+        // An error means that it is closed already.
+        drop(timeout(self.limits.stall, self.write.shutdown()).await.map_err(|_| Broken::Stalled)?);
+        Ok(())
     }
 
     async fn send(&mut self, mut bytes: Parts) -> Result<(), End> {

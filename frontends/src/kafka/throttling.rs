@@ -2,8 +2,8 @@
 //!
 //! 1. The node reads the size and the header of a request, and then nothing more until the quota allows the request. The
 //!    rest stays in the buffers of the network. So the request holds no memory of the node, and does not count as stalled.
-//! 2. A request with `acks=0` waits without a limit, also if its client has gone: nobody would send it again. A fetch that
-//!    waits too long gets an answer without partitions, as in Kafka, and the next fetch gets its place.
+//! 2. Nobody would send a request with `acks=0` again. So if it cannot wait any longer, it is appended above the quota. A
+//!    fetch that waits too long gets an answer without partitions, as in Kafka, and the next fetch gets its place.
 //! 3. A producer that misses its answer closes the connection, and repeats the request on a new one. The node must not
 //!    append both, but the close is hidden behind unread bytes. So after a long wait it sends the first byte of the
 //!    answer. A closed socket replies with a reset, and the node then leaves the request to its repetition.
@@ -21,6 +21,7 @@ use std::time::Duration;
 use tidelog_broker::{Admitted, Meter};
 use tidelog_wire::kafka::{ApiKey, Batches, FetchRequest, ShareFetchRequest};
 use tidelog_wire::quotas::CLIENT_ID_BYTES_MAX;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::{Broken, End};
@@ -38,6 +39,16 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// So long after its timeout, a waiting request ends its connection. Otherwise each repetition would leave one open.
 const OVERDUE_MAX: Duration = Duration::from_secs(60);
+/// Longest wait of a request with `acks=0`. The client's system soon discards what a closed socket has not sent.
+const UNANSWERED_HOLD_MAX: Duration = Duration::from_secs(60);
+/// How often such a request checks whether the node needs its connection.
+const CROWDED_INTERVAL: Duration = Duration::from_millis(100);
+/// Before a stop, a connection is drained if no request arrives for so long.
+const DRAINED_AFTER: Duration = Duration::from_millis(500);
+/// A request that waits so long begins a backlog.
+const BACKLOG_WAIT_MIN: Duration = Duration::from_millis(5);
+/// A backlog ends if no request waits for so long.
+const BACKLOG_GAP_MAX: Duration = Duration::from_secs(1);
 /// How long the node waits for a reset, and how often it looks. The next debt is being paid meanwhile.
 const RESET_WAIT: Duration = Duration::from_millis(20);
 const RESET_INTERVAL: Duration = Duration::from_millis(2);
@@ -54,25 +65,45 @@ pub(super) enum Admission {
     Free,
     /// It may begin.
     Admitted(Admitted),
+    /// It has `acks=0` and cannot wait any longer, so it begins above its quota.
+    Released,
     /// It is a fetch that has not got its turn in time, and must read nothing.
     Postponed,
 }
 
 /// Applies the quotas to the requests of one connection.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Throttle {
     /// The sum of the waits of its produce requests. A request may have been behind all of them.
     held: Duration,
+    /// From when to when its requests have last waited one behind the other.
+    backlog: Option<(Instant, Instant)>,
+    /// True once the node is about to stop.
+    draining: watch::Sender<bool>,
+    /// Present while it sends requests with `acks=0` under a quota. The stop waits until this is dropped.
+    delays_stop: Option<watch::Receiver<bool>>,
 }
 
 impl Throttle {
+    pub(super) const fn new(draining: watch::Sender<bool>) -> Self {
+        Self { held: Duration::ZERO, backlog: None, draining, delays_stop: None }
+    }
+
+    /// Completes if the stop waits for this connection, and no further request arrives.
+    pub(super) async fn drained(&mut self) {
+        let Some(draining) = &mut self.delays_stop else { return std::future::pending().await };
+        drop(draining.wait_for(|draining| *draining).await);
+        sleep(DRAINED_AFTER).await;
+    }
+
     /// Waits until the quota allows the request of `bytes` whose size was just read. `begin_answer` sends the first byte
-    /// of its answer.
+    /// of its answer. `is_crowded` says whether the node needs the place of the connection.
     pub(super) async fn admit<R: Socket>(
         &mut self,
         meter: &Meter,
         (read, bytes): (&mut FrameReader<R>, usize),
         begin_answer: impl Future<Output = Result<(), End>>,
+        is_crowded: impl Fn() -> bool,
     ) -> Result<Admission, End> {
         if !meter.has_quotas() {
             return Ok(Admission::Free);
@@ -87,9 +118,19 @@ impl Throttle {
             None
         } else if let Some(patience) = producer_timeout(head) {
             let (arrived, hold_max) = (Instant::now(), patience + OVERDUE_MAX);
-            let turn = timeout(hold_max, meter.admit_timed_produce(Some(&client_id), bytes, patience)).await;
+            let continued = self.backlog.filter(|(_, last)| arrived.duration_since(*last) <= BACKLOG_GAP_MAX);
+            let began = continued.map_or(arrived, |(began, _)| began);
+            // librdkafka waits for twice its timeout. A client that is still there has sent the request later.
+            let backlog = arrived.duration_since(began);
+            let backlog = if backlog < patience * 5 / 2 { backlog } else { Duration::ZERO };
+            let turn =
+                timeout(hold_max, meter.admit_timed_produce(Some(&client_id), bytes, patience, backlog))
+                    .await;
             let (admitted, waited) = (turn.map_err(|_| Broken::OverQuota(hold_max))?, arrived.elapsed());
             self.held = self.held.saturating_add(waited);
+            if admitted.is_some() && waited >= BACKLOG_WAIT_MIN {
+                self.backlog = Some((began, Instant::now()));
+            }
             // After a short wait, the check would cost more time than the quota.
             if waited >= RESET_WAIT && self.held >= patience / 2 {
                 begin_answer.await?;
@@ -97,10 +138,36 @@ impl Throttle {
             }
             admitted
         } else {
-            meter.admit_produce(Some(&client_id), bytes).await
+            let (draining, turn) = (self.draining.subscribe(), meter.admit_produce(Some(&client_id), bytes));
+            let draining = self.delays_stop.insert(draining);
+            let admitted = tokio::select! {
+                biased;
+                admitted = turn => admitted,
+                () = released(draining, is_crowded) => return Ok(Admission::Released),
+            };
+            if admitted.is_none() {
+                self.delays_stop = None;
+            }
+            admitted
         };
         Ok(admitted.map_or(Admission::Free, Admission::Admitted))
     }
+}
+
+/// Completes when a request with `acks=0` cannot wait any longer.
+async fn released(draining: &mut watch::Receiver<bool>, is_crowded: impl Fn() -> bool) {
+    let arrived = Instant::now();
+    while arrived.elapsed() < UNANSWERED_HOLD_MAX && !is_crowded() {
+        if timeout(CROWDED_INTERVAL, draining.wait_for(|draining| *draining)).await.is_ok() {
+            return;
+        }
+    }
+}
+
+/// Whether the request of `bytes` whose size was just read has `acks=0`. After false, close the connection.
+pub(super) async fn is_unanswered<R: Socket>(read: &mut FrameReader<R>, bytes: usize) -> bool {
+    let Ok(Ok(head)) = timeout(Duration::ZERO, read.peek(bytes.min(HEAD_BYTES))).await else { return false };
+    header(head).is_some_and(|(api, _)| api == ApiKey::Produce) && producer_timeout(head).is_none()
 }
 
 /// Fails if the client's machine replies to the last byte with a reset.
@@ -143,7 +210,7 @@ fn header(head: &[u8]) -> Option<(ApiKey, Cow<'_, str>)> {
 /// The field `throttle_time_ms` of an answer.
 pub(super) fn time_ms(meter: &Meter, admission: &Admission) -> i32 {
     match admission {
-        Admission::Free => 0,
+        Admission::Free | Admission::Released => 0,
         Admission::Admitted(admitted) => {
             i32::try_from(meter.throttle_time(admitted).as_millis()).unwrap_or(i32::MAX)
         }
@@ -162,7 +229,7 @@ pub(super) fn limit(meter: &Meter, admission: &Admission, request: &mut FetchReq
 /// As [`limit`], for a share consumer. A postponed fetch still acknowledges.
 pub(super) fn limit_shared(meter: &Meter, admission: &Admission, request: &mut ShareFetchRequest) {
     match admission {
-        Admission::Free => {}
+        Admission::Free | Admission::Released => {}
         Admission::Admitted(admitted) => {
             request.max_bytes =
                 request.max_bytes.min(i32::try_from(meter.fetch_bytes_max(admitted)).unwrap_or(i32::MAX));
@@ -204,24 +271,41 @@ mod tests {
         }
     }
 
-    /// Regression: after 30 s the node closed the connection, and 4,000 of 12,000 records with `acks=0` were lost.
+    /// Regression: after 30 s the node closed the connection, and 4,000 of 12,000 records with `acks=0` were lost. Then
+    /// such requests waited without a limit, and those of closed sockets took all connections.
     #[tokio::test]
-    async fn a_request_without_acknowledgement_waits_for_as_long_as_it_takes() {
+    async fn a_request_without_acknowledgement_begins_above_its_quota_if_it_cannot_wait_any_longer() {
         let node = TestNode::start().await;
         let own = node.broker(LIMITS);
         set_quota(&own, ANONYMOUS, Rates { produce: Some(1), consume: None }).await;
         let meter = Meter::new(own.serve_as(Principal::Anonymous));
-        let debt = meter.admit_produce(None, 1 << 20).await;
+        let _debt = meter.admit_produce(None, 1 << 20).await;
         let frame = encode_request(9, 7, None, &Request::Produce(ProduceRequest::default()));
-        let (mut read, mut throttle) = (FrameReader::new(&frame[4..], TIMEOUT_DEFAULT), Throttle::default());
-        let mut waiting = Box::pin(throttle.admit(&meter, (&mut read, frame.len() - 4), async { Ok(()) }));
+        let admit = async |is_crowded: bool| {
+            let mut read = FrameReader::new(&frame[4..], TIMEOUT_DEFAULT);
+            let mut throttle = Throttle::new(watch::Sender::new(false));
+            throttle.admit(&meter, (&mut read, frame.len() - 4), async { Ok(()) }, || is_crowded).await
+        };
+        assert!(matches!(admit(true).now_or_never(), Some(Ok(Admission::Released))));
+        let mut waiting = Box::pin(admit(false));
         assert!((&mut waiting).now_or_never().is_none());
         tokio::time::pause();
-        tokio::time::advance(Duration::from_secs(600)).await;
+        tokio::time::advance(UNANSWERED_HOLD_MAX).await;
         tokio::time::resume();
-        assert!((&mut waiting).now_or_never().is_none());
-        drop(debt);
-        assert!(matches!(waiting.await, Ok(Admission::Admitted(_))));
+        assert!(matches!(waiting.await, Ok(Admission::Released)));
+    }
+
+    /// Regression: the first request of a connection was dropped after a long wait for memory, also with `acks=0`.
+    #[tokio::test]
+    async fn a_request_without_acknowledgement_is_known_before_it_has_memory() {
+        for acks in [0, 1] {
+            let request = Request::Produce(ProduceRequest { acks, ..ProduceRequest::default() });
+            let frame = encode_request(9, 7, None, &request);
+            let (mut read, bytes) = (FrameReader::new(&frame[4..], TIMEOUT_DEFAULT), frame.len() - 4);
+            read.peek(bytes).await.unwrap();
+            assert_eq!(is_unanswered(&mut read, bytes).await, acks == 0);
+            assert_eq!(read.body(bytes, None).await.unwrap(), &frame[4..]);
+        }
     }
 
     #[test]

@@ -413,6 +413,9 @@ fn announce(
 
 async fn stop(serving: Serving) {
     serving.renewal.abort();
+    if let Some(kafka) = &serving.kafka {
+        kafka.drain().await;
+    }
     let mut stopping = serving.handle.watch_stopping();
     let refusing = async {
         // The node serves until it has transferred its leadership, so that clients learn the name

@@ -126,3 +126,29 @@ async fn the_waiting_request_of_a_closed_socket_is_appended_unless_its_client_ha
     });
     assert_eq!(stored.await, 401);
 }
+
+/// Regression: requests with `acks=0` waited for their quota until the node no longer led, or stopped. It dropped them.
+#[tokio::test(flavor = "multi_thread")]
+async fn held_requests_without_acknowledgement_reach_the_leader_and_survive_a_stop() {
+    let (mut cluster, addresses) = start().await;
+    let leader = throttled_leader(&addresses).await;
+    let follower = (0..3).find(|node| cluster.kafka(*node) != leader).unwrap();
+    set_rates(cluster.kafka(follower), Some(1.0)).await;
+    let end =
+        produced(Client::connect(leader).await.ask(9, Request::Produce(batch())).await).base_offset + 1000;
+
+    // The first request makes the debt for which the others wait.
+    let mut shipper = Client::connect(cluster.kafka(follower)).await;
+    for number in 0..5 {
+        shipper.send(9, &Request::Produce(produce(0, numbered(number * 100..number * 100 + 100), 0))).await;
+    }
+    assert!(shipper.receive(ApiKey::Produce, 9).await.is_none(), "the client must look for the leader");
+    drop(shipper);
+    assert!(cluster.nodes.get_mut(&follower).unwrap().terminate().await.success());
+
+    set_rates(leader, None).await;
+    let read = ask!(Client::connect(leader).await, 11, Fetch, fetch(&[(0, end, 1 << 20)], 1, 1000));
+    let stored = records(read.responses[0].partitions[0].records.0.concat().into());
+    assert_eq!(stored.len(), 500);
+    assert!(stored.iter().enumerate().all(|(number, (_, value))| value == number.to_string().as_bytes()));
+}

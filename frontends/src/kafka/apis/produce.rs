@@ -1,6 +1,7 @@
 //! `Produce`: one batch for each partition.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidelog_broker::{Broker, BrokerError, Later, PartitionBatch, Produced};
@@ -38,11 +39,13 @@ struct Asked {
     has_transactional_id: bool,
 }
 
-/// Verifies and proposes all batches. The returned future waits until they are persisted.
+/// Verifies and proposes all batches. The returned future waits until they are persisted. It `forwards` those that another
+/// node must take, for a request with `acks=0` that a quota may have held beyond a change of the leader.
 pub(super) async fn begin(
     client: &Arc<Client>,
     version: i16,
     request: ProduceRequest,
+    forwards: bool,
 ) -> Later<ProduceResponse> {
     let ProduceRequest { transactional_id, acks, timeout_ms, topic_data } = request;
     if acks == ACKS_NONE {
@@ -68,7 +71,11 @@ pub(super) async fn begin(
     let (client, asked) =
         (Arc::clone(client), Asked { version, has_transactional_id: transaction.is_some() });
     Box::pin(async move {
-        let mut produced = produced.await.into_iter();
+        let mut produced = produced.await;
+        if forwards {
+            forward(&client, &topic_data, &mut produced).await;
+        }
+        let mut produced = produced.into_iter();
         if bad_acks.is_some() {
             return refused(topic_data, ErrorCode::INVALID_REQUIRED_ACKS);
         }
@@ -83,6 +90,17 @@ pub(super) async fn begin(
         let node_endpoints = endpoints(&client, hints.map(|partition| &partition.current_leader));
         ProduceResponse { responses, node_endpoints, ..ProduceResponse::default() }
     })
+}
+
+async fn forward(client: &Client, topics: &[TopicProduceData], produced: &mut [Produced]) {
+    let mut results = produced.iter_mut();
+    for topic in topics {
+        for (data, result) in topic.partition_data.iter().zip(&mut results) {
+            if client.pipeline.forward(result, data.records.clone().unwrap_or_default()).await {
+                client.is_misdirected.store(true, Ordering::Relaxed);
+            }
+        }
+    }
 }
 
 fn answer(
