@@ -16,7 +16,7 @@ use tidelog_wire::ids::TimestampMs;
 const FILE: &str = "time";
 const FORMAT: u16 = 1;
 const FILE_BYTES_MAX: u64 = 1024;
-/// Beyond this number, the two nearest corrections are merged.
+/// Beyond this number, the oldest corrections are summed up.
 const CORRECTIONS_MAX: usize = 16;
 
 /// The file has a CRC-32C of the rest, the format in 2 bytes, and these fields.
@@ -38,24 +38,34 @@ pub(in crate::runtime) struct Memory {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Corrections {
     steps: BTreeMap<TimestampMs, i64>,
+    /// The periods up to this time count as one that ends here. That only keeps records longer.
+    older_end: i64,
+    /// Their total length.
+    older_ms: i64,
 }
 
 encode_struct! {
     Memory { reached, jump_ms, doubted, corrections, confirmations }
-    Corrections { steps: map CORRECTIONS_MAX }
+    Corrections { steps: map CORRECTIONS_MAX, older_end, older_ms }
 }
 
 impl Corrections {
     pub(super) fn add(&mut self, at: TimestampMs, step_ms: i64) {
         self.unite(at.get().saturating_sub(step_ms.max(0)), at.get());
-        if self.steps.len() > CORRECTIONS_MAX {
-            let pairs = self.steps.keys().zip(self.steps.iter().skip(1));
-            let gaps = pairs.map(|(end, (next, ms))| (end.get(), next.get().saturating_sub(*ms)));
-            let shortest = gaps.min_by_key(|(start, end)| end.abs_diff(*start));
-            if let Some((start, end)) = shortest {
-                self.unite(start, end);
-            }
-        }
+        self.limit();
+    }
+
+    fn limit(&mut self) {
+        let surplus = self.steps.keys().nth_back(CORRECTIONS_MAX).map(|at| at.get());
+        self.sum_up(surplus.unwrap_or(self.older_end));
+    }
+
+    /// Keeps only the total length of the periods up to `end`.
+    fn sum_up(&mut self, end: i64) {
+        self.older_end = self.older_end.max(end);
+        let newer = self.steps.split_off(&TimestampMs(self.older_end.saturating_add(1)));
+        let older = std::mem::replace(&mut self.steps, newer);
+        self.older_ms = older.into_values().fold(self.older_ms, i64::saturating_add);
     }
 
     /// Adds a period, and merges it with those that it touches.
@@ -72,12 +82,20 @@ impl Corrections {
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
-        other.steps.iter().for_each(|(at, step_ms)| self.add(*at, *step_ms));
+        let mut other = other.clone();
+        other.sum_up(self.older_end);
+        self.sum_up(other.older_end);
+        self.older_ms = self.older_ms.max(other.older_ms);
+        for (at, step_ms) in other.steps {
+            self.unite(at.get().saturating_sub(step_ms.max(0)), at.get());
+        }
+        self.limit();
     }
 
     /// The lowest stamp that a record may have if it was appended at `time` or later.
     pub(super) fn lowest_stamp(&self, time: TimestampMs) -> TimestampMs {
-        self.steps.iter().rev().fold(time, |time, (at, step_ms)| {
+        let older_end = TimestampMs(self.older_end);
+        self.steps.iter().rev().chain([(&older_end, &self.older_ms)]).fold(time, |time, (at, step_ms)| {
             if time <= *at { TimestampMs(time.get().saturating_sub(*step_ms)) } else { time }
         })
     }

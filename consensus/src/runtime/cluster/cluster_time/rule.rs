@@ -7,6 +7,7 @@
 //! |---|---|
 //! | has a time that the clocks support | keeps it, and moves it into the bounds |
 //! | hears of such a time from another node | takes it. So a confirmation spreads, and a suspended machine catches up |
+//! | knows two such times that differ | doubts both, unless one has a later confirmation. A machine was suspended, and no majority says which |
 //! | has missed a confirmation, or hears of a node that has | takes the lower bound, if the clocks still show the confirmed time |
 //! | has or hears of another time | continues with that one: the clocks have jumped |
 //! | knows no time | takes the lower bound. That stays a guess while the bounds are wide, or a node remembers a jump |
@@ -162,6 +163,15 @@ impl Bounds {
     fn support(&self, origin: i64) -> bool {
         agree(origin, self.nearest(origin)) && self.all.iter().any(|clock| agree(*clock, origin))
     }
+
+    /// The origins that the clocks support, and that no later confirmation contradicts. Each comes with its number of
+    /// confirmations.
+    fn supported(&self, known: impl Iterator<Item = (u32, i64)>) -> Vec<i64> {
+        let all: Vec<(u32, i64)> = known.filter(|(_, origin)| self.support(*origin)).collect();
+        let (most, newest) = all.iter().copied().max().unwrap_or_default();
+        let valid = all.into_iter().filter(|(count, origin)| *count == most || agree(*origin, newest));
+        valid.map(|(_, origin)| origin).collect()
+    }
 }
 
 const fn agree(one: i64, other: i64) -> bool {
@@ -190,7 +200,7 @@ enum Certainty {
     LowerBound,
     /// The clocks support it.
     Agreed,
-    /// The clocks did support it.
+    /// The clocks did support it, and now support another time.
     Jumped,
 }
 
@@ -299,7 +309,15 @@ impl TimeState {
             .values()
             .filter(|one| one.report.is_known && one.report.memory.confirmations >= needed);
         let told = knowing.clone().map(|one| one.low(one.report.time));
-        if let Some(origin) = own.into_iter().chain(told.clone()).find(|origin| clocks.support(*origin)) {
+        let others = knowing.clone().map(|one| one.report.memory.confirmations).zip(told.clone());
+        let supported = clocks.supported(own.map(|own| (self.confirmations, own)).into_iter().chain(others));
+        if let Some(&origin) = supported.first() {
+            if supported.iter().any(|other| !agree(*other, origin)) {
+                let lowest = supported.into_iter().fold(origin, i64::min);
+                (self.origin, self.certainty) = (own.unwrap_or(lowest), Certainty::Jumped);
+                self.doubted = self.doubted.into_iter().chain([lowest, self.origin]).min();
+                return;
+            }
             return self.settle(if has_half { clocks.nearest(origin) } else { origin }, &readings, now);
         }
         #[cfg(feature = "defects")]

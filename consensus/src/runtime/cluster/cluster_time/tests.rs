@@ -287,6 +287,46 @@ fn merged_corrections_keep_at_least_as_much() {
     assert_eq!(Memory::decode(&memory.encode()), Some(memory));
 }
 
+/// Regression: from the 17th step on, the time between two steps counted as skipped. So a small step each night ended
+/// removal by age for good.
+#[test]
+fn many_small_steps_delay_removal_only_by_their_sum() {
+    let mut nodes = Nodes::agreed(3);
+    for day in 1..=100 {
+        nodes.errors.fill(day * 2_000);
+        nodes.pass(DAY - day * 1_000);
+    }
+    for (_, state, now) in nodes.all() {
+        for days in [7, 60] {
+            let before = state.for_removing((days * DAY).unsigned_abs(), now).unwrap();
+            let delay = now.wall - days * DAY - before.get();
+            assert!((days * 2_000..=201_000).contains(&delay), "{days} days: {delay} ms");
+        }
+    }
+}
+
+/// Regression: both clocks of a suspended machine stood still while the third node was down. Two nodes were then sure
+/// of different times, and one removed the records that the other had just stamped.
+#[test]
+fn two_nodes_with_different_times_remove_nothing_until_a_clock_or_an_operator_decides() {
+    let remedies: [fn(&mut Nodes); 3] =
+        [|nodes| nodes.errors[1] = 0, |nodes| nodes.start(2), |nodes| assert_eq!(nodes.confirm(0), Ok(true))];
+    for remedy in remedies {
+        let (mut nodes, mut suspended) = (Nodes::agreed(3), Nodes::agreed(1));
+        (suspended.errors[0], suspended.saved[0]) = (-2 * DAY, Memory::default());
+        suspended.restart(0..1, 0);
+        (nodes.errors[1], nodes.running[1], nodes.running[2]) = (-2 * DAY, suspended.running[0].take(), None);
+        nodes.pass(1_000);
+        let stamp = nodes.now - 2 * DAY;
+        assert!(!nodes.removes(stamp));
+        assert!(nodes.all().all(|(_, state, now)| state.doubt(now).is_some()));
+        remedy(&mut nodes);
+        nodes.pass(1_000);
+        nodes.expect(0, None);
+        assert!(!nodes.removes(stamp) && nodes.removes(stamp - 2 * DAY));
+    }
+}
+
 #[test]
 fn format_2_bytes_never_change() {
     let mut corrections = Corrections::default();
