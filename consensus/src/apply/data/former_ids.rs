@@ -4,6 +4,9 @@
 //! so does one that it has fenced. Only an entry here proves that the producer is the last one. Without that proof, the
 //! home refuses. So dropping an entry can stop a producer, but never revives one.
 //!
+//! An entry also confirms the repetition of the last commit. After a refusal, librdkafka would take the next run, report
+//! an abort, and have its application send the committed records again.
+//!
 //! Entries are keyed by a hash of the id. No two ids have the same run, so a collision only drops an entry.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +17,7 @@ use tidelog_wire::ids::{ProducerEpoch, RaftIndex};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::apply::table_sizes::{FORMER_IDS_KEPT, TableSizes};
+use crate::entry::EndRule;
 
 /// What the last producer of an id may name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,9 +27,11 @@ pub(super) struct LastRun {
     pub(super) previous: Option<ProducerEpoch>,
     /// The entry of the id's last change.
     pub(super) at: RaftIndex,
+    /// Whether its last transaction has committed.
+    pub(super) has_committed: bool,
 }
 
-encode_struct!(LastRun { producer, previous, at });
+encode_struct!(LastRun { producer, previous, at, has_committed });
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct FormerIds {
@@ -38,6 +44,18 @@ impl FormerIds {
     /// Whether it is certain that no producer of `id` has started after the one with the run `named`.
     pub(super) fn was_last(&self, id: &str, named: ProducerEpoch) -> bool {
         self.runs.get(&key(id)).is_some_and(|last| last.producer == named || last.previous == Some(named))
+    }
+
+    /// The last run of `id`, if a commit of `named` repeats the last end of that id.
+    pub(super) fn repeated_commit(
+        &self,
+        id: &str,
+        named: ProducerEpoch,
+        rule: EndRule,
+    ) -> Option<ProducerEpoch> {
+        let last = self.runs.get(&key(id)).filter(|last| last.has_committed)?;
+        let committer = if rule == EndRule::ByEpoch { last.previous? } else { last.producer };
+        (committer == named).then_some(last.producer)
     }
 
     pub(super) fn insert(&mut self, id: &str, last: LastRun) {

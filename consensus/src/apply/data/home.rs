@@ -305,7 +305,7 @@ pub struct Home {
     hour: u64,
     holds: BTreeSet<u64>,
     ids: BTreeMap<String, Transactional>,
-    former: FormerIds,
+    pub(super) former: FormerIds,
     owners: BTreeMap<Option<Principal>, Owned>,
     /// The ids that are not idle.
     busy: BTreeSet<String>,
@@ -452,8 +452,9 @@ impl Home {
 
     /// Removes an idle id, and keeps its last run.
     fn forget(&mut self, id: &str) {
-        if let Some(Transactional { producer, previous, active: (_, at), .. }) = self.remove(id) {
-            self.former.insert(id, LastRun { producer, previous, at });
+        if let Some(Transactional { producer, previous, last, active: (_, at), .. }) = self.remove(id) {
+            let has_committed = last == Some(TransactionEnd::Committed);
+            self.former.insert(id, LastRun { producer, previous, at, has_committed });
         }
     }
 

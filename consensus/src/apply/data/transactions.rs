@@ -46,6 +46,10 @@ impl DataMachine {
                 (known(&id).and_then(|known| known.join(opening, joined)), id)
             }
             TransactionCommand::End { id, producer, end, rule, spare, time } => {
+                let repeated = shared.read(|state| state.home.former.repeated_commit(&id, producer, rule));
+                if let Some(producer) = repeated.filter(|_| end == TransactionEnd::Committed) {
+                    return Ok(Outcome::Transactional { producer, open: None });
+                }
                 (known(&id).and_then(|known| known.end((producer, end, rule), (spare, time))), id)
             }
             TransactionCommand::Abort { id, number, spare, time } => {

@@ -133,6 +133,28 @@ fn the_producer_of_an_expired_id_may_repeat_its_request() {
     }
 }
 
+/// Regression: the answer to a commit was lost, and other ids evicted the id before the repetition. librdkafka took the
+/// refusal for an abort, and its application wrote the committed records again.
+#[test]
+fn an_evicted_id_confirms_the_repetition_of_its_last_commit() {
+    let _sizes = SMALL.simulate();
+    for (decided, is_by_epoch) in [(Commit, false), (Commit, true), (Aborted, false), (Aborted, true)] {
+        let (mut world, open) = World::with_open(DATA_GROUP);
+        let rule =
+            if is_by_epoch { EndRule::ByEpoch } else { EndRule::ByNumber(Some(open.transaction.number)) };
+        let answer = world.apply(end(run(7, 0), decided, rule));
+        world.flood(None, 14);
+        assert_eq!(world.count_ids(ID), 0);
+        let unknown = Outcome::from(TransactionRefusal::UnknownProducer);
+        assert_eq!(world.apply(end(run(7, 1), Commit, rule)), unknown, "another transaction");
+        assert_eq!(world.apply(end(run(7, 0), Aborted, rule)), unknown);
+        assert_eq!(
+            world.apply(end(run(7, 0), Commit, rule)),
+            if decided == Commit { answer } else { unknown }
+        );
+    }
+}
+
 /// Regression: other ids evicted one whose fenced producer still ran. That producer began again, committed, and fenced
 /// its successor.
 #[test]
