@@ -29,7 +29,7 @@ use futures_util::future::join_all;
 use tidelog_consensus::runtime::{Clock, Confirmation, NodeHandle};
 use tidelog_tls::HostCredentials;
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
     Answer, EventKind, FindingKind, Health, HealthRequest, Level, NodeReport, OpenRecords, Request,
     TransactionAnswer, TransactionRequest, UsageRequest,
@@ -193,6 +193,23 @@ impl Broker {
                 Ok(Answer::Done)
             }
         }
+    }
+
+    /// A log for which each replica has reported damage, except that of `node`.
+    pub(crate) async fn intact_only_on(&self, node: NodeId) -> Result<Option<LogId>, BrokerError> {
+        let health = Box::pin(self.verdict(Duration::ZERO)).await?;
+        let catalogue = self.open()?.catalogue();
+        let mut damaged: BTreeMap<LogId, BTreeSet<NodeId>> = BTreeMap::new();
+        for report in health.nodes.iter().filter_map(|one| one.report.as_ref()) {
+            for one in report.damaged.iter().chain(&report.unreadable) {
+                damaged.entry(one.log).or_default().insert(report.node);
+            }
+        }
+        Ok(damaged.into_iter().find_map(|(log, nodes)| {
+            let group = catalogue.channel_of(log.generation)?.group(log.partition)?;
+            let replicas = catalogue.group(group)?.wanted().map(|(_, replica)| replica.node);
+            replicas.filter(|at| !nodes.contains(at)).eq([node]).then_some(log)
+        }))
     }
 
     /// A verdict whose survey began at most `age_max` before the call.

@@ -25,11 +25,18 @@ pub struct Balance {
 
 impl Broker {
     /// Drains `node`: the cluster moves all its replicas away. Returns once that is committed.
-    /// With `force`, also if the cluster then no longer survives the loss of a zone.
+    /// With `force`, also if the cluster then no longer survives the loss of a zone, or keeps only damaged copies.
     pub async fn drain_node(&self, node: NodeId, force: bool) -> Result<(), BrokerError> {
         self.check_cluster(Operation::Alter)?;
         let handle = self.open()?;
         self.check_leads(handle, GroupId::META)?;
+        if !force && let Some(log) = self.intact_only_on(node).await? {
+            let reason = format!(
+                "it may have the only intact copy of {}: wait until `tidelog health` shows no damage",
+                handle.describe_log(log)
+            );
+            return Err(BrokerError::Unsafe { node, reason });
+        }
         let catalogue = handle.catalogue();
         let for_zones = || placement::refuse_for_zones(&catalogue, node).filter(|_| !force);
         if let Some(reason) =

@@ -49,13 +49,19 @@ impl Broker {
     pub(crate) async fn route(&self, request: Request, payload: Bytes) -> Result<Answer, ErrorReply> {
         let effects = &self.shared.effects;
         let (deadline, mut node, mut is_hinted) = (effects.after(RETRIES_MAX), self.node(), false);
+        let mut refused: Option<(NodeId, ErrorReply)> = None;
         loop {
             let error = match self.call_with(node, request.clone(), payload.clone()).await {
                 Err(error) if matches!(error.retry, Retry::Here { .. } | Retry::Leader) => error,
                 answered => return answered,
             };
             if effects.has_passed(deadline) || self.is_stopping() {
-                return Err(error);
+                // A follower only names the leader, which has said why it refuses.
+                let of_leader = refused.filter(|(by, _)| error.leader() == Some(*by));
+                return Err(of_leader.map_or(error, |(_, reason)| reason));
+            }
+            if matches!(error.retry, Retry::Here { .. }) {
+                refused = Some((node, error.clone()));
             }
             // Two nodes may name each other during an election.
             if is_hinted || error.leader().is_none() {

@@ -5,8 +5,8 @@
 //!   commands continue, so that trims and deletions can free space.
 //! - A leader with a full disk refuses appends too, because it could not apply them. It transfers
 //!   its groups to voters with free disk space.
-//! - Meanwhile readers may store only [`POSITION_BYTES_MAX`] of offsets and cursors. The rest of the disk reserve
-//!   is for trims, the ends of transactions, and the next start.
+//! - Meanwhile clients may store only [`STATE_BYTES_MAX`] of offsets, cursors, members and new transactions. The
+//!   rest of the disk reserve is for trims, the ends of transactions, and the next start.
 //! - Appends continue automatically once there is free disk space.
 //!
 //! Each node checks its own disk about every second (`super::threads::checkpointer`). While the
@@ -24,14 +24,14 @@ use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::{NodeId, ReplicaId};
 
 use crate::core::{GroupStatus, Members};
-use crate::entry::{Command, ConsumerCommand, LogCommand};
+use crate::entry::{Command, ConsumerCommand, LogCommand, TransactionCommand};
 
 /// Interval between two notices.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 /// A notice expires after this time.
 const NOTICE_VALID: Duration = Duration::from_secs(5);
-/// What one leader accepts of the positions of readers, until no disk is full any more.
-const POSITION_BYTES_MAX: usize = 4 << 20;
+/// What one leader accepts of the state of clients, until no disk is full any more.
+const STATE_BYTES_MAX: usize = 4 << 20;
 /// About what the raft log adds to each entry.
 const ENTRY_BYTES: usize = 64;
 
@@ -52,8 +52,8 @@ struct Known {
     notified_at: Option<Duration>,
     /// When the last notice of each other node arrived.
     others: BTreeMap<NodeId, Duration>,
-    /// The used part of [`POSITION_BYTES_MAX`].
-    position_bytes: usize,
+    /// The used part of [`STATE_BYTES_MAX`].
+    state_bytes: usize,
 }
 
 impl FullDisks {
@@ -69,7 +69,7 @@ impl FullDisks {
         let any_full = known.this_node || !known.others.is_empty();
         self.any_full.store(any_full, Ordering::Relaxed);
         if !any_full {
-            known.position_bytes = 0;
+            known.state_bytes = 0;
         }
         known
     }
@@ -118,17 +118,17 @@ impl FullDisks {
         led.is_some_and(|status| self.is_full(self.here) || !self.has_majority(&status.members))
     }
 
-    /// Whether an entry of `bytes` with positions of readers may be proposed. Counts it if the group refuses appends.
-    pub(super) fn admits_positions(&self, status: Option<&GroupStatus>, bytes: usize) -> bool {
+    /// Whether an entry of `bytes` with state of clients may be proposed. Counts it if the group refuses appends.
+    pub(super) fn admits_state(&self, status: Option<&GroupStatus>, bytes: usize) -> bool {
         if !self.refuses(status) {
             return true;
         }
         let mut known = self.known();
         let cost = bytes.saturating_add(ENTRY_BYTES);
         // Large entries leave space for small ones.
-        let fits = cost <= POSITION_BYTES_MAX.saturating_sub(known.position_bytes) / 8;
+        let fits = cost <= STATE_BYTES_MAX.saturating_sub(known.state_bytes) / 8;
         if fits {
-            known.position_bytes += cost;
+            known.state_bytes += cost;
         }
         fits
     }
@@ -159,12 +159,17 @@ impl FullDisks {
     }
 }
 
-/// Whether the command stores positions of readers.
-pub(super) const fn has_positions(command: &Command) -> bool {
+/// Whether the command stores state of a client, and helps to free no space.
+pub(super) const fn has_client_state(command: &Command) -> bool {
     matches!(
         command,
-        Command::Consumers { command: ConsumerCommand::Commit { .. } | ConsumerCommand::Stage { .. }, .. }
-            | Command::Log { command: LogCommand::SetCursor { .. }, .. }
+        Command::Consumers {
+            command: ConsumerCommand::Commit { .. }
+                | ConsumerCommand::Stage { .. }
+                | ConsumerCommand::SetMembers { .. },
+            ..
+        } | Command::Log { command: LogCommand::SetCursor { .. }, .. }
+            | Command::Transactions(TransactionCommand::Init { .. } | TransactionCommand::Join { .. })
     )
 }
 

@@ -37,7 +37,7 @@ use super::events::outbox::Outbox;
 use super::executor::watchdog::{Pace, Watchdog};
 use super::executor::{Executor, Job};
 use super::founding::Founding;
-use super::full_disks::{FullDisks, has_positions};
+use super::full_disks::{FullDisks, has_client_state};
 use super::snapshots::SnapshotManager;
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::combining_queue::NotTaken;
@@ -200,7 +200,7 @@ impl NodeHandle {
         }
         let shared = Arc::clone(&self.shared);
         let begun = shared.clock.now();
-        let is_of_reader = has_positions(&command);
+        let is_of_client = has_client_state(&command);
         let too_new = versions::refuse_new(&command, || self.catalogue());
         let (context, data) = entry::encode(command);
         let bytes = data.len();
@@ -216,9 +216,7 @@ impl NodeHandle {
             Some(_) if *admission == Admission::Open => {
                 shared.waiters.admit(group, begun).map(|()| *admission = Admission::Admitted)
             }
-            None if is_of_reader
-                && !shared.full_disks.admits_positions(self.status(group).as_deref(), size) =>
-            {
+            None if is_of_client && !shared.full_disks.admits_state(self.status(group).as_deref(), size) => {
                 Err(ProposeError::DiskFull { group })
             }
             Some(_) | None => Ok(()),

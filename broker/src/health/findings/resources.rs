@@ -68,7 +68,10 @@ fn disk(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     let refused = survey.logs_on(&survey.groups.iter().filter(refuses).map(|group| group.group).collect());
     let (level, risk) = match refused.is_empty() {
         true => (Level::Degraded, "No record is lost. A node with a full disk takes no new ones."),
-        false => (Level::Unavailable, "No record is lost, but these partitions refuse new ones."),
+        false => (
+            Level::Unavailable,
+            "No record is lost, but these partitions refuse new ones. Commits of offsets may stop too.",
+        ),
     };
     let next = person(
         "Enlarge the disk, or free space: `tidelog channel list` shows the sizes, and `tidelog channel configure` sets \

@@ -100,7 +100,7 @@ fn notices_are_repeated_while_the_disk_is_full() {
 #[test]
 fn positions_of_readers_get_only_a_part_of_the_reserve() {
     let (disks, _, status) = leader_of(1);
-    let admitted = |bytes: usize| (0..100).filter(|_| disks.admits_positions(Some(&status), bytes)).count();
+    let admitted = |bytes: usize| (0..100).filter(|_| disks.admits_state(Some(&status), bytes)).count();
     for _ in 0..2 {
         assert_eq!(admitted(400_000), 100);
         disks.set_full(true);

@@ -126,6 +126,7 @@ fn a_commit_that_was_decided_before_the_loss_of_a_participant_completes() {
     });
 }
 
+/// Regression: a forwarded request ended with the "not the leader" of a follower, which hid the refusal of the leader.
 #[test]
 fn a_principal_at_its_share_of_producers_is_refused_and_named_in_a_notice() {
     use tidelog_consensus::apply::TableSizes;

@@ -170,6 +170,9 @@ fn an_empty_node_waits_while_its_volume_has_the_only_intact_copy_of_a_record() {
             }
             let volume = cluster.reboot_empty(2).await;
             if damaged.len() == 2 {
+                // Regression: the removal of a node did not look for damage either.
+                let refused = cluster.broker(0).drain_node(NodeId(2), false).await.unwrap_err().to_string();
+                assert!(refused.contains("the only intact copy"), "{refused}");
                 cluster.expect_waiting(2, &Orders { group, log, voters: vec![0, 1, 2], other: 0 }).await;
                 cluster.reboot(2, volume, cluster.usual_start()).await;
             }

@@ -135,7 +135,7 @@ pub(crate) struct RemoveNode {
     /// Cancels the removal. The node stays and gets its replicas back.
     #[arg(long)]
     pub(crate) cancel: bool,
-    /// Removes the node even if the cluster then no longer survives the loss of a zone.
+    /// Removes the node even if the cluster then no longer survives the loss of a zone, or keeps only damaged copies.
     #[arg(long, conflicts_with = "cancel")]
     pub(crate) force: bool,
     #[command(flatten)]
