@@ -372,10 +372,11 @@ async fn a_restart_never_forces_the_replacement_of_a_directory() {
 async fn a_repeated_addition_never_forces_the_replacement_of_a_directory() {
     let (dir, ports) = (folder(), Ports::reserve());
     Layout::make(dir.path(), single_node(&ports)).unwrap();
-    for is_first in [true, false] {
+    for starts in [1, 2] {
         let added = super::change::add_node(dir.path(), NodeId(1), FAILING_SERVER.as_ref(), 20);
         let error = added.await.unwrap_err().to_string();
-        assert_eq!((error.contains("--peers"), error.contains("--join")), (true, is_first), "{error}");
+        // The error quotes the arguments of all starts.
+        assert_eq!(["--peers", "--join"].map(|flag| error.matches(flag).count()), [starts, 1], "{error}");
     }
 }
 
