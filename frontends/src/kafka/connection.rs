@@ -380,10 +380,8 @@ async fn read_requests<R: Socket>(
     let limits = client.shared.settings.limits;
     let mut finishing = client.shared.finishing.subscribe();
     let threads = client.shared.threads.of(client.broker.limited_client());
-    // All other principals have only a share of the connections.
-    let is_crowded = || {
-        client.broker.limited_client().is_none() && client.shared.connections.free() <= limits.connections / 4
-    };
+    let is_crowded = || client.shared.connections.free() <= limits.connections / 4;
+    let is_crowded = client.broker.limited_client().is_none().then_some(is_crowded);
     // Fails if the answers have ended, which reports the reason. Nobody else sends, so the slot stays free.
     while queue.reserve().await.is_ok() {
         let begun = tokio::select! {

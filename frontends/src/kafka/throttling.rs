@@ -39,7 +39,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// So long after its timeout, a waiting request ends its connection. Otherwise each repetition would leave one open.
 const OVERDUE_MAX: Duration = Duration::from_secs(60);
-/// Longest wait of a request with `acks=0`. The client's system soon discards what a closed socket has not sent.
+/// Longest wait of an administrator's request with `acks=0`. The client's system soon discards what a closed socket has not sent.
 const UNANSWERED_HOLD_MAX: Duration = Duration::from_secs(60);
 /// How often such a request checks whether the node needs its connection.
 const CROWDED_INTERVAL: Duration = Duration::from_millis(100);
@@ -97,13 +97,14 @@ impl Throttle {
     }
 
     /// Waits until the quota allows the request of `bytes` whose size was just read. `begin_answer` sends the first byte
-    /// of its answer. `is_crowded` says whether the node needs the place of the connection.
+    /// of its answer. `is_crowded` says whether the node needs the place of the connection. It is `None` for a
+    /// principal that has only a share of the places. Only a stop lets such a one exceed its quota.
     pub(super) async fn admit<R: Socket>(
         &mut self,
         meter: &Meter,
         (read, bytes): (&mut FrameReader<R>, usize),
         begin_answer: impl Future<Output = Result<(), End>>,
-        is_crowded: impl Fn() -> bool,
+        is_crowded: Option<impl Fn() -> bool>,
     ) -> Result<Admission, End> {
         if !meter.has_quotas() {
             return Ok(Admission::Free);
@@ -155,9 +156,12 @@ impl Throttle {
 }
 
 /// Completes when a request with `acks=0` cannot wait any longer.
-async fn released(draining: &mut watch::Receiver<bool>, is_crowded: impl Fn() -> bool) {
+async fn released(draining: &mut watch::Receiver<bool>, is_crowded: Option<impl Fn() -> bool>) {
     let arrived = Instant::now();
-    while arrived.elapsed() < UNANSWERED_HOLD_MAX && !is_crowded() {
+    while is_crowded
+        .as_ref()
+        .is_none_or(|is_crowded| arrived.elapsed() < UNANSWERED_HOLD_MAX && !is_crowded())
+    {
         if timeout(CROWDED_INTERVAL, draining.wait_for(|draining| *draining)).await.is_ok() {
             return;
         }
@@ -281,18 +285,22 @@ mod tests {
         let meter = Meter::new(own.serve_as(Principal::Anonymous));
         let _debt = meter.admit_produce(None, 1 << 20).await;
         let frame = encode_request(9, 7, None, &Request::Produce(ProduceRequest::default()));
-        let admit = async |is_crowded: bool| {
+        let admit = async |is_crowded: Option<bool>| {
+            let is_crowded = is_crowded.map(|is_crowded| move || is_crowded);
             let mut read = FrameReader::new(&frame[4..], TIMEOUT_DEFAULT);
             let mut throttle = Throttle::new(watch::Sender::new(false));
-            throttle.admit(&meter, (&mut read, frame.len() - 4), async { Ok(()) }, || is_crowded).await
+            throttle.admit(&meter, (&mut read, frame.len() - 4), async { Ok(()) }, is_crowded).await
         };
-        assert!(matches!(admit(true).now_or_never(), Some(Ok(Admission::Released))));
-        let mut waiting = Box::pin(admit(false));
+        assert!(matches!(admit(Some(true)).now_or_never(), Some(Ok(Admission::Released))));
+        let mut waiting = Box::pin(admit(Some(false)));
+        let mut of_tenant = Box::pin(admit(None));
+        assert!((&mut of_tenant).now_or_never().is_none());
         assert!((&mut waiting).now_or_never().is_none());
         tokio::time::pause();
         tokio::time::advance(UNANSWERED_HOLD_MAX).await;
         tokio::time::resume();
         assert!(matches!(waiting.await, Ok(Admission::Released)));
+        assert!(of_tenant.now_or_never().is_none(), "each further connection would raise its rate");
     }
 
     /// Regression: the first request of a connection was dropped after a long wait for memory, also with `acks=0`.
