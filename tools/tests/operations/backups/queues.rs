@@ -189,6 +189,8 @@ async fn a_backup_keeps_the_jobs_that_workers_finish_after_it() {
     cluster.json(&["backup", "delete", "deleted"]);
     let has_second_segment = || !objects(store.path(), &format!("/logs/1/0/{:020}-0000", 5)).is_empty();
     assert!(has_second_segment());
+    // The newest segment of a log stays.
+    cluster.send("jobs", &records(10..11));
     accept(&client, "senders", "jobs", 10).await;
     cluster.wait_for(&["status"], "retention reaches the archive", |_| !has_second_segment());
 
