@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tidelog_archive::{Archive, ArchiveId, remote};
 use tidelog_client::{Client, ClientOptions, DEAD_LETTER_CHANNEL, Profile, WorkerOptions};
 use tidelog_wire::ids::Offset;
 
@@ -218,14 +219,14 @@ async fn a_copy_keeps_finished_jobs_if_its_source_does() {
 /// Regression: the source had removed jobs after its last checkpoint, and the result did not say which group skips them.
 #[tokio::test]
 async fn a_restore_names_the_jobs_that_were_removed_after_the_checkpoint_of_their_queue() {
-    let (old, store, url) = archived_cluster();
+    let (old, _store, url) = archived_cluster();
     old.create("jobs", &[]);
     old.send("jobs", &records(0..10));
     subscribe(&client_of(&old), "senders", "jobs", 2).await;
-    old.json(&["backup"]);
+    let log = client_of(&old).log("jobs", 0).await.unwrap();
+    let id: ArchiveId = old.json(&["backup"])["cluster"].as_str().unwrap().parse().unwrap();
     drop(old);
-    let recorded = objects(store.path(), "/logs/")[0].with_file_name(format!("{:020}.start", 10));
-    std::fs::write(recorded, "Retention or a trim has removed the records below this offset.\n").unwrap();
+    Archive::new(remote::open(&url).unwrap(), id).record_start(log, Offset(10), &[]).await.unwrap();
 
     let restored = Cluster::of(1).json(&["restore", "--from", &url]);
     assert!(has_line(&restored, "queue_notes", &["senders", "jobs 2..10"]), "{restored}");
