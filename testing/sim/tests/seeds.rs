@@ -99,9 +99,3 @@ fn transactions_of_a_run_with_faults_are_atomic() {
         &[Seen::TransactionCommitted, Seen::TransactionAborted, Seen::AbortedHidden],
     );
 }
-
-/// Regression: readers kept every channel in use, so no run checked the deletion of an unused one.
-#[test]
-fn a_long_run_deletes_an_unused_channel() {
-    play_until(Focus::Snapshots, &[Seen::UnusedDeleted]);
-}

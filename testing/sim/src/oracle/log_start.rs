@@ -157,9 +157,13 @@ impl LogStart {
             (log.expired, log.compactable) = (log.expired.max(expired.unwrap_or_default()), compactable);
         }
         let unused: Vec<_> = self.uses.keys().copied().filter(|known| self.is_unused(*known, now)).collect();
-        self.deletable.extend(unused);
         let before = self.policies.clone();
         self.policies.change(subject, set, reset);
+        let limit =
+            |policies: &Policies, known: Generation| policies.of(known).limit(Setting::DeleteUnusedMs);
+        let policies = &self.policies;
+        self.deletable
+            .extend(unused.into_iter().filter(|known| limit(&before, *known) != limit(policies, *known)));
         let differs = |id: &LogId| before.of(id.generation) != self.policies.of(id.generation);
         self.seen.add(Seen::SettingChanged, u64::from(self.logs.keys().any(differs)));
     }

@@ -113,3 +113,16 @@ fn a_channel_is_deleted_only_on_request_or_without_use() {
     asked.asked_to_delete(LOG.generation);
     assert!(asked.deleted(LOG.generation, TimestampMs(9_000)).is_ok());
 }
+
+/// Regression: any change of a setting excused the deletion of all channels that were unused then. The cluster records
+/// each use as a setting, so most deletions were neither checked nor counted.
+#[test]
+fn only_a_change_of_its_limit_excuses_the_late_deletion_of_an_unused_channel() {
+    for (prefix, is_excused) in [("other.", false), ("logs.", true)] {
+        let mut checker = channel(&[]);
+        set_default(&mut checker, "", (Setting::DeleteUnusedMs, 300_000), 9_000);
+        set_default(&mut checker, prefix, (Setting::DeleteUnusedMs, -1), 310_000);
+        checker.used(LOG.generation, TimestampMs(320_000));
+        assert_eq!(checker.deleted(LOG.generation, TimestampMs(340_000)).is_ok(), is_excused, "{prefix}");
+    }
+}
