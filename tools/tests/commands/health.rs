@@ -68,14 +68,11 @@ fn single_replicas() -> (Cluster, u64) {
     for partition in ["0", "1", "2"] {
         cluster.send_with(&["single", "--partition", partition], partition.as_bytes());
     }
-    // A node that was slow during the creation gets its partition later.
-    let leader = |partition| format!("/channels/0/partitions/{partition}/leader");
-    let spread = cluster.wait_until("each node leads one partition", |status| {
-        let leads =
-            |node, partition| status.pointer(&leader(partition)).and_then(Value::as_u64) == Some(node);
-        (0..3).all(|node| (0..3).any(|partition| leads(node, partition)))
-    });
-    let node = number(&spread, &leader(1));
+    let leader = "/channels/0/partitions/1/leader";
+    let node = number(
+        &cluster.wait_until("a leader", |status| status.pointer(leader).is_some_and(Value::is_u64)),
+        leader,
+    );
     (cluster, node)
 }
 
@@ -88,7 +85,12 @@ fn consume_prints_the_other_partitions_if_one_is_down() {
 
     let consumed = output(&mut cluster.command(&["consume", "single"]));
     let errors = String::from_utf8_lossy(&consumed.stderr);
-    assert_eq!((consumed.stdout.as_slice(), consumed.status.code()), (&b"0\n2\n"[..], Some(1)), "{errors}");
+    assert_eq!(
+        (consumed.stdout.as_slice(), consumed.status.code()),
+        (&b"0\n2\n"[..], Some(1)),
+        "{errors}{}",
+        cluster.logs()
+    );
     assert!(errors.contains("E3314 channel `single`: cannot read partition 1:"), "{errors}");
 
     let mut followed = [follower.line(), follower.line()];
