@@ -155,7 +155,7 @@ impl Profile {
     }
 
     /// The last log lines of all nodes, for a test that fails.
-    pub(super) fn logs(&self) -> String {
+    pub(crate) fn logs(&self) -> String {
         let dir = self.0.parent().unwrap_or(Path::new("."));
         let log = |node: u64| {
             let log = std::fs::read_to_string(dir.join(format!("node-{node}/log"))).unwrap_or_default();
