@@ -38,6 +38,8 @@ pub(crate) const ASKED_MAX: usize = 16;
 const CHANNELS_MAX: usize = 10_000;
 /// How long to wait for a more complete answer after an incomplete one.
 const BETTER: Duration = Duration::from_millis(40);
+/// The same, while no replica of a partition has answered. A distant node may first need a handshake.
+const BETTER_OF_REPLICA: Duration = Duration::from_millis(600);
 /// Longest gap between two packets of a late fetch answer.
 const STALL: Duration = Duration::from_secs(1);
 /// Longest time that a late fetch answer may take in total after its deadline. Nodes disconnect
@@ -119,6 +121,17 @@ impl View {
 
     fn is_suspect(&self, node: NodeId) -> bool {
         self.suspects.get(&node).is_some_and(|until| *until > Instant::now())
+    }
+
+    /// How long after the first answer to wait for the `silent` nodes. Only the replicas of a partition know its leader.
+    fn wait_for_better(&self, info: &MetadataInfo, silent: &BTreeSet<NodeId>) -> Duration {
+        let is_unheard = |partition: &PartitionInfo| {
+            partition.leader.is_none()
+                && partition.replicas.iter().all(|node| silent.contains(node))
+                && partition.replicas.iter().any(|node| !self.is_suspect(*node))
+        };
+        let mut partitions = info.channels.iter().flat_map(|channel| &channel.partitions);
+        if partitions.any(is_unheard) { BETTER_OF_REPLICA } else { BETTER }
     }
 
     /// Whether `info` contains all requested channels, and for each partition a leader that is not
@@ -253,7 +266,7 @@ impl Cluster {
         let names = channels.as_deref().unwrap_or_default();
         let (mut tried, mut untrusted) = (Vec::new(), Vec::new());
         let (mut fatal, mut best) = (None, None::<MetadataInfo>);
-        let mut until = deadline;
+        let (mut until, mut first) = (deadline, None);
         while let Ok(Some(joined)) = tokio::time::timeout_at(until, asked.join_next()).await {
             let (is_expected, node, answer) = joined
                 .unwrap_or_else(|error| (false, None, Err(CallError::Sent { reason: error.to_string() })));
@@ -266,11 +279,12 @@ impl Cluster {
                         None => info,
                     };
                     let complete = self.view().is_complete(&info, names);
+                    let wait = self.view().wait_for_better(&info, &silent);
                     best = Some(info);
                     if complete {
                         break;
                     }
-                    until = until.min(Instant::now() + BETTER);
+                    until = deadline.min(*first.get_or_insert_with(Instant::now) + wait);
                 }
                 Err(CallError::Fatal(error)) => fatal = Some(*error),
                 Err(CallError::Untrusted { reason }) => untrusted.push(reason),

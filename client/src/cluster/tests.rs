@@ -71,3 +71,16 @@ async fn the_batch_limit_of_the_nodes_holds_while_none_is_linked() {
     assert!(!cluster.is_linked());
     assert_eq!(u32::try_from(cluster.batch_bytes_max()), Ok(link.welcome.limits.batch_bytes_max));
 }
+
+/// Regression: a node without a replica answered first. The client gave up its handshake with the only replica after 40 ms,
+/// again and again, and said that nobody led the partition.
+#[test]
+fn a_slow_replica_gets_time_to_name_its_leader() {
+    let (mut view, mut info) = (View::default(), metadata(&[None]));
+    info.channels[0].partitions[0].replicas = vec![NodeId(1), NodeId(2)];
+    let both = BTreeSet::from([NodeId(1), NodeId(2)]);
+    assert_eq!(view.wait_for_better(&info, &both), BETTER_OF_REPLICA);
+    assert_eq!(view.wait_for_better(&info, &BTreeSet::from([NodeId(2)])), BETTER, "an election");
+    view.suspects.extend(both.iter().map(|node| (*node, Instant::now() + 100 * SUSPECT)));
+    assert_eq!(view.wait_for_better(&info, &both), BETTER, "both are down");
+}
