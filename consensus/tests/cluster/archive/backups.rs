@@ -7,7 +7,7 @@ use tidelog_wire::protocol::{HOLD_MAX, Holder, LogStarts};
 use super::*;
 
 const TOKEN: u64 = 7;
-/// A backup with a shorter life could be deleted before it has read its own manifest back.
+/// A backup that expires sooner could be deleted before it has read its own manifest back.
 const MOMENT_MS: u64 = 20_000;
 const DAY: Duration = Duration::from_secs(86_400);
 
