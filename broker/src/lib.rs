@@ -194,6 +194,8 @@ struct Shared {
     verifying: Turns,
     archive_reads: Turns,
     append_shares: records::shares::AppendShares,
+    /// Only for the verdict. Each home checks this share itself.
+    transactional_ids: Arc<Budget>,
     channel_shares: channels::shares::ChannelShares,
     group_shares: groups::coordinator::shares::GroupShares,
     transaction_shares: transactions::shares::TransactionShares,
@@ -253,6 +255,11 @@ impl Broker {
             verifying: Turns::new(1),
             archive_reads: Turns::with_share(ARCHIVE_READS_MAX, ARCHIVE_READS_MAX / 4),
             append_shares: records::shares::AppendShares::new(&health),
+            transactional_ids: health.budget(
+                "further transactional ids in one raft group",
+                0,
+                "Find the applications with ever new ids with `tidelog transaction list --all`, and give them stable ids.",
+            ),
             channel_shares: channels::shares::ChannelShares::new(&health),
             group_shares: groups::coordinator::shares::GroupShares::new(&health),
             transaction_shares: transactions::shares::TransactionShares::new(&health),

@@ -116,7 +116,11 @@ impl<'a> Transactions<'a> {
         let spare = if is_known { None } else { Some(coordinator.mint(deadline).await?) };
         let (owner, time) = (self.client.limited_client().cloned(), coordinator.node.stamp(home)?);
         let init = TransactionCommand::Init { id: id.to_owned(), owner, named, timeout_ms, spare, time };
-        let (producer, _) = coordinator.decide((home, id), (init, Cause::Fenced), deadline).await?;
+        let decided = coordinator.decide((home, id), (init, Cause::Fenced), deadline).await;
+        if matches!(decided, Err(BrokerError::Transaction(TransactionRefusal::TooManyIds))) {
+            self.client.shared.transactional_ids.note_refused(self.client.limited_client().cloned(), 0);
+        }
+        let (producer, _) = decided?;
         coordinator.settle(home, id, deadline).await.map(|()| producer)
     }
 

@@ -150,6 +150,23 @@ fn a_principal_at_its_share_of_producers_is_refused_and_named_in_a_notice() {
     });
 }
 
+/// Regression: other tenants had filled the table of ids. A new producer never started, and the verdict did not say why.
+#[test]
+fn a_refused_transactional_id_is_in_the_verdict() {
+    use tidelog_consensus::apply::TableSizes;
+    let _sizes = TableSizes { id_bytes_max: 1, ..TableSizes::REAL }.simulate();
+    Cluster::new(1).play(async |cluster| {
+        cluster.begin_upgraded().await;
+        let refused = cluster.broker(1).transactions().init(ID, 600_000, None).await;
+        assert!(
+            matches!(refused, Err(BrokerError::Transaction(TransactionRefusal::TooManyIds))),
+            "{refused:?}"
+        );
+        let health = cluster.verdict(0, &[protocol::FindingKind::LimitNear]).await;
+        assert!(health.findings[0].summary.contains("transactional ids"), "{health:?}");
+    });
+}
+
 /// Regression: only the leader described the producers of a partition. Kafka's tool that finds hanging transactions asks
 /// one node about all of its replicas, so it failed.
 #[test]
