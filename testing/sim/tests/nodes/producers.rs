@@ -157,7 +157,12 @@ fn a_refused_transactional_id_is_in_the_verdict() {
     let _sizes = TableSizes { id_bytes_max: 1, ..TableSizes::REAL }.simulate();
     Cluster::new(1).play(async |cluster| {
         cluster.begin_upgraded().await;
-        let refused = cluster.broker(1).transactions().init(ID, 600_000, None).await;
+        let (principal, resource) = ("user:ann".parse().unwrap(), "transaction:bank".parse().unwrap());
+        let acl = Acl { principal, resource, operations: [Operation::Write].into_iter().collect() };
+        cluster.broker(0).access(AccessRequest::Allow(acl)).await.unwrap();
+        cluster.wait("the leader knows the rule", |all| all.node(1).catalogue().rules().count() > 0).await;
+        let ann = cluster.broker(1).serve_as(Principal::User("ann".to_owned()));
+        let refused = ann.transactions().init(ID, 600_000, None).await;
         assert!(
             matches!(refused, Err(BrokerError::Transaction(TransactionRefusal::TooManyIds))),
             "{refused:?}"
