@@ -31,10 +31,14 @@
 //!
 //! Keys are compared by a hash of 128 bits.
 //!
+//! Damage stops a run. If the other replicas have other files by then, a [`Merge`] repairs it.
+//!
 //! Not here: when a log is compacted, and how fast (`consensus`).
 
+mod copy;
 mod frames;
 mod keys;
+mod merging;
 mod outcomes;
 mod output;
 mod replacing;
@@ -49,8 +53,10 @@ use tidelog_wire::records::RetainError;
 
 use super::error::{LogError, ReadError};
 use super::reading::reader::LogReader;
+pub use copy::{FetchedCopy, ServedCopy};
 use frames::Frames;
 use keys::Keys;
+pub use merging::{Merge, MergedSegment};
 use outcomes::Lookup;
 use rewriting::{Rewriting, Rules};
 

@@ -63,6 +63,17 @@ impl Damage {
         });
     }
 
+    /// Removes everything within `offsets`, and returns it.
+    pub(crate) fn forget(&mut self, offsets: &Range<Offset>) -> Vec<Range<Offset>> {
+        let mut forgotten = Self::default();
+        for known in std::mem::take(&mut self.ranges) {
+            self.mark(known.start..known.end.min(offsets.start));
+            forgotten.mark(known.start.max(offsets.start)..known.end.min(offsets.end));
+            self.mark(known.start.max(offsets.end)..known.end);
+        }
+        forgotten.ranges
+    }
+
     pub(crate) fn ranges(&self) -> Vec<Range<Offset>> {
         self.ranges.clone()
     }

@@ -26,6 +26,7 @@ use std::io::{self, ErrorKind};
 
 use tidelog_wire::ids::{Chain, Offset, TimestampMs};
 
+use super::compaction::{CompactionError, ServedCopy};
 use super::error::{LogError, ReadError};
 use super::recovery::actions::Recovery;
 use super::recovery::files::Listed;
@@ -293,6 +294,10 @@ impl Session for LogShared {
         }
         self.inspect(&segment)?;
         Ok(true)
+    }
+
+    fn serve_copy(&self, at: Offset) -> Result<Option<ServedCopy>, CompactionError> {
+        ServedCopy::open(self, at)
     }
 
     fn inspect_all(&self) -> Result<(), ReadError> {

@@ -13,6 +13,7 @@ use std::fmt;
 
 use tidelog_wire::ids::{LogId, Offset, Partition};
 
+use super::compaction::{CompactionError, ServedCopy};
 use super::error::ReadError;
 use crate::invariants::{BrokenLog, Contradiction};
 use crate::locks::atomic::{AtomicU64, Ordering};
@@ -37,6 +38,9 @@ pub(crate) trait Session: fmt::Debug + Send + Sync {
     /// Skips segments that are unsynced or known to be damaged. Returns whether the segment was
     /// checked.
     fn inspect_again(&self, base: Offset) -> Result<bool, ReadError>;
+
+    /// Opens the sealed segment that contains `at` for a merge on another replica.
+    fn serve_copy(&self, at: Offset) -> Result<Option<ServedCopy>, CompactionError>;
 }
 
 /// How the session of a log ended. All of its handles are invalid.

@@ -305,6 +305,11 @@ impl LogShared {
         self.damage.lock().unwrap_or_else(PoisonError::into_inner).ranges()
     }
 
+    /// Forgets the damage in offsets that have a new file, and returns it.
+    pub(crate) fn forget_damage(&self, offsets: &Range<Offset>) -> Vec<Range<Offset>> {
+        self.damage.lock().unwrap_or_else(PoisonError::into_inner).forget(offsets)
+    }
+
     pub(crate) fn forget_damage_of_removed_segments(&self) {
         let first = self.view().first_kept();
         self.damage.lock().unwrap_or_else(PoisonError::into_inner).forget_below(first);

@@ -21,6 +21,7 @@ use tidelog_wire::lengths::narrow;
 use super::engine::Engine;
 use crate::checkpoint::LogState;
 use crate::locks::Arc;
+use crate::log::compaction::{CompactionError, ServedCopy};
 use crate::log::{LogError, ReadError};
 use crate::segment::digest::Digest;
 use crate::segment::sealed::load_sealed;
@@ -135,6 +136,15 @@ impl Engine {
     pub fn sealed_segment(&self, log: LogId, base: Offset) -> Result<Option<SealedAndOpen>, LogError> {
         let file = self.open_read(&self.segment_path(log, base))?;
         Ok(self.sealed_file(log, base)?.map(|segment| (segment, file)))
+    }
+
+    /// Opens the segment that contains `at` for a [merge](crate::log::compaction::Merge) on another replica. `None` if
+    /// the log is not open, or if its kept checkpoints do not have that segment as a sealed one.
+    ///
+    /// # Errors
+    /// [`CompactionError::Read`]: the file cannot be opened, or its header is damaged.
+    pub fn serve_copy(&self, log: LogId, at: Offset) -> Result<Option<ServedCopy>, CompactionError> {
+        self.core.sessions.latest(log).map_or(Ok(None), |shared| shared.serve_copy(at))
     }
 
     fn active_file(&self, log: LogId, base: Offset, state: &LogState) -> Result<SegmentFile, LogError> {

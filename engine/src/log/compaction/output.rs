@@ -49,6 +49,8 @@ pub(super) struct Output {
     file: FileState,
     /// Bytes that were written to the file.
     written: u64,
+    /// Whether a frame lacks records.
+    lacks_records: bool,
 }
 
 #[derive(Debug)]
@@ -74,7 +76,12 @@ impl Output {
             gap: None,
             file: FileState::Same,
             written: 0,
+            lacks_records: false,
         }
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
     }
 
     pub(super) const fn written(&self) -> u64 {
@@ -105,18 +112,11 @@ impl Output {
         if !matches!(self.file, FileState::Same) {
             return Ok(());
         }
-        let file = self.create().map_err(|error| self.failed("create the compacted segment", error))?;
+        let file = create_anew(self.storage.as_ref(), &self.path)
+            .map_err(|error| self.failed("create the compacted segment", error))?;
         let left = FIRST_FRAME.get()..self.summary.end_position.get();
         self.file = FileState::Open { file, left, pending: Vec::new() };
         Ok(())
-    }
-
-    fn create(&self) -> io::Result<Arc<dyn File>> {
-        match self.storage.remove(&self.path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
-        self.storage.open(&self.path, OpenMode::CreateNew)
     }
 
     /// Copies up to `bytes_max` bytes that come before the first change. Returns how many there were.
@@ -156,6 +156,7 @@ impl Output {
         let header = header.sealed(position, batch.get(..PREFIX_BYTES).unwrap_or_default());
         self.summary.take(&Walked { position, header, batch: StoredBatch::decode(batch) });
         self.digest = self.digest.with(&header);
+        self.lacks_records |= header.kind == COMPACTED;
         if let FileState::Open { pending, .. } = &mut self.file {
             pending.extend_from_slice(&header.encode());
             pending.extend_from_slice(batch);
@@ -185,11 +186,18 @@ impl Output {
         if matches!(self.file, FileState::Same) {
             return Ok(None);
         }
+        self.finish_as(header, false)?;
+        Ok(Some(&self.path))
+    }
+
+    /// Completes and syncs the file. It gets no digest if it `is_original`, or if it has all records.
+    pub(super) fn finish_as(&mut self, header: &SegmentHeader, is_original: bool) -> Result<(), LogError> {
         self.close_gap()?;
         self.write()?;
         if let FileState::Open { file, left, .. } = &self.file {
             debug_assert!(left.is_empty(), "the frames before the first change are copied");
-            let header = SegmentHeader { digest: Some(self.digest), ..*header };
+            let digest = (self.lacks_records && !is_original).then_some(self.digest);
+            let header = SegmentHeader { digest, ..*header };
             let seal = self.summary.seal_bytes(self.tag);
             let completed = file
                 .write_at(self.summary.end_position, &[&seal])
@@ -198,7 +206,7 @@ impl Output {
             completed.map_err(|error| self.failed("complete the compacted segment", error))?;
             self.file = FileState::Complete;
         }
-        Ok(Some(&self.path))
+        Ok(())
     }
 
     /// The file has another name now.
@@ -209,6 +217,15 @@ impl Output {
     fn failed(&self, action: &'static str, source: io::Error) -> LogError {
         LogError::Io { path: self.path.clone(), action, source }
     }
+}
+
+/// Creates an empty file, also if an earlier attempt has left one.
+pub(super) fn create_anew(storage: &dyn Storage, path: &Path) -> io::Result<Arc<dyn File>> {
+    match storage.remove(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        Ok(()) | Err(_) => {}
+    }
+    storage.open(path, OpenMode::CreateNew)
 }
 
 impl Drop for Output {

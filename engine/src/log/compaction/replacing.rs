@@ -6,6 +6,7 @@
 //! Nobody may open, close or remove the log meanwhile. Otherwise the file could replace one that was just
 //! fetched from another replica.
 
+use std::ops::Range;
 use std::path::Path;
 
 use tidelog_wire::ids::Offset;
@@ -14,7 +15,11 @@ use crate::locks::Arc;
 use crate::log::error::LogError;
 use crate::log::segments::{Inspection, Segment};
 use crate::log::shared::LogShared;
+use crate::segment::file_name;
 use crate::storage::open_files::OpenSegment;
+
+/// A segment and its open file.
+pub(super) type Old = (Arc<Segment>, Arc<OpenSegment>);
 
 /// Whether a segment was replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,18 +32,18 @@ pub(super) enum Replaced {
 }
 
 impl LogShared {
-    /// Replaces `segment`, which ends at `end`, by the complete and synced file `from`. Durable on return. `old`
-    /// is its open file.
+    /// Replaces the segment with these offsets by the complete and synced file `from`. Durable on return. `old`
+    /// is `None` if its file is lost.
     ///
     /// # Errors
     /// [`LogError::Io`]: the log has the old segment or the new one.
     pub(super) fn replace_segment(
         &self,
-        (segment, old): (&Arc<Segment>, Arc<OpenSegment>),
-        end: Offset,
+        Range { start: base, end }: Range<Offset>,
+        old: Option<Old>,
         from: &Path,
     ) -> Result<Replaced, LogError> {
-        let (base, path) = (segment.base, segment.path());
+        let path = self.path.join(file_name(base));
         let _mending = self.mending();
         let Some(replacement) = self.core.retention.begin_replacement((self.id, base), end) else {
             return Ok(Replaced::Waiting);
@@ -47,22 +52,23 @@ impl LogShared {
             let path = path.clone();
             move |source| LogError::Io { path, action, source }
         };
-        let swap = || {
+        let swap = || -> Result<Replaced, LogError> {
             let mut view = self.view();
-            let mut facts = segment.facts();
-            if self.not_ended(&view).is_err() || !view.segments.is_current(segment) {
+            let is_current =
+                old.as_ref().map_or(view.start < end, |(segment, _)| view.segments.is_current(segment));
+            if self.not_ended(&view).is_err() || !is_current {
                 return Ok(Replaced::Gone);
             }
-            if facts.inspection != Inspection::Done {
+            // Locked during the rename, so that no reader uses the facts of this segment for the new file.
+            let mut locked = old.as_ref().map(|(segment, file)| (segment.facts(), file));
+            if locked.as_ref().is_some_and(|(facts, _)| facts.inspection != Inspection::Done) {
                 return Ok(Replaced::Waiting);
             }
-            // Before the rename, so that no reader uses the facts of this segment for the new file.
-            facts.replaced = Some(old);
-            if let Err(error) = self.core.storage.rename(from, &path) {
-                facts.replaced = None;
-                return Err(failed("replace")(error));
+            self.core.storage.rename(from, &path).map_err(failed("replace"))?;
+            if let Some((facts, file)) = &mut locked {
+                facts.replaced = Some(Arc::clone(file));
             }
-            drop(facts);
+            drop(locked);
             self.core.open_files.close((self.id, base));
             view.segments.replace(base);
             Ok(Replaced::Yes)

@@ -38,6 +38,28 @@ enum Left {
 }
 
 impl Rules<'_> {
+    /// Adds the part of a batch that stays to `output`.
+    pub(super) fn write(
+        &self,
+        output: &mut Output,
+        (walked, batch): (&Walked, &Bytes),
+        role: Role,
+        has_sequence: bool,
+    ) -> Result<(), CompactionError> {
+        match self.left_of(batch.clone(), role, has_sequence)? {
+            Left::All => output.frame(walked.header, batch)?,
+            Left::Some(changed) => {
+                output.change()?;
+                output.changed_frame(walked.header, &changed)?;
+            }
+            Left::Nothing => {
+                output.change()?;
+                output.gap(walked.begins()..walked.ends(), walked.header);
+            }
+        }
+        Ok(())
+    }
+
     fn keeps(&self, record: &Record) -> bool {
         let_others_run(record);
         let Some(key) = &record.key else { return true };
@@ -153,17 +175,7 @@ impl Rewriting {
                 return Ok(ControlFlow::Continue(()));
             }
             let Some(role) = lookup.role(offsets.start, &batch) else { return Ok(ControlFlow::Break(())) };
-            match rules.left_of(batch.clone(), role, producers.ends_with(walked))? {
-                Left::All => output.frame(walked.header, &batch)?,
-                Left::Some(changed) => {
-                    output.change()?;
-                    output.changed_frame(walked.header, &changed)?;
-                }
-                Left::Nothing => {
-                    output.change()?;
-                    output.gap(offsets, walked.header);
-                }
-            }
+            rules.write(output, (walked, &batch), role, producers.ends_with(walked))?;
             Ok(ControlFlow::Continue(()))
         })?;
         if read > 0 {
@@ -171,7 +183,8 @@ impl Rewriting {
             return Ok(CompactionStep::Working { read, written });
         }
         let Some(path) = output.finish(&frames.header)? else { return Ok(CompactionStep::Done) };
-        match shared.replace_segment((&frames.segment, source), frames.end, path)? {
+        let old = (Arc::clone(&frames.segment), source);
+        match shared.replace_segment(frames.segment.base..frames.end, Some(old), path)? {
             Replaced::Yes => output.replaced(),
             Replaced::Waiting => return Ok(CompactionStep::Waiting),
             Replaced::Gone => {}

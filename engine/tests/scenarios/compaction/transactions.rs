@@ -282,3 +282,29 @@ fn the_frames_show_the_transactions_and_damage_proves_no_commit() {
     assert_eq!(followed().open(), written.known.open());
     assert_eq!(followed().outcomes(end).of(ProducerId(1), Offset::ZERO), None, "its abort is damaged");
 }
+
+/// The replica that is behind has lost commit markers, and the other one has removed them.
+#[test]
+fn a_merge_changes_no_outcome() {
+    let written = Written::mixed();
+    let ahead = written.replica(written.disk.fork());
+    let (valid, goal) = (written.valid(), stable_goal(&ahead.reader()));
+    ahead.compact(goal, KEYS_MAX, 1 << 20);
+    for file in ahead.reader().segment_files().iter().filter(|file| file.base < goal.keys) {
+        let behind = written.replica(written.disk.fork());
+        behind.disk.flip_bit(&segment_path(file.base.get()), Position(500), 1).unwrap();
+        behind.reader().verify(Offset::ZERO, u64::MAX).unwrap();
+
+        behind.merge(&ahead, goal).unwrap();
+
+        let served = committed(&behind.reader());
+        assert!(served.iter().all(|record| valid.contains(record)), "segment {}", file.base);
+        assert!(
+            compacted(&valid, goal).iter().all(|record| served.contains(record)),
+            "segment {}",
+            file.base
+        );
+        behind.compact(goal, KEYS_MAX, 1 << 20);
+        assert_eq!(behind.files(), ahead.files(), "segment {}", file.base);
+    }
+}
