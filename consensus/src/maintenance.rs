@@ -7,6 +7,7 @@
 //! | `unused` | all nodes | records which channels are in use, and deletes the others |
 //! | `compaction` | leaders | decides up to where logs are compacted |
 //! | `compactor` | all replicas | keeps only the last record of each key, up to there |
+//! | `merging` | damaged replicas | a step of the compactor: repairs segments that the replicas have compacted differently far |
 //! | `archiving` | leaders | copies segments and checkpoints to an object store, and makes backups |
 //! | `scrubbing` | all nodes | verifies all data once per interval |
 //!
@@ -23,6 +24,7 @@ mod compaction;
 mod compactor;
 mod full_groups;
 mod limits;
+mod merging;
 mod retention;
 mod scheduler;
 mod scrubbing;

@@ -8,7 +8,7 @@
 //! | memory | [`KEYS_MAX`] keys, about 52 MiB |
 //! | disk space | one more segment |
 //!
-//! Not here: the goals (`super::compaction`), and which records stay ([`tidelog_engine::log::compaction`]).
+//! Not here: the goals (`super::compaction`), damaged segments (`super::merging`), and which records stay ([`tidelog_engine::log::compaction`]).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +20,7 @@ use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_engine::replica::LogConfig;
 use tidelog_wire::ids::{LogId, Offset};
 
+use super::merging::merge_damaged;
 use super::scheduler::Task;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
@@ -70,7 +71,8 @@ impl Task for Compactor {
                 continue;
             }
             if let (Some(goal), Some(reader)) = (goal, self.node.reader(log)) {
-                let compacted = self.compact(reader, goal).await;
+                let is_merged = self.merge(&reader, goal).await;
+                let compacted = self.compact(reader, goal).await.map(|is_done| is_done && is_merged);
                 note_run(log, compacted.as_ref().err());
                 match compacted {
                     Ok(true) => drop(self.again_at.remove(&log)),
@@ -116,6 +118,19 @@ impl Compactor {
             }
             self.waiting.insert(reader.log(), (waiting, now));
         }
+    }
+
+    /// Merges the damaged segments of a log, if the usual repair fails. Returns `false` if some of them stay damaged.
+    async fn merge(&self, reader: &LogReader, goal: CompactionGoal) -> bool {
+        let is_damaged = || reader.file_damage().first().is_some_and(|range| range.start < goal.keys);
+        let group = self.node.group_of(reader.log());
+        let Some(group) = group.filter(|group| is_damaged() && self.node.is_repair_failing(*group)) else {
+            return true;
+        };
+        // A segment is replaced only after the checkpoints have it as a sealed one.
+        self.node.request_checkpoint(group);
+        merge_damaged(&self.node, group, reader.clone(), goal).await;
+        !is_damaged()
     }
 
     /// Compacts the segments of a log on this node, as far as that is possible now. Returns `false` if something
@@ -170,7 +185,7 @@ impl Compactor {
         mut run: Compaction,
         pace: u64,
     ) -> Result<bool, CompactionError> {
-        let mut waits = 0;
+        let (mut waits, group) = (0, self.node.group_of(reader.log()));
         loop {
             // The node is stopping.
             let Ok((next, step)) = self.piece(run, pace).await else { return Ok(false) };
@@ -178,6 +193,8 @@ impl Compactor {
             match step {
                 Ok(CompactionStep::Working { .. }) => {}
                 Ok(CompactionStep::Done) => return Ok(true),
+                Ok(CompactionStep::Waiting)
+                    if group.is_some_and(|group| self.node.withdraw_export(group)) => {}
                 Ok(CompactionStep::Waiting) if waits < WAITS_MAX => {
                     waits += 1;
                     self.node.executor().sleep(self.pause).await;

@@ -101,6 +101,8 @@ struct Fetch {
     pinned: Option<Pin>,
     /// Since when the staged files are not needed. Set by the first cleanup that notices it.
     idle_since: Option<Duration>,
+    /// Number of failed repairs since the last successful one.
+    failed_repairs: usize,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -287,12 +289,17 @@ impl SnapshotManager {
 
 impl BulkSource for SnapshotManager {
     fn open(&self, peer: NodeId, request: Bytes) -> Result<Box<dyn BulkObject>, ServeError> {
-        if let Ok(SnapshotRequest { group, digest, part: SnapshotPart::Newest }) =
-            SnapshotRequest::decode(&request)
+        let Open { engine, exports, .. } = self.files().ok_or(ReplicaError::Stopping)?;
+        let SnapshotRequest { group, digest, part } = SnapshotRequest::decode(&request)?;
+        if let SnapshotPart::Copy { log, at } = part
+            && let Some(copy) = engine.serve_copy(log, at)?
         {
+            return Ok(Box::new(copy));
+        }
+        if part == SnapshotPart::Newest {
             self.offer_newest(group, RaftIndex(digest))?;
         }
-        self.files().ok_or(ReplicaError::Stopping)?.exports.open(peer, request)
+        exports.open(peer, request)
     }
 }
 

@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use tidelog_engine::log::compaction::Compacted;
+use tidelog_engine::log::compaction::{Compacted, ServedCopy};
 use tidelog_engine::replica::{Checkpoint, EntryId, LogCheckpoint};
 use tidelog_engine::segment;
 use tidelog_engine::storage::{File, OpenMode, Position, Storage};
@@ -232,6 +232,12 @@ impl Exports {
         over.map(|(group, export)| (group, export.manifest.snapshot)).collect()
     }
 
+    /// Ends the export of the group now. Returns its last entry, as [`Exports::expire`] does.
+    pub fn withdraw(&self, group: GroupId) -> Option<EntryId> {
+        let export = self.exports().remove(&group)?;
+        Some(export.manifest.snapshot)
+    }
+
     /// The exported manifest, if it contains at least this entry.
     fn newest(&self, group: GroupId, at_least: RaftIndex) -> Option<Bytes> {
         let exports = self.exports();
@@ -290,6 +296,9 @@ impl BulkSource for Exports {
                 return Ok(Box::new(Whole(newest)));
             }
             (SnapshotPart::File { log, file }, _) => (log, file),
+            (SnapshotPart::Copy { .. }, _) => {
+                return Err(unavailable("the segment is not sealed here").into());
+            }
         };
         tracing::debug!(%peer, %log, base = %asked.base, "serving a segment of a snapshot");
         let listed = kept.and_then(|(manifest, _, kept)| {
@@ -301,6 +310,16 @@ impl BulkSource for Exports {
         let path = place(&self.data_dir, log, asked.base);
         let file = open(&*self.storage, &path).map_err(super::error::io(&path, "open the segment"))?;
         Ok(Box::new(Prefix { file, total: asked.length, kept: listed }))
+    }
+}
+
+impl BulkObject for ServedCopy {
+    fn total(&self) -> u64 {
+        self.bytes()
+    }
+
+    fn read(&mut self, position: u64, bytes_max: usize) -> io::Result<Bytes> {
+        Self::read(self, position, bytes_max)
     }
 }
 

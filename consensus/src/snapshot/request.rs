@@ -5,9 +5,9 @@
 //! |  0 |    2 | `format` | 1; every other value is refused                          |
 //! |  2 |    8 | `group`  | the group                                                |
 //! | 10 |    8 | `digest` | of the requested manifest; for the newest manifest, the lowest entry that it must contain |
-//! | 18 |    1 | `kind`   | 1 manifest, 2 segment file, 3 newest manifest            |
-//! | 19 |   12 | `log`    | generation (8) and partition (4); only for a segment file |
-//! | 31 |   56 | `file`   | the file as in the manifest; only for a segment file     |
+//! | 18 |    1 | `kind`   | 1 manifest, 2 segment file, 3 newest manifest, 4 copy for a merge |
+//! | 19 |   12 | `log`    | generation (8) and partition (4); only for a segment file or a copy |
+//! | 31 |   56 | `file`   | the file as in the manifest; only for a segment file. A copy has an offset (8) instead |
 //!
 //! Little-endian. A request describes the whole file, so a node that never had the
 //! manifest can check whether it has the same file. It serves only the described bytes. A request
@@ -15,7 +15,7 @@
 
 use bytes::Bytes;
 use tidelog_wire::fields::{Field, FieldReader, MalformedField};
-use tidelog_wire::ids::{GroupId, LogId};
+use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tidelog_wire::{encode_enum, encode_struct};
 
 use super::manifest::SegmentFile;
@@ -38,7 +38,7 @@ encode_struct!(SnapshotRequest { group, digest, part });
 encode_enum! {
     /// A part of a snapshot.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    #[expect(missing_docs, reason = "the comment of `File` explains its fields")]
+    #[expect(missing_docs, reason = "the comments explain the fields")]
     pub enum SnapshotPart {
         /// The manifest itself.
         1 = Manifest,
@@ -46,6 +46,8 @@ encode_enum! {
         2 = File { log: LogId, file: SegmentFile },
         /// The newest manifest of the group, even if the node does not export one yet.
         3 = Newest,
+        /// The sealed segment that contains the offset `at`, as the node has it, also with damage. Needs no manifest.
+        4 = Copy { log: LogId, at: Offset },
     }
 }
 

@@ -3,10 +3,11 @@
 //! No thread may access a file after the node has ended, because another process may have the directory by
 //! then. So work on files runs through [`NodeHandle::run_blocking`], and the end of the node waits for it.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use tidelog_engine::replica::Engine;
-use tidelog_wire::ids::{GroupId, LogId, NodeId};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 use tidelog_wire::protocol::Transfer;
 use tokio::sync::MutexGuard;
 
@@ -69,6 +70,23 @@ impl NodeHandle {
     /// The group of a log, if the catalogue has it.
     pub(crate) fn group_of(&self, log: LogId) -> Option<GroupId> {
         group_of(log, &self.catalogue())
+    }
+
+    /// Whether this node's replica has damage, and its last repair has failed.
+    pub(crate) fn is_repair_failing(&self, group: GroupId) -> bool {
+        self.shared.snapshots.failed_repairs(group) > 0
+            && self.shared.readers.damaged_logs().into_iter().any(|log| self.group_of(log) == Some(group))
+    }
+
+    /// Ends the export of a replica whose repair fails, and returns whether there was one. Other damaged replicas request
+    /// it again and again, so its pin would prevent each change of a segment.
+    pub(crate) fn withdraw_export(&self, group: GroupId) -> bool {
+        self.is_repair_failing(group) && self.shared.snapshots.withdraw_export(group)
+    }
+
+    /// Reports records that a merge has repaired with the segment of the node `from`.
+    pub(crate) fn note_repair(&self, group: GroupId, repaired: Vec<(LogId, Range<Offset>)>, from: NodeId) {
+        self.shared.snapshots.transfers.merged(group, repaired, from);
     }
 
     /// Requests a checkpoint of this node's replica, if it has applied entries since its last one.

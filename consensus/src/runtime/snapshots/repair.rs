@@ -12,6 +12,9 @@
 //!    from that checkpoint as after a restart (`crate::runtime::replicas`).
 //!
 //! If the core needs a snapshot of the group, that fetch has priority.
+//!
+//! A manifest may list a compacted file that only its node has, and that is damaged there. So each failure moves the
+//! request to the next node. If no manifest helps, the compactor merges single segments (`crate::maintenance`).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,7 +26,7 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::Mutex;
 
 use super::{FETCH_PAUSE, Open, SnapshotManager, locked, logs_named, remove_deleted};
-use crate::core::{FetchSnapshot, MANIFEST_BYTES_MAX};
+use crate::core::{FetchSnapshot, Input, MANIFEST_BYTES_MAX};
 use crate::runtime::replicas::error::ReplicaError;
 use crate::snapshot::{Manifest, SnapshotError, SnapshotPart, SnapshotRequest, digest, repair};
 use crate::transport::{Network, TransportError};
@@ -52,6 +55,30 @@ impl SnapshotManager {
     /// Stages the segments that the group needs for the `damaged` ranges. Returns `None` if the
     /// core needs another snapshot of the group, or if the node is ending.
     pub(in crate::runtime) async fn stage_repair(
+        &self,
+        group: GroupId,
+        damaged: Vec<(LogId, Range<Offset>)>,
+    ) -> Result<Option<Repair>, ReplicaError> {
+        let staged = self.fetch_repair(group, damaged).await;
+        if staged.is_err() {
+            locked(&self.fetches).entry(group).or_default().failed_repairs += 1;
+        }
+        staged
+    }
+
+    /// Number of failed repairs of the group since its last successful one.
+    pub(in crate::runtime) fn failed_repairs(&self, group: GroupId) -> usize {
+        locked(&self.fetches).get(&group).map_or(0, |fetch| fetch.failed_repairs)
+    }
+
+    /// Ends the export of the group. Returns whether there was one.
+    pub(in crate::runtime) fn withdraw_export(&self, group: GroupId) -> bool {
+        let Some(snapshot) = self.files().and_then(|open| open.exports.withdraw(group)) else { return false };
+        self.inbox.push_input(Input::SnapshotWithdrawn { group, snapshot });
+        true
+    }
+
+    async fn fetch_repair(
         &self,
         group: GroupId,
         damaged: Vec<(LogId, Range<Offset>)>,
@@ -112,7 +139,10 @@ impl SnapshotManager {
     ) -> Result<FetchSnapshot, ReplicaError> {
         let nobody = SnapshotError::Unavailable { group, reason: "no other node is connected" };
         let mut last = nobody.into();
-        for peer in transport.connected() {
+        let mut peers = transport.connected();
+        let first = self.failed_repairs(group).checked_rem(peers.len()).unwrap_or(0);
+        peers.rotate_left(first);
+        for peer in peers {
             match newest_of(transport, peer.node, group, at_least).await {
                 Ok(offer) => return Ok(offer),
                 Err(error) => last = error,
@@ -132,6 +162,7 @@ impl SnapshotManager {
             repair(engine.storage(), engine.dir(), engine.as_ref(), *group, (*snapshot, *digest))
                 .map_err(|error| self.end_if_fatal(error))?;
         remove_deleted(&engine, &checkpoint, &before);
+        locked(&self.fetches).entry(*group).or_default().failed_repairs = 0;
         self.metrics.snapshots_installed.inc();
         for (log, records) in damaged.iter().take(RANGES_SHOWN) {
             tracing::info!(%log, from = %records.start, to = %records.end, node = %from, "repaired damaged records");

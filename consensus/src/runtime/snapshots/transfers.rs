@@ -87,6 +87,13 @@ impl Transfers {
             known.finished.push(Finished { group, repaired, sources, bytes });
         }
     }
+
+    /// A merge has repaired records with the segment of a node.
+    pub(in crate::runtime) fn merged(&self, group: GroupId, repaired: Ranges, from: NodeId) {
+        // The failed repairs before it have received nothing of use.
+        self.known().received.remove(&group);
+        self.finish(group, Some((repaired, from)));
+    }
 }
 
 impl Drop for Shown<'_> {

@@ -59,6 +59,16 @@ fn format_1_request_bytes_never_change() {
 }
 
 #[test]
+fn the_bytes_of_a_request_for_a_copy_never_change() {
+    let log = LogId { generation: Generation(7), partition: Partition(2) };
+    let request =
+        SnapshotRequest { group: GroupId(1), digest: 0, part: SnapshotPart::Copy { log, at: Offset(20) } };
+    let bytes = include_bytes!("../../../testdata/format-2/snapshot/request-copy.bin");
+    assert_eq!(&request.encode()[..], bytes);
+    assert_eq!(SnapshotRequest::decode(bytes), Ok(request));
+}
+
+#[test]
 fn a_truncated_manifest_is_refused_at_every_length() {
     let bytes = format_1_manifest().encode();
     for length in 0..bytes.len() {

@@ -194,8 +194,7 @@ impl World {
     /// Changes a bit in a segment of a running node. The node must get the bytes back from the others.
     pub(crate) fn damage_segment(&mut self, able: &[NodeId]) {
         let mut able = able.to_vec();
-        // Replicas that have compacted differently far cannot repair each other if both are damaged.
-        let is_limited = self.settings.focus == Some(Focus::Repairs) || self.settings.tombstones_ms.is_some();
+        let is_limited = self.settings.focus == Some(Focus::Repairs);
         if is_limited && let Some(damaged) = self.nodes.values().find(|state| !state.damaged.is_empty()) {
             // With so much damage, no node could repair the others.
             able = vec![damaged.id];

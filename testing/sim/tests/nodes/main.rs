@@ -15,6 +15,7 @@ mod founding;
 mod health;
 mod isolation;
 mod lost_replicas;
+mod merges;
 mod producers;
 mod retention;
 mod stopping_disks;
