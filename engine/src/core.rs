@@ -101,8 +101,7 @@ impl Core {
         true
     }
 
-    /// Current time, used to date quarantined files: a node may run for longer than a file is kept
-    /// in quarantine. Without a clock this is the time of opening.
+    /// Current time, used to date quarantined files. Without a clock this is the time of opening.
     pub(crate) fn now(&self) -> TimestampMs {
         self.clock.as_ref().map_or(self.opened_at, |clock| clock.wall())
     }
@@ -147,7 +146,7 @@ impl Core {
             reserve.with_reserve(|| attempt(quarantine), |error| is_full(&error.source))?;
         tracing::warn!(path = %path.display(), piece = %piece.display(), bytes, "moved to quarantine: {why}");
         for evicted in &evicted {
-            tracing::warn!(path = %evicted.path.display(), bytes = evicted.bytes, cause = ?evicted.cause, "removed from quarantine");
+            tracing::warn!(path = %evicted.path.display(), bytes = evicted.bytes, "removed from quarantine");
         }
         Ok(QuarantinedPiece { from: path.to_path_buf(), piece, bytes })
     }

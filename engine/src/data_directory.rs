@@ -66,7 +66,7 @@ pub struct Options {
     /// Bytes of the disk reserve; 0 for none. On a full disk the engine frees the reserve, so that
     /// trims and recovery still work.
     pub reserve_bytes: u64,
-    /// Limits on the size and age of quarantined files.
+    /// The limit on the size of quarantined files.
     pub quarantine: quarantine::Limits,
     /// Measures how long recovery takes, and dates quarantined files and the records of a
     /// [`Log`](crate::Log). `None`: the report says zero, and all dates are [`Options::now`].

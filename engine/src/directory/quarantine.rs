@@ -5,10 +5,13 @@
 //! and its note has the same name with `.note`. Numbers only rise, so the piece with the lowest
 //! number is the oldest.
 //!
-//! Size and age of the pieces are limited. The oldest are evicted first, but never those of the
-//! present start, and never a permanent one: its origin has the prefix `kept-`. Evicted pieces are returned so that the caller can log them. Several threads open
-//! logs at the same time, so one lock covers every operation. It prevents the eviction of an
-//! unfinished piece and a double use of a number.
+//! The size of all pieces is limited. The oldest are evicted first, but never those of the present
+//! start, and never a permanent one: its origin has the prefix `kept-`. Evicted pieces are returned
+//! so that the caller can log them. There is no limit of age, because pieces are made during a
+//! start, when nobody has checked the clock.
+//!
+//! Several threads open logs at the same time, so one lock covers every operation. It prevents the
+//! eviction of an unfinished piece and a double use of a number.
 //!
 //! Not here: the decision to cut, and cutting (`recovery`).
 
@@ -29,39 +32,26 @@ use crate::storage::{
 
 /// Default limit for the size of all pieces.
 const BYTES_MAX_DEFAULT: u64 = 1 << 30;
-/// Default limit for the age of a piece: 30 days.
-const AGE_MS_MAX_DEFAULT: u64 = 30 * 24 * 3_600_000;
 
-/// Limits for size and age.
+/// Which pieces stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Size of all pieces together. Pieces of the present start are kept until the next one, even
     /// beyond this limit.
     pub bytes_max: u64,
-    /// Milliseconds that a piece is kept.
-    pub age_ms_max: u64,
     /// Whether new pieces stay until an operator deletes them, whatever limits a later start has.
     pub is_permanent: bool,
 }
 
 impl Limits {
     /// Evicts nothing, and makes all new pieces permanent. For pieces that may be the only copy of records.
-    pub const PERMANENT: Self = Self { bytes_max: u64::MAX, age_ms_max: u64::MAX, is_permanent: true };
+    pub const PERMANENT: Self = Self { bytes_max: u64::MAX, is_permanent: true };
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { bytes_max: BYTES_MAX_DEFAULT, age_ms_max: AGE_MS_MAX_DEFAULT, is_permanent: false }
+        Self { bytes_max: BYTES_MAX_DEFAULT, is_permanent: false }
     }
-}
-
-/// Why a piece was evicted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EvictionCause {
-    /// The total size was above the limit.
-    Bytes,
-    /// The piece was too old.
-    Age,
 }
 
 /// A piece that was removed to enforce the limits.
@@ -71,8 +61,6 @@ pub struct Evicted {
     pub path: PathBuf,
     /// Its size.
     pub bytes: u64,
-    /// Why it was removed.
-    pub cause: EvictionCause,
 }
 
 /// A new piece, and the pieces evicted for it.
@@ -114,8 +102,6 @@ const ORIGIN_CHARS_MAX: usize = 120;
 pub(crate) const UNREAD: &str = "unread";
 /// Precedes the origin in the name of a permanent piece.
 const KEPT: &str = "kept-";
-/// How often the age of the pieces is checked while their total size is below the limit.
-const CHECK_INTERVAL_MS: u64 = 3_600_000;
 
 /// The quarantine of one data directory.
 #[derive(Debug)]
@@ -134,15 +120,13 @@ struct Own {
     first: Option<u64>,
     /// Number of the last one.
     last: Option<u64>,
-    /// Total size of all pieces, and when they were last examined one by one. Examining thousands
-    /// of pieces takes time.
-    held: Option<(u64, TimestampMs)>,
+    /// Total size of all pieces, once it is known. Examining thousands of pieces takes time.
+    held: Option<u64>,
 }
 
 /// A piece, as described by its name.
 struct Piece {
     number: u64,
-    at: i64,
     path: PathBuf,
     kind: EntryKind,
     is_permanent: bool,
@@ -196,7 +180,7 @@ impl Quarantine {
             self.write_note(storage, &target, &what, why)?;
         }
         storage.sync_dir(&self.dir).map_err(failed(&self.dir, "sync the directory"))?;
-        let evicted = self.evict_logged(storage, &mut own, bytes, now);
+        let evicted = self.evict_logged(storage, &mut own, bytes);
         Ok(Quarantined { path: target, bytes, evicted })
     }
 
@@ -232,7 +216,7 @@ impl Quarantine {
             let moved = pieces.iter().find(|piece| piece.path == target);
             moved.map_or(0, |piece| size(storage, piece))
         });
-        let evicted = self.evict_logged(storage, &mut own, bytes, now);
+        let evicted = self.evict_logged(storage, &mut own, bytes);
         Ok(Quarantined { path: target, bytes, evicted })
     }
 
@@ -303,50 +287,25 @@ impl Quarantine {
 
     /// Enforces the limits after a piece of `bytes` bytes was added. The piece is already durable,
     /// so errors are only logged.
-    fn evict_logged(
-        &self,
-        storage: &dyn Storage,
-        own: &mut Own,
-        bytes: u64,
-        now: TimestampMs,
-    ) -> Vec<Evicted> {
-        if let Some((held, checked_at)) = &mut own.held {
-            *held = held.saturating_add(bytes);
-            let since = u64::try_from(now.get().saturating_sub(checked_at.get())).unwrap_or(u64::MAX);
-            if *held <= self.limits.bytes_max && since < CHECK_INTERVAL_MS {
-                return Vec::new();
-            }
+    fn evict_logged(&self, storage: &dyn Storage, own: &mut Own, bytes: u64) -> Vec<Evicted> {
+        own.held = own.held.map(|held| held.saturating_add(bytes));
+        if own.held.is_some_and(|held| held <= self.limits.bytes_max) {
+            return Vec::new();
         }
-        self.evict(storage, own, now).unwrap_or_else(|error| {
+        self.evict(storage, own).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot enforce the limits of the quarantine; retrying with the next piece");
             Vec::new()
         })
-    }
-
-    /// Evicts pieces that are too old or exceed the total size, oldest first, and returns them.
-    /// Pieces created through this quarantine always stay, because they are copies of what was just
-    /// cut. A piece that cannot be removed is logged and skipped.
-    ///
-    /// # Errors
-    /// [`QuarantineError`]: the pieces cannot be listed. Nothing was removed.
-    pub fn enforce_limits(
-        &self,
-        storage: &dyn Storage,
-        now: TimestampMs,
-    ) -> Result<Vec<Evicted>, QuarantineError> {
-        self.evict(storage, &mut self.own(), now)
     }
 
     fn own(&self) -> MutexGuard<'_, Own> {
         self.own.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn evict(
-        &self,
-        storage: &dyn Storage,
-        own: &mut Own,
-        now: TimestampMs,
-    ) -> Result<Vec<Evicted>, QuarantineError> {
+    /// Evicts the oldest pieces while the total size is too large, and returns them. Pieces created
+    /// through this quarantine always stay, because they are copies of what was just cut. A piece
+    /// that cannot be removed is logged and skipped.
+    fn evict(&self, storage: &dyn Storage, own: &mut Own) -> Result<Vec<Evicted>, QuarantineError> {
         let mut pieces = Vec::new();
         let mut total: u64 = 0;
         for piece in self.pieces(storage)?.into_iter().filter(|piece| !piece.is_permanent) {
@@ -356,16 +315,8 @@ impl Quarantine {
         }
         let mut evicted = Vec::new();
         for (piece, bytes) in pieces {
-            let age = u64::try_from(now.get().saturating_sub(piece.at)).unwrap_or(0);
-            let cause = if age > self.limits.age_ms_max {
-                EvictionCause::Age
-            } else if total > self.limits.bytes_max {
-                EvictionCause::Bytes
-            } else {
-                continue;
-            };
-            if own.first.is_some_and(|first| piece.number >= first) {
-                continue;
+            if total <= self.limits.bytes_max || own.first.is_some_and(|first| piece.number >= first) {
+                break;
             }
             let removed = remove_tree(storage, &piece.path, piece.kind)
                 .and_then(|()| remove_if_there(storage, &note_of(&piece.path)));
@@ -374,9 +325,9 @@ impl Quarantine {
                 continue;
             }
             total = total.saturating_sub(bytes);
-            evicted.push(Evicted { path: piece.path, bytes, cause });
+            evicted.push(Evicted { path: piece.path, bytes });
         }
-        own.held = Some((total, now));
+        own.held = Some(total);
         if !evicted.is_empty()
             && let Err(error) = storage.sync_dir(&self.dir)
         {
@@ -396,12 +347,11 @@ impl Quarantine {
         for entry in entries {
             let mut parts = entry.name.splitn(3, '-');
             let number = parts.next().and_then(|number| number.parse().ok());
-            let at = parts.next().and_then(|at| at.parse().ok());
-            if let (Some(number), Some(at), true) = (number, at, is_piece(&entry.name)) {
+            let has_time = parts.next().is_some_and(|time| time.parse::<i64>().is_ok());
+            if let Some(number) = number.filter(|_| has_time && is_piece(&entry.name)) {
                 let is_permanent = parts.next().is_some_and(|origin| origin.starts_with(KEPT));
                 pieces.push(Piece {
                     number,
-                    at,
                     path: self.dir.join(&entry.name),
                     kind: entry.kind,
                     is_permanent,

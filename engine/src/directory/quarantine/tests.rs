@@ -17,10 +17,7 @@ fn disk() -> SimDisk {
 }
 
 fn quarantine(bytes_max: u64) -> Quarantine {
-    Quarantine::new(
-        Path::new(DATA),
-        Limits { bytes_max, age_ms_max: 10 * 24 * 3_600_000, is_permanent: false },
-    )
+    Quarantine::new(Path::new(DATA), Limits { bytes_max, is_permanent: false })
 }
 
 fn cut_tail(disk: &SimDisk, to: &Quarantine, now: i64) -> Quarantined {
@@ -66,8 +63,8 @@ fn format_1_names_and_notes_never_change() {
     assert_eq!(text(&disk, &note_of(&moved.path)), note);
     // Files with such names are recognized as pieces, oldest first.
     let pieces = to.pieces(&disk).unwrap();
-    let found: Vec<_> = pieces.iter().map(|piece| (piece.number, piece.at, piece.path.clone())).collect();
-    assert_eq!(found, [(1, DAY, cut.path), (2, DAY + 1, moved.path)]);
+    let found: Vec<_> = pieces.iter().map(|piece| (piece.number, piece.path.clone())).collect();
+    assert_eq!(found, [(1, cut.path), (2, moved.path)]);
 }
 
 #[test]
@@ -110,7 +107,7 @@ fn too_many_bytes_evict_the_oldest_and_say_so() {
     let second = cut_tail(&disk, &quarantine(40), 2);
     assert_eq!((&first.evicted, &second.evicted), (&vec![], &vec![]));
     let third = cut_tail(&disk, &quarantine(40), 3);
-    let gone = Evicted { path: first.path.clone(), bytes: 16, cause: EvictionCause::Bytes };
+    let gone = Evicted { path: first.path.clone(), bytes: 16 };
     assert_eq!(third.evicted, [gone]);
     let left = disk.files();
     assert!(!left.contains(&first.path) && !left.contains(&note_of(&first.path)));
@@ -128,16 +125,23 @@ fn a_piece_larger_than_the_limit_is_kept_alone() {
 }
 
 #[test]
-fn age_evicts_directories_too_and_a_clock_set_back_evicts_nothing() {
+fn a_directory_is_evicted_whole() {
     let disk = disk();
-    let first =
-        quarantine(1000).quarantine_file(&disk, Path::new("/data/logs"), "unknown", TimestampMs(20 * DAY));
-    let first = first.unwrap();
-    let quarantine = quarantine(1000);
-    assert_eq!(quarantine.enforce_limits(&disk, TimestampMs(DAY)).unwrap(), []);
-    let evicted = quarantine.enforce_limits(&disk, TimestampMs(31 * DAY)).unwrap();
-    assert_eq!(evicted, [Evicted { path: first.path, bytes: 22, cause: EvictionCause::Age }]);
-    assert!(disk.list(Path::new("/data/quarantine")).unwrap().is_empty());
+    let first = quarantine(20).quarantine_file(&disk, Path::new("/data/logs/7"), "unknown", TimestampMs(1));
+    let second = quarantine(20).quarantine_file(&disk, Path::new("/data/logs"), "unknown", TimestampMs(2));
+    let first = first.unwrap().path;
+    assert_eq!(second.unwrap().evicted, [Evicted { path: first.clone(), bytes: 22 }]);
+    assert!(!disk.files().iter().any(|file| file.starts_with(&first)));
+}
+
+/// Regression: pieces expired after 30 days by the clock of their node. So one start with a wrong clock removed them all.
+#[test]
+fn a_start_with_a_clock_that_is_ahead_evicts_nothing() {
+    let disk = disk();
+    let start = || Quarantine::new(Path::new(DATA), Limits::default());
+    let first = cut_tail(&disk, &start(), DAY);
+    assert_eq!(cut_tail(&disk, &start(), 400 * DAY).evicted, []);
+    assert_eq!(text(&disk, &first.path), "then a torn tail");
 }
 
 #[test]
@@ -162,8 +166,8 @@ fn strange_files_in_quarantine_are_left_alone() {
         drop(disk.open(&Path::new("/data/quarantine").join(name), OpenMode::CreateNew).unwrap());
     }
     cut_tail(&disk, &quarantine(1), 1).evicted.is_empty().then_some(()).unwrap();
-    assert_eq!(quarantine(1).enforce_limits(&disk, TimestampMs(100 * DAY)).unwrap().len(), 1);
-    assert_eq!(disk.list(Path::new("/data/quarantine")).unwrap().len(), 4);
+    assert_eq!(cut_tail(&disk, &quarantine(1), 2).evicted.len(), 1);
+    assert_eq!(disk.list(Path::new("/data/quarantine")).unwrap().len(), 6, "with the new piece and its note");
 }
 
 /// Regression: the size of a dangling link or a pipe among the pieces could not be determined. From
@@ -182,11 +186,10 @@ fn a_piece_that_cannot_be_sized_does_not_keep_others_out() {
     rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, mode, 0).unwrap();
     let file = disk.open(&data.join("torn.seg"), OpenMode::CreateNew).unwrap();
     file.write_at(Position(0), &[b"torn"]).unwrap();
-    let quarantine = Quarantine::new(data, Limits { bytes_max: 100, age_ms_max: 10, is_permanent: false });
+    let quarantine = Quarantine::new(data, Limits { bytes_max: 3, is_permanent: false });
     let moved = quarantine.quarantine_file(&disk, &data.join("torn.seg"), "torn", TimestampMs(5)).unwrap();
-    assert_eq!((moved.bytes, moved.evicted.len()), (4, 0));
-    let evicted = quarantine.enforce_limits(&disk, TimestampMs(12)).unwrap();
-    assert_eq!(evicted.iter().map(|gone| gone.bytes).collect::<Vec<_>>(), [0, 0], "both evicted by age");
+    assert_eq!(moved.bytes, 4);
+    assert_eq!(moved.evicted.iter().map(|gone| gone.bytes).collect::<Vec<_>>(), [0, 0]);
 }
 
 /// If a piece is durable, the operation succeeds even if old pieces cannot be removed.
@@ -209,7 +212,6 @@ fn a_start_keeps_all_its_pieces_and_the_next_one_enforces_the_limit() {
     let start = quarantine(20);
     let own: Vec<Quarantined> = (1..=3).map(|now| cut_tail(&disk, &start, now)).collect();
     assert!(own.iter().all(|quarantined| quarantined.evicted.is_empty()));
-    assert_eq!(start.enforce_limits(&disk, TimestampMs(100 * DAY)).unwrap(), []);
     assert!(own.iter().all(|quarantined| text(&disk, &quarantined.path) == "then a torn tail"));
     let next = cut_tail(&disk, &quarantine(20), 4);
     let gone: Vec<&Path> = next.evicted.iter().map(|evicted| evicted.path.as_path()).collect();
@@ -245,8 +247,4 @@ fn a_piece_does_not_look_at_all_others() {
     disk.inject(Fault::next(Operation::Open, Failure::Io).on_path("0000000001-"));
     assert!((2..10).all(|now| cut_tail(&disk, &start, now).evicted.is_empty()));
     assert!(disk.open(&first.path, OpenMode::Read).is_err(), "not opened since");
-    let later = i64::try_from(CHECK_INTERVAL_MS).unwrap() + 10;
-    disk.inject(Fault::next(Operation::Open, Failure::Io).on_path("0000000001-"));
-    assert!(cut_tail(&disk, &start, later).evicted.is_empty());
-    assert!(disk.open(&first.path, OpenMode::Read).is_ok(), "all pieces are examined from time to time");
 }
