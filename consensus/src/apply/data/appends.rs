@@ -214,14 +214,7 @@ impl DataMachine {
             if let Some(refusal) = opened.refuse_copied_transaction(&next.batch, &state) {
                 return Ok(refusal.into());
             }
-            let mut outcomes = Vec::with_capacity(1);
-            opened.write(
-                (group, log),
-                &mut vec![next],
-                (&mut self.to_sync, &mut self.producers),
-                &mut outcomes,
-            )?;
-            return Ok(outcomes.pop().unwrap_or(not_open));
+            return self.append_one(log, next);
         }
         let last_delta = next.batch.header().last_offset_delta;
         let end = base.plus(u64::from(last_delta.unsigned_abs())).plus(1);
