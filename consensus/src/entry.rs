@@ -342,6 +342,14 @@ pub fn routed_log(context: &[u8]) -> Option<LogId> {
     head.get("log").ok()
 }
 
+/// Reads only the append time from the context of a command with a batch.
+pub(crate) fn append_time(context: &[u8]) -> Option<TimestampMs> {
+    let mut head = FieldReader::new(context);
+    head.only("version", ENTRY_VERSION).ok()?;
+    head.get::<[u8; 2]>("kind").ok().filter(|[kind, _]| WITH_BATCH.contains(kind))?;
+    head.get::<LogId>("log").and_then(|_| head.get("append_time")).ok()
+}
+
 /// Whether the context is that of [`Command::Queues`], which changes no file.
 pub(crate) fn is_of_queues(context: &[u8]) -> bool {
     let mut head = FieldReader::new(context);

@@ -87,7 +87,7 @@ pub(super) struct Shared {
     pub(super) full_disks: Arc<FullDisks>,
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) time: ClusterTime,
+    pub(super) time: Arc<ClusterTime>,
     /// The channels that clients have used since the last [`NodeHandle::take_uses`].
     pub(super) uses: Mutex<BTreeSet<Generation>>,
     pub(super) archive: Option<ArchiveLink>,

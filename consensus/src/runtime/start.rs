@@ -81,6 +81,7 @@ struct Wiring {
     inbox: Arc<Inbox>,
     recent_peers: Arc<RecentPeers>,
     full_disks: Arc<FullDisks>,
+    time: Arc<ClusterTime>,
     waiters: Arc<Waiters>,
     apply: Arc<ApplyBox>,
     writer: (ToWriter, WriterInputs),
@@ -90,7 +91,13 @@ struct Wiring {
 }
 
 impl Wiring {
-    fn new(machines: &Machines, absent: Vec<GroupStatus>, here: NodeId, config: &NodeConfig) -> Self {
+    fn new(
+        machines: &Machines,
+        absent: Vec<GroupStatus>,
+        here: NodeId,
+        config: &NodeConfig,
+        memory: Memory,
+    ) -> Self {
         let (clock, executor) = (&config.clock, &config.executor);
         let published = Published::new(machines.catalogue(), absent);
         for (group, applied) in machines.all_applied() {
@@ -101,6 +108,7 @@ impl Wiring {
             inbox: Arc::new(Inbox::new(Arc::clone(executor))),
             recent_peers: Arc::new(RecentPeers::new(Arc::clone(clock))),
             full_disks: Arc::new(FullDisks::new(here, Arc::clone(clock))),
+            time: Arc::new(ClusterTime::new(Arc::clone(clock), memory)),
             waiters: Arc::new(Waiters::default()),
             apply: Arc::new(ApplyBox::new()),
             writer: ToWriter::new(),
@@ -121,7 +129,8 @@ pub(crate) fn start(
     let Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes, founding } =
         recover(config)?;
     let retired = retirement::is_noted(&engine)?.into();
-    let wiring = Wiring::new(&machines, absent, identity.node, config);
+    let memory = Memory::load(config.storage.as_ref(), &config.data_dir);
+    let wiring = Wiring::new(&machines, absent, identity.node, config, memory.clone());
     // The handle shows all replicas from the beginning, including those that did not start.
     wiring.published.publish(core.statuses());
     let readers = machines.readers();
@@ -141,7 +150,6 @@ pub(crate) fn start(
     let (reports, reported) = mpsc::channel(REPORTS_MAX);
     let work = Work { engine, raft_log, votes, machines, core };
     let threads = start_threads(config, work, &wiring, reports, &snapshots, transport.clone())?;
-    let memory = Memory::load(config.storage.as_ref(), &config.data_dir);
     let shared = Shared {
         identity,
         published: wiring.published,
@@ -152,7 +160,7 @@ pub(crate) fn start(
         readers,
         full_disks: wiring.full_disks,
         metrics: Arc::clone(&config.metrics),
-        time: ClusterTime::new(Arc::clone(&config.clock), memory.clone()),
+        time: wiring.time,
         uses: Mutex::default(),
         archive,
         watchdog,
@@ -375,6 +383,7 @@ fn start_transport(
         metrics: Arc::clone(&config.metrics),
         recent_peers: Arc::clone(&wiring.recent_peers),
         full_disks: Arc::clone(&wiring.full_disks),
+        time: Arc::clone(&wiring.time),
     });
     let bulk: Arc<dyn BulkSource> = Arc::<SnapshotManager>::clone(snapshots);
     let asks = Arc::new(Answers { node: Arc::clone(this) });

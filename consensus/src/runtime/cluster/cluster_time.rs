@@ -9,7 +9,8 @@
 //! 1. After its start, a node takes the time from a node that knows it, or else from a majority of the clocks.
 //! 2. From then on, the time runs with the monotonic clock. It follows the clocks only in small steps (`rule`).
 //! 3. If the clocks leave it, it is in doubt until they return, or until an operator confirms them.
-//! 4. If the time then proves to have been behind, the stamps so far get that much more time (`memory`).
+//! 4. If the time then proves to have been behind, the stamps so far get that much more time (`memory`). A follower also
+//!    learns that from the stamps that it gets.
 //!
 //! So a minority of the clocks never moves the time ahead, and a time that was behind makes no record older.
 //!
@@ -22,11 +23,14 @@ mod tests;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use raft::eraftpb::Message;
 use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::TimestampMs;
 
 use memory::Memory;
 use rule::{Moment, TimeState};
+
+use crate::entry::append_time;
 
 /// What one node knows about the time, with its clock.
 #[derive(Debug)]
@@ -44,6 +48,17 @@ impl ClusterTime {
     pub(super) fn lock(&self) -> (MutexGuard<'_, TimeState>, Moment) {
         let now = moment(self.clock.as_ref());
         (self.state.lock().unwrap_or_else(PoisonError::into_inner), now)
+    }
+
+    /// Checks the stamps of the records that the leader has taken in its term, and has not acknowledged yet. Other ones
+    /// may be old for good reasons.
+    pub(super) fn check_stamps(&self, message: &Message) {
+        let new =
+            message.entries.iter().filter(|entry| entry.term == message.term && entry.index > message.commit);
+        if let Some(lowest) = new.filter_map(|entry| append_time(&entry.context)).min() {
+            let (mut state, now) = self.lock();
+            state.check_stamp(lowest, now);
+        }
     }
 
     /// The monotonic clock in ms.

@@ -14,6 +14,7 @@ use protobuf::{Message as _, ProtobufError};
 use raft::eraftpb::Message;
 use tidelog_wire::ids::{GroupId, NodeId};
 
+use super::cluster_time::ClusterTime;
 use super::recent_peers::RecentPeers;
 use crate::core::{ENTRIES_MAX, ExportRequest, FetchSnapshot, Input, Lane};
 use crate::metrics::NodeMetrics;
@@ -34,6 +35,7 @@ pub(in crate::runtime) struct FromPeers {
     pub(in crate::runtime) metrics: Arc<NodeMetrics>,
     pub(in crate::runtime) recent_peers: Arc<RecentPeers>,
     pub(in crate::runtime) full_disks: Arc<FullDisks>,
+    pub(in crate::runtime) time: Arc<ClusterTime>,
 }
 
 impl PeerEvents for FromPeers {
@@ -45,6 +47,7 @@ impl PeerEvents for FromPeers {
     fn message(&self, from: NodeId, _lane: Lane, group: GroupId, bytes: Bytes) {
         match decode(&bytes) {
             Ok(message) => {
+                self.time.check_stamps(&message);
                 let message = Box::new(message);
                 if self.inbox.offer_input(Input::Message { from, group, message }, bytes.len()).is_err() {
                     self.metrics.inputs_dropped.inc();

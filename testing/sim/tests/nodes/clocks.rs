@@ -84,6 +84,23 @@ fn a_clock_that_is_ahead_does_not_reach_the_log_also_after_a_start_without_the_t
     });
 }
 
+/// Regression: both clocks of a suspended leader stood still for 8 days. It stamped a record with its old time, and
+/// crashed before it had compared its clock. The next leader removed the record at once.
+#[test]
+fn a_record_with_the_old_time_of_a_resumed_leader_stays_although_that_leader_crashes() {
+    Cluster::new(1).play(async |cluster| {
+        let (group, log) = cluster.begin_with_limit(Setting::RetentionMs, 7 * DAY_MS).await;
+        cluster.pause(SOME_PASSES).await;
+        let append_time = TimestampMs(cluster.processes.wall().get() - 8 * DAY_MS);
+        let append = Command::Append { log, append_time, batch: batch(1) };
+        cluster.done(group, append, |outcome| matches!(outcome, Outcome::Appended { .. })).await;
+        cluster.kill(1);
+        let stays = |cluster: &Cluster| cluster.node(0).log_start(log) == Some(Offset::ZERO);
+        cluster.throughout(3 * SOME_PASSES, "the record stays", stays).await;
+        assert_eq!(cluster.node(0).time_doubt(), None);
+    });
+}
+
 /// A leader of release 0.1 may have left such a time.
 #[test]
 fn a_segment_ends_by_age_although_the_time_of_its_log_is_ahead() {

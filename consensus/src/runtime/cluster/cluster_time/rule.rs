@@ -25,6 +25,8 @@ use crate::defects::{Defect, plays};
 
 /// The time lags by the delay of answers. So a stamp follows the own clock if that is up to this many ms later.
 const LAG_MS_MAX: i64 = 1_000;
+/// A new record is at most this many ms old when it reaches a follower, unless the time of its leader is behind.
+const FLIGHT_MS_MAX: i64 = 60_000;
 /// The other nodes have this many ms to answer after a start.
 const START_MS: i64 = 10_000;
 /// After a jump, a longer downtime may as well be another jump.
@@ -351,6 +353,15 @@ impl TimeState {
         }
     }
 
+    /// A leader waits for this node to store a record with this `stamp`. If it is far too low, the leader may have been
+    /// suspended, and may crash before it knows. So the next round notes a correction here.
+    pub(super) fn check_stamp(&mut self, stamp: TimestampMs, now: Moment) {
+        let origin = now.origin(stamp);
+        if self.is_known() && origin < self.origin.saturating_sub(FLIGHT_MS_MAX) {
+            self.doubted = Some(self.doubted.map_or(origin, |doubted| doubted.min(origin)));
+        }
+    }
+
     fn begin_doubt(&mut self) {
         self.doubted = Some(self.doubted.map_or(self.origin, |doubted| doubted.min(self.origin)));
     }
@@ -430,7 +441,7 @@ impl TimeState {
             return Some(TimestampMs(now.wall.saturating_sub_unsigned(age_ms)));
         }
         let since = TimestampMs(now.time(self.origin).get().saturating_sub_unsigned(age_ms));
-        (self.certainty == Certainty::Agreed).then(|| self.corrections.lowest_stamp(since))
+        self.is_settled().then(|| self.corrections.lowest_stamp(since))
     }
 
     pub(in crate::runtime) fn doubt(&self, now: Moment) -> Option<TimeDoubt> {
@@ -444,8 +455,13 @@ impl TimeState {
         }
     }
 
-    /// Whether the time is agreed, and the own clock shows it.
+    /// Whether the time is agreed, and the corrections cover all stamps that this node has seen.
+    fn is_settled(&self) -> bool {
+        self.certainty == Certainty::Agreed && self.doubted.is_none()
+    }
+
+    /// Whether the time is settled, and the own clock shows it.
     pub(in crate::runtime) fn is_steady(&self, now: Moment) -> bool {
-        self.certainty == Certainty::Agreed && agree(self.origin, now.own())
+        self.is_settled() && agree(self.origin, now.own())
     }
 }

@@ -1,9 +1,11 @@
+use raft::eraftpb::Entry;
 use tidelog_wire::fields::Field;
 use tidelog_wire::ids::NodeId;
 
 use super::memory::Corrections;
 use super::rule::{OtherTime, Reading, Round, TimeDoubt, TimeReport};
 use super::*;
+use crate::entry::{Command, encode};
 
 const HOUR: i64 = 3_600_000;
 const DAY: i64 = 24 * HOUR;
@@ -324,6 +326,26 @@ fn two_nodes_with_different_times_remove_nothing_until_a_clock_or_an_operator_de
         nodes.pass(1_000);
         nodes.expect(0, None);
         assert!(!nodes.removes(stamp) && nodes.removes(stamp - 2 * DAY));
+    }
+}
+
+#[test]
+fn only_new_records_of_the_current_leader_can_show_that_its_time_is_behind() {
+    let clock = Arc::new(crate::runtime::SystemClock::default());
+    let append_time = TimestampMs(clock.wall().get() - DAY);
+    let log = crate::runtime::one_log::LOG;
+    let (context, _) = encode(Command::Append { log, append_time, batch: bytes::Bytes::new() });
+    for (term, commit, is_proof) in [(2, 7, false), (3, 6, false), (2, 6, true)] {
+        let time = ClusterTime::new(clock.clone(), Memory::default());
+        let alone = Round { readings: [].into(), nodes: 1, is_current: true };
+        let now = time.lock().1;
+        time.lock().0.update(&alone, now);
+        let entry = Entry { term: 2, index: 7, context: context.clone().into(), ..Entry::default() };
+        time.check_stamps(&Message { term, commit, entries: vec![entry].into(), ..Message::default() });
+        let (mut state, now) = time.lock();
+        assert_eq!(state.for_removing(0, now).is_none(), is_proof);
+        state.update(&alone, now);
+        assert_eq!(state.for_removing(HOUR.unsigned_abs(), now).unwrap() <= append_time, is_proof);
     }
 }
 
