@@ -145,3 +145,36 @@ fn a_crash_at_any_point_of_a_merge_brings_no_deleted_key_back() {
         }
     }
 }
+
+/// Regression: a segment without a file counted as a part of the one before it. If that was intact, the merge passed both.
+#[test]
+fn a_lost_file_behind_an_intact_one_is_merged() {
+    let (disk, state) = written_with_many_keys();
+    let ahead = Replica::on(disk.fork(), &state);
+    let bases = ahead.bases();
+    let goal = CompactionGoal { keys: goal(&ahead.reader()).keys, tombstones: bases[1] };
+    ahead.compact(goal, KEYS_MAX, 1 << 20);
+    disk.storage().remove(&segment_path(bases[3].get())).unwrap();
+    let replica = Replica::on(disk, &state);
+    replica.reader().verify(Offset::ZERO, u64::MAX).unwrap();
+    replica.merge(&ahead, goal).unwrap();
+    assert!(!replica.is_damaged());
+}
+
+/// Regression: the trailer of a copy decided where the new file ended, so a wrong one cut intact frames off.
+#[test]
+fn a_copy_that_ends_too_early_replaces_nothing() {
+    let (disk, state) = written_with_many_keys();
+    let (other, replica) = (Replica::on(disk.fork(), &state), Replica::on(disk, &state));
+    let (goal, bases) = (goal(&other.reader()), other.bases());
+    replica.damage(0, bases[0]);
+    let served = other.engine.serve_copy(LOG, bases[0]).unwrap().unwrap();
+    let file = served.read(0, 1 << 20).unwrap();
+    let mut merge = Merge::new(replica.reader());
+    merge.next_segment(goal).unwrap();
+    for end in 1..=bases[1].get() {
+        let (mut copy, fields) = (merge.begin_fetch().unwrap(), [0, end].map(u64::to_le_bytes).concat());
+        copy.push(&[&file[..], &fields, &crc32c::crc32c(&fields).to_le_bytes()].concat()).unwrap();
+        assert_eq!(merge.write(&copy, goal).unwrap().is_some(), end == bases[1].get(), "{end}");
+    }
+}
