@@ -64,6 +64,7 @@ impl Task for Compactor {
         // A log keeps its goal after its channel has got another policy. So the catalogue cannot tell these logs.
         let logs = self.node.logs_with_goal();
         self.count_waiting(&logs);
+        self.node.forget_healed_repairs();
         for log in logs {
             let goal = self.node.compaction_goal(log).filter(|goal| *goal != CompactionGoal::default());
             let (clock_now, pause) = (self.node.clock().now(), self.pause.saturating_mul(REST));
@@ -78,7 +79,9 @@ impl Task for Compactor {
                     Ok(true) => drop(self.again_at.remove(&log)),
                     // A snapshot may need the segments for long. Every attempt reads the keys again.
                     Ok(false) => {
-                        self.again_at.insert(log, clock_now.saturating_add(pause.saturating_mul(BUSY)));
+                        let now = self.node.clock().now();
+                        let rest = pause.max(now.saturating_sub(clock_now)).saturating_mul(BUSY);
+                        self.again_at.insert(log, now.saturating_add(rest));
                     }
                     Err(error) => {
                         tracing::warn!(%log, %error, "cannot compact a log now; it stays as it is");
@@ -193,11 +196,11 @@ impl Compactor {
             match step {
                 Ok(CompactionStep::Working { .. }) => {}
                 Ok(CompactionStep::Done) => return Ok(true),
-                Ok(CompactionStep::Waiting)
-                    if group.is_some_and(|group| self.node.withdraw_export(group)) => {}
                 Ok(CompactionStep::Waiting) if waits < WAITS_MAX => {
                     waits += 1;
-                    self.node.executor().sleep(self.pause).await;
+                    if !group.is_some_and(|group| self.node.withdraw_export(group)) {
+                        self.node.executor().sleep(self.pause).await;
+                    }
                 }
                 // The replica restarts.
                 Ok(CompactionStep::Waiting)

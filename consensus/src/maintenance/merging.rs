@@ -74,10 +74,10 @@ pub(super) async fn merge_damaged(
                     continue 'segments;
                 }
                 Ok(Ok(None)) => {
-                    tracing::warn!(%log, %at, node = %peer.node, "this node cannot repair the segment")
+                    tracing::warn!(%log, %at, node = %peer.node, "this node cannot repair the segment");
                 }
                 Ok(Err(error)) => {
-                    tracing::warn!(%log, %at, node = %peer.node, "cannot merge a segment yet: {error}")
+                    tracing::warn!(%log, %at, node = %peer.node, "cannot merge a segment yet: {error}");
                 }
                 // The node is stopping.
                 Err(_) => return,

@@ -78,6 +78,13 @@ impl NodeHandle {
             && self.shared.readers.damaged_logs().into_iter().any(|log| self.group_of(log) == Some(group))
     }
 
+    /// Forgets the failed repairs of the replicas that a merge or a snapshot has healed.
+    pub(crate) fn forget_healed_repairs(&self) {
+        let damaged: Vec<_> =
+            self.shared.readers.damaged_logs().into_iter().map(|log| self.group_of(log)).collect();
+        self.shared.snapshots.keep_failed_repairs(|group| damaged.contains(&Some(group)));
+    }
+
     /// Ends the export of a replica whose repair fails, and returns whether there was one. Other damaged replicas request
     /// it again and again, so its pin would prevent each change of a segment.
     pub(crate) fn withdraw_export(&self, group: GroupId) -> bool {

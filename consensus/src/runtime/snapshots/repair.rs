@@ -71,6 +71,15 @@ impl SnapshotManager {
         locked(&self.fetches).get(&group).map_or(0, |fetch| fetch.failed_repairs)
     }
 
+    /// Forgets the failed repairs of all groups but those that are `kept`.
+    pub(in crate::runtime) fn keep_failed_repairs(&self, kept: impl Fn(GroupId) -> bool) {
+        let mut fetches = locked(&self.fetches);
+        fetches
+            .iter_mut()
+            .filter(|(group, _)| !kept(**group))
+            .for_each(|(_, fetch)| fetch.failed_repairs = 0);
+    }
+
     /// Ends the export of the group. Returns whether there was one.
     pub(in crate::runtime) fn withdraw_export(&self, group: GroupId) -> bool {
         let Some(snapshot) = self.files().and_then(|open| open.exports.withdraw(group)) else { return false };

@@ -1,7 +1,8 @@
 //! Repairs damaged segments with the frames of a replica that has compacted the log further.
 //!
 //! The usual repair copies all segments as one other replica has them. That fails if this replica is damaged too, and
-//! no other one has the same files. A [`Merge`] needs only each record to be intact on one of the two:
+//! no other one has the same files. A [`Merge`] needs only each frame to be intact on one of the two, and the
+//! header of the other file:
 //! 1. It selects the next damaged segment, the oldest first.
 //! 2. The caller fetches the other replica's file of that segment, with its damage (`copy`).
 //! 3. It writes a new file. At each offset it takes the other frame if that is intact and safe, and else its own.
@@ -13,6 +14,7 @@
 //! | it has a record that no later run removes, or whose tombstone is gone here | the other replica has compacted the keys at least as far as this one, and as the goal for tombstones |
 //! | it lacks a tombstone, and an older frame here has the deleted value | all older frames are compacted beyond that tombstone. A replica that is not that far takes the older segments, too |
 //! | it has a tombstone that this replica has removed | the merge removes it again |
+//! | it is of another history, or its file ends too early | no intact frame here has another chain, or lies behind the end |
 //!
 //! So [`Compacted`] stays true, and the next runs end with the same files as on all other replicas. Transactions need no
 //! rule: each abort marker stays, and a batch counts as committed without its commit marker.
@@ -37,7 +39,7 @@ use crate::log::reading::reader::LogReader;
 use crate::log::shared::LogShared;
 use crate::segment;
 use crate::segment::frame::APPENDED;
-use crate::segment::header::{FIRST_FRAME, SegmentHeader};
+use crate::segment::header::FIRST_FRAME;
 use crate::segment::walk::{Depth, Expected, Walk, Walked, verify_batch};
 use crate::storage::{File, Position};
 
@@ -76,7 +78,7 @@ impl Merge {
         };
         self.next = self.next.max(self.reader.shared.view().first_kept());
         while is_damaged(self.next..goal.keys.min(self.reader.shared.view().end)) {
-            let end = self.reader.shared.view().next_base(self.next);
+            let end = self.segment_end();
             let may_lack_tombstone = is_damaged(self.next.max(keys)..goal.tombstones);
             if is_damaged(self.next..end) || may_lack_tombstone && self.compacted_to >= goal.tombstones {
                 return Some(self.next);
@@ -86,10 +88,23 @@ impl Merge {
         None
     }
 
+    /// The end of the next segment. A segment whose file is lost begins where the frames before it end.
+    fn segment_end(&self) -> Offset {
+        let (segment, next_base) = {
+            let mut view = self.reader.shared.view();
+            (view.segment_for(self.next), view.next_base(self.next))
+        };
+        segment
+            .map(|segment| segment.facts().end)
+            .filter(|end| self.next < *end)
+            .unwrap_or(next_base)
+            .min(next_base)
+    }
+
     /// Leaves the next segment as it is.
     pub fn skip(&mut self) {
         self.compacted_to = self.compacted_to.min(self.reader.compacted().keys);
-        let end = self.reader.shared.view().next_base(self.next);
+        let end = self.segment_end();
         self.next = self.next.max(end);
     }
 
@@ -152,6 +167,11 @@ impl Merge {
                 output.frame(walked.header, &batch)?;
             }
             at = Expected { offset: walked.ends(), chain: walked.header.chain };
+            if let Some(own) = &mut sources.own
+                && own.contradicts(at, offsets.end).map_err(failed)?
+            {
+                return Ok(None);
+            }
         }
         let compacted_to = sources.choice.compacted_to;
         let is_damaged = |range: &Range<Offset>| range.start < offsets.end && offsets.start < range.end;
@@ -159,7 +179,10 @@ impl Merge {
         if at.offset != offsets.end || !helps {
             return Ok(None);
         }
-        output.finish_as(&header, is_original(&header, is_same))?;
+        // Neither replica has compacted the segment. It may still have gaps, if the log is a copy of a compacted one.
+        let is_original =
+            header.digest.is_none() && (is_same || old.is_none() && rules.tombstones <= offsets.start);
+        output.finish_as(&header, is_original)?;
         Ok(Some(MergedSegment { offsets, compacted_to, old, output }))
     }
 
@@ -173,7 +196,8 @@ impl Merge {
         merged: &mut MergedSegment,
     ) -> Result<Option<Vec<Range<Offset>>>, CompactionError> {
         let (shared, offsets) = (&self.reader.shared, merged.offsets.clone());
-        if shared.replace_segment(offsets.clone(), merged.old.clone(), merged.output.path())? != Replaced::Yes
+        if shared.replace_segment(offsets.clone(), merged.old.as_ref(), merged.output.path())?
+            != Replaced::Yes
         {
             return Ok(None);
         }
@@ -181,11 +205,6 @@ impl Merge {
         (self.next, self.compacted_to) = (offsets.end, merged.compacted_to);
         Ok(Some(shared.forget_damage(&offsets)))
     }
-}
-
-/// Whether neither replica has compacted the segment. It may still have gaps, if the log is a copy of a compacted one.
-const fn is_original(header: &SegmentHeader, is_same: bool) -> bool {
-    is_same && header.digest.is_none()
 }
 
 /// The segment `base` and its file. `None` if the file is lost.
@@ -268,6 +287,17 @@ impl<'a> Source<'a> {
     fn new(shared: &LogShared, file: &'a dyn File, end: Position) -> io::Result<Self> {
         let mut walk = Walk::new(file, shared.tag, Depth::Full, FIRST_FRAME, end.get(), None);
         Ok(Self { current: walk.next_valid()?, walk })
+    }
+
+    /// Whether a frame shows that the history `at` is another one, or that the segment goes on behind its `end`.
+    fn contradicts(&mut self, at: Expected, end: Offset) -> io::Result<bool> {
+        while let Some(frame) = self.current.filter(|frame| frame.ends() <= at.offset) {
+            if frame.ends() == at.offset && frame.header.chain != at.chain {
+                return Ok(true);
+            }
+            self.current = self.walk.next_valid()?;
+        }
+        Ok(at.offset >= end && self.current.is_some())
     }
 
     /// The batch that continues the history `at`, or the gap that contains its offset.

@@ -40,7 +40,7 @@ impl LogShared {
     pub(super) fn replace_segment(
         &self,
         Range { start: base, end }: Range<Offset>,
-        old: Option<Old>,
+        old: Option<&Old>,
         from: &Path,
     ) -> Result<Replaced, LogError> {
         let path = self.path.join(file_name(base));
@@ -54,13 +54,12 @@ impl LogShared {
         };
         let swap = || -> Result<Replaced, LogError> {
             let mut view = self.view();
-            let is_current =
-                old.as_ref().map_or(view.start < end, |(segment, _)| view.segments.is_current(segment));
+            let is_current = old.map_or(view.start < end, |(segment, _)| view.segments.is_current(segment));
             if self.not_ended(&view).is_err() || !is_current {
                 return Ok(Replaced::Gone);
             }
             // Locked during the rename, so that no reader uses the facts of this segment for the new file.
-            let mut locked = old.as_ref().map(|(segment, file)| (segment.facts(), file));
+            let mut locked = old.map(|(segment, file)| (segment.facts(), file));
             if locked.as_ref().is_some_and(|(facts, _)| facts.inspection != Inspection::Done) {
                 return Ok(Replaced::Waiting);
             }

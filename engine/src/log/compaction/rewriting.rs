@@ -184,7 +184,7 @@ impl Rewriting {
         }
         let Some(path) = output.finish(&frames.header)? else { return Ok(CompactionStep::Done) };
         let old = (Arc::clone(&frames.segment), source);
-        match shared.replace_segment(frames.segment.base..frames.end, Some(old), path)? {
+        match shared.replace_segment(frames.segment.base..frames.end, Some(&old), path)? {
             Replaced::Yes => output.replaced(),
             Replaced::Waiting => return Ok(CompactionStep::Waiting),
             Replaced::Gone => {}

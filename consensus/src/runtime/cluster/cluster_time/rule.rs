@@ -358,6 +358,13 @@ impl TimeState {
     pub(super) fn check_stamp(&mut self, stamp: TimestampMs, now: Moment) {
         let origin = now.origin(stamp);
         if self.is_known() && origin < self.origin.saturating_sub(FLIGHT_MS_MAX) {
+            if self.doubted.is_none() {
+                let seconds = self.origin.abs_diff(origin) / 1_000;
+                tracing::warn!(
+                    seconds,
+                    "a leader has stamped a new record too low; older records stay that much longer"
+                );
+            }
             self.doubted = Some(self.doubted.map_or(origin, |doubted| doubted.min(origin)));
         }
     }
