@@ -27,11 +27,12 @@ tests:
       - {series: 'tidelog_health_findings{instance="a", kind="zone_majority", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="transaction_open", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="queue_stuck", level="healthy"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="jobs_removed", level="healthy"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="task_stalled", level="degraded"}', values: 0x3 1x3 0x3}
     promql_expr_test:
       - expr: count by (alertstate) (ALERTS{kind!=""})
         eval_time: 75s
-        exp_samples: [{labels: '{alertstate="pending"}', value: 23}]
+        exp_samples: [{labels: '{alertstate="pending"}', value: 24}]
       - expr: ALERTS{kind!=""}
         eval_time: 90s
         exp_samples:
@@ -57,6 +58,7 @@ tests:
           - {labels: 'ALERTS{alertname="TidelogZoneMajority", alertstate="firing", kind="zone_majority", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogTransactionOpen", alertstate="firing", kind="transaction_open", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogQueueStuck", alertstate="firing", kind="queue_stuck", level="healthy", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogJobsRemoved", alertstate="firing", kind="jobs_removed", level="healthy", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogTaskStalled", alertstate="firing", kind="task_stalled", level="degraded", severity="warning"}', value: 1}
       - {expr: 'ALERTS{kind!=""}', eval_time: 45s, exp_samples: []}
       - {expr: 'ALERTS{kind!=""}', eval_time: 2m, exp_samples: []}
@@ -209,6 +211,24 @@ tests:
       - expr: count by (alertname) (ALERTS{alertname=~"TidelogQueue.*", alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="TidelogQueueAgeUnknown"}', value: 1}]
+
+  - name: dead letters raise one alert for each subscription, until they are retried or discarded
+    interval: 1m
+    input_series:
+      - {series: 'tidelog_queue_dead_letters{instance="a", share_group="mailer", channel="jobs"}', values: 0 2x3 0x2}
+      - {series: 'tidelog_queue_dead_letters{instance="b", share_group="mailer", channel="jobs"}', values: 0 3x3 0x2}
+      - {series: 'tidelog_queue_dead_letters{instance="a", share_group="flawless", channel="jobs"}', values: 0x7}
+    alert_rule_test:
+      - {alertname: TidelogDeadLetters, eval_time: 1m, exp_alerts: []}
+      - alertname: TidelogDeadLetters
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {share_group: mailer, channel: jobs, kind: dead_letters, severity: warning}
+            exp_annotations:
+              summary: Share group mailer has 5 dead letters of jobs
+              description: Run `tidelog group dead-letters` for their reasons. Then retry or discard them.
+              runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#dead_letters
+      - {alertname: TidelogDeadLetters, eval_time: 6m, exp_alerts: []}
 
   - name: one slow disk
     interval: 1m

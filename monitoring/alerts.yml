@@ -204,6 +204,26 @@ groups:
           summary: A work queue cannot write its dead letters, cannot read its log, or is at its limit
           description: Run `tidelog doctor` for the evidence and the next command.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#queue_stuck
+      - alert: TidelogJobsRemoved
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="jobs_removed"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "healthy" "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: A work queue has lost unfinished jobs within the last 24 hours
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#jobs_removed
+      # One alert for each subscription, so that the old dead letters of one group hide no new ones of another.
+      - alert: TidelogDeadLetters
+        expr: sum by (cluster, share_group, channel) (tidelog_queue_dead_letters) > 0
+        for: 30s
+        labels:
+          severity: warning
+          kind: dead_letters
+        annotations:
+          summary: Share group {{ $labels.share_group }} has {{ $value }} dead letters of {{ $labels.channel }}
+          description: Run `tidelog group dead-letters` for their reasons. Then retry or discard them.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#dead_letters
       - alert: TidelogTaskStalled
         expr: max by (cluster, kind, level) (tidelog_health_findings{kind="task_stalled"}) > 0
         for: 30s

@@ -223,7 +223,7 @@ impl Broker {
         let (begun, own) = (effects.now(), self.own());
         let (time, reports) = Box::pin(own.settled_reports(handle)).await;
         let (held, queues) =
-            tokio::join!(own.held_partitions(&reports), Box::pin(own.stuck_queues(&reports)));
+            tokio::join!(own.held_partitions(&reports), Box::pin(own.troubled_queues(&reports)));
         let is_confirmed = handle.confirmation() != Confirmation::Missing;
         let catalogue = handle.catalogue();
         let directories = handle.other_directories();
@@ -297,15 +297,15 @@ impl Broker {
         answers.flat_map(of_node).collect()
     }
 
-    /// The stuck work queues, from the nodes that have reported. A cluster with nodes of release 0.1 has no subscription.
-    async fn stuck_queues(&self, reports: &BTreeMap<NodeId, NodeReport>) -> NodeQueues {
+    /// The work queues that may be a finding, from the nodes that have reported. A cluster with nodes of release 0.1 has no subscription.
+    async fn troubled_queues(&self, reports: &BTreeMap<NodeId, NodeReport>) -> NodeQueues {
         let ask = |node: &NodeId| {
             let request = Request::Usage(UsageRequest::NodeQueues { with_ages: false });
             self.shared.effects.timeout(REPORTS_MAX, self.send(*node, request, Bytes::new()))
         };
-        let has_queues =
+        let has_subscribed =
             self.attached().is_ok_and(|handle| handle.catalogue().share_groups().subscriptions() > 0);
-        let answers = join_all(reports.keys().filter(|_| has_queues).map(ask)).await;
+        let answers = join_all(reports.keys().filter(|_| has_subscribed).map(ask)).await;
         queues::merged(answers.into_iter().flatten().flatten())
     }
 

@@ -95,7 +95,7 @@ pub use effects::{Effects, Random, SystemRandom};
 pub use error::BrokerError;
 pub use groups::{ClientInfo, ConsumerGroups, GroupSettings, JoinOptions, compile_pattern};
 use place::read_barrier;
-pub use queues::{Parcel, TakeLimits, TakenRecords, WorkQueues, Worker};
+pub use queues::{Parcel, PendingAcknowledgements, TakeLimits, TakenRecords, WorkQueues, Worker};
 pub use records::batches::Checked;
 pub use records::committed::Isolation;
 pub use records::fetch::{FetchLimits, Fetched, LogFetch, RESPONSE_BYTES_OWN, ResponseBudget};

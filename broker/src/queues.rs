@@ -24,6 +24,7 @@
 //! | `leader`, `jobs`, `table` | the task of one queue; what it gets; the tasks of a node |
 //! | `draft`, `delays`, `keys` | its decisions, without I/O: locks and failures; delayed records; order per key |
 //! | `pages`, `ahead`, `parcel` | how it reads records; how it reads delayed ones early; how it packs them for a worker |
+//! | `space` | how much a queue may store beside those of other tenants |
 //! | `letters` | dead letters |
 //! | `timers` | starts the tasks that no client needs, and deletes the queues of deleted groups |
 //!
@@ -42,6 +43,7 @@ mod pages;
 mod parcel;
 mod requests;
 mod settings;
+mod space;
 mod states;
 mod subscriptions;
 pub(crate) mod table;
@@ -50,7 +52,7 @@ pub(crate) mod timers;
 mod workers;
 
 pub use parcel::Parcel;
-pub use requests::WorkQueues;
+pub use requests::{PendingAcknowledgements, WorkQueues};
 pub(crate) use settings::DEAD_LETTERS;
 pub(crate) use states::QueueState;
 pub use takes::{TakeLimits, TakenRecords};

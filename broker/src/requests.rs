@@ -7,6 +7,7 @@
 
 pub(crate) mod forwarding;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tidelog_wire::protocol::{
     Answer, BackupStep, ChannelOptions, ChannelStart, NewChannel, Request, SettingInfo,
@@ -90,7 +91,7 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
             broker.browse_with(request, Isolation::Committed).await.map(Answer::Browsed)
         }
         Request::Transactions(request) => broker.transactions().answer(request).await,
-        Request::Queues(request) => Box::pin(broker.queues().answer(request)).await,
+        Request::Queues(request) => broker.queues().answer(request, Bytes::new()).await,
         Request::Produce { .. }
         | Request::Copy { .. }
         | Request::Import { .. }

@@ -72,7 +72,10 @@ pub use producer::{Delivered, Delivery, NewRecord, PartitionSummary, Producer, P
 pub use profile::{Profile, ProfileNode};
 pub use queues::DEAD_LETTER_CHANNEL;
 pub use tidelog_wire::batch::Codec;
-pub use tidelog_wire::protocol::{AcknowledgeType, QueueInfo, ShareGroupInfo, ShareGroupSummary};
+pub use tidelog_wire::protocol::{
+    AcknowledgeType, DeadLetterAction, DeadLetterInfo, FailureReport, QueueInfo, Settled, ShareGroupInfo,
+    ShareGroupSummary,
+};
 pub use tidelog_wire::protocol::{
     ArchiveInfo, BackupProgress, BackupStep, BadRange, ChannelInfo, ChannelOptions, ChannelStart,
     ChannelState, ClusterInfo, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo,

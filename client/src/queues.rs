@@ -5,14 +5,16 @@
 //!
 //! Not here: taking and acknowledging records (`worker`).
 
+use bytes::Bytes;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 use tidelog_wire::protocol::{
-    Answer, ErrorCode, NewChannel, QueueAnswer, QueueRequest, Request, ShareGroupInfo, ShareGroupSummary,
+    Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, ErrorCode, NewChannel,
+    QueueAnswer, QueueRequest, Request, Settled, ShareGroupInfo, ShareGroupSummary,
 };
 
 use crate::admin::{ask, leader_of, unexpected};
-use crate::client::{Client, Target};
+use crate::client::{Call, Client, Target};
 use crate::error::ClientError;
 
 /// The setting of a share group that names its dead-letter channel.
@@ -138,7 +140,8 @@ impl Client {
         self.change_queues(QueueRequest::Subscribe { group, channel, starts: starts.to_vec() }).await
     }
 
-    /// Lets queues begin again at these offsets. They forget their waiting records and delivery counts.
+    /// Lets queues begin again at these offsets. They forget their waiting records, their delivery counts, and the
+    /// dead letters from there on.
     ///
     /// # Errors
     /// [`ClientError::Refused`] if the group has members, or locked or dead records in these logs;
@@ -151,43 +154,76 @@ impl Client {
         Ok(())
     }
 
-    /// Puts finished records of one log back into their queue, with no deliveries and failures. Unfinished records
-    /// stay as they are. Returns the offsets below the start of the log, whose records are gone.
+    /// Returns up to `count` dead letters of one log, from the offset `from` on. Only an empty list shows the end.
     ///
-    /// The client does not repeat a request whose answer is lost. That would bring back what workers have accepted meanwhile.
+    /// With `with_reports`, each has what its worker has reported, if this client may read the dead-letter channel.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::Timeout`].
+    pub async fn dead_letters(
+        &self,
+        group: &str,
+        (channel, log): (&str, LogId),
+        (from, count): (Offset, u32),
+        with_reports: bool,
+    ) -> Result<Vec<DeadLetterInfo>, ClientError> {
+        let request = Request::Queues(QueueRequest::DeadLetters {
+            group: group.to_owned(),
+            log,
+            from,
+            count,
+            with_reports,
+        });
+        ask!(self, leader_of(channel, log), request, Answer::Queues(QueueAnswer::DeadLetters(found)) => found)
+    }
+
+    /// Retries or discards the dead letters of one log with these offsets. Other offsets stay as they are, so no accepted
+    /// record comes back.
+    ///
+    /// The client does not repeat a request whose answer is lost, because it could not tell the result. You may.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::MayHaveCommitted`],
-    /// [`ClientError::Timeout`]. With more than 2,048 offsets, some may be back before the error.
-    pub async fn retry_records(
+    /// [`ClientError::Timeout`], also while the queue has no space. With more than 2,048 offsets, some may be settled before
+    /// the error.
+    pub async fn settle_dead_letters(
         &self,
         group: &str,
-        channel: &str,
-        log: LogId,
+        (channel, log): (&str, LogId),
         offsets: &[Offset],
-    ) -> Result<Vec<Offset>, ClientError> {
-        let mut gone = Vec::new();
-        for offsets in offsets.chunks(ITEMS_PER_REQUEST_MAX) {
+        action: DeadLetterAction,
+    ) -> Result<Settled, ClientError> {
+        let mut all = Settled::default();
+        for offsets in offsets.chunks(DEAD_LETTERS_PER_REQUEST_MAX) {
             let (group, offsets) = (group.to_owned(), offsets.to_vec());
-            let request = Request::Queues(QueueRequest::Retry { group, log, offsets });
-            ask!(self, leader_of(channel, log), request, Answer::Queues(QueueAnswer::Retried(found)) => gone.extend(found))?;
+            let request = Request::Queues(QueueRequest::Settle { group, log, offsets, action });
+            let part = ask!(self, leader_of(channel, log), request, Answer::Queues(QueueAnswer::Settled(part)) => part)?;
+            all.done.extend(part.done);
+            all.gone.extend(part.gone);
         }
-        Ok(gone)
+        Ok(all)
     }
 
-    /// As [`Client::cursor`], but returns the position as it was set. If that is below the log start, the reader has missed
-    /// records, such as dead letters.
+    /// For restores: replaces the queue of a subscribed group by the `encoded` one of a checkpoint. Returns `false`, and
+    /// changes nothing, if a worker or an operator has used the queue.
     ///
     /// # Errors
-    /// As [`Client::cursor`].
-    pub async fn stored_cursor(
+    /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::MayHaveCommitted`],
+    /// [`ClientError::Timeout`].
+    pub async fn restore_queue(
         &self,
-        channel: &str,
-        log: LogId,
-        name: &str,
-    ) -> Result<Option<Offset>, ClientError> {
-        let request = Request::Queues(QueueRequest::StoredCursor { log, name: name.to_owned() });
-        ask!(self, leader_of(channel, log), request, Answer::Cursors(found) => found.first().map(|cursor| cursor.offset))
+        group: &str,
+        (channel, log): (&str, LogId),
+        encoded: Bytes,
+    ) -> Result<bool, ClientError> {
+        let request = Request::Queues(QueueRequest::Restore { group: group.to_owned(), log });
+        match self
+            .answer(Call { payload: encoded, ..self.call_of(leader_of(channel, log), &request) })
+            .await?
+        {
+            (_, Answer::Queues(QueueAnswer::Restored(is_replaced))) => Ok(is_replaced),
+            (node, _) => Err(unexpected(node, &request)),
+        }
     }
 
     /// Deletes a group's queues for one channel, or with `None` the whole group. Succeeds if they do not exist. The

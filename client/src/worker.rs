@@ -17,7 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, Answer, ErrorCode, QueueRequest, Request};
+use tidelog_wire::protocol::{
+    AcknowledgeType, Acknowledgement, Acknowledgements, Answer, ErrorCode, FailureReport, QueueRequest,
+    Request,
+};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -52,13 +55,13 @@ use taking::Taker;
 /// # }
 /// ```
 ///
-/// That loop waits for two commits in each turn. If jobs are short, accept them while you take the next ones:
+/// That loop waits for two commits in each turn. If jobs are short, accept them with the next take:
 ///
 /// ```no_run
 /// # async fn example(worker: tidelog_client::Worker) -> Result<(), tidelog_client::ClientError> {
 /// let mut jobs = Vec::new();
 /// loop {
-///     let (accepted, taken) = tokio::join!(worker.accept(&jobs), worker.take(10));
+///     let (accepted, taken) = worker.accept_and_take(&jobs, 10).await;
 ///     if let Err(error) = accepted {
 ///         eprintln!("the last jobs may be delivered again: {error}");
 ///     }
@@ -130,6 +133,32 @@ impl Worker {
         self.taker.lock().await.take(records_max, deadline).await
     }
 
+    /// Accepts jobs, and locks up to `records_max` next ones. Returns the results of [`Worker::accept`] and of the take.
+    ///
+    /// Both usually share one request and one commit. The call does not wait for records, so it may return none. Only without
+    /// `jobs` does it wait, as [`Worker::take`] does.
+    pub async fn accept_and_take(
+        &self,
+        jobs: &[Job],
+        records_max: u32,
+    ) -> (Result<(), ClientError>, Result<Vec<Job>, ClientError>) {
+        if jobs.is_empty() {
+            return (Ok(()), self.take(records_max).await);
+        }
+        let accepts = requests_of(jobs, AcknowledgeType::Accept);
+        // The accept must not wait for another take of this worker.
+        let Ok(mut taker) = self.taker.try_lock() else { return (self.accept(jobs).await, Ok(Vec::new())) };
+        let Some(node) = taker.node_for(&accepts).filter(|_| records_max > 0) else {
+            return tokio::join!(
+                Box::pin(self.accept(jobs)),
+                Box::pin(taker.take(records_max, Some(Instant::now())))
+            );
+        };
+        let (is_accepted, taken) = taker.take_at(node, records_max, accepts).await;
+        drop(taker);
+        (if is_accepted { Ok(()) } else { Box::pin(self.accept(jobs)).await }, taken)
+    }
+
     /// Acknowledges jobs, with one request for each log and take. On return a quorum has the change.
     ///
     /// A request changes all its records or none. After an error, other requests may have succeeded. You may repeat
@@ -140,7 +169,20 @@ impl Worker {
     /// - [`ClientError::ChannelChanged`], [`ClientError::UnknownChannel`]: the channel was deleted.
     /// - [`ClientError::Timeout`], [`ClientError::MayHaveCommitted`], [`ClientError::Refused`].
     pub async fn acknowledge(&self, jobs: &[Job], kind: AcknowledgeType) -> Result<(), ClientError> {
-        self.subscription.acknowledge(jobs, kind).await
+        self.subscription.acknowledge(jobs, kind, None).await
+    }
+
+    /// As [`Worker::acknowledge`], for a release or a reject. If that gives a record up, its dead letter has the `report`.
+    ///
+    /// # Errors
+    /// As [`Worker::acknowledge`].
+    pub async fn fail(
+        &self,
+        jobs: &[Job],
+        kind: AcknowledgeType,
+        report: FailureReport,
+    ) -> Result<(), ClientError> {
+        self.subscription.acknowledge(jobs, kind, Some(report.shortened())).await
     }
 
     /// Finishes jobs. After `Ok`, their records are never delivered again.
@@ -186,21 +228,31 @@ impl Worker {
 }
 
 impl Subscription {
-    async fn acknowledge(self: &Arc<Self>, jobs: &[Job], kind: AcknowledgeType) -> Result<(), ClientError> {
+    async fn acknowledge(
+        self: &Arc<Self>,
+        jobs: &[Job],
+        kind: AcknowledgeType,
+        report: Option<FailureReport>,
+    ) -> Result<(), ClientError> {
         let mut requests = requests_of(jobs, kind);
         let Some(own) = requests.pop() else { return Ok(()) };
         let mut others = JoinSet::new();
         for request in requests {
-            let subscription = self.clone();
-            others.spawn(async move { subscription.send(request, kind).await });
+            let (subscription, report) = (self.clone(), report.clone());
+            others.spawn(async move { subscription.send(request, kind, report).await });
         }
-        let result = self.send(own, kind).await;
+        let result = self.send(own, kind, report).await;
         others.join_all().await.into_iter().fold(result, Result::and)
     }
 
-    async fn send(&self, ranges: Ranges, kind: AcknowledgeType) -> Result<(), ClientError> {
-        let (Ranges { log, holder, acknowledgements }, group) = (ranges, self.options.group.clone());
-        let request = Request::Queues(QueueRequest::Acknowledge { group, log, holder, acknowledgements });
+    async fn send(
+        &self,
+        records: Acknowledgements,
+        kind: AcknowledgeType,
+        report: Option<FailureReport>,
+    ) -> Result<(), ClientError> {
+        let (log, group) = (records.log, self.options.group.clone());
+        let request = Request::Queues(QueueRequest::Acknowledge { group, records, report });
         let call = self.client.call_of(leader_of(&self.channel, log), &request);
         match self.client.try_call(&call).await {
             (Ok((_, frame)), _) if matches!(frame.answer, Ok(Answer::Done)) => Ok(()),
@@ -218,16 +270,8 @@ impl Subscription {
     }
 }
 
-/// The contents of one request that acknowledges records.
-#[derive(Debug, PartialEq, Eq)]
-struct Ranges {
-    log: LogId,
-    holder: u64,
-    acknowledgements: Vec<Acknowledgement>,
-}
-
 /// Merges jobs, in any order and with repetitions, into as few ranges and requests as possible.
-fn requests_of(jobs: &[Job], kind: AcknowledgeType) -> Vec<Ranges> {
+fn requests_of(jobs: &[Job], kind: AcknowledgeType) -> Vec<Acknowledgements> {
     let mut locks: BTreeMap<(LogId, u64), BTreeSet<Offset>> = BTreeMap::new();
     for job in jobs {
         locks.entry((job.log, job.token)).or_default().insert(job.record.offset);
@@ -241,7 +285,7 @@ fn requests_of(jobs: &[Job], kind: AcknowledgeType) -> Vec<Ranges> {
                 _ => ranges.push(Acknowledgement { first: offset, last: offset, kind }),
             }
         }
-        let request = |ranges: &[Acknowledgement]| Ranges { log, holder, acknowledgements: ranges.to_vec() };
+        let request = |ranges: &[Acknowledgement]| Acknowledgements { log, holder, ranges: ranges.to_vec() };
         requests.extend(ranges.chunks(ITEMS_PER_REQUEST_MAX).map(request));
     }
     requests
@@ -260,14 +304,14 @@ mod tests {
         let (offset, timestamp) = (Offset(offset), TimestampMs::ZERO);
         let record = Record { offset, timestamp, key: None, value: None, headers: Vec::new() };
         let log = LogId { generation: Generation(1), partition: Partition(partition) };
-        Job { record, log, deliveries: 1, token, is_suspect: false, lock: Duration::ZERO }
+        Job { record, log, deliveries: 1, token, jobs_max: None, lock: Duration::ZERO }
     }
 
     #[test]
     fn neighbours_of_one_log_and_one_take_become_one_range() {
         let jobs = [job(0, 7, 5), job(1, 7, 6), job(0, 7, 4), job(0, 8, 6), job(0, 7, 5), job(0, 7, 9)];
-        let shown = |request: Ranges| {
-            let ranges = request.acknowledgements.iter().map(|range| (range.first.get(), range.last.get()));
+        let shown = |request: Acknowledgements| {
+            let ranges = request.ranges.iter().map(|range| (range.first.get(), range.last.get()));
             (request.log.partition.get(), request.holder, ranges.collect::<Vec<_>>())
         };
         let requests: Vec<_> = requests_of(&jobs, AcknowledgeType::Accept).into_iter().map(shown).collect();
@@ -277,10 +321,14 @@ mod tests {
     #[test]
     fn scattered_jobs_make_requests_that_a_node_accepts() {
         let jobs: Vec<_> = (0..10_000).map(|number| job(0, u64::MAX, (1 << 62) + 2 * number)).collect();
-        for Ranges { log, holder, acknowledgements } in
-            requests_of(&jobs, AcknowledgeType::Release { delay_ms: Some(u32::MAX) })
-        {
-            let request = QueueRequest::Acknowledge { group: "g".repeat(255), log, holder, acknowledgements };
+        for records in requests_of(&jobs, AcknowledgeType::Release { delay_ms: Some(u32::MAX) }) {
+            let report =
+                FailureReport { message: "m".repeat(999), exit_code: Some(1), output: "o".repeat(9_999) };
+            let request = QueueRequest::Acknowledge {
+                group: "g".repeat(255),
+                records,
+                report: Some(report.shortened()),
+            };
             let mut bytes = BytesMut::new();
             encode_request(1, &Request::Queues(request), 0, &mut bytes).unwrap();
             assert!(Frame::take(&mut bytes, FrameLimits::REQUESTS).unwrap().is_some());

@@ -65,7 +65,7 @@ pub use data::home::{Home, Phase, Transactional};
 pub use data::marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
 pub use data::participant::{PARTS_MAX, Part, Participant};
 pub use data::producers::Producers;
-pub use data::queues::{QUEUE_WEIGHT_MAX, Queue, Queues, RecordCounts, SharedQueues};
+pub use data::queues::{QUEUE_WEIGHT_MAX, Queue, Queues, REPORT_WEIGHT, RecordCounts, SharedQueues, Weight};
 pub use data::transaction_state::{SharedTransactions, TransactionState};
 pub use early_syncs::EarlySync;
 pub use error::ApplyError;

@@ -279,6 +279,12 @@ defects! {
     SkipByClock: Quick,
     /// The queue of an added partition or a recreated channel begins at the end of its log.
     LaterLogAtEnd: Quick,
+    /// A queue passes the jobs that compaction has removed, and does not count them.
+    SkipCompactedJobs: Long,
+    /// `delete.unused.ms` deletes a channel whose queues have unfinished jobs.
+    DeleteUnusedJobs: Long,
+    /// Dead letters are written although their principal has lost its rights.
+    LettersWithoutRights: Long,
 }
 
 thread_local! {

@@ -158,7 +158,17 @@ impl Owner {
         if crate::defects::plays(crate::defects::Defect::IgnoreProducerOwner) {
             return Self::NODES;
         }
-        let hash = ScramHash::Sha256.digest(principal.to_string().as_bytes());
+        Self::named(&principal.to_string())
+    }
+
+    /// The tenant of the queues of an administrator: each share group is one of its own.
+    #[must_use]
+    pub fn of_share_group(name: &str) -> Self {
+        Self::named(&format!("group:{name}"))
+    }
+
+    fn named(name: &str) -> Self {
+        let hash = ScramHash::Sha256.digest(name.as_bytes());
         Self(hash.first_chunk().copied().map_or(0, u64::from_le_bytes))
     }
 }

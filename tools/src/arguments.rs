@@ -130,12 +130,17 @@ pub(crate) enum Command {
     /// Runs a command for each record of a channel, as a worker of a share group.
     ///
     /// The command gets the value on standard input, and TIDELOG_KEY, TIDELOG_PARTITION, TIDELOG_OFFSET
-    /// and TIDELOG_DELIVERY_COUNT in its environment. Exit code 0 accepts the record, and 65 rejects it.
+    /// and TIDELOG_DELIVERY_COUNT in its environment. The file TIDELOG_RECORD has the whole record as JSON,
+    /// with its headers. Exit code 0 accepts the record, and 65 rejects it.
     /// Anything else releases it, so that it is retried later. A job may run more than once.
     ///
     /// A new group starts at the first record, backs off after failures, and writes a record to the
-    /// channel dlq.GROUP after a reject or five failures. After Ctrl-C or SIGTERM, running jobs finish.
+    /// channel dlq.GROUP after a reject or five failures. After Ctrl-C or SIGTERM, running jobs get
+    /// the time of --grace to finish. No job outlives its worker or its lock.
     Work(Work),
+    /// Kills the jobs of a worker that has died or is stuck. `tidelog work` starts it.
+    #[command(hide = true)]
+    WorkGuard,
     /// Sets, shows, lists and deletes cursors: durable, named offsets of a partition.
     #[command(subcommand)]
     Cursor(Cursor),
@@ -215,6 +220,7 @@ impl Command {
                 | Self::Bench(_)
                 | Self::Profile(_)
                 | Self::Segment(_)
+                | Self::WorkGuard
                 | Self::Version
                 | Self::Completions { .. }
                 | Self::Cluster(Cluster::Install(_) | Cluster::Recover(_) | Cluster::MoveRaftLog(_))

@@ -428,15 +428,25 @@ pub enum CliError {
     )]
     NoShareGroup { name: String },
     #[error(
-        "E3404 share group `{name}` has no dead-letter channel; nothing was changed: set `errors.deadletterqueue.topic.name` with \
-         `tidelog group configure`, or deliver old records again with `tidelog group reset`"
+        "E3404 share group `{name}` has no dead letter at offset {offset} of this partition; nothing was changed: \
+         `tidelog group dead-letters` lists all"
     )]
-    NoDeadLetters { name: String },
+    NoDeadLetter { name: String, offset: Offset },
     #[error(
-        "E3407 cannot find the dead-letter channel of share group `{name}`, because its settings are hidden from this user; \
-         nothing was changed: ask for the permission `describe-configs` on the group"
+        "E3405 the records of {records} dead letters are gone from their channel, and no letter has a copy; they now count as \
+         removed, and all others were retried: produce these jobs again"
     )]
-    GroupSettingsHidden { name: String },
+    RecordsGone { records: u64 },
+    #[error(
+        "E3406 the command has not reached all dead letters of {queues} queues, such as {first}; it has finished the other \
+         queues: remove the cause, and repeat the command"
+    )]
+    QueuesUnfinished { queues: usize, first: String, outcome: tidelog_client::Outcome },
+    #[error(
+        "E3407 share group `{name}` has no queue for {place}, or this client may not see it; nothing was changed: `tidelog group \
+         describe` shows its queues"
+    )]
+    NoQueue { name: String, place: String },
     #[error(
         "E3408 the worker has stopped, because nothing reads its output any more; the other records stay in their \
          queue: start it again with a reader, or write to a file"
@@ -452,16 +462,6 @@ pub enum CliError {
          and repeat the import before you start consumers or workers"
     )]
     PartlyImported { channel: String },
-    #[error(
-        "E3405 {letters} dead letters were skipped, and the next run does not read them again; all others were retried: read \
-         them with `tidelog consume {channel} --json`, and produce their records again"
-    )]
-    LettersSkipped { letters: u64, channel: String },
-    #[error(
-        "E3406 dead letter in channel `{channel}`, partition {partition}, offset {offset}: {why}; only earlier letters were \
-         retried: repeat the command with --restored after a restore, or else with --skip-missing"
-    )]
-    LetterWithoutChannel { channel: String, partition: u32, offset: Offset, why: String },
     #[error(transparent)]
     Checkpoint(#[from] tidelog_consensus::archived::UnknownCheckpoint),
     #[error(transparent)]

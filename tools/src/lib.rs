@@ -89,6 +89,8 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
         Command::Channel(channel) => channel::run(channel, &online(Patience::Work).await?, output).await,
         Command::Produce(produce) => produce::run(produce, profile, output).await,
         Command::Consume(consume) => consume::run(consume, &online(Patience::Work).await?, output).await,
+        Command::Work(_) if group::work::init::is_process_1() => group::work::init::run().await,
+        Command::WorkGuard => group::work::guard::run().await.map_err(|source| CliError::Runtime { source }),
         Command::Work(work) => Box::pin(group::work::run(work, &online(Patience::Work).await?, output)).await,
         Command::Cursor(cursor) => cursor::run(cursor, &online(Patience::Work).await?, output).await,
         Command::Group(group) => group::run(group, &online(Patience::Work).await?, output).await,

@@ -23,7 +23,7 @@ impl Command {
             Self::Backup(backup) => backup.has_side_effects(),
             Self::Channel(channel) => !matches!(channel, Channel::List | Channel::Describe { .. }),
             Self::Cursor(cursor) => !matches!(cursor, Cursor::Get { .. } | Cursor::List { .. }),
-            Self::Group(Group::Configure(_) | Group::Retry(_)) => true,
+            Self::Group(Group::Configure(_) | Group::Retry(_) | Group::Discard(_)) => true,
             Self::Group(Group::Reset(reset)) => reset.apply,
             Self::Group(Group::Delete(delete)) => delete.name.is_some() || delete.apply,
             Self::Transaction(transaction) => matches!(transaction, Transaction::Abort(_)),
@@ -45,8 +45,9 @@ impl Command {
             | Self::Status { .. }
             | Self::Events(_)
             | Self::Doctor(_)
-            | Self::Group(Group::List | Group::Describe { .. })
+            | Self::Group(Group::List | Group::Describe { .. } | Group::DeadLetters(_))
             | Self::Segment(_)
+            | Self::WorkGuard
             | Self::Version
             | Self::Manual { .. }
             | Self::Completions { .. } => false,
@@ -66,8 +67,9 @@ impl CliError {
             Self::NotSettled { .. } | Self::NotCaughtUp { .. } | Self::ResultUnwritten { .. } => {
                 Outcome::Committed
             }
-            // The cursor has passed these letters, so a repetition would succeed without their records.
-            Self::LettersSkipped { .. } => Outcome::Committed,
+            // These records count as removed now, so a repetition would succeed without them.
+            Self::RecordsGone { .. } => Outcome::Committed,
+            Self::QueuesUnfinished { outcome, .. } => *outcome,
             // A new node may have joined before its process or files caused the error.
             Self::File { .. }
             | Self::Layout { .. }
@@ -153,9 +155,8 @@ impl CliError {
             | Self::JobNotStarted { .. }
             | Self::NoDelays { .. }
             | Self::NoShareGroup { .. }
-            | Self::NoDeadLetters { .. }
-            | Self::GroupSettingsHidden { .. }
-            | Self::LetterWithoutChannel { .. }
+            | Self::NoDeadLetter { .. }
+            | Self::NoQueue { .. }
             | Self::NoTransactionalId { .. }
             | Self::NothingOpen { .. }
             | Self::NotHealthy { .. }
@@ -205,6 +206,8 @@ mod tests {
             "cursor set a c 1",
             "cursor delete a c",
             "group delete a",
+            "group retry a",
+            "group discard a --all",
             "group delete --empty --apply",
             "health --acknowledge 1",
             "consume a --group g",
@@ -221,6 +224,7 @@ mod tests {
             "channel list",
             "health",
             "group delete --empty",
+            "group dead-letters a",
             "cursor get a c",
             "user list",
             "acl list",

@@ -59,7 +59,8 @@ impl<'a> ConsumerGroups<'a> {
         'a: 'b,
     {
         self.check_group(operation, name)?;
-        if missing == Missing::Create && self.coordinator()?.node.catalogue().share_groups().has_queues(name)
+        if missing == Missing::Create
+            && self.coordinator()?.node.catalogue().share_groups().has_subscribed(name)
         {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }

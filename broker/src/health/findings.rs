@@ -9,7 +9,7 @@
 //! | `resources` | disks, certificates, the archive, limits |
 //! | `tasks` | threads and background tasks without progress |
 //! | `transactions` | open transactions that hold partitions back |
-//! | `queues` | work queues that cannot go on |
+//! | `queues` | work queues that cannot go on, have dead letters or have lost jobs |
 //! | `zones` | groups that need one zone |
 //!
 //! A cause and its consequence are two findings. Only the cause has a step that acts, and the consequence waits for

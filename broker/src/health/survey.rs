@@ -33,7 +33,7 @@ pub(super) struct Survey<'a> {
     pub(super) groups: Vec<GroupHealth>,
     /// The oldest open transaction of each partition.
     pub(super) held: Vec<OpenRecords>,
-    /// The stuck work queues.
+    /// The work queues that are stuck, have dead letters or have lost records.
     pub(super) queues: NodeQueues,
     /// The members that run with another data directory than the catalogue lists.
     pub(super) directories: BTreeMap<NodeId, OtherDirectory>,

@@ -5,7 +5,7 @@ use tidelog_consensus::entry::{MetaCommand, NewChannel, NodeRecord};
 use tidelog_wire::ids::{BootEpoch, ChannelUuid, Incarnation, LogId, Offset, RaftIndex, ReplicaId, Term};
 use tidelog_wire::protocol::{
     ArchiveReport, CertificatePurpose, CertificateReport, DamagedLog, DamagedRange, DiskReport, Drill,
-    FindingKind, LimitUse, LossBudget, NextStep, Owner, ReplicaReport, ReplicaRole,
+    FindingKind, LimitUse, LossBudget, NextStep, Owner, QueueTotals, ReplicaReport, ReplicaRole,
 };
 
 use super::*;
@@ -374,6 +374,31 @@ fn what_a_tenant_causes_alone_leaves_the_cluster_healthy() {
         let health = findings::judge(survey, true).0;
         assert_eq!((health.level, health.findings.len()), (level, 2), "{age} minutes old");
     }
+}
+
+#[test]
+fn removed_jobs_are_a_notice_for_a_day_and_no_name_of_a_group_gets_into_a_command_unless_it_is_safe() {
+    use tidelog_consensus::entry::queues::ShareChange;
+    let mut world = World::new(None);
+    let change =
+        ShareChange::Subscribe { channel: "orders".to_owned(), tenant: tidelog_consensus::entry::Owner(1) };
+    world.catalogue.apply(MetaCommand::ChangeShareGroup { name: "a;reboot".to_owned(), change });
+    let queue = world.catalogue.share_groups().get("a;reboot").unwrap().channels["orders"].queue;
+    let judge = |hours: i64| {
+        let removed_at = Some(TimestampMs(NOW.get() - hours * 3_600_000));
+        let totals = QueueTotals { dead_letters: 1, removed: 7, removed_at, ..QueueTotals::default() };
+        let survey = Survey::new(&world.catalogue, (NodeId(0), NOW), &world.reports);
+        findings::judge(Survey { queues: [(queue, totals)].into(), ..survey }, true).0
+    };
+    let health = judge(23);
+    let summaries: Vec<_> = health.findings.iter().map(|found| found.summary.as_str()).collect();
+    assert_eq!(
+        summaries,
+        ["share group `a;reboot` has 1 dead letter", "share group `a;reboot` has lost 7 jobs"]
+    );
+    assert_eq!(health.level, Level::Healthy);
+    assert!(matches!(&health.findings[0].next, NextStep::Person { task } if !task.contains("reboot")));
+    assert_eq!(judge(24).findings, health.findings[..1]);
 }
 
 #[test]

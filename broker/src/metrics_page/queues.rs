@@ -26,7 +26,19 @@ const STATES: [State; 5] = [
 /// Name, help, value, and how two values are folded.
 type Gauge = (&'static str, &'static str, fn(&QueueTotals) -> Option<u64>, fn(u64, u64) -> u64);
 
-const GAUGES: [Gauge; 4] = [
+const GAUGES: [Gauge; 6] = [
+    (
+        "tidelog_queue_dead_letters",
+        "Records that were given up, and that nobody has retried or discarded. Without those in the state `dead`.",
+        |totals| Some(totals.dead_letters),
+        u64::saturating_add,
+    ),
+    (
+        "tidelog_queue_lost_records",
+        "Unfinished records that were removed since the queues were opened or reset.",
+        |totals| Some(totals.removed),
+        u64::saturating_add,
+    ),
     (
         "tidelog_queue_oldest_seconds",
         "Time since the oldest unfinished record was appended; 0 without one. Missing while it is unknown.",

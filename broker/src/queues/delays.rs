@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use tidelog_consensus::apply::Queue;
-use tidelog_consensus::entry::queues::{Due, NEVER, SPANS_MAX, Span};
+use tidelog_consensus::entry::queues::{Due, NEVER, Progress, SPANS_MAX, Span};
 use tidelog_wire::ids::{Offset, TimestampMs};
 
 /// Above every delayed record.
@@ -145,6 +145,12 @@ impl Delays {
             #[cfg(feature = "defects")]
             if tidelog_consensus::defects::plays(tidelog_consensus::defects::Defect::MarkWithoutOffset) {
                 queue.progress.mark = (due.0, Offset(u64::MAX));
+            }
+            if span.count == 0 {
+                // An earlier leader had compacted further than this one, and has counted a record of the span as a gap.
+                let Progress { removed, skipped, .. } = &mut queue.progress;
+                let count = if *removed > 0 { removed } else { skipped };
+                *count = count.saturating_sub(1);
             }
             self.set(queue, start, Some(Span { count: span.count.saturating_sub(1), ..span }));
             if span.last <= due {

@@ -3,33 +3,33 @@
 //! Every decision changes the copy at once, so the next one sees it. [`Draft::change`] returns the difference to the last
 //! entry. If that is not applied, the leader drops the draft, and copies the stored queue again.
 //!
-//! **Failures** are a release, an expired lock and an ended session. After the last two, nobody knows which record has
-//! stopped the worker. So each of its records becomes a *suspect*, which is delivered alone. Only such a delivery can be a
-//! record's last one, unless the group allows just one.
+//! **Failures** are a release, an expired lock and a lost session. The cause may be any record of the delivery. So each failure
+//! shrinks the batches that have the record, and only a delivery that was alone can be its last one. After an expired lock or
+//! a lost session, the cause may even be a job of another request. The record is then a *suspect*, and gets one more attempt
+//! if it was none before, unless the group allows just one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use tidelog_consensus::apply::{QUEUE_WEIGHT_MAX, Queue};
+use tidelog_consensus::apply::{Queue, Queues, REPORT_WEIGHT};
 #[cfg(feature = "defects")]
 use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::queues::{
-    CHANGED_MAX, Due, Failure, Holder, NEVER, Outbox, Progress, QueueChange, RecordState, SPANS_MAX,
-    UNFINISHED_MAX, Unfinished,
+    CHANGED_MAX, DeadLetter, Due, Failure, Holder, Letter, NEVER, Outbox, Progress, QueueChange, REPORTS_MAX,
+    RecordState, SPANS_MAX, UNFINISHED_MAX, Unfinished,
 };
-use tidelog_wire::ids::{Offset, RaftIndex, TimestampMs};
-use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement};
+use tidelog_wire::ids::{Offset, ProducerId, RaftIndex, TimestampMs};
+use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, DeadLetterAction, FailureReport, Settled};
 use tidelog_wire::records::EncodedRecord;
 
-use super::delays::{Delays, span_of};
+use super::delays::Delays;
 use super::keys::Keys;
 use super::settings::{BACKOFF_MS_MAX, ShareSettings};
+use super::space::Space;
 
 /// A record that cannot be read is tried again after this time.
 const POSTPONE_MS: u64 = 1_000;
-/// Most unfinished records of a queue whose raft group is three quarters full. So a few large queues stop no other.
-const CROWDED_MAX: usize = 256;
 /// A faster round may take its time from the locks that it begins.
 const SLOW_ROUND: Duration = Duration::from_millis(20);
 /// A record that nobody has got yet.
@@ -38,6 +38,8 @@ const NEW: Unfinished = Unfinished {
     deliveries: 0,
     failures: 0,
     is_suspect: false,
+    batch_max: None,
+    copy: None,
 };
 
 /// The clocks at one moment.
@@ -70,15 +72,26 @@ pub(super) enum Source {
     Next(Offset),
 }
 
-/// What a worker holds in a queue, as far as that matters for suspects.
+/// How a session has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Holding {
-    /// It may get any record.
-    Nothing,
-    /// It gets no suspect.
-    Records,
-    /// It gets no record.
-    Suspect,
+pub(super) enum SessionEnd {
+    /// Its client has closed it, and works on none of its records.
+    Closed,
+    /// Its client has disappeared. That is a failure of its records.
+    Lost,
+    /// The node has ended it. Its client may still work on the records.
+    CutOff,
+}
+
+/// What the log of a queue has lost.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Removals {
+    /// The log start.
+    pub(super) start: Offset,
+    /// The compaction goal. Only below it can a gap have had a job.
+    pub(super) compacted_to: Offset,
+    /// Whether the channel has `retention.finished`.
+    pub(super) removes_finished: bool,
 }
 
 /// See the module documentation.
@@ -89,13 +102,14 @@ pub(super) struct Draft {
     pub(super) delays: Delays,
     /// `None` without an order per key.
     pub(super) keys: Option<Keys>,
-    /// The queue takes no new record while it has so many unfinished ones.
-    pub(super) records_max: usize,
+    pub(super) space: Space,
+    pub(super) removals: Removals,
     /// Whether the channel has delayed records.
     has_delays: bool,
     /// The progress in the last entry.
     stored: Progress,
     touched: BTreeSet<Offset>,
+    touched_letters: BTreeSet<Offset>,
     new_outbox: Option<Outbox>,
     /// When each lock ends, and its duration.
     locks: BTreeMap<Offset, (Duration, Duration)>,
@@ -103,19 +117,8 @@ pub(super) struct Draft {
     expiries: BTreeSet<(Duration, Offset)>,
     /// When to try the waiting records, except for those behind their key. An entry may be out of date.
     waiting: BTreeSet<Due>,
-    suspects: BTreeSet<Due>,
-    locked_suspects: BTreeSet<Offset>,
-}
-
-/// Most unfinished records of a queue in a raft group whose queues have this weight. `alone` is its limit without them.
-pub(super) fn records_max(weight: usize, alone: usize) -> usize {
-    if weight >= QUEUE_WEIGHT_MAX - 16 * SPANS_MAX {
-        0
-    } else if weight >= QUEUE_WEIGHT_MAX / 4 * 3 {
-        CROWDED_MAX.min(alone)
-    } else {
-        UNFINISHED_MAX.min(alone)
-    }
+    /// The same for those that need a smaller batch.
+    retries: BTreeSet<Due>,
 }
 
 impl Draft {
@@ -133,18 +136,19 @@ impl Draft {
         let mut draft = Self {
             delays: Delays::of(&queue, 0),
             stored: queue.progress,
+            space: Space::of(None, queue.progress.tenant, &Queues::default(), UNFINISHED_MAX),
+            removals: Removals::default(),
             queue,
             settings,
             keys,
-            records_max: UNFINISHED_MAX,
             has_delays,
             touched: BTreeSet::new(),
+            touched_letters: BTreeSet::new(),
             new_outbox: None,
             locks: BTreeMap::new(),
             expiries: BTreeSet::new(),
             waiting: BTreeSet::new(),
-            suspects: BTreeSet::new(),
-            locked_suspects: BTreeSet::new(),
+            retries: BTreeSet::new(),
         };
         for (offset, record) in records {
             match record.state {
@@ -159,7 +163,7 @@ impl Draft {
         draft
     }
 
-    fn record(&self, offset: Offset) -> Option<Unfinished> {
+    pub(super) fn record(&self, offset: Offset) -> Option<Unfinished> {
         self.queue.records().get(&offset).copied()
     }
 
@@ -167,10 +171,10 @@ impl Draft {
     fn set(&mut self, offset: Offset, record: Option<Unfinished>) {
         self.touched.insert(offset);
         self.stop_lock(offset);
-        if let Some(Unfinished { state: RecordState::Waiting(due), is_suspect, .. }) =
+        if let Some(Unfinished { state: RecordState::Waiting(due), batch_max, .. }) =
             self.queue.set(offset, record)
         {
-            self.index(is_suspect).remove(&(due, offset));
+            self.index(batch_max.is_some()).remove(&(due, offset));
         }
         let to_try = match record {
             Some(_) => Some(offset),
@@ -179,14 +183,14 @@ impl Draft {
         to_try.into_iter().for_each(|offset| self.schedule(offset));
     }
 
-    const fn index(&mut self, of_suspects: bool) -> &mut BTreeSet<Due> {
-        if of_suspects { &mut self.suspects } else { &mut self.waiting }
+    const fn index(&mut self, of_retries: bool) -> &mut BTreeSet<Due> {
+        if of_retries { &mut self.retries } else { &mut self.waiting }
     }
 
     /// Notes when to try the record, if it waits.
-    fn schedule(&mut self, offset: Offset) {
-        if let Some(Unfinished { state: RecordState::Waiting(due), is_suspect, .. }) = self.record(offset) {
-            self.index(is_suspect).insert((due, offset));
+    pub(super) fn schedule(&mut self, offset: Offset) {
+        if let Some(Unfinished { state: RecordState::Waiting(due), batch_max, .. }) = self.record(offset) {
+            self.index(batch_max.is_some()).insert((due, offset));
         }
     }
 
@@ -197,13 +201,9 @@ impl Draft {
         let end = now.clock.saturating_add(duration);
         self.locks.insert(offset, (end, duration));
         self.expiries.insert((end, offset));
-        if self.record(offset).is_some_and(|record| record.is_suspect) {
-            self.locked_suspects.insert(offset);
-        }
     }
 
     fn stop_lock(&mut self, offset: Offset) {
-        self.locked_suspects.remove(&offset);
         if let Some((end, _)) = self.locks.remove(&offset) {
             #[cfg(feature = "defects")]
             if plays(Defect::KeepOldTimer) {
@@ -214,13 +214,18 @@ impl Draft {
     }
 
     /// The difference to the last entry. `None` if there is none, unless the leader `must_write` to prove that it leads.
-    pub(super) fn change(&mut self, must_write: bool) -> Option<QueueChange> {
-        let firsts = self.waiting.first().into_iter().chain(self.suspects.first());
+    pub(super) fn change(&mut self, must_write: bool, now: Now) -> Option<QueueChange> {
+        if self.queue.progress.removed > self.stored.removed {
+            self.queue.progress.removed_at = Some(now.wall);
+        }
+        let firsts = self.waiting.first().into_iter().chain(self.retries.first());
         self.queue.progress.wake =
             firsts.map(|(due, _)| *due).fold(NEVER, TimestampMs::min).min(self.delays.wake(&self.queue));
         let mut records: Vec<(Range<Offset>, Option<Unfinished>)> = Vec::new();
+        let mut reports = BTreeMap::new();
         for offset in std::mem::take(&mut self.touched) {
             let record = self.record(offset);
+            reports.extend(self.queue.reports.get(&offset).map(|report| (offset, report.clone())));
             match records.last_mut() {
                 Some((range, last)) if range.end == offset && *last == record => range.end = offset.plus(1),
                 _ => records.push((offset..offset.plus(1), record)),
@@ -229,14 +234,23 @@ impl Draft {
         let spans = std::mem::take(&mut self.delays.touched).into_iter();
         let spans: BTreeMap<_, _> =
             spans.map(|start| (start, self.queue.spans.get(&start).copied())).collect();
+        let letters = std::mem::take(&mut self.touched_letters).into_iter();
+        let dead_letters: BTreeMap<_, _> =
+            letters.map(|offset| (offset, self.queue.dead_letters.get(&offset).copied())).collect();
         let (Queue { revision, progress, .. }, outbox) = (&self.queue, self.new_outbox.take());
-        let is_same = records.is_empty() && spans.is_empty() && outbox.is_none() && *progress == self.stored;
+        let is_same = records.is_empty()
+            && spans.is_empty()
+            && dead_letters.is_empty()
+            && outbox.is_none()
+            && *progress == self.stored;
         (must_write || !is_same).then_some(QueueChange {
             revision: *revision,
             progress: *progress,
             records,
             spans,
             outbox,
+            dead_letters,
+            reports,
         })
     }
 
@@ -269,7 +283,11 @@ impl Draft {
                     _ => return Err(offset),
                 }
             }
-            if last >= self.queue.progress.next {
+            // An operator may still retry a dead letter, so its accept must not be confirmed.
+            let given_up = self.queue.dead_letters.range(first..=last).next();
+            if let Some((&offset, _)) = given_up.filter(|_| kind == AcknowledgeType::Accept) {
+                return Err(offset);
+            } else if last >= self.queue.progress.next {
                 return Err(first.max(self.queue.progress.next));
             } else if unfinished > last.get() - first.get() {
                 continue;
@@ -287,7 +305,12 @@ impl Draft {
     }
 
     /// Carries out acknowledgements that have passed [`Draft::check`].
-    pub(super) fn acknowledge(&mut self, acknowledgements: &[Acknowledgement], now: Now) {
+    pub(super) fn acknowledge(
+        &mut self,
+        acknowledgements: &[Acknowledgement],
+        report: Option<&FailureReport>,
+        now: Now,
+    ) {
         let locked = |one: &Acknowledgement| {
             let kind = one.kind;
             self.locks.range(one.first..=one.last).map(move |(offset, _)| (*offset, kind))
@@ -295,7 +318,7 @@ impl Draft {
         for (offset, kind) in acknowledgements.iter().flat_map(locked).collect::<Vec<_>>() {
             let Some(record) = self.record(offset) else { continue };
             match kind {
-                AcknowledgeType::Accept => self.set(offset, None),
+                AcknowledgeType::Accept => self.finish(offset, |progress| &mut progress.accepted),
                 AcknowledgeType::Release { delay_ms } => {
                     self.fail((offset, record), Failure::Released, delay_ms, now);
                 }
@@ -303,7 +326,18 @@ impl Draft {
                 AcknowledgeType::Renew => self.start_lock(offset, now),
                 AcknowledgeType::Return => self.hand_back(offset, record),
             }
+            let has_space = self.space.free >= REPORT_WEIGHT && self.queue.reports.len() < REPORTS_MAX;
+            if let Some(report) = report.filter(|_| has_space && self.awaits_letter(offset)) {
+                self.space.free -= REPORT_WEIGHT;
+                self.queue.reports.insert(offset, report.clone());
+            }
         }
+    }
+
+    /// Finishes a record, and adds it to a `count`.
+    fn finish(&mut self, offset: Offset, count: fn(&mut Progress) -> &mut u64) {
+        *count(&mut self.queue.progress) += 1;
+        self.set(offset, None);
     }
 
     fn hand_back(&mut self, offset: Offset, record: Unfinished) {
@@ -319,14 +353,15 @@ impl Draft {
     ) {
         let (failures, max) = (record.failures.saturating_add(1), self.settings.failures_max);
         let is_silent = matches!(failure, Failure::Expired | Failure::SessionEnded);
-        let may_be_innocent = is_silent && !record.is_suspect && max > 1;
+        let may_be_innocent = record.batch_max != Some(1) || is_silent && !record.is_suspect && max > 1;
         let state = if failure == Failure::Rejected || failures >= max && !may_be_innocent {
             RecordState::Dead(failure)
         } else {
             let delay_ms = delay_ms.map_or(self.settings.backoff_ms(failures), u64::from);
             RecordState::Waiting(now.after(delay_ms.min(BACKOFF_MS_MAX)))
         };
-        self.set(offset, Some(Unfinished { state, failures, is_suspect: is_silent, ..record }));
+        let batch_max = self.settings.batch_max(failures).filter(|_| !matches!(state, RecordState::Dead(_)));
+        self.set(offset, Some(Unfinished { state, failures, is_suspect: is_silent, batch_max, ..record }));
     }
 
     /// Lets the locks of a slow round, which has `begun` earlier, begin `now`. Their workers get them only now.
@@ -358,14 +393,14 @@ impl Draft {
     }
 
     /// Ends all locks of `holder`.
-    pub(super) fn end_session(&mut self, holder: Holder, is_failure: bool, now: Now) {
+    pub(super) fn end_session(&mut self, holder: Holder, end: SessionEnd, now: Now) {
         let locked = self.locks.keys().filter_map(|offset| Some((*offset, self.record(*offset)?)));
         let own: Vec<_> = locked.filter(|(_, record)| record.state == RecordState::Locked(holder)).collect();
         for (offset, record) in own {
-            if is_failure {
-                self.fail((offset, record), Failure::SessionEnded, None, now);
-            } else if self.keys.is_none() {
-                self.hand_back(offset, record);
+            match end {
+                SessionEnd::Lost => self.fail((offset, record), Failure::SessionEnded, None, now),
+                SessionEnd::CutOff if self.keys.is_some() => {}
+                SessionEnd::Closed | SessionEnd::CutOff => self.hand_back(offset, record),
             }
         }
     }
@@ -373,56 +408,51 @@ impl Draft {
 
 // Deliveries.
 impl Draft {
-    /// Kafka's Java client may fetch again before its program has seen the last records. A suspect must stay alone even so.
-    pub(super) fn holding(&self, holder: Holder) -> Holding {
-        let holds = |offset: &Offset| {
-            self.record(*offset).is_some_and(|record| record.state == RecordState::Locked(holder))
+    /// The most records of a delivery that has this one.
+    pub(super) fn batch_max(&self, offset: Offset) -> Option<u16> {
+        self.settings.batch_max(0).or_else(|| self.record(offset)?.batch_max)
+    }
+
+    /// Whether a record waits for nothing but a worker: neither for its time, nor for its key.
+    pub(super) fn is_deliverable(&self, offset: Offset, now: Now) -> bool {
+        let Some(Unfinished { state: RecordState::Waiting(due), .. }) = self.record(offset) else {
+            return false;
         };
-        if matches!(holder, Holder::Worker(_)) {
-            Holding::Nothing
-        } else if self.locked_suspects.iter().any(holds) {
-            Holding::Suspect
-        } else if !self.suspects.is_empty() && self.locks.keys().any(holds) {
-            Holding::Records
-        } else {
-            Holding::Nothing
-        }
+        now.has_reached(due)
+            && (self.waiting.contains(&(due, offset)) || self.retries.contains(&(due, offset)))
     }
 
     /// Where the next record is, in a log that is visible up to `end`. Retries come first, then delayed records.
-    pub(super) fn source(&mut self, now: Now, end: Offset, takes_suspect: bool) -> Option<Source> {
+    pub(super) fn source(&mut self, now: Now, end: Offset, takes_retries: bool) -> Option<Source> {
         let fits_entry = self.touched.len() < CHANGED_MAX && self.delays.touched.len() + 4 < SPANS_MAX;
         if !fits_entry || self.queue.counts().locked >= self.settings.locks_max {
             return None;
         }
-        let suspect = takes_suspect.then(|| self.first_due(true, now)).flatten();
-        if let Some(due) = suspect.or_else(|| self.first_due(false, now)) {
+        let retry = takes_retries.then(|| self.first_due(true, now)).flatten();
+        if let Some(due) = retry.or_else(|| self.first_due(false, now)) {
             return Some(Source::Waiting(due));
         }
-        if self.queue.records().len() >= self.records_max {
+        if self.queue.records().len() >= self.space.records_max {
             return None;
         }
-        while let Some(offset) = self.delays.take(&mut self.queue, |due| now.has_reached(due)) {
-            // An operator's retry may have been earlier.
-            if self.record(offset).is_none() {
-                self.set(offset, Some(NEW));
-                return Some(Source::Waiting((TimestampMs::ZERO, offset)));
-            }
+        if let Some(offset) = self.delays.take(&mut self.queue, |due| now.has_reached(due)) {
+            self.set(offset, Some(NEW));
+            return Some(Source::Waiting((TimestampMs::ZERO, offset)));
         }
         Some(self.queue.progress.next).filter(|next| *next < end).map(Source::Next)
     }
 
-    fn first_due(&mut self, of_suspects: bool, now: Now) -> Option<Due> {
+    fn first_due(&mut self, of_retries: bool, now: Now) -> Option<Due> {
         loop {
-            let first = self.index(of_suspects).first().copied().filter(|(due, _)| now.has_reached(*due))?;
+            let first = self.index(of_retries).first().copied().filter(|(due, _)| now.has_reached(*due))?;
             let is_current = |record: Unfinished| {
-                record.is_suspect == of_suspects
+                record.batch_max.is_some() == of_retries
                     && matches!(record.state, RecordState::Waiting(due) if now.has_reached(due))
             };
             if self.record(first.1).is_some_and(is_current) {
                 return Some(first);
             }
-            self.index(of_suspects).pop_first();
+            self.index(of_retries).pop_first();
         }
     }
 
@@ -444,11 +474,6 @@ impl Draft {
             self.queue.progress.next = offset.plus(1);
             return false;
         }
-        // An operator's retry has named a record that is still to come.
-        if !is_new && self.is_delayed(record) && span_of(&self.queue.spans, offset).is_some() {
-            self.set(offset, None);
-            return false;
-        }
         // The mark is in the future if the time was put back. No span can hold a record below it.
         let early = deliver_at.filter(|time| is_new && self.has_delays && !now.has_reached(*time));
         #[cfg(feature = "defects")]
@@ -465,7 +490,7 @@ impl Draft {
         }
         let due = self.admit(source, record);
         self.waiting.remove(&due);
-        self.suspects.remove(&due);
+        self.retries.remove(&due);
         false
     }
 
@@ -486,6 +511,7 @@ impl Draft {
         let locked = Unfinished {
             state: RecordState::Locked(holder),
             deliveries: before.deliveries.saturating_add(1),
+            batch_max: self.batch_max(offset),
             ..before
         };
         self.keys.iter_mut().for_each(|keys| _ = keys.note(offset, record.key_hash));
@@ -493,41 +519,65 @@ impl Draft {
         self.start_lock(offset, now);
         let progress = &mut self.queue.progress;
         (progress.next, progress.delivered_at) = (progress.next.max(offset.plus(1)), now.wall);
+        progress.is_used = true;
         locked
     }
 
     /// The log has no record from the offset of `source` up to `end`.
     pub(super) fn skip(&mut self, source: Source, end: Offset) {
-        match source {
-            Source::Next(_) => self.queue.progress.next = end,
-            Source::Waiting((_, offset)) => self.lose(offset),
+        let (compacted_to, progress) = (self.removals.compacted_to, &mut self.queue.progress);
+        if let Source::Waiting((_, offset)) = source {
+            return self.lose(offset);
         }
+        let gap = end.get().saturating_sub(progress.next.get());
+        let is_compacted = compacted_to != progress.compacted_to;
+        #[cfg(feature = "defects")]
+        let is_compacted = is_compacted && !plays(Defect::SkipCompactedJobs);
+        let lost =
+            if is_compacted { compacted_to.get().saturating_sub(progress.next.get()).min(gap) } else { 0 };
+        (progress.removed, progress.skipped) = (progress.removed + lost, progress.skipped + gap - lost);
+        progress.next = progress.next.max(end);
     }
 
+    /// Counts a record as removed, unless [`Draft::follow_log`] has just done that.
     fn lose(&mut self, offset: Offset) {
-        self.queue.progress.removed = self.queue.progress.removed.saturating_add(1);
-        self.set(offset, None);
+        if self.record(offset).is_some() {
+            self.finish(offset, |progress| &mut progress.removed);
+        }
     }
 
     /// Tries a waiting record again later, because it cannot be read now.
     pub(super) fn postpone(&mut self, due: Due, now: Now) {
-        let is_suspect = self.record(due.1).is_some_and(|record| record.is_suspect);
-        self.index(is_suspect).remove(&due);
-        self.index(is_suspect).insert((now.after(POSTPONE_MS), due.1));
+        let is_retry = self.record(due.1).is_some_and(|record| record.batch_max.is_some());
+        self.index(is_retry).remove(&due);
+        self.index(is_retry).insert((now.after(POSTPONE_MS), due.1));
     }
 
-    /// Follows a log that begins at `start`. Locked records may still be acknowledged, and dead ones still get a letter.
-    pub(super) fn follow_log_start(&mut self, start: Offset) {
-        let waiting = self
-            .queue
-            .records()
-            .range(..start)
-            .filter(|(_, record)| matches!(record.state, RecordState::Waiting(_)));
-        for offset in waiting.map(|(offset, _)| *offset).collect::<Vec<_>>() {
-            self.lose(offset);
+    /// Follows the log. Locked records may still be acknowledged, dead ones still get a letter, and copies remain.
+    pub(super) fn follow_log(&mut self, removals: Removals) {
+        let (start, before) = (removals.start, std::mem::replace(&mut self.removals, removals).start);
+        // A record that becomes a waiting one later is missed when it is due.
+        let new = before.min(start)..start;
+        let waiting = self.queue.records().range(new.clone());
+        let waiting = waiting
+            .filter(|(_, record)| matches!(record.state, RecordState::Waiting(_)) && record.copy.is_none());
+        waiting
+            .map(|(offset, _)| *offset)
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|offset| self.lose(offset));
+        let unwritten = self.queue.dead_letters.range(new).filter(|(_, dead)| dead.letter.is_none());
+        for offset in unwritten.map(|(offset, _)| *offset).collect::<Vec<_>>() {
+            self.forget(offset, |progress| &mut progress.discarded);
         }
         let progress = &mut self.queue.progress;
-        progress.removed = progress.removed.saturating_add(start.get().saturating_sub(progress.next.get()));
+        let (first, end) = progress.unseen;
+        progress.unseen.0 = start.min(end).max(first);
+        // The channel keeps records until its queues have finished them, and this one has never seen these.
+        let unseen = if removals.removes_finished { progress.unseen.0.get() - first.get() } else { 0 }
+            .min(progress.skipped);
+        progress.skipped -= unseen;
+        progress.removed += unseen + start.get().saturating_sub(progress.next.get());
         progress.next = progress.next.max(start);
         self.delays.prune(&mut self.queue, start);
     }
@@ -535,45 +585,117 @@ impl Draft {
 
 // Dead records.
 impl Draft {
-    /// Finishes those of these records that are dead.
-    pub(super) fn give_up(&mut self, offsets: &[Offset]) {
-        for &offset in offsets {
-            if self.record(offset).is_some_and(|record| matches!(record.state, RecordState::Dead(_))) {
-                self.queue.progress.given_up = self.queue.progress.given_up.saturating_add(1);
-                self.set(offset, None);
-            }
+    fn awaits_letter(&self, offset: Offset) -> bool {
+        self.record(offset).is_some_and(|record| matches!(record.state, RecordState::Dead(_)))
+    }
+
+    /// Finishes a dead record, which has this `letter`, and remembers it.
+    pub(super) fn give_up(&mut self, offset: Offset, letter: Option<Letter>, has_copy: bool) {
+        let Some(Unfinished { state: RecordState::Dead(failure), deliveries, copy, .. }) =
+            self.record(offset)
+        else {
+            return;
+        };
+        // An earlier letter may have the only copy.
+        let (letter, has_copy) = if has_copy || copy.is_none() { (letter, has_copy) } else { (copy, true) };
+        self.set(offset, None);
+        self.queue.progress.given_up += 1;
+        self.queue.dead_letters.insert(offset, DeadLetter { deliveries, failure, letter, has_copy });
+        self.touched_letters.insert(offset);
+        if letter.is_none() && offset < self.removals.start {
+            self.forget(offset, |progress| &mut progress.discarded);
+        } else if let Some(&oldest) = self.queue.dead_letters.keys().next()
+            && self.queue.dead_letters.len() > self.space.dead_letters_max
+        {
+            self.forget(oldest, |progress| &mut progress.removed);
         }
+    }
+
+    /// Forgets a dead letter, and adds it to a `count`.
+    fn forget(&mut self, offset: Offset, count: fn(&mut Progress) -> &mut u64) {
+        *count(&mut self.queue.progress) += u64::from(self.queue.dead_letters.remove(&offset).is_some());
+        self.touched_letters.insert(offset);
     }
 
     pub(super) fn set_outbox(&mut self, outbox: Outbox) {
         self.queue.outbox = Some(self.new_outbox.insert(outbox).clone());
     }
 
-    /// Makes finished records waiting ones again: all, or none if one is still dead or the queue has no space.
-    pub(super) fn retry(&mut self, mut offsets: BTreeSet<Offset>) -> Result<(), &'static str> {
-        if offsets
+    /// Whether one of these records waits for its letter.
+    pub(super) fn awaits_letters(&self, offsets: &BTreeSet<Offset>) -> bool {
+        offsets.iter().any(|offset| self.awaits_letter(*offset))
+    }
+
+    /// Retries or discards the dead records and letters among `offsets`. Changes nothing if the queue has no space for
+    /// them. The log has lost the `compacted` ones. `is_kept` says whether a letter still exists.
+    pub(super) fn settle(
+        &mut self,
+        (mut offsets, compacted): (BTreeSet<Offset>, &BTreeSet<Offset>),
+        action: DeadLetterAction,
+        is_kept: impl Fn(Letter) -> bool,
+    ) -> Option<Settled> {
+        offsets.retain(|offset| self.awaits_letter(*offset) || self.queue.dead_letters.contains_key(offset));
+        let new = offsets
             .iter()
-            .filter_map(|offset| self.record(*offset))
-            .any(|record| matches!(record.state, RecordState::Dead(_)))
+            .filter(|offset| action == DeadLetterAction::Retry && self.record(**offset).is_none())
+            .count();
+        if new > 0 && self.queue.records().len() + new > self.space.records_max
+            || self.touched.len() + offsets.len() > UNFINISHED_MAX
         {
-            return Err("a record whose dead letter is being written");
+            return None;
         }
-        offsets.retain(|offset| *offset < self.queue.progress.next && self.record(*offset).is_none());
-        let (records, touched) = (self.queue.records().len(), self.touched.len());
-        if !offsets.is_empty()
-            && (records + offsets.len() > self.records_max || touched + offsets.len() > UNFINISHED_MAX)
+        if let Some(outbox) = self
+            .queue
+            .outbox
+            .clone()
+            .filter(|outbox| outbox.offsets.iter().any(|offset| offsets.contains(offset)))
         {
-            return Err("space for so many unfinished records");
+            // The target may have the batch with these sequence numbers.
+            self.set_outbox(Outbox { producer: ProducerId::ZERO, offsets: Vec::new(), ..outbox });
         }
-        self.keys.iter_mut().for_each(|keys| keys.unread.extend(&offsets));
-        offsets.into_iter().for_each(|offset| self.set(offset, Some(NEW)));
-        Ok(())
+        let mut settled = Settled::default();
+        for offset in offsets {
+            let stored = self.queue.dead_letters.remove(&offset);
+            self.touched_letters.insert(offset);
+            self.queue.progress.given_up += u64::from(stored.is_none());
+            let copy = stored
+                .map_or_else(|| self.record(offset)?.copy, |dead| dead.letter.filter(|_| dead.has_copy));
+            let copy = copy.filter(|letter| is_kept(*letter));
+            let is_gone = action == DeadLetterAction::Retry
+                && (offset < self.removals.start || compacted.contains(&offset))
+                && copy.is_none();
+            match action {
+                DeadLetterAction::Discard => self.finish(offset, |progress| &mut progress.discarded),
+                DeadLetterAction::Retry if is_gone => self.finish(offset, |progress| &mut progress.removed),
+                DeadLetterAction::Retry => {
+                    self.keys.iter_mut().for_each(|keys| _ = keys.unread.insert(offset));
+                    self.set(offset, Some(Unfinished { copy, ..NEW }));
+                }
+            }
+            if is_gone { &mut settled.gone } else { &mut settled.done }.push(offset);
+            self.queue.progress.is_used = true;
+        }
+        Some(settled)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression: compaction removed 99 of 101 jobs before the queue had reached them, and nothing counted them.
+    #[test]
+    fn a_gap_counts_as_removed_only_if_compaction_has_moved_since_the_queue_was_opened() {
+        let now = Now { clock: Duration::ZERO, agreed: None, wall: TimestampMs::ZERO };
+        for (at_opening, removed) in [(0, 90), (90, 0)] {
+            let mut queue = Queue::at(Offset::ZERO, TimestampMs::ZERO);
+            queue.progress.compacted_to = Offset(at_opening);
+            let mut draft = Draft::of(queue, (ShareSettings::of(&BTreeMap::new()), false), now, |_| true);
+            draft.follow_log(Removals { compacted_to: Offset(90), ..Removals::default() });
+            draft.skip(Source::Next(Offset::ZERO), Offset(99));
+            assert!(draft.queue.progress.removed == removed && draft.queue.is_balanced());
+        }
+    }
 
     /// Regression: a clock was a day ahead while a queue took a delayed record. After its correction, the queue took each
     /// time below that mark for due.

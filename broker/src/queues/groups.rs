@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::entry::events::{listed, quoted};
 use tidelog_consensus::entry::queues::ShareChange;
@@ -11,19 +13,24 @@ use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{Generation, LogId, Offset};
 use tidelog_wire::kafka::ListedGroup;
 use tidelog_wire::protocol::{
-    Answer, ConsumerMemberInfo, EventKind, QueueAnswer, QueueInfo, QueueRequest, QueueStep, SettingInfo,
-    ShareGroupInfo, ShareGroupSummary,
+    Acknowledgements, Answer, ConsumerMemberInfo, EventKind, QueueAnswer, QueueInfo, QueueRequest, QueueStep,
+    SettingInfo, ShareGroupInfo, ShareGroupSummary,
 };
 
-use super::requests::{WorkQueues, queue_of};
-use super::settings::{self, DEAD_LETTERS, ShareSettings};
+use super::requests::{WorkQueues, queue_of, settings_of};
+use super::settings::{self, COPIES, DEAD_LETTERS, PRINCIPAL, ShareSettings};
 use super::subscriptions::check_channel;
 use super::workers::Worker;
 use crate::{BrokerError, place};
 
-impl WorkQueues<'_> {
+impl<'a> WorkQueues<'a> {
     /// Answers a request of the native protocol, except for a take.
-    pub async fn answer(self, request: QueueRequest) -> Result<Answer, BrokerError> {
+    pub fn answer(self, request: QueueRequest, payload: Bytes) -> BoxFuture<'a, Result<Answer, BrokerError>> {
+        // On the heap, because some requests cause others.
+        Box::pin(self.dispatch(request, payload))
+    }
+
+    async fn dispatch(self, request: QueueRequest, payload: Bytes) -> Result<Answer, BrokerError> {
         let done = match request {
             QueueRequest::Configure { group, set, reset, only_new } => {
                 let reset = reset.into_iter().map(|name| (name, None));
@@ -33,9 +40,11 @@ impl WorkQueues<'_> {
             QueueRequest::Subscribe { group, channel, starts } => {
                 self.subscribe(&group, &channel, starts).await
             }
-            QueueRequest::Acknowledge { group, log, holder, acknowledgements } => {
-                self.acknowledge((&group, &Worker::with_token(holder)), log, acknowledgements).await
-            }
+            QueueRequest::Acknowledge {
+                group,
+                records: Acknowledgements { log, holder, ranges },
+                report,
+            } => self.acknowledge((&group, &Worker::with_token(holder)), (log, ranges), report).await,
             QueueRequest::Reset { group, starts } => self.reset(&group, starts).await,
             QueueRequest::Delete { group, channel } => {
                 self.delete(&group, channel.as_deref()).await.map(drop)
@@ -46,16 +55,34 @@ impl WorkQueues<'_> {
                     self.describe(&group).await?.map(Box::new),
                 )));
             }
-            QueueRequest::Retry { group, log, offsets } => {
-                return Ok(Answer::Queues(QueueAnswer::Retried(self.retry(&group, log, offsets).await?)));
+            QueueRequest::Settle { group, log, offsets, action } => {
+                return Ok(Answer::Queues(QueueAnswer::Settled(
+                    self.settle((&group, log), offsets, action).await?,
+                )));
+            }
+            QueueRequest::DeadLetters { group, log, from, count, with_reports } => {
+                let listed = self.dead_letters((&group, log), (from, count), with_reports).await?;
+                return Ok(Answer::Queues(QueueAnswer::DeadLetters(listed)));
             }
             QueueRequest::Manage { queue, stored_by, step } => {
                 return self.manage(queue, stored_by, step).await;
             }
-            QueueRequest::StoredCursor { log, name } => {
-                let found =
-                    self.client.read_cursors(log, Some(&name), |handle| handle.readers().stored_cursors(log));
-                return found.await.map(Answer::Cursors);
+            QueueRequest::Restore { group, log } => {
+                return Ok(Answer::Queues(QueueAnswer::Restored(
+                    self.restore((&group, log), &payload).await?,
+                )));
+            }
+            QueueRequest::WriteLetters { log, frees_space, exceeds_limit } => {
+                return self
+                    .client
+                    .write_letters((log, payload), frees_space, exceeds_limit)
+                    .await
+                    .map(Answer::from);
+            }
+            QueueRequest::ReadLetters { log, offsets, with_records } => {
+                return Ok(Answer::Queues(QueueAnswer::Letters(
+                    self.stored_letters(log, offsets, with_records).await?,
+                )));
             }
             QueueRequest::Take(_) => {
                 Err(BrokerError::InvalidRequest { reason: "Take cannot be forwarded".to_owned() })
@@ -70,7 +97,8 @@ impl WorkQueues<'_> {
         Ok(settings::describe(&stored_settings(&self.client.open()?.catalogue(), group)))
     }
 
-    /// Checks what [`WorkQueues::configure`] would change. A dead-letter channel needs the permission to write to it.
+    /// Checks what [`WorkQueues::configure`] would change. To decide where dead letters go, the client needs `read`
+    /// on all channels of the group, and `write` on the target.
     pub async fn check_settings(
         self,
         group: &str,
@@ -83,11 +111,16 @@ impl WorkQueues<'_> {
         after.retain(|name, _| !changes.contains_key(name));
         after.extend(changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
         let mut settings = ShareSettings::of(&after);
-        if let Some(target) = settings.dead_letters.as_ref().filter(|_| changes.contains_key(DEAD_LETTERS)) {
-            self.client.check_channel(Operation::Write, target)?;
-        }
         let mut channels =
             catalogue.share_groups().get(group).into_iter().flat_map(|found| found.channels.keys());
+        let had_target = settings_of(&catalogue, group).dead_letters.is_some();
+        if moves_letters(changes) && (had_target || settings.dead_letters.is_some()) {
+            settings
+                .dead_letters
+                .iter()
+                .try_for_each(|target| self.client.check_channel(Operation::Write, target))?;
+            channels.clone().try_for_each(|channel| self.client.check_channel(Operation::Read, channel))?;
+        }
         // A channel with delays may be newer than the order. That must not stand in the way of other changes.
         settings.orders_by_key &= changes.contains_key("share.order");
         channels.try_for_each(|channel| check_channel(&catalogue, &settings, channel))
@@ -95,10 +128,12 @@ impl WorkQueues<'_> {
 
     /// Sets settings of a group, or with `None` resets them. With `only_new`, an existing group stays as it is, and then the
     /// permission to read it is enough.
+    ///
+    /// After a change of where dead letters go, they are written for this client. Only an administrator can name another one.
     pub async fn configure(
         self,
         group: &str,
-        changes: BTreeMap<String, Option<String>>,
+        mut changes: BTreeMap<String, Option<String>>,
         only_new: bool,
     ) -> Result<(), BrokerError> {
         if only_new {
@@ -110,6 +145,18 @@ impl WorkQueues<'_> {
         self.check_settings(group, &changes).await?;
         let before = self.client.open()?.catalogue();
         let _share = self.admit_group(&before, group)?;
+        if moves_letters(&changes) {
+            let is_administrator = self.client.may(Operation::Alter, ResourceKind::Cluster, "");
+            let named =
+                changes.remove(PRINCIPAL).flatten().filter(|name| is_administrator && !name.is_empty());
+            let principal = named.or_else(|| self.client.principal.as_ref().map(ToString::to_string));
+            // A batch for the old channel may still wait, and needs a principal.
+            let had_target = settings_of(&before, group).dead_letters.is_some();
+            let keeps_target = changes
+                .get(DEAD_LETTERS)
+                .is_none_or(|name| name.as_ref().is_some_and(|name| !name.is_empty()));
+            changes.insert(PRINCIPAL.to_owned(), principal.filter(|_| keeps_target || had_target));
+        }
         let text = listed(
             changes.iter().map(|(name, value)| format!("{name}={}", value.as_deref().unwrap_or("(default)"))),
         );
@@ -135,13 +182,13 @@ impl WorkQueues<'_> {
             .collect())
     }
 
-    /// The groups with subscriptions that this node coordinates and the client may see. Kafka's tools ask every node.
+    /// The groups that have ever subscribed, that this node coordinates and the client may see. Kafka's tools ask every node.
     pub fn coordinated(self) -> Result<Vec<ListedGroup>, BrokerError> {
         self.client.check_lists()?;
         let handle = self.client.open()?;
         let (catalogue, here) = (handle.catalogue(), Some(self.client.node()));
         let is_listed = |name: &&str| {
-            catalogue.share_groups().has_queues(name)
+            catalogue.share_groups().has_subscribed(name)
                 && catalogue.coordinator_group(name).is_some_and(|group| handle.leader(group) == here)
                 && self.client.consumer_groups().may_see(name)
         };
@@ -155,11 +202,14 @@ impl WorkQueues<'_> {
         Ok(catalogue.share_groups().iter().map(|(name, _)| name).filter(is_listed).map(group).collect())
     }
 
-    /// Whether a share group with subscriptions has this name, as far as this node knows. `false` without a permission to see it.
+    /// Whether a share group that has ever subscribed has this name, as far as this node knows. `false` without a permission to see it.
     #[must_use]
     pub fn exists(self, group: &str) -> bool {
         self.client.may(Operation::Describe, ResourceKind::ConsumerGroup, group)
-            && self.client.attached().is_ok_and(|handle| handle.catalogue().share_groups().has_queues(group))
+            && self
+                .client
+                .attached()
+                .is_ok_and(|handle| handle.catalogue().share_groups().has_subscribed(group))
     }
 
     /// The subscribed names that the client may see.
@@ -221,7 +271,7 @@ impl WorkQueues<'_> {
         group: &str,
         logs: BTreeSet<LogId>,
     ) -> Result<(), BrokerError> {
-        let has_members = catalogue.share_groups().has_queues(group) && !self.members(group)?.is_empty();
+        let has_members = catalogue.share_groups().has_subscribed(group) && !self.members(group)?.is_empty();
         let (queues, mut unknown) = self.states(catalogue, group, logs).await;
         if has_members || queues.iter().any(|queue| queue.locked + queue.dead > 0) {
             return Err(BrokerError::QueuesInUse { group: group.to_owned() });
@@ -285,6 +335,10 @@ impl WorkQueues<'_> {
         self.client.note_event(EventKind::Group, format!("deleted {part}share group {}", quoted(group)));
         Ok(true)
     }
+}
+
+fn moves_letters(changes: &BTreeMap<String, Option<String>>) -> bool {
+    [DEAD_LETTERS, COPIES, PRINCIPAL].into_iter().any(|name| changes.contains_key(name))
 }
 
 fn stored_settings(catalogue: &Catalogue, group: &str) -> BTreeMap<String, String> {

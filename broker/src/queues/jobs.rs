@@ -1,15 +1,17 @@
 //! What the task of a queue gets, and what it answers after the entry of a round.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_consensus::entry::queues::Holder;
-use tidelog_wire::ids::Offset;
-use tidelog_wire::protocol::Acknowledgement;
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::protocol::{Acknowledgement, DeadLetterAction, FailureReport, Settled};
 use tokio::sync::oneshot;
 
 use super::ahead::Pass;
 use super::delays::Search;
-use super::letters::Step;
+use super::draft::SessionEnd;
+use super::letters::copies::CopiedRecords;
+use super::letters::writing::Step;
 use super::parcel::{Ask, Parcel};
 use crate::BrokerError;
 
@@ -20,31 +22,61 @@ pub(super) type Answering<T> = oneshot::Sender<Result<T, BrokerError>>;
 pub(super) enum Job {
     /// Locks records.
     Take(Ask, Answering<Parcel>),
-    /// Ends or renews locks. The ranges do not overlap.
-    Acknowledge(Holder, Vec<Acknowledgement>, Answering<()>),
-    /// Makes finished records waiting ones.
-    Retry(BTreeSet<Offset>, Answering<()>),
+    /// Ends or renews locks.
+    Acknowledge(Acknowledging),
+    /// Both in one round, and so in one entry.
+    AcknowledgeAndTake(Acknowledging, Ask, Answering<Parcel>),
+    /// Retries or discards dead letters.
+    Settle(Settling, Answering<Settled>),
     /// Ends the locks of a session.
-    EndSession { holder: Holder, is_failure: bool },
+    EndSession(Holder, SessionEnd),
     /// Only begins a round. With `passes_delayed`, the queue moves on to its next record that is not delayed.
     Look { passes_delayed: bool },
     /// A search of the draft with this number has ended.
     Searched(u64, Result<Box<Search>, BrokerError>),
     /// The draft with this number has read delayed records ahead.
     ReadAhead(u64, Box<Pass>),
-    /// A step for the dead letters of the draft with this number has ended.
+    /// The draft with this number has read records from their letters.
+    Copied(u64, Result<CopiedRecords, BrokerError>),
+    /// The step for dead letters that began in the round with this number has ended.
     Lettered(u64, Result<Step, String>),
+}
+
+/// What a worker says about its records in one queue.
+#[derive(Debug)]
+pub(super) struct Acknowledging {
+    pub(super) holder: Holder,
+    /// They are sorted, and do not overlap.
+    pub(super) ranges: Vec<Acknowledgement>,
+    pub(super) report: Option<Box<FailureReport>>,
+    pub(super) to: Answering<()>,
+}
+
+/// What an operator wants for some dead letters.
+#[derive(Debug)]
+pub(super) struct Settling {
+    pub(super) offsets: BTreeSet<Offset>,
+    pub(super) action: DeadLetterAction,
+    /// The starts of the logs with their letters, as far as the retry needs these.
+    pub(super) starts: BTreeMap<LogId, Offset>,
+    /// The offsets whose records compaction has removed.
+    pub(super) compacted: BTreeSet<Offset>,
 }
 
 impl Job {
     pub(super) fn fail(self, error: &BrokerError) {
         match self {
             Self::Take(_, to) => drop(to.send(Err(error.clone()))),
-            Self::Acknowledge(_, _, to) | Self::Retry(_, to) => drop(to.send(Err(error.clone()))),
-            Self::EndSession { .. }
+            Self::Acknowledge(Acknowledging { to, .. }) => drop(to.send(Err(error.clone()))),
+            Self::AcknowledgeAndTake(first, _, to) => {
+                drop((first.to.send(Err(error.clone())), to.send(Err(error.clone()))));
+            }
+            Self::Settle(_, to) => drop(to.send(Err(error.clone()))),
+            Self::EndSession(..)
             | Self::Look { .. }
             | Self::Searched(..)
             | Self::ReadAhead(..)
+            | Self::Copied(..)
             | Self::Lettered(..) => {}
         }
     }
@@ -55,12 +87,16 @@ impl Job {
 pub(super) struct Answers {
     pub(super) taken: Vec<(Holder, Result<Parcel, BrokerError>, Answering<Parcel>)>,
     pub(super) done: Vec<(Result<(), BrokerError>, Answering<()>)>,
+    pub(super) settled: Vec<(Result<Settled, BrokerError>, Answering<Settled>)>,
 }
 
 impl Answers {
     /// Sends them, or the error of the entry instead. Returns the parcels that nobody waits for any more.
     pub(super) fn send(&mut self, stored: &Result<(), BrokerError>) -> Vec<(Holder, Parcel)> {
         for (result, to) in self.done.drain(..) {
+            drop(to.send(stored.clone().and(result)));
+        }
+        for (result, to) in self.settled.drain(..) {
             drop(to.send(stored.clone().and(result)));
         }
         let left = self.taken.drain(..).filter_map(|(holder, parcel, to)| {

@@ -4,8 +4,8 @@
 //! 1. checks that this node leads, and that its draft is the stored queue;
 //! 2. decides all jobs that wait: first the ends of locks, then new locks;
 //! 3. proposes the difference as one entry, and answers once that is applied;
-//! 4. starts the work that may take long: a search for delayed records, a read ahead of them, and dead letters. Their results
-//!    are jobs again.
+//! 4. starts the work that may take long: a search for delayed records, a read ahead of them, dead letters, and reads
+//!    of their copies. Their results are jobs again.
 //!
 //! One entry at a time is enough, because the jobs that arrive meanwhile share the next one. A round with an
 //! acknowledgement always writes, also if it refuses it: only a commit proves that the draft was current.
@@ -15,26 +15,32 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::apply::{Queue, SharedQueues};
 use tidelog_consensus::core::{ProposeError, Role};
 #[cfg(feature = "defects")]
 use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::Command;
+use tidelog_consensus::entry::events::quoted;
 use tidelog_consensus::entry::queues::{Holder, LETTERS_MAX, QueueCommand, QueueKey, RecordState};
 use tidelog_consensus::outcome::{Outcome, QueueRefusal, Refusal};
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::ids::{GroupId, Offset, Term, TimestampMs};
-use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, StuckCause};
+use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, EventKind, Settled, StuckCause};
 use tokio::sync::{SemaphorePermit, mpsc, oneshot, watch};
 
 use super::ahead::{AHEAD_BYTES_MAX, Ahead};
 use super::delays::Search;
-use super::draft::{Draft, Holding, Now, Source, records_max};
-use super::jobs::{Answers, Job};
-use super::letters::{self, Dead, Step};
+use super::draft::{Draft, Now, Removals, Source};
+use super::jobs::{Acknowledging, Answers, Job, Settling};
+use super::letters::copies::{self, Copies};
+use super::letters::notices::Dead;
+use super::letters::writing::{self, Step};
 use super::pages::{Access, Found, Pages};
-use super::parcel::{Ask, Packing, Parcel};
+use super::parcel::{Ask, Company, Packing, Parcel};
+use super::requests::tenant_of;
 use super::settings::ShareSettings;
+use super::space::Space;
 use super::table::Running;
 use crate::effects::Deadline;
 use crate::{Broker, BrokerError, place};
@@ -107,7 +113,14 @@ struct Loaded {
     asked_at: Duration,
     /// The offset at which the queue has met a record to deliver, while it passed delayed ones.
     passed_to: Option<Offset>,
-    is_lettering: bool,
+    copies: Copies,
+    /// The number of this round.
+    round: u64,
+    /// The round that has begun the running step for dead letters.
+    lettering: Option<u64>,
+    /// The end of the dead records that the last such step could choose from.
+    lettered_to: Offset,
+    removes_finished: bool,
     read_trouble: Option<String>,
     letter_trouble: Option<String>,
 }
@@ -166,9 +179,14 @@ impl Task {
         let Self { broker, key, group, .. } = self;
         let handle = broker.open()?;
         let term = serving_term(handle, *group)?;
-        let (revision, weight) = self
-            .stored(handle)?
-            .read(|queues| (queues.all().get(key).map(|queue| queue.revision), queues.weight()));
+        let tenant = tenant_of(&handle.catalogue(), *key);
+        let (revision, space) = self.stored(handle)?.read(|queues| {
+            let stored = queues.all().get(key);
+            (
+                stored.map(|queue| queue.revision),
+                Space::of(stored, tenant, queues, broker.shared.limits.unfinished_records),
+            )
+        });
         let known = known
             .filter(|known| known.term == term && known.draft.queue.revision == revision.unwrap_or_default());
         // An earlier leader may have deleted the queue, and a new one would begin at the first record.
@@ -188,39 +206,52 @@ impl Task {
         };
         let mut loaded = match known.filter(|known| reads_alike(&known.draft.settings)) {
             Some(known) => known,
-            None => {
-                let now = broker.queue_clocks(handle);
-                let queue = self.stored(handle)?.read(|queues| queues.all().get(key).cloned());
-                let first = channel.first_offset(key.log.partition);
-                #[cfg(feature = "defects")]
-                let first = handle
-                    .reader(key.log)
-                    .filter(|_| plays(Defect::LaterLogAtEnd))
-                    .map_or(first, |reader| reader.end());
-                let sessions = broker.shared.queues.sessions();
-                let exists = |holder| matches!(holder, Holder::Worker(_)) || sessions.contains(&holder);
-                let queue = queue.unwrap_or_else(|| Queue::at(first, now.wall));
-                Loaded {
-                    task: self.clone(),
-                    number,
-                    term,
-                    share_group: name.to_owned(),
-                    draft: Draft::of(queue, (settings.clone(), channel.settings.delays()), now, exists),
-                    pages: Pages::new(key.log, settings.isolation),
-                    ahead: Ahead::default(),
-                    alive: watch::Sender::default(),
-                    delayed: 0,
-                    asked_at: now.clock,
-                    passed_to: None,
-                    is_lettering: false,
-                    read_trouble: None,
-                    letter_trouble: None,
-                }
-            }
+            None => self.begin_draft((handle, channel), (name, settings.clone()), (term, number))?,
         };
-        (loaded.draft.settings, loaded.draft.records_max) =
-            (settings, records_max(weight, broker.shared.limits.unfinished_records));
+        (loaded.round, loaded.removes_finished) = (number, catalogue.settings(channel).removes_finished());
+        (loaded.draft.settings, loaded.draft.space) = (settings, space);
         Ok(loaded)
+    }
+
+    /// Copies the stored queue, or begins one at the first record of its log.
+    fn begin_draft(
+        &self,
+        (handle, channel): (&NodeHandle, &Channel),
+        (share_group, settings): (&str, ShareSettings),
+        (term, number): (Term, u64),
+    ) -> Result<Loaded, BrokerError> {
+        let (Self { broker, key, .. }, now) = (self, self.broker.queue_clocks(handle));
+        let queue = self.stored(handle)?.read(|queues| queues.all().get(key).cloned());
+        let first = channel.first_offset(key.log.partition);
+        #[cfg(feature = "defects")]
+        let first = handle
+            .reader(key.log)
+            .filter(|_| plays(Defect::LaterLogAtEnd))
+            .map_or(first, |reader| reader.end());
+        let mut queue = queue.unwrap_or_else(|| Queue::at(first, now.wall));
+        queue.progress.tenant = tenant_of(&handle.catalogue(), *key);
+        let sessions = broker.shared.queues.sessions();
+        let exists = |holder| matches!(holder, Holder::Worker(_)) || sessions.contains(&holder);
+        Ok(Loaded {
+            task: self.clone(),
+            number,
+            term,
+            share_group: share_group.to_owned(),
+            pages: Pages::new(key.log, settings.isolation),
+            draft: Draft::of(queue, (settings, channel.settings.delays()), now, exists),
+            ahead: Ahead::default(),
+            alive: watch::Sender::default(),
+            delayed: 0,
+            asked_at: now.clock,
+            passed_to: None,
+            copies: Copies::default(),
+            round: number,
+            lettering: None,
+            lettered_to: Offset::ZERO,
+            removes_finished: false,
+            read_trouble: None,
+            letter_trouble: None,
+        })
     }
 
     /// Waits for a turn to read much of the log, from `start` on.
@@ -239,7 +270,8 @@ impl Task {
             last: range.last,
             kind,
         });
-        drop(self.inbox.try_send(Job::Acknowledge(holder, all.collect(), oneshot::channel().0)));
+        let job = Acknowledging { holder, ranges: all.collect(), report: None, to: oneshot::channel().0 };
+        drop(self.inbox.try_send(Job::Acknowledge(job)));
     }
 }
 
@@ -258,8 +290,8 @@ impl Loaded {
     }
 
     fn is_at_limit(&self) -> bool {
-        let Draft { queue, settings, records_max, .. } = &self.draft;
-        queue.counts().locked >= settings.locks_max || queue.records().len() >= *records_max
+        let Draft { queue, settings, space, .. } = &self.draft;
+        queue.counts().locked >= settings.locks_max || queue.records().len() >= space.records_max
     }
 
     /// After an error, the draft is of no use.
@@ -268,29 +300,20 @@ impl Loaded {
         let (handle, table) = (broker.attached()?, &broker.shared.queues);
         let (now, was_at_limit, mut answers) =
             (broker.queue_clocks(handle), self.is_at_limit(), Answers::default());
-        let delayed = self.draft.queue.spans.values().map(|span| span.count).sum();
+        let delayed = self.draft.queue.delayed();
         let before = std::mem::replace(&mut self.delayed, delayed);
         self.draft.delays.capacity =
             table.share_cache(broker.shared.limits.delayed_cached, before, delayed).max(CACHED_MIN);
-        let (asks, ends): (Vec<_>, Vec<_>) =
-            jobs.into_iter().partition(|job| matches!(job, Job::Take(..) | Job::Look { .. }));
         let was_searching = self.draft.delays.is_searching();
-        for job in ends {
-            self.decide(job, now, &mut answers).await;
-        }
-        self.draft.expire(now);
-        self.draft.follow_log_start(handle.log_start(self.task.key.log).unwrap_or_default());
-        for job in asks {
-            self.decide(job, now, &mut answers).await;
-        }
+        Box::pin(self.decide_all(jobs, (handle, now), &mut answers)).await;
         self.pages.end_round(&table.pages);
         if now.clock >= self.asked_at.saturating_add(TICK) {
             self.pages = Pages::new(self.task.key.log, self.draft.settings.isolation);
         }
         #[cfg(feature = "defects")]
         answer_early(&mut answers);
-        let must_write = !answers.done.is_empty();
-        let (stored, wake) = match self.store(handle, must_write).await {
+        let must_write = !answers.done.is_empty() || !answers.settled.is_empty();
+        let (stored, wake) = match self.store(handle, must_write, now).await {
             Ok(wake) => (Ok(()), wake),
             Err(error) => (Err(error), TimestampMs::ZERO),
         };
@@ -304,10 +327,38 @@ impl Loaded {
         self.begin_search(now);
         self.begin_read_ahead(now);
         self.begin_letters();
+        self.begin_copies(now);
         let of_letters = self.letter_trouble.clone().map(|text| (StuckCause::DeadLetters, text));
         let trouble = of_letters.or_else(|| Some((StuckCause::Unreadable, self.read_trouble.clone()?)));
         table.running().entry(self.task.key).and_modify(|running| running.trouble = trouble);
         Ok(())
+    }
+
+    fn removals(&self, handle: &NodeHandle) -> Removals {
+        let (log, removes_finished) = (self.task.key.log, self.removes_finished);
+        let compacted_to = handle.compaction_goal(log).unwrap_or_default().keys;
+        Removals { start: handle.log_start(log).unwrap_or_default(), compacted_to, removes_finished }
+    }
+
+    /// Decides the ends of locks, and then new locks.
+    async fn decide_all(&mut self, jobs: Vec<Job>, (handle, now): (&NodeHandle, Now), answers: &mut Answers) {
+        let mut asks = Vec::with_capacity(jobs.len());
+        self.draft.follow_log(self.removals(handle));
+        for job in jobs {
+            if matches!(job, Job::Take(..) | Job::Look { .. }) {
+                asks.push(job);
+            } else if let Job::AcknowledgeAndTake(first, ask, to) = job {
+                asks.push(Job::Take(ask, to));
+                self.decide(Job::Acknowledge(first), now, answers).await;
+            } else {
+                self.decide(job, now, answers).await;
+            }
+        }
+        self.draft.expire(now);
+        self.draft.delays.prune(&mut self.draft.queue, self.draft.removals.start);
+        for job in asks {
+            self.decide(job, now, answers).await;
+        }
     }
 
     async fn decide(&mut self, job: Job, now: Now, answers: &mut Answers) {
@@ -317,17 +368,16 @@ impl Loaded {
                 self.asked_at = now.clock;
                 answers.taken.push((ask.holder, self.take(ask, now).await, to));
             }
-            Job::Acknowledge(holder, all, to) => {
-                answers.done.push((self.acknowledge(holder, &all, now).await, to));
-            }
-            Job::Retry(offsets, to) => {
-                let retried =
-                    self.draft.retry(offsets).map_err(|what| BrokerError::NotReady { what: what.to_owned() });
-                answers.done.push((retried, to));
-            }
-            Job::EndSession { holder, is_failure } => self.draft.end_session(holder, is_failure, now),
+            Job::Acknowledge(job) => answers.done.push((self.acknowledge(&job, now).await, job.to)),
+            Job::Settle(job, to) => answers.settled.push((self.settle(job), to)),
+            Job::EndSession(holder, end) => self.draft.end_session(holder, end, now),
             Job::Look { passes_delayed: true } if self.passed_to != Some(self.draft.queue.progress.next) => {
-                let probe = Ask { holder: Holder::Worker(0), records_max: 1, bytes_max: 0, is_alone: false };
+                let probe = Ask {
+                    holder: Holder::Worker(0),
+                    records_max: 1,
+                    bytes_max: 0,
+                    company: Company::OtherLogs,
+                };
                 let has_met = self.take(probe, now).await.is_ok_and(|parcel| parcel.needs.is_some());
                 self.passed_to = has_met.then_some(self.draft.queue.progress.next);
             }
@@ -339,14 +389,50 @@ impl Loaded {
             Job::ReadAhead(number, pass) if number == self.number => {
                 self.ahead.end(*pass, self.draft.queue.progress.mark);
             }
-            Job::Lettered(number, result) if number == self.number => self.end_letters(result),
-            Job::Look { .. } | Job::Searched(..) | Job::ReadAhead(..) | Job::Lettered(..) => {}
+            Job::Copied(number, result) if number == self.number => {
+                self.read_trouble =
+                    result.as_ref().err().map(|error| format!("cannot read a dead letter: {error}"));
+                self.copies.end(result.ok()).into_iter().for_each(|offset| self.draft.schedule(offset));
+            }
+            Job::Lettered(round, result) if Some(round) == self.lettering => self.end_letters(result),
+            Job::AcknowledgeAndTake(..)
+            | Job::Look { .. }
+            | Job::Searched(..)
+            | Job::ReadAhead(..)
+            | Job::Copied(..)
+            | Job::Lettered(..) => {}
         }
     }
 
+    /// A record whose letter cannot be written is settled without one.
+    fn settle(
+        &mut self,
+        Settling { offsets, action, starts, compacted }: Settling,
+    ) -> Result<Settled, BrokerError> {
+        let not_ready = |what: &str| BrokerError::NotReady { what: what.to_owned() };
+        let awaits_letters = self.draft.awaits_letters(&offsets);
+        if awaits_letters && self.letter_trouble.is_none() {
+            return Err(not_ready("a record whose dead letter is being written"));
+        }
+        let settled = self.draft.settle((offsets, &compacted), action, |(log, offset)| {
+            starts.get(&log).is_none_or(|start| offset >= *start)
+        });
+        if awaits_letters && settled.is_some() {
+            self.lettering = None;
+        }
+        settled.ok_or_else(|| not_ready("space for so many unfinished records"))
+    }
+
     /// Proposes the decisions of this round. Returns the queue's time to wake before them.
-    async fn store(&mut self, handle: &NodeHandle, must_write: bool) -> Result<TimestampMs, BrokerError> {
-        let Some(change) = self.draft.change(must_write) else { return Ok(self.draft.queue.progress.wake) };
+    async fn store(
+        &mut self,
+        handle: &NodeHandle,
+        must_write: bool,
+        now: Now,
+    ) -> Result<TimestampMs, BrokerError> {
+        let Some(change) = self.draft.change(must_write, now) else {
+            return Ok(self.draft.queue.progress.wake);
+        };
         let Task { broker, key, group, .. } = &self.task;
         let command = Command::Queues(QueueCommand::Change { key: *key, change: Box::new(change) });
         let revision = match handle.submit(*group, command, broker.shared.limits.request).await? {
@@ -364,33 +450,28 @@ impl Loaded {
         let before = self.draft.applied(revision);
         let (after, counts) = (self.draft.queue.progress, &broker.shared.counts);
         counts.queue_given_up.inc_by(after.given_up - before.given_up);
-        if let records @ 1.. = after.removed - before.removed {
+        if let records @ 1.. = after.removed.saturating_sub(before.removed) {
             counts.queue_removed.inc_by(records);
-            let log = handle.describe_log(key.log);
-            tracing::warn!(
-                group = self.share_group,
-                records,
-                "{log} has lost records that a share group had not finished"
-            );
+            let (log, group) = (handle.describe_log(key.log), quoted(&self.share_group));
+            let text = format!("{log} has lost {records} records that share group {group} had not finished");
+            tracing::warn!("{text}");
+            if broker.shared.queues.is_removal_event_due(key.queue, now.clock) {
+                handle.note_event(EventKind::Group, None, text);
+            }
         }
         Ok(before.wake)
     }
 
-    async fn acknowledge(
-        &mut self,
-        holder: Holder,
-        all: &[Acknowledgement],
-        now: Now,
-    ) -> Result<(), BrokerError> {
+    async fn acknowledge(&mut self, job: &Acknowledging, now: Now) -> Result<(), BrokerError> {
         let lost = |offset| BrokerError::LockLost { log: self.task.key.log, offset };
-        for offset in self.draft.check(holder, all).map_err(lost)? {
+        for offset in self.draft.check(job.holder, &job.ranges).map_err(lost)? {
             match self.pages.find(&self.task.broker, offset, Access::Single).await? {
                 Found::Record(record, _) if self.draft.is_delayed(record) => return Err(lost(offset)),
                 Found::Record(..) | Found::Nothing(_) => {}
                 Found::Later | Found::Spent => return Err(self.task.not_ready()),
             }
         }
-        self.draft.acknowledge(all, now);
+        self.draft.acknowledge(&job.ranges, job.report.as_deref(), now);
         Ok(())
     }
 
@@ -400,34 +481,46 @@ impl Loaded {
         let reader = broker.attached()?.reader(self.task.key.log).ok_or_else(|| self.task.not_ready())?;
         let end = reader.seeing(self.draft.settings.isolation.visible()).end();
         let knows_keys = self.read_keys().await.unwrap_or_else(|error| failed.replace(error).is_some());
-        let (holding, start) =
-            (self.draft.holding(ask.holder), broker.attached()?.log_start(self.task.key.log));
+        let start = broker.attached()?.log_start(self.task.key.log);
         while knows_keys
-            && holding != Holding::Suspect
             && !packing.is_full()
-            && let Some(source) =
-                self.draft.source(now, end, packing.takes_suspect() && holding == Holding::Nothing)
+            && let Some(source) = self.draft.source(now, end, packing.takes_retries())
         {
             let mark @ (_, offset) = self.draft.queue.progress.mark;
             if let Some(batch) = self.ahead.take(mark).filter(|_| start.is_some_and(|start| offset >= start))
             {
                 self.pages.put(offset, batch);
             }
-            let found = match source {
-                Source::Waiting((_, offset)) => self.pages.find(&broker, offset, Access::Single).await,
-                Source::Next(offset) => self.pages.find(&broker, offset, Access::Sequential).await,
+            let (offset, access) = match source {
+                Source::Waiting((_, offset)) => (offset, Access::Single),
+                Source::Next(offset) => (offset, Access::Sequential),
             };
-            let found = found.unwrap_or_else(|error| {
+            let found = self.pages.find(&broker, offset, access).await.unwrap_or_else(|error| {
                 failed = Some(error);
                 Found::Later
             });
+            let copy = self
+                .draft
+                .record(offset)
+                .and_then(|record| record.copy)
+                .filter(|_| matches!(found, Found::Nothing(_)));
+            let found = copy.map_or(found, |letter| self.copies.find(offset, letter));
             match (found, source) {
                 (Found::Record(record, _), _) if !self.draft.offer(source, record, now) => {}
-                (Found::Record(record, batch), _) if !packing.fits(record, batch) => break,
+                (Found::Record(record, batch), _)
+                    if !packing.fits(record, batch)
+                        || !packing.admits(self.draft.batch_max(offset), copy.is_some()) =>
+                {
+                    break;
+                }
                 (Found::Record(record, batch), _) => {
                     packing.add(record, batch, self.draft.lock(record, ask.holder, now));
                 }
-                (Found::Nothing(end), _) => self.draft.skip(source, end),
+                (Found::Nothing(end), _) => {
+                    // Retention and compaction go on during a round.
+                    self.draft.follow_log(self.removals(broker.attached()?));
+                    self.draft.skip(source, end);
+                }
                 (Found::Later, Source::Waiting(due)) => self.draft.postpone(due, now),
                 (Found::Later | Found::Spent, _) => break,
             }
@@ -461,7 +554,7 @@ impl Loaded {
                 _ = alive.changed() => return,
                 job = work => job,
             };
-            if matches!(job, Job::Searched(_, Err(_)) | Job::Lettered(_, Err(_))) {
+            if matches!(job, Job::Searched(_, Err(_)) | Job::Copied(_, Err(_)) | Job::Lettered(_, Err(_))) {
                 effects.sleep(TICK).await;
             }
             drop(inbox.send(job).await);
@@ -488,25 +581,55 @@ impl Loaded {
         });
     }
 
+    fn begin_copies(&mut self, now: Now) {
+        let Some(wanted) = self.copies.begin(now.clock, |offset| self.draft.is_deliverable(offset, now))
+        else {
+            return;
+        };
+        let (Task { broker, key, .. }, number) = (self.task.clone(), self.number);
+        let origin = (key.log, self.draft.queue.progress.tenant);
+        self.spawn(async move { Job::Copied(number, Box::pin(copies::read(&broker, origin, wanted)).await) });
+    }
+
     fn begin_letters(&mut self) {
         let queue = &self.draft.queue;
-        if self.is_lettering || queue.counts().dead == 0 {
+        if queue.counts().dead == 0 {
+            self.letter_trouble = None;
+        }
+        if self.lettering.is_some() || queue.counts().dead == 0 {
             return;
         }
         let dead = |offset: &Offset| {
             let record = queue.records().get(offset)?;
             let RecordState::Dead(failure) = record.state else { return None };
-            Some(Dead { offset: *offset, deliveries: record.deliveries, failure })
+            let report = queue.reports.get(offset).cloned();
+            Some((Dead { offset: *offset, deliveries: record.deliveries, failure, report }, record.copy))
         };
         let dead = match queue.outbox.as_ref().filter(|outbox| !outbox.offsets.is_empty()) {
             Some(outbox) => outbox.offsets.iter().filter_map(dead).collect(),
-            None => queue.records().keys().filter_map(dead).take(LETTERS_MAX).collect(),
+            None => {
+                // After a failure, the next records get their turn: only these may be too large.
+                let from = if self.letter_trouble.is_some() { self.lettered_to } else { Offset::ZERO };
+                let some = |from| {
+                    queue
+                        .records()
+                        .range(from..)
+                        .filter_map(|(offset, _)| dead(offset))
+                        .take(LETTERS_MAX)
+                        .collect()
+                };
+                let some = Some::<Vec<_>>(some(from))
+                    .filter(|found| !found.is_empty())
+                    .unwrap_or_else(|| some(Offset::ZERO));
+                self.lettered_to = some.last().map_or(Offset::ZERO, |(dead, _)| dead.offset.plus(1));
+                some
+            }
         };
         let (Task { broker, key, .. }, number, outbox) =
-            (self.task.clone(), self.number, queue.outbox.clone());
-        self.is_lettering = true;
+            (self.task.clone(), self.round, queue.outbox.clone());
+        self.lettering = Some(number);
         self.spawn(async move {
-            Job::Lettered(number, Box::pin(letters::advance(&broker, key, outbox, dead)).await)
+            Job::Lettered(number, Box::pin(writing::advance(&broker, key, outbox, dead)).await)
         });
     }
 
@@ -518,13 +641,13 @@ impl Loaded {
         {
             tracing::warn!(%log, group, "dead letters wait: {reason}");
         }
-        self.is_lettering = false;
+        self.lettering = None;
         let Ok(Step { finished, outbox }) = result else { return };
-        self.draft.give_up(&finished);
+        finished.iter().for_each(|&(offset, letter, has_copy)| self.draft.give_up(offset, letter, has_copy));
         match outbox {
             Some(outbox) => self.draft.set_outbox(outbox),
             None => {
-                let offsets: Vec<u64> = finished.iter().map(|offset| offset.get()).collect();
+                let offsets: Vec<u64> = finished.iter().map(|(offset, ..)| offset.get()).collect();
                 tracing::warn!(%log, group, ?offsets, "records are given up, and their share group has no dead-letter channel");
             }
         }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tidelog_wire::batch::{AnyBatch, BatchLimits, Codec};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::limits::{KIB, MIB};
-use tidelog_wire::records::{EncodedRecord, EncodedRecords};
+use tidelog_wire::records::{EncodedRecord, EncodedRecords, Record, Records, with_records};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::effects::Deadline;
@@ -126,6 +126,25 @@ impl Pages {
             slot.spent += slot.page.insert(page?).bytes.saturating_sub(READ_BYTES_MIN);
         }
         Ok(slot.page.as_ref().map_or(Found::Later, |page| page.find(offset)))
+    }
+
+    /// The record at `offset`, in a round of its own. `None` if the log has none there.
+    pub(super) async fn decoded(
+        &mut self,
+        broker: &Broker,
+        offset: Offset,
+    ) -> Result<Option<Record>, BrokerError> {
+        self.end_round(&broker.shared.queues.pages);
+        let log = self.log;
+        let batch = match self.find(broker, offset, Access::Single).await? {
+            Found::Record(record, batch) => with_records(batch, &[&record.bytes]),
+            Found::Nothing(_) => return Ok(None),
+            Found::Later | Found::Spent => {
+                return Err(BrokerError::NotReady { what: format!("offset {offset} of log {log}") });
+            }
+        };
+        let record = Records::of(batch).and_then(|mut records| records.next().transpose());
+        record.map_err(|error| BrokerError::ReadFailed { log, reason: error.to_string() })
     }
 
     /// Takes a batch whose only record is at `offset`, so that [`Pages::find`] need not read that one.

@@ -20,8 +20,27 @@ pub(super) struct Ask {
     pub(super) records_max: usize,
     /// No record exceeds it. So with 0, the answer only tells whether there is a record.
     pub(super) bytes_max: usize,
-    /// Whether the request asks no other log, so that it can get a suspect.
-    pub(super) is_alone: bool,
+    pub(super) company: Company,
+}
+
+/// What else the worker has, or may get with the same request. That decides which retries it can take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Company {
+    /// It can take any.
+    Nothing,
+    /// It holds earlier records, so it takes none that must be alone.
+    EarlierRecords,
+    /// The request asks other logs too, so it takes none.
+    OtherLogs,
+}
+
+/// Records of different kinds never share a parcel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Kind {
+    /// A new record must not fail with a retry.
+    is_retry: bool,
+    /// The batch of a copy may overlap one of the log.
+    is_copy: bool,
 }
 
 /// The records that one request has locked in one log.
@@ -31,8 +50,8 @@ pub struct Parcel {
     pub batches: Vec<Bytes>,
     /// Their offsets, in order.
     pub acquired: Vec<Acquired>,
-    /// Whether it is one record that may have killed a worker.
-    pub is_suspect: bool,
+    /// Set if a record may have killed a worker: the most jobs that should run at once with it.
+    pub jobs_max: Option<u16>,
     /// The bytes that the next record needs, if not even that one has fitted.
     pub(super) needs: Option<usize>,
 }
@@ -56,12 +75,14 @@ pub(super) struct Packing {
     batches: BTreeMap<i64, (AnyBatch, Records)>,
     records: usize,
     bytes: usize,
+    /// That of its records, once it has admitted one.
+    kind: Option<Kind>,
     parcel: Parcel,
 }
 
 impl Packing {
     pub(super) fn new(ask: Ask) -> Self {
-        Self { ask, batches: BTreeMap::new(), records: 0, bytes: 0, parcel: Parcel::default() }
+        Self { ask, batches: BTreeMap::new(), records: 0, bytes: 0, kind: None, parcel: Parcel::default() }
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -69,11 +90,25 @@ impl Packing {
     }
 
     pub(super) const fn is_full(&self) -> bool {
-        self.records >= self.ask.records_max || self.parcel.is_suspect
+        self.records >= self.ask.records_max
     }
 
-    pub(super) const fn takes_suspect(&self) -> bool {
-        self.ask.is_alone && self.is_empty()
+    pub(super) fn takes_retries(&self) -> bool {
+        self.ask.company != Company::OtherLogs && self.kind.is_none_or(|kind| kind.is_retry)
+    }
+
+    /// Whether a record may join, whose deliveries have at most `batch_max` records.
+    pub(super) fn admits(&mut self, batch_max: Option<u16>, is_copy: bool) -> bool {
+        let kind = Kind { is_retry: batch_max.is_some(), is_copy };
+        let has_place = |max| {
+            self.records < usize::from(max)
+                && match self.ask.company {
+                    Company::Nothing => true,
+                    Company::EarlierRecords => max > 1,
+                    Company::OtherLogs => false,
+                }
+        };
+        batch_max.is_none_or(has_place) && *self.kind.get_or_insert(kind) == kind
     }
 
     /// Whether it has space for the record.
@@ -92,7 +127,9 @@ impl Packing {
         });
         records.insert(record.offset, (record.bytes.clone(), locked.deliveries));
         (self.records, self.bytes) = (self.records + 1, self.bytes + record.bytes.len());
-        self.parcel.is_suspect = locked.is_suspect;
+        self.ask.records_max = self.ask.records_max.min(locked.batch_max.map_or(usize::MAX, usize::from));
+        let jobs_max = locked.batch_max.filter(|_| locked.is_suspect);
+        self.parcel.jobs_max = self.parcel.jobs_max.into_iter().chain(jobs_max).min();
     }
 
     pub(super) fn finish(self) -> Parcel {

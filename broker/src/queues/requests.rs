@@ -2,22 +2,22 @@
 //!
 //! Work needs the permission to read both the group and the channel, as in Kafka.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::TEXT_BYTES_MAX;
 use tidelog_consensus::entry::events::quoted;
 use tidelog_consensus::entry::queues::QueueKey;
+use tidelog_consensus::entry::{Owner, TEXT_BYTES_MAX};
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{GroupId, LogId, Offset, QueueId};
+use tidelog_wire::ids::{GroupId, LogId, QueueId};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{Acknowledgement, EventKind, QUEUE_RECORDS_PER_REQUEST_MAX};
+use tidelog_wire::protocol::{Acknowledgement, FailureReport, QUEUE_RECORDS_PER_REQUEST_MAX};
 use tokio::sync::oneshot;
 
-use super::jobs::{Answering, Job};
+use super::jobs::{Acknowledging, Answering, Job};
 use super::settings::ShareSettings;
 use super::workers::Worker;
 use crate::{Broker, BrokerError, Later, place};
@@ -28,6 +28,28 @@ pub struct WorkQueues<'a> {
     pub(super) client: &'a Broker,
 }
 
+/// Acknowledgements that wait for a take, to share its entries. Dropping this sends those that are left.
+#[derive(Debug)]
+pub struct PendingAcknowledgements<'a> {
+    broker: &'a Broker,
+    pub(super) waiting: BTreeMap<QueueKey, (GroupId, Acknowledging)>,
+}
+
+impl PendingAcknowledgements<'_> {
+    /// Sends them to their queues.
+    pub(super) fn send(&mut self) {
+        for (key, (group, job)) in std::mem::take(&mut self.waiting) {
+            self.broker.send_job(key, group, Job::Acknowledge(job));
+        }
+    }
+}
+
+impl Drop for PendingAcknowledgements<'_> {
+    fn drop(&mut self) {
+        self.send();
+    }
+}
+
 impl Broker {
     /// The requests about work queues, with the permissions of this broker's client.
     #[must_use]
@@ -36,7 +58,13 @@ impl Broker {
     }
 }
 
-impl WorkQueues<'_> {
+impl<'a> WorkQueues<'a> {
+    /// An empty list for [`WorkQueues::acknowledge_with_take`].
+    #[must_use]
+    pub const fn pending(self) -> PendingAcknowledgements<'a> {
+        PendingAcknowledgements { broker: self.client, waiting: BTreeMap::new() }
+    }
+
     /// Begins a session for a member of `group`. Its locks end when it is dropped.
     pub fn session(self, group: &str) -> Result<Worker, BrokerError> {
         self.check_group(Operation::Read, group)?;
@@ -51,59 +79,43 @@ impl WorkQueues<'_> {
 
     /// Ends or renews locks of `worker` in one log: all or none. A finished record is no error.
     ///
-    /// The request is queued **before this function returns**, so a take that follows shares its entry. The future
-    /// completes once a quorum has the change. It fails with [`BrokerError::LockLost`] if the worker lacks a lock.
+    /// The request is queued **before this function returns**. The future completes once a quorum has the change. It fails
+    /// with [`BrokerError::LockLost`] if the worker lacks a lock. The records that it gives up get the `report`.
     pub fn acknowledge(
         self,
-        (group, worker): (&str, &Worker),
-        log: LogId,
-        mut acknowledgements: Vec<Acknowledgement>,
+        worker: (&str, &Worker),
+        (log, ranges): (LogId, Vec<Acknowledgement>),
+        report: Option<FailureReport>,
     ) -> Later<Result<(), BrokerError>> {
-        acknowledgements.sort_unstable_by_key(|one| one.first);
-        let sent = self.locate(group, log).and_then(|found| {
-            check_ranges(&acknowledgements)?;
-            Ok(self.ask(found, |to| Job::Acknowledge(worker.holder, acknowledgements, to)))
-        });
-        let own = self.client.own();
-        Box::pin(async move {
-            match sent {
-                Ok(answer) => answer.await,
-                Err(error) => Err(own.queues().confirmed(error).await),
-            }
-        })
+        let mut pending = self.pending();
+        let result = self.acknowledge_with_take(worker, (log, ranges), &mut pending);
+        let report = report.map(|report| Box::new(report.shortened()));
+        pending.waiting.values_mut().for_each(|(_, job)| job.report.clone_from(&report));
+        result
     }
 
-    /// Makes finished records of one log waiting ones, with no deliveries and failures. Returns those below the log start.
-    pub async fn retry(
+    /// As [`WorkQueues::acknowledge`], but the request waits in `pending` for [`WorkQueues::take`].
+    pub fn acknowledge_with_take(
         self,
-        group: &str,
-        log: LogId,
-        offsets: Vec<Offset>,
-    ) -> Result<Vec<Offset>, BrokerError> {
-        let found = match self.locate(group, log) {
-            Ok(found) => found,
-            Err(error) => return Err(self.confirmed(error).await),
-        };
-        if offsets.len() > QUEUE_RECORDS_PER_REQUEST_MAX {
-            let reason =
-                format!("{} offsets, at most {QUEUE_RECORDS_PER_REQUEST_MAX} are allowed", offsets.len());
-            return Err(BrokerError::InvalidRequest { reason });
+        (group, worker): (&str, &Worker),
+        (log, mut ranges): (LogId, Vec<Acknowledgement>),
+        pending: &mut PendingAcknowledgements<'_>,
+    ) -> Later<Result<(), BrokerError>> {
+        ranges.sort_unstable_by_key(|one| one.first);
+        match self.locate(group, log).and_then(|found| check_ranges(&ranges).map(|()| found)) {
+            Ok((key, stored_by)) => {
+                let (to, answer) = oneshot::channel();
+                let job = Acknowledging { holder: worker.holder, ranges, report: None, to };
+                if let Some((_, earlier)) = pending.waiting.insert(key, (stored_by, job)) {
+                    self.client.send_job(key, stored_by, Job::Acknowledge(earlier));
+                }
+                answered(answer, stored_by)
+            }
+            Err(error) => {
+                let own = self.client.own();
+                Box::pin(async move { Err(own.queues().confirmed(error).await) })
+            }
         }
-        let handle = self.client.open()?;
-        let start = handle.log_start(log).unwrap_or_default();
-        let (missing, kept): (BTreeSet<_>, BTreeSet<_>) =
-            offsets.into_iter().partition(|offset| *offset < start);
-        let text = format!(
-            "retried {} records of share group {} in {}",
-            kept.len(),
-            quoted(group),
-            handle.describe_log(log)
-        );
-        if !kept.is_empty() {
-            self.ask(found, |to| Job::Retry(kept, to)).await?;
-            self.client.note_event(EventKind::Group, text);
-        }
-        Ok(missing.into_iter().collect())
     }
 
     /// Checks the name of a group, and whether the client may do this with the group.
@@ -117,7 +129,7 @@ impl WorkQueues<'_> {
     }
 
     /// Finds the queue of `group` for a log that this node leads.
-    fn locate(self, group: &str, log: LogId) -> Result<(QueueKey, GroupId), BrokerError> {
+    pub(super) fn locate(self, group: &str, log: LogId) -> Result<(QueueKey, GroupId), BrokerError> {
         self.check_group(Operation::Read, group)?;
         self.client.check_log(Operation::Read, log)?;
         let handle = self.client.open()?;
@@ -133,8 +145,7 @@ impl WorkQueues<'_> {
     ) -> Later<Result<T, BrokerError>> {
         let (to, answer) = oneshot::channel();
         self.client.send_job(key, group, job(to));
-        // The task has ended with the node, perhaps during its entry.
-        Box::pin(async move { answer.await.unwrap_or(Err(ProposeError::MayHaveCommitted { group }.into())) })
+        answered(answer, group)
     }
 
     /// Returns `error`. A missing subscription stays one only if a majority confirms it, because this node may lag.
@@ -150,6 +161,14 @@ impl WorkQueues<'_> {
     }
 }
 
+fn answered<T: Send + 'static>(
+    answer: oneshot::Receiver<Result<T, BrokerError>>,
+    group: GroupId,
+) -> Later<Result<T, BrokerError>> {
+    // The task has ended with the node, perhaps during its entry.
+    Box::pin(async move { answer.await.unwrap_or(Err(ProposeError::MayHaveCommitted { group }.into())) })
+}
+
 /// The settings of a group, or the defaults if there is none.
 pub(super) fn settings_of(catalogue: &Catalogue, group: &str) -> ShareSettings {
     ShareSettings::of(catalogue.share_groups().get(group).map_or(&[].into(), |group| &group.settings))
@@ -159,6 +178,12 @@ pub(super) fn settings_of(catalogue: &Catalogue, group: &str) -> ShareSettings {
 pub(super) fn active(catalogue: &Catalogue, group: &str, channel: &str) -> Option<QueueId> {
     let subscription = catalogue.share_groups().get(group)?.channels.get(channel)?;
     subscription.is_active.then_some(subscription.queue)
+}
+
+/// The tenant whose share a queue uses.
+pub(super) fn tenant_of(catalogue: &Catalogue, key: QueueKey) -> Owner {
+    let channel = catalogue.name_of(key.log.generation);
+    channel.and_then(|channel| catalogue.share_groups().tenant(key.queue, channel)).unwrap_or(Owner::NODES)
 }
 
 /// The queues of `group` for the channel of `log`.

@@ -1,4 +1,4 @@
-//! The settings of a share group. Names and values are Kafka's, except for `share.order`.
+//! The settings of a share group. Names and values are Kafka's, except for `share.order` and [`PRINCIPAL`].
 //!
 //! The catalogue stores the texts that somebody has set. One table checks them, describes them and gives them their effect.
 
@@ -8,12 +8,19 @@ use std::time::Duration;
 
 use tidelog_consensus::apply::catalogue::channel::check_name;
 use tidelog_consensus::entry::TEXT_BYTES_MAX;
+use tidelog_wire::access::Principal;
 use tidelog_wire::protocol::SettingInfo;
 
 use crate::{BrokerError, Isolation};
 
 /// The setting that names the channel for dead letters.
 pub(crate) const DEAD_LETTERS: &str = "errors.deadletterqueue.topic.name";
+/// The setting that copies records into their letters.
+pub(super) const COPIES: &str = "errors.deadletterqueue.copy.record.enable";
+/// The setting that names the principal for whom the nodes write the letters.
+pub(super) const PRINCIPAL: &str = "errors.deadletterqueue.principal";
+/// The largest batch after one failure. Each further failure leaves a quarter.
+const RETRY_BATCH_MAX: u16 = 64;
 /// Longest back-off, and longest delay of a release: 7 days.
 pub(super) const BACKOFF_MS_MAX: u64 = 7 * 24 * 3_600_000;
 
@@ -32,6 +39,8 @@ pub(super) struct ShareSettings {
     pub(super) dead_letters: Option<String>,
     /// Whether a dead letter has the key, the value and the headers of its record.
     pub(super) copies_records: bool,
+    /// `None` if the nodes themselves have chosen the channel.
+    pub(super) letters_for: Option<Principal>,
     pub(super) orders_by_key: bool,
 }
 
@@ -71,8 +80,8 @@ macro_rules! rows {
 }
 
 /// The number of rows that have an effect. The others follow them.
-const HONOURED: usize = 11;
-const ROWS: [Row; 16] = rows! {
+const HONOURED: usize = 12;
+const ROWS: [Row; 17] = rows! {
     "share.auto.offset.reset", "latest", "`earliest`, `latest`, or a duration such as `by_duration:PT1H`",
         start = |text| start(text);
     "share.record.lock.duration.ms", "30000", "1000 to 43200000",
@@ -86,7 +95,8 @@ const ROWS: [Row; 16] = rows! {
     "share.release.backoff.ms", "2000", "0 to 604800000", backoff_ms = |text| number(text, 0..=BACKOFF_MS_MAX);
     "share.release.backoff.max.ms", "60000", "0 to 604800000", backoff_ms_max = |text| number(text, 0..=BACKOFF_MS_MAX);
     DEAD_LETTERS, "", "the name of a channel, or nothing", dead_letters = |text| channel(text);
-    "errors.deadletterqueue.copy.record.enable", "false", "`true` or `false`", copies_records = |text| boolean(text);
+    COPIES, "false", "`true` or `false`", copies_records = |text| boolean(text);
+    PRINCIPAL, "", "a principal, such as `user:alice`", letters_for = |text| principal(text);
     "share.order", "none", "`none` or `key`", orders_by_key = |text| word(text, [("none", false), ("key", true)]);
     "share.session.timeout.ms", "45000", "a number from 1", |text| number(text, 1..=i32::MAX);
     "share.heartbeat.interval.ms", "1000", "a number from 1", |text| number(text, 1..=i32::MAX);
@@ -108,6 +118,7 @@ impl ShareSettings {
         backoff_ms_max: 60_000,
         dead_letters: None,
         copies_records: false,
+        letters_for: None,
         orders_by_key: false,
     };
 
@@ -119,6 +130,14 @@ impl ShareSettings {
             row(name).and_then(|row| (row.take)(&mut settings, value)).unwrap_or_default();
         }
         settings
+    }
+
+    /// The most records of a delivery with a record that has failed so often. Its last attempt is alone.
+    pub(super) fn batch_max(&self, failures: u16) -> Option<u16> {
+        let later_attempts = self.failures_max.saturating_sub(failures).saturating_sub(1);
+        let Some(earlier) = failures.checked_sub(1) else { return (later_attempts == 0).then_some(1) };
+        let shrunk = RETRY_BATCH_MAX / 4_u16.saturating_pow(earlier.into());
+        Some(shrunk.clamp(1, 4_u16.saturating_pow(later_attempts.into())))
     }
 
     /// The time in milliseconds that a record waits after this number of `failures`, which is at least 1.
@@ -187,6 +206,10 @@ fn channel(text: &str) -> Option<Option<String>> {
     if text.is_empty() { Some(None) } else { check_name(text).ok().map(|()| Some(text.to_owned())) }
 }
 
+fn principal(text: &str) -> Option<Option<Principal>> {
+    if text.is_empty() { Some(None) } else { text.parse().ok().filter(|_| !text.contains('*')).map(Some) }
+}
+
 fn start(text: &str) -> Option<Start> {
     match text.trim().strip_prefix("by_duration:") {
         Some(duration) => iso_duration_ms(&duration.to_ascii_uppercase()).map(Start::Ago),
@@ -235,6 +258,17 @@ mod tests {
             [1, 2, 5, 6, 1000].map(|failures| settings.backoff_ms(failures)),
             [2_000, 4_000, 32_000, 60_000, 60_000]
         );
+    }
+
+    #[test]
+    fn batches_shrink_with_each_failure_and_the_last_attempt_is_alone() {
+        let sizes = |limit| {
+            [0, 1, 2, 3, 4, 999].map(|failures| {
+                with(&[("share.delivery.count.limit", limit)]).batch_max(failures).unwrap_or(0)
+            })
+        };
+        assert_eq!([sizes("5"), sizes("1000")], [[0, 64, 16, 4, 1, 1]; 2]);
+        assert_eq!([sizes("3"), sizes("1")], [[0, 4, 1, 1, 1, 1], [1; 6]]);
     }
 
     #[test]

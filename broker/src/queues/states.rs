@@ -1,14 +1,15 @@
 //! What operators see of the queues that this node leads.
 
-use tidelog_consensus::apply::{Catalogue, Queue};
+use tidelog_consensus::apply::{Catalogue, Queue, Queues};
 use tidelog_consensus::entry::queues::{NEVER, QueueKey};
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::ids::{GroupId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{QueueInfo, StuckCause};
 
-use super::draft::records_max;
+use super::requests::tenant_of;
 use super::settings::ShareSettings;
+use super::space::Space;
 use crate::Broker;
 
 /// A queue, with what monitoring needs beside its description.
@@ -40,14 +41,15 @@ impl Broker {
         let log_start = handle.log_start(key.log)?;
         let trouble = self.shared.queues.running().get(&key).and_then(|running| running.trouble.clone());
         let alone = self.shared.limits.unfinished_records;
-        let info = |queue: &Queue, weight| {
-            let (counts, progress, max) = (queue.counts(), queue.progress, records_max(weight, alone));
+        let info = |queue: &Queue, all: &Queues| {
+            let (counts, progress) = (queue.counts(), queue.progress);
+            let max = Space::of(Some(queue), tenant_of(catalogue, key), all, alone).records_max;
             let limit = (queue.records().len() >= max).then(|| match max == alone {
                 true => {
                     format!("it has {max} unfinished records, the limit, and delivers only retries")
                 }
                 false => {
-                    "the queues of its raft group are near their common limit, so it delivers only retries"
+                    "its tenant has its share of the unfinished records of the raft group, so it delivers only retries"
                         .to_owned()
                 }
             });
@@ -58,9 +60,13 @@ impl Broker {
                 ready: end.get().saturating_sub(progress.next.max(log_start).get()),
                 locked: wide(counts.locked),
                 waiting: wide(queue.records().len() - counts.locked - counts.dead),
-                delayed: queue.spans.values().map(|span| span.count).sum(),
+                delayed: queue.delayed(),
                 dead: wide(counts.dead),
+                dead_letters: wide(queue.dead_letters.len()),
+                accepted: progress.accepted,
                 given_up: progress.given_up,
+                discarded: progress.discarded,
+                removed_at: progress.removed_at,
                 removed: progress.removed.saturating_add(log_start.get().saturating_sub(progress.next.get())),
                 oldest: None,
                 delivered_at: progress.delivered_at,
@@ -72,8 +78,8 @@ impl Broker {
         };
         let first = || catalogue.first_ever(key.log).unwrap_or_default();
         Some(handle.readers().queues(group)?.read(|queues| match queues.all().get(&key) {
-            Some(queue) => info(queue, queues.weight()),
-            None => info(&Queue::at(first(), TimestampMs::ZERO), queues.weight()),
+            Some(queue) => info(queue, queues),
+            None => info(&Queue::at(first(), TimestampMs::ZERO), queues),
         }))
     }
 

@@ -8,20 +8,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::apply::{Catalogue, Queue};
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::entry::events::quoted;
-use tidelog_consensus::entry::queues::{QueueCommand, QueueKey, ShareChange};
-use tidelog_consensus::entry::{Command, LOGS_PER_ENTRY_MAX, MetaCommand};
-use tidelog_consensus::outcome::Outcome;
+use tidelog_consensus::entry::queues::{Opening, Progress, QueueChange, QueueCommand, QueueKey, ShareChange};
+use tidelog_consensus::entry::{Command, LOGS_PER_ENTRY_MAX, MetaCommand, Owner};
+use tidelog_consensus::outcome::{Outcome, QueueRefusal};
 use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{GroupId, LogId, Offset, QueueId, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{
     Answer, EventKind, OffsetSpec, QueueAnswer, QueueRequest, QueueStart, QueueStep, Request,
 };
 
-use super::requests::{WorkQueues, active, settings_of};
+use super::requests::{WorkQueues, active, settings_of, tenant_of};
 use super::settings::{ShareSettings, Start};
 use crate::shares::Share;
 use crate::{BrokerError, Isolation, place, read_barrier};
@@ -48,11 +49,13 @@ impl WorkQueues<'_> {
         // A restore has `starts`, and its channel with delays may be newer than the subscription that it copies.
         checked.orders_by_key &= starts.is_empty();
         check_channel(&before, &checked, channel)?;
-        if !before.share_groups().has_queues(group) {
+        if !before.share_groups().has_subscribed(group) {
             self.check_no_consumers(group).await?;
         }
         let shares = (self.admit_group(&before, group)?, self.admit_subscription(&before, channel)?);
-        let catalogue = self.change(group, ShareChange::Subscribe { channel: channel.to_owned() }).await?;
+        let tenant = self.client.limited_client().map_or_else(|| Owner::of_share_group(group), Owner::of);
+        let catalogue =
+            self.change(group, ShareChange::Subscribe { channel: channel.to_owned(), tenant }).await?;
         drop(shares);
         let deleted = || BrokerError::NotReady {
             what: format!("share group {}, which was just deleted,", quoted(group)),
@@ -214,15 +217,63 @@ impl WorkQueues<'_> {
                 });
             }
             let not_open = || BrokerError::NotReady { what: format!("log {log}") };
-            starts.push(match start {
-                QueueStart::Position(at) => (log, broker.offset_at(log, at, true).await?),
-                QueueStart::Offset(offset) => (log, offset.max(handle.log_start(log).ok_or_else(not_open)?)),
-            });
+            let first = handle.log_start(log).ok_or_else(not_open)?;
+            let has_retried =
+                |queue: &Queue| queue.records().range(..first).any(|(_, record)| record.copy.is_some());
+            let stored = handle.readers().queues(stored_by).ok_or_else(not_open)?;
+            if replaces
+                && stored.read(|queues| queues.all().get(&QueueKey { log, queue }).is_some_and(has_retried))
+            {
+                let reason = format!(
+                    "a reset would drop retried records that log {log} no longer has: let workers finish them"
+                );
+                return Err(BrokerError::InvalidRequest { reason });
+            }
+            let unseen = match start {
+                QueueStart::Position(at) => first..broker.offset_at(log, at, true).await?,
+                QueueStart::Offset(offset) => offset.max(first)..offset.max(first),
+            };
+            let compacted_to = handle.compaction_goal(log).unwrap_or_default().keys;
+            starts.push((log, Opening { unseen, compacted_to }));
         }
         let command =
             Command::Queues(QueueCommand::Open { queue, starts, replaces, time: handle.append_time() });
         match handle.submit(stored_by, command, broker.shared.limits.request).await? {
             Outcome::QueuesChanged { .. } => Ok(Answer::Done),
+            Outcome::Refused(refusal) => Err((&refusal).into()),
+            outcome => Err(BrokerError::unexpected(&outcome)),
+        }
+    }
+
+    /// Replaces the queue of `group` in a log that this node leads by an `encoded` [`QueueChange`] that makes a whole one.
+    /// Returns `false`, and changes nothing, if a worker or an operator has used the queue.
+    pub(super) async fn restore(
+        self,
+        (group, log): (&str, LogId),
+        encoded: &[u8],
+    ) -> Result<bool, BrokerError> {
+        self.client.check_cluster(Operation::Alter)?;
+        let (handle, catalogue) = (self.client.open()?, self.current_catalogue().await?);
+        let (key, stored_by) = self.locate(group, log)?;
+        let invalid =
+            |error| BrokerError::InvalidRequest { reason: format!("the queue cannot be decoded: {error}") };
+        let mut change = Box::new(QueueChange::from_bytes(encoded).map_err(invalid)?);
+        let Progress { next, accepted, discarded, removed, skipped, given_up, .. } = change.progress;
+        if accepted.max(discarded).max(removed).max(skipped) > next.get() || i64::try_from(given_up).is_err()
+        {
+            return Err(BrokerError::InvalidRequest {
+                reason: "the queue counts more records than it has reached".to_owned(),
+            });
+        }
+        change.progress.compacted_to = handle.compaction_goal(log).unwrap_or_default().keys;
+        change.progress.tenant = tenant_of(&catalogue, key);
+        let command = Command::Queues(QueueCommand::Restore { key, change });
+        match handle.submit(stored_by, command, self.client.shared.limits.request).await? {
+            Outcome::QueuesChanged { .. } => {
+                self.client.shared.queues.wake(group);
+                Ok(true)
+            }
+            outcome if outcome == QueueRefusal::InUse.into() => Ok(false),
             Outcome::Refused(refusal) => Err((&refusal).into()),
             outcome => Err(BrokerError::unexpected(&outcome)),
         }

@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tidelog_consensus::apply::catalogue::{SHARE_GROUPS_MAX, SUBSCRIPTIONS_MAX};
+use tidelog_consensus::entry::Owner;
 use tidelog_consensus::entry::queues::{Holder, QueueKey};
-use tidelog_wire::ids::Generation;
+use tidelog_wire::ids::{Generation, QueueId};
 use tidelog_wire::lengths::wide;
+use tidelog_wire::limits::MIB;
 use tidelog_wire::protocol::StuckCause;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, watch};
 
@@ -19,6 +22,12 @@ use crate::shares::Budget;
 const SEARCHES_MAX: usize = 2;
 /// Batches of dead letters that are built at once.
 const LETTER_BATCHES_MAX: usize = 8;
+/// Bytes of the records from letters that wait for a worker.
+const COPIES_BYTES_MAX: usize = 128 * MIB;
+/// The part of one tenant. It has space for any record.
+const TENANT_COPIES_BYTES_MAX: usize = 20 * MIB;
+/// A subscription has at most one event about removed records in this time.
+const EVENT_PAUSE: Duration = Duration::from_secs(600);
 
 /// The task of one queue.
 #[derive(Debug)]
@@ -38,6 +47,11 @@ pub(crate) struct QueueTable {
     delayed: Mutex<(u64, u64)>,
     /// One turn for each dead-letter channel.
     targets: Mutex<BTreeMap<Generation, Arc<Semaphore>>>,
+    /// The time of the last event about removed records, by subscription.
+    removal_events: Mutex<BTreeMap<QueueId, Duration>>,
+    /// Bytes of records from letters: of all tenants, and of each.
+    copies: Arc<Semaphore>,
+    tenant_copies: Mutex<BTreeMap<Owner, Arc<Semaphore>>>,
     /// Bytes of kept pages.
     pub(super) pages: Arc<Semaphore>,
     pub(crate) searches: Semaphore,
@@ -57,6 +71,9 @@ impl QueueTable {
             watchers: Mutex::default(),
             delayed: Mutex::default(),
             targets: Mutex::default(),
+            removal_events: Mutex::default(),
+            copies: Arc::new(Semaphore::new(COPIES_BYTES_MAX)),
+            tenant_copies: Mutex::default(),
             pages: Arc::new(Semaphore::new(KEPT_BYTES_MAX)),
             searches: Semaphore::new(SEARCHES_MAX),
             archive_searches: Semaphore::new(SEARCHES_MAX),
@@ -98,6 +115,23 @@ impl QueueTable {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .retain(|_, gate| Arc::strong_count(gate) > 1);
+    }
+
+    /// Takes memory for records from letters. `None` if the tenant or the node has too little left.
+    pub(super) fn memory_for_copies(&self, tenant: Owner, bytes: usize) -> Option<[OwnedSemaphorePermit; 2]> {
+        let mut tenants = self.tenant_copies.lock().unwrap_or_else(PoisonError::into_inner);
+        tenants.retain(|_, own| Arc::strong_count(own) > 1);
+        let own = tenants.entry(tenant).or_insert_with(|| Arc::new(Semaphore::new(TENANT_COPIES_BYTES_MAX)));
+        let take =
+            |from: &Arc<Semaphore>| Arc::clone(from).try_acquire_many_owned(bytes.try_into().ok()?).ok();
+        Some([take(own)?, take(&self.copies)?])
+    }
+
+    /// Whether an event may say `now` that a subscription has lost records. Notes it.
+    pub(super) fn is_removal_event_due(&self, queue: QueueId, now: Duration) -> bool {
+        let mut events = self.removal_events.lock().unwrap_or_else(PoisonError::into_inner);
+        events.retain(|_, time| now.saturating_sub(*time) < EVENT_PAUSE);
+        !events.contains_key(&queue) && events.insert(queue, now).is_none()
     }
 
     /// Waits for a turn to build and send a batch of dead letters. A `target` that takes none keeps only one turn.

@@ -5,6 +5,9 @@
 //! 3. If none has a record, it waits: for an append, for a record that becomes due, or for a task's sign that a lock has
 //!    ended. A log that has disappointed it is asked again only after a change, or after a pause.
 //!
+//! Records that have failed come in smaller batches, from one log. A session gets a record that must be alone only while it
+//! holds no other one on this node, and then gets no other.
+//!
 //! Some Kafka clients ask one node at a time, and would wait at an idle node while another has work. So their wait ends
 //! early if a replica on this node shows work elsewhere.
 
@@ -15,22 +18,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use tidelog_consensus::apply::{Catalogue, Queue};
-use tidelog_consensus::entry::queues::{NEVER, QueueKey};
+use tidelog_consensus::apply::{Catalogue, Queue, Queues};
+use tidelog_consensus::entry::queues::{Holder, NEVER, QueueKey, RecordState};
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::log::LogReader;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Partition, RaftIndex, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::FETCH_BYTES_MAX;
-use tidelog_wire::protocol::{QUEUE_RECORDS_PER_REQUEST_MAX, Retry, TakeRequest, Taken, TakenLog};
+use tidelog_wire::protocol::{
+    AcknowledgeType, Acknowledgements, QUEUE_RECORDS_PER_REQUEST_MAX, Retry, TakeRequest, Taken, TakenLog,
+};
 use tokio::sync::{Notify, watch};
 
-use super::draft::{Now, records_max};
+use super::draft::Now;
 use super::jobs::Job;
-use super::parcel::{Ask, Parcel};
-use super::requests::{WorkQueues, queue_of, settings_of};
+use super::parcel::{Ask, Company, Parcel};
+use super::requests::{PendingAcknowledgements, WorkQueues, queue_of, settings_of};
 use super::settings::ShareSettings;
+use super::space::Space;
 use super::workers::Worker;
 use crate::effects::Deadline;
 use crate::{BrokerError, RESPONSE_BYTES_OWN, ResponseBudget, place};
@@ -76,7 +82,10 @@ struct Look {
     seen: (RaftIndex, Offset),
     /// At most so many records can be delivered now.
     work: u64,
-    has_suspect: bool,
+    /// Whether a record that needs a smaller batch may be due.
+    has_retries: bool,
+    /// Whether a record must be alone, or is.
+    has_lone_record: bool,
     /// Whether it has delivered nothing for a while. Perhaps no member reads its channel any more.
     is_neglected: bool,
     /// When a record becomes due.
@@ -92,17 +101,26 @@ struct Survey<'a> {
     now: Now,
 }
 
+/// Who asks the logs of one pass, and for what.
+struct Asking<'a, 'b> {
+    worker: &'a Worker,
+    /// What it has from earlier requests.
+    company: Company,
+    limits: TakeLimits,
+    pending: &'a mut PendingAcknowledgements<'b>,
+}
+
 impl WorkQueues<'_> {
     /// Locks records of `group` for `worker`, in logs that this node leads. Returns once a quorum has the locks. `budget`
-    /// covers the records on return.
+    /// covers the records on return. The `pending` acknowledgements share the entries of the first locks, and wait for nothing.
     ///
     /// Returns without records when the time is over, the node stops, or one of the logs has an error. If the caller stops
     /// waiting, records may stay locked until their locks end.
     pub async fn take(
         self,
         (group, worker): (&str, &Worker),
-        logs: &[LogId],
-        limits: TakeLimits,
+        (logs, limits): (&[LogId], TakeLimits),
+        mut pending: PendingAcknowledgements<'_>,
         budget: &mut impl ResponseBudget,
     ) -> Result<TakenRecords, BrokerError> {
         let (broker, effects) = (self.client, &self.client.shared.effects);
@@ -120,16 +138,23 @@ impl WorkQueues<'_> {
             let is_new =
                 |look: &&Look| asked.get(&look.place.0.log).is_none_or(|(seen, _)| *seen != look.seen);
             let mut busy: Vec<&Look> = looks.iter().filter(|look| look.work > 0).filter(is_new).collect();
+            let company = survey.company(&looks, worker.holder, &pending);
+            if company.is_none() {
+                asked
+                    .extend(busy.drain(..).map(|look| (look.place.0.log, (look.seen, effects.after(PAUSE)))));
+            }
             let is_idle = busy.is_empty();
             if busy.len() > 1 {
                 let first = usize::try_from(broker.random_token()?).unwrap_or_default() % busy.len();
                 busy.rotate_left(first);
             }
-            if !is_idle {
-                for look in self.take_from(&busy, worker, limits, (budget, &mut taken)).await? {
+            if let Some(company) = company.filter(|_| !is_idle) {
+                let asking = Asking { worker, company, limits, pending: &mut pending };
+                for look in self.take_from(&busy, asking, (budget, &mut taken)).await? {
                     asked.insert(look.place.0.log, (look.seen, effects.after(PAUSE)));
                 }
             }
+            pending.send();
             if is_idle && limits.asks_in_turn {
                 let (others, wait) = survey.elsewhere(group);
                 deadline = wait.map_or(deadline, |wait| deadline.min(effects.after(wait)));
@@ -155,7 +180,16 @@ impl WorkQueues<'_> {
         request: &TakeRequest,
         budget: &mut impl ResponseBudget,
     ) -> Result<(Taken, Vec<Bytes>), BrokerError> {
-        let TakeRequest { group, generation, records_max, bytes_max, wait_ms } = request;
+        let TakeRequest { group, generation, records_max, bytes_max, wait_ms, acknowledgements } = request;
+        let mut pending = self.pending();
+        let acknowledge = |Acknowledgements { log, holder, ranges }: &Acknowledgements| {
+            self.acknowledge_with_take(
+                (group, &Worker::with_token(*holder)),
+                (*log, ranges.clone()),
+                &mut pending,
+            )
+        };
+        let acknowledging: Vec<_> = acknowledgements.iter().take(LOGS_MAX).map(acknowledge).collect();
         let (first, lock) =
             (LogId { generation: *generation, partition: Partition(0) }, self.lock_duration(group)?);
         self.client.check_log(Operation::Read, first)?;
@@ -176,16 +210,21 @@ impl WorkQueues<'_> {
             asks_in_turn: false,
         };
         let holder = self.client.random_token()?;
-        let found = self.take((group, &Worker::with_token(holder)), &logs, limits, budget).await?;
+        let found = self.take((group, &Worker::with_token(holder)), (&logs, limits), pending, budget).await?;
+        let is_acknowledged =
+            join_all(acknowledging).await.into_iter().flatten().count() == acknowledgements.len();
         let lock_ms = u32::try_from(lock.as_millis()).unwrap_or(u32::MAX);
-        let (mut taken, mut batches, mut failed) =
-            (Taken { holder, lock_ms, has_work: found.has_work, ..Taken::default() }, Vec::new(), None);
+        let (mut taken, mut batches, mut failed) = (
+            Taken { holder, lock_ms, has_work: found.has_work, is_acknowledged, ..Taken::default() },
+            Vec::new(),
+            None,
+        );
         for (log, result) in found.logs {
             match result {
                 Ok(parcel) => {
                     let bytes = u32::try_from(parcel.bytes()).unwrap_or(u32::MAX);
                     taken.logs.push(TakenLog { log, bytes, acquired: parcel.acquired });
-                    taken.is_suspect |= parcel.is_suspect;
+                    taken.jobs_max = taken.jobs_max.or(parcel.jobs_max.map(u32::from));
                     batches.extend(parcel.batches);
                 }
                 // The worker asks all nodes anyway.
@@ -231,23 +270,38 @@ impl WorkQueues<'_> {
     async fn take_from<'a>(
         self,
         busy: &[&'a Look],
-        worker: &Worker,
-        limits: TakeLimits,
+        Asking { worker, company, limits, pending }: Asking<'_, '_>,
         (budget, taken): (&mut impl ResponseBudget, &mut TakenRecords),
     ) -> Result<Vec<&'a Look>, BrokerError> {
         let (is_probe, effects) = (limits.records_max == 0, &self.client.shared.effects);
         let bytes_max = if is_probe { 0 } else { limits.bytes_max.min(RESPONSE_BYTES_OWN) };
         let no_memory = || BrokerError::NotReady { what: "memory for the response".to_owned() };
-        effects.by(self.client.deadline(), budget.grow(bytes_max)).await.ok_or_else(no_memory)?;
+        {
+            let mut growing = std::pin::pin!(budget.grow(bytes_max));
+            if growing.as_mut().now_or_never().is_none() {
+                pending.send();
+                effects.by(self.client.deadline(), growing).await.ok_or_else(no_memory)?;
+            }
+        }
         let parts = divide(busy, if is_probe { LOGS_MAX } else { limits.records_max });
-        let (records, is_alone) = (parts.iter().map(|(_, records)| records).sum::<usize>(), parts.len() == 1);
-        let ask = |look: &Look, records_max, bytes_max, is_alone| {
+        let (records, is_alone) =
+            (parts.iter().map(|(_, records)| records).sum::<usize>(), is_probe || parts.len() == 1);
+        let ask = |look: &Look, (records_max, bytes_max), is_alone, first: Option<(_, _)>| {
             worker.note(look.place.0, look.place.1);
-            self.ask(look.place, |to| {
-                Job::Take(Ask { holder: worker.holder, records_max, bytes_max, is_alone }, to)
+            let company = if is_alone { company } else { Company::OtherLogs };
+            let ask = Ask { holder: worker.holder, records_max, bytes_max, company };
+            self.ask(look.place, |to| match first {
+                Some((_, first)) => Job::AcknowledgeAndTake(first, ask, to),
+                None => Job::Take(ask, to),
             })
         };
-        let asking = parts.iter().map(|(look, own)| ask(look, *own, bytes_max * own / records, is_alone));
+        let asking: Vec<_> = parts
+            .iter()
+            .map(|(look, own)| {
+                ask(look, (*own, bytes_max * own / records), is_alone, pending.waiting.remove(&look.place.0))
+            })
+            .collect();
+        pending.send();
         let (results, mut bytes, mut large) = (join_all(asking).await, 0, None);
         for (place, ((look, _), result)) in parts.iter().zip(results).enumerate() {
             bytes += result.as_ref().map_or(0, Parcel::bytes);
@@ -272,7 +326,7 @@ impl WorkQueues<'_> {
                 growing.now_or_never()
             };
             let result = match grown {
-                Some(()) => ask(look, 1, needs, bytes == 0).await,
+                Some(()) => ask(look, (1, needs), bytes == 0, None).await,
                 None => Ok(Parcel::default()),
             };
             bytes += result.as_ref().map_or(0, Parcel::bytes);
@@ -314,9 +368,9 @@ impl WorkQueues<'_> {
     }
 }
 
-/// Divides the records of a request among the first logs that have work. A suspect needs the whole request.
+/// Divides the records of a request among the first logs that have work. Retries need the whole request.
 fn divide<'a>(busy: &[&'a Look], records_max: usize) -> Vec<(&'a Look, usize)> {
-    let logs_max = if busy.first().is_some_and(|first| first.has_suspect) { 1 } else { LOGS_MAX };
+    let logs_max = if busy.first().is_some_and(|first| first.has_retries) { 1 } else { LOGS_MAX };
     let mut left = records_max.min(QUEUE_RECORDS_PER_REQUEST_MAX);
     let part = |look: &&'a Look| {
         // The only log gets all, because it may have more by the time of its round.
@@ -333,9 +387,11 @@ impl Survey<'_> {
     fn look(&self, (key, group): (QueueKey, GroupId)) -> Option<Look> {
         let reader = self.handle.reader(key.log)?.seeing(self.settings.isolation.visible());
         let end = reader.end();
-        let look = |queue: &Queue, weight| {
+        let look = |queue: &Queue, all: &Queues| {
             let (counts, progress) = (queue.counts(), queue.progress);
-            let has_space = queue.records().len() < records_max(weight, self.unfinished_max);
+            let has_space = queue.records().len()
+                < Space::of(Some(queue), progress.tenant, all, self.unfinished_max).records_max;
+            let is_always_alone = self.settings.batch_max(0).is_some();
             let waiting = queue.records().len() - counts.locked - counts.dead;
             let is_due = self.now.has_reached(progress.wake) && (has_space || waiting > 0);
             let new = if has_space { end.get().saturating_sub(progress.next.get()) } else { 0 };
@@ -352,16 +408,54 @@ impl Survey<'_> {
                 reader,
                 seen: (queue.revision, end),
                 work,
-                has_suspect: is_due && counts.suspects > 0,
+                has_retries: is_always_alone || is_due && counts.retries > 0,
+                has_lone_record: is_always_alone || counts.alone > 0,
                 is_neglected: progress.delivered_at.get().saturating_add(NEGLECTED_MS) < self.now.wall.get(),
                 wake: progress.wake,
             }
         };
         let first = || self.catalogue.first_ever(key.log).unwrap_or_default();
         Some(self.handle.readers().queues(group)?.read(|queues| match queues.all().get(&key) {
-            Some(queue) => look(queue, queues.weight()),
-            None => look(&Queue::at(first(), self.now.wall), queues.weight()),
+            Some(queue) => look(queue, queues),
+            None => look(&Queue::at(first(), self.now.wall), queues),
         }))
+    }
+
+    /// What `holder` has in these queues after its `pending` acknowledgements. `None` if that is a record that must stay
+    /// alone. Kafka's Java client may fetch again before its program has seen the last records.
+    fn company(
+        &self,
+        looks: &[Look],
+        holder: Holder,
+        pending: &PendingAcknowledgements<'_>,
+    ) -> Option<Company> {
+        let mut company = Company::Nothing;
+        if matches!(holder, Holder::Worker(_)) {
+            return Some(company);
+        } else if !looks.iter().any(|look| look.has_lone_record) {
+            // The same round may make such a record. The next pass then finds out what the session holds.
+            return Some(Company::EarlierRecords);
+        }
+        for Look { place: (key, group), .. } in looks {
+            let ranges = pending.waiting.get(key).map_or(&[][..], |(_, job)| &job.ranges);
+            let stays = |offset: Offset| {
+                let range = ranges.get(ranges.partition_point(|range| range.last < offset));
+                range.is_none_or(|range| range.first > offset || range.kind == AcknowledgeType::Renew)
+            };
+            let holds_lone = self.handle.readers().queues(*group)?.read(|queues| {
+                let records = queues.all().get(key).into_iter().flat_map(Queue::records);
+                let held = records.filter(|(offset, record)| {
+                    record.state == RecordState::Locked(holder) && stays(**offset)
+                });
+                held.map(|(_, record)| record.batch_max == Some(1)).max()
+            });
+            match holds_lone {
+                Some(true) => return None,
+                Some(false) => company = Company::EarlierRecords,
+                None => {}
+            }
+        }
+        Some(company)
     }
 
     /// The queues of `group` that other nodes lead, as far as this node has replicas. Also the longest wait that they allow.

@@ -5,17 +5,18 @@
 //! | has locked, dead or delayed records | starts its task, which ends locks, writes letters, and searches for the next delayed records |
 //! | has unfinished records below the log start | has its task count them |
 //! | has new records in a channel with delays | has its task pass the delayed ones, so that they count as such |
+//! | has unfinished records or dead letters | counts its channel and that of the letters as used, so `delete.unused.ms` spares them |
 //! | has lost its subscription | deletes it |
 
 use std::collections::BTreeSet;
 use std::sync::Weak;
 use std::time::Duration;
 
-use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::apply::{Catalogue, Queue};
 use tidelog_consensus::entry::queues::{QueueCommand, QueueKey};
 use tidelog_consensus::entry::{Command, LOGS_PER_ENTRY_MAX};
 use tidelog_consensus::runtime::NodeHandle;
-use tidelog_wire::ids::GroupId;
+use tidelog_wire::ids::{GroupId, TimestampMs};
 
 use super::jobs::Job;
 use super::leader::serving_term;
@@ -43,7 +44,7 @@ pub(crate) async fn run(shared: Weak<Shared>, effects: Effects) {
         let (catalogue, led) =
             (handle.catalogue(), led.into_iter().map(|(group, _)| group).collect::<BTreeSet<_>>());
         led.iter().for_each(|group| look_after(&broker, (handle, &catalogue), *group));
-        pass_delayed(&broker, (handle, &catalogue), &led);
+        follow_logs(&broker, (handle, &catalogue), &led);
     }
 }
 
@@ -53,18 +54,14 @@ fn look_after(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), g
         queues
             .all()
             .iter()
-            .map(|(key, queue)| {
-                (*key, queue.counts().locked + queue.counts().dead + queue.spans.len() > 0, queue.start())
-            })
+            .map(|(key, queue)| (*key, queue.counts().locked + queue.counts().dead + queue.spans.len() > 0))
             .collect()
     });
     let mut keys = Vec::new();
-    for (key, needs_timer, start) in all {
+    for (key, needs_timer) in all {
         if catalogue.has_deleted(key.queue) {
             keys.push(key);
-        } else if (needs_timer || handle.log_start(key.log) > Some(start))
-            && !broker.shared.queues.running().contains_key(&key)
-        {
+        } else if needs_timer && !broker.shared.queues.running().contains_key(&key) {
             broker.send_job(key, group, Job::Look { passes_delayed: false });
         }
     }
@@ -76,23 +73,45 @@ fn look_after(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), g
     }
 }
 
-fn pass_delayed(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), led: &BTreeSet<GroupId>) {
+/// Compares each queue with its log, also one that is not stored yet.
+fn follow_logs(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), led: &BTreeSet<GroupId>) {
     let subscriptions = catalogue.share_groups().iter().flat_map(|(_, group)| &group.channels);
+    let mut used = BTreeSet::new();
     for (name, subscription) in subscriptions.filter(|(_, subscription)| subscription.is_active) {
-        let logs = catalogue
-            .channel(name)
-            .filter(|channel| channel.settings.delays())
-            .into_iter()
-            .flat_map(|channel| channel.logs());
-        for (log, group) in logs.filter(|(_, group)| led.contains(group)) {
+        let Some(channel) = catalogue.channel(name) else { continue };
+        for (log, group) in channel.logs().filter(|(_, group)| led.contains(group)) {
+            let (Some(reader), Some(start), Some(stored)) =
+                (handle.reader(log), handle.log_start(log), handle.readers().queues(group))
+            else {
+                continue;
+            };
             let key = QueueKey { log, queue: subscription.queue };
-            let next = handle
-                .readers()
-                .queues(group)
-                .and_then(|stored| stored.read(|queues| Some(queues.all().get(&key)?.progress.next)));
-            if handle.reader(log).map(|reader| reader.end()) > next.or(catalogue.first_ever(log)) {
-                broker.send_job(key, group, Job::Look { passes_delayed: true });
+            let mut look = |queue: &Queue| {
+                let has_new = reader.end() > queue.progress.next;
+                if has_new || queue.start() < queue.progress.next || !queue.dead_letters.is_empty() {
+                    used.insert(log.generation);
+                }
+                let letters = queue.dead_letters.values().filter_map(|dead| dead.letter);
+                let copies = queue.records().values().filter_map(|record| record.copy);
+                used.extend(letters.chain(copies).map(|(log, _)| log.generation));
+                let (first, end) = queue.progress.unseen;
+                let is_unwritten =
+                    queue.dead_letters.range(..start).next().is_some_and(|(_, dead)| dead.letter.is_none());
+                (
+                    has_new && channel.settings.delays(),
+                    queue.start() < start || first < end.min(start) || is_unwritten,
+                )
+            };
+            let (passes_delayed, has_lost) = stored.read(|queues| match queues.all().get(&key) {
+                Some(queue) => look(queue),
+                None => look(&Queue::at(channel.first_offset(log.partition), TimestampMs::ZERO)),
+            });
+            if passes_delayed || has_lost && !broker.shared.queues.running().contains_key(&key) {
+                broker.send_job(key, group, Job::Look { passes_delayed });
             }
         }
     }
+    #[cfg(feature = "defects")]
+    used.retain(|_| !tidelog_consensus::defects::plays(tidelog_consensus::defects::Defect::DeleteUnusedJobs));
+    used.into_iter().for_each(|generation| handle.note_use(generation));
 }

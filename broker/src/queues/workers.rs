@@ -10,6 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use tidelog_consensus::entry::queues::{Holder, QueueKey};
 use tidelog_wire::ids::GroupId;
 
+use super::draft::SessionEnd;
 use super::jobs::Job;
 use crate::{Broker, BrokerError};
 
@@ -46,15 +47,24 @@ impl Worker {
         }
     }
 
+    /// Ends the locks of a session that its client has closed. That is no failure of their records.
+    pub fn close(&self) {
+        self.end_as(SessionEnd::Closed);
+    }
+
     /// Ends the locks of a session. That is a failure of their records, unless the node has ended the connection.
     pub fn end(&self) {
+        let is_cut_off = self.session.as_ref().is_some_and(|session| session.broker.is_cut_off());
+        self.end_as(if is_cut_off { SessionEnd::CutOff } else { SessionEnd::Lost });
+    }
+
+    fn end_as(&self, end: SessionEnd) {
         let Some(Session { broker, asked }) = &self.session else { return };
         let asked = std::mem::take(&mut *asked.lock().unwrap_or_else(PoisonError::into_inner));
-        let (holder, is_failure) = (self.holder, !broker.is_cut_off());
         for (key, group) in asked.into_iter().filter(|_| !broker.is_stopping()) {
             // A queue with locks has a task, unless this node has just become its leader again.
             if broker.shared.queues.running().contains_key(&key) {
-                broker.send_job(key, group, Job::EndSession { holder, is_failure });
+                broker.send_job(key, group, Job::EndSession(self.holder, end));
             }
         }
     }

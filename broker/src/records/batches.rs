@@ -207,14 +207,12 @@ fn take_turn(batches: &mut impl Iterator<Item = Bytes>, rules: Rules) -> Vec<Che
 /// The records get the time `append_time` if the channel asks for that. This changes the batch.
 pub(super) fn validated(
     checked: Checked,
-    bytes_max: usize,
+    batch_bytes_max: usize,
     settings: &EffectiveSettings<'_>,
     append_time: TimestampMs,
 ) -> Result<(Bytes, u64), BrokerError> {
     let (mut batch, Summary { earliest, latest, keyless, latest_delivery, malformed_delivery, .. }) =
         *checked.0?;
-    let own_max = settings.limit(Setting::MaxMessageBytes).and_then(|max| usize::try_from(max).ok());
-    let batch_bytes_max = own_max.unwrap_or(bytes_max);
     batch.header().total_bytes(BatchLimits { batch_bytes_max }).map_err(refusal)?;
     // Compaction keeps the last record of each key, so each record needs one.
     if !keyless.is_empty() && settings.compacts() {

@@ -8,6 +8,7 @@
 //! | an import | hold | `alter-configs` on the channel for what only a setting could cause: times that the node has not stamped |
 //! | | | `alter` on the cluster for what can stop readers: transactions, and header keys that are no text |
 //! | | | the same for gaps: no node can verify the chain that such a batch names, and other copies rely on it |
+//! | dead letters | hold, but not that of size if their principal could raise it | the queue checks those of its principal |
 //! | a restore | do not hold, because the source has acknowledged the records | `alter` on the cluster |
 //!
 //! All protocols share the buckets of the quotas. A request that has arrived completely waits in [`Broker::within_quota`].
@@ -19,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tidelog_consensus::entry::EffectiveSettings;
+use tidelog_consensus::entry::{EffectiveSettings, Setting};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{GroupId, LogId, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
@@ -32,6 +33,9 @@ use crate::{Broker, BrokerError, Meter};
 #[derive(Clone, Copy, Debug)]
 pub(super) enum BatchSource {
     Producer,
+    Letters {
+        exceeds_limit: bool,
+    },
     Import {
         has_gaps: bool,
     },
@@ -65,7 +69,11 @@ impl Broker {
         let catalogue = handle.catalogue();
         let channel = catalogue.channel_of(log.generation);
         let settings = channel.map(|channel| catalogue.settings(channel)).unwrap_or_default();
-        let within_limits = |batch| validated(batch, self.shared.limits.batch_bytes, &settings, append_time);
+        let bytes_max = match source {
+            BatchSource::Letters { exceeds_limit: true } => BATCH_BYTES_CAP,
+            _ => self.batch_bytes_max(&settings),
+        };
+        let within_limits = |batch| validated(batch, bytes_max, &settings, append_time);
         let (BatchSource::Import { has_gaps } | BatchSource::Restore { has_gaps }) = source else {
             let (batch, records) = within_limits(batch)?;
             return Ok(Permitted { group, append_time, batch, records });
@@ -88,6 +96,12 @@ impl Broker {
             false => validated(batch, BATCH_BYTES_CAP, &EffectiveSettings::default(), append_time)?,
         };
         Ok(Permitted { group, append_time, batch, records })
+    }
+
+    /// The largest batch of a channel with these settings.
+    pub(crate) fn batch_bytes_max(&self, settings: &EffectiveSettings<'_>) -> usize {
+        let own = settings.limit(Setting::MaxMessageBytes).and_then(|max| usize::try_from(max).ok());
+        own.unwrap_or(self.shared.limits.batch_bytes)
     }
 
     /// Lets `answer` answer a request with a payload of `bytes`. A request that appends or browses first waits for the

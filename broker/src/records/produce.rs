@@ -9,7 +9,7 @@ use tidelog_consensus::apply::OWNERS_VERSION;
 use tidelog_consensus::core::{GroupStatus, ProposeError};
 use tidelog_consensus::entry::{Command, Permit};
 use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_consensus::runtime::{Admission, NodeHandle};
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
@@ -210,6 +210,30 @@ impl Broker {
             self.shared.limits.request,
         );
         Ok((records, bytes, Box::pin(answer)))
+    }
+
+    /// Appends a batch of dead letters. See [`QueueRequest::WriteLetters`](tidelog_wire::protocol::QueueRequest).
+    pub(crate) async fn write_letters(
+        &self,
+        (log, batch): (LogId, Bytes),
+        frees_space: bool,
+        exceeds_limit: bool,
+    ) -> Result<Acknowledged, BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        self.led_group(self.open()?, log)?;
+        let (bytes, batch) =
+            (batch.len(), self.check_batches(vec![batch]).await.pop().unwrap_or_else(Checked::skipped));
+        let Permitted { group, append_time, batch, records } =
+            self.permitted(log, batch, BatchSource::Letters { exceeds_limit })?;
+        let command = Command::AppendAs { log, append_time, owner: self.owner, resumes: None, batch };
+        let mut progress = Progress::single();
+        // A raft log that finds no space for them would take no trim either.
+        let metrics = self.open()?.metrics();
+        if frees_space && wide(bytes) <= metrics.free_bytes.get().min(metrics.raft_log_free_bytes.get()) / 4 {
+            progress.admission = Admission::FreesSpace;
+        }
+        let submitted = self.submit(&mut progress, (group, command), (records, bytes));
+        Arc::new(self.own()).appended(log, submitted).await
     }
 
     fn submit_copy(

@@ -111,7 +111,7 @@ impl Broker {
         }
         let of_appends = match admission {
             Admission::Open => shares.appends.enqueue((client, 1), node.appends_max()).map_err(busy)?,
-            Admission::Admitted => shares.appends.overdraw(client, 1),
+            Admission::Admitted | Admission::FreesSpace => shares.appends.overdraw(client, 1),
         };
         Ok(Some(Box::new((of_bytes, of_appends))))
     }

@@ -17,17 +17,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_consensus::runtime::BrokerService;
-use tidelog_consensus::transport::{ANSWER_BYTES_MAX, TransportError};
+use tidelog_consensus::transport::TransportError;
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{Answer, ErrorReply, Forwarded, Request, Retry};
+use tidelog_wire::protocol::{Answer, ErrorReply, Forwarded, QueueRequest, Request, Retry};
 
 use crate::transactions::peers;
 use crate::{Broker, BrokerError, Shared};
 
 /// Most forwarded requests that are open to one node.
 pub(crate) const OPEN_MAX: usize = 4;
-/// Largest payload of a forwarded request.
+/// Largest payload of a forwarded request, except for dead letters.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 2 << 20;
+/// Largest answer, except for dead letters. Release 0.1 takes no more.
+const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// How long a request is repeated. That is enough for an election.
 const RETRIES_MAX: Duration = Duration::from_secs(3);
 /// Longest wait for a quota.
@@ -110,7 +112,7 @@ impl Broker {
         request: Request,
         payload: Bytes,
     ) -> Result<Answer, ErrorReply> {
-        if payload.len() > PAYLOAD_BYTES_MAX {
+        if payload.len() > PAYLOAD_BYTES_MAX && !has_letters(&request) {
             let reason = format!("it has {} bytes, the limit is {PAYLOAD_BYTES_MAX}", payload.len());
             return Err(BrokerError::InvalidRequest { reason }.reply());
         }
@@ -143,6 +145,9 @@ impl Broker {
     }
 
     async fn answer_with(&self, request: Request, payload: Bytes) -> Result<Answer, BrokerError> {
+        if let Request::Queues(request) = request {
+            return self.queues().answer(request, payload).await;
+        }
         let Request::Produce { .. } = request else { return self.answer(request).await };
         self.with_certificate(self.certificate).append(&request, payload).await.await.map(Answer::from)
     }
@@ -161,17 +166,23 @@ pub(crate) fn service(shared: Weak<Shared>) -> Arc<BrokerService> {
             }
             let (Some(own), Ok(forwarded)) = (own, Forwarded::decode(&bytes)) else { return Bytes::new() };
             let Forwarded { principal, certificate, request, payload } = forwarded;
-            let (node, what) = (own.node(), request.name());
+            let (node, what, is_unlimited) = (own.node(), request.name(), has_letters(&request));
             let broker = principal.map_or_else(|| Arc::clone(&own), |client| own.serve_as(client));
             let broker = broker.with_certificate(certificate);
             let answer = broker.answer_with(request, payload.into()).await.map_err(|error| error.reply());
-            let encoded =
-                Forwarded::encode_answer(&answer).ok().filter(|bytes| bytes.len() <= ANSWER_BYTES_MAX);
+            let encoded = Forwarded::encode_answer(&answer)
+                .ok()
+                .filter(|bytes| is_unlimited || bytes.len() <= ANSWER_BYTES_MAX);
             let too_long =
                 || Forwarded::encode_answer(&Err(BrokerError::NoAnswer { node, what }.reply())).ok();
             encoded.or_else(too_long).unwrap_or_default()
         })
     })
+}
+
+/// Whether the request or its answer has dead letters, which are as large as their records.
+const fn has_letters(request: &Request) -> bool {
+    matches!(request, Request::Queues(QueueRequest::WriteLetters { .. } | QueueRequest::ReadLetters { .. }))
 }
 
 fn not_reached(node: NodeId) -> ErrorReply {

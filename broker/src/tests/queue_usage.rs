@@ -1,10 +1,10 @@
 //! What the metrics and the verdict say about work queues.
 
 use tidelog_consensus::entry::Command;
-use tidelog_consensus::entry::queues::QueueCommand;
+use tidelog_consensus::entry::queues::{Opening, QueueCommand};
 use tidelog_wire::protocol::{
-    AcknowledgeType, Acknowledgement, FindingKind, Level, NextStep, StuckCause, SubscriptionUsage,
-    TakeRequest, UsageAnswer, UsageRequest,
+    AcknowledgeType, Acknowledgement, Answer, DeadLetterAction, Finding, FindingKind, HealthRequest, Level,
+    NextStep, Request, StuckCause, SubscriptionUsage, TakeRequest, UsageAnswer, UsageRequest,
 };
 
 use super::usage::{append_before, samples};
@@ -46,10 +46,91 @@ async fn take(broker: &Broker, LogId { generation, .. }: LogId) -> Worker {
         records_max: 1,
         bytes_max: 1_000,
         wait_ms: 10_000,
+        acknowledgements: Vec::new(),
     };
     let (taken, _) = broker.queues().take_native(&request, &mut Counted::default()).await.unwrap();
     assert_eq!(taken.logs.len(), 1);
     Worker::with_token(taken.holder)
+}
+
+/// Takes the next record, which has this offset, and gives it up.
+async fn reject(broker: &Broker, log: LogId, offset: u64) {
+    let reject =
+        Acknowledgement { first: Offset(offset), last: Offset(offset), kind: AcknowledgeType::Reject };
+    broker
+        .queues()
+        .acknowledge(("mailer", &take(broker, log).await), (log, vec![reject]), None)
+        .await
+        .unwrap();
+}
+
+async fn find(broker: &Broker, kind: FindingKind) -> Option<Finding> {
+    broker.health().await.unwrap().findings.iter().find(|found| found.kind == kind).cloned()
+}
+
+async fn finding(broker: &Broker, kind: FindingKind) -> Finding {
+    eventually(async || find(broker, kind).await).await
+}
+
+async fn no_finding(broker: &Broker, kind: FindingKind) {
+    eventually(async || find(broker, kind).await.is_none().then_some(())).await;
+}
+
+/// Regression: a group had given up all its records, and neither the verdict nor a metric of the group showed it.
+#[tokio::test]
+async fn dead_letters_are_a_notice_and_a_metric_until_they_are_retried_or_discarded() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "jobs").await;
+    broker.produce(log, batch_of(&["a", "b"])).await.unwrap();
+    broker.queues().subscribe("mailer", "jobs", vec![(log, Offset::ZERO)]).await.unwrap();
+    reject(&broker, log, 0).await;
+    reject(&broker, log, 1).await;
+    eventually(async || subscription(&broker).await.totals.filter(|all| all.dead_letters == 2)).await;
+
+    let found = finding(&broker, FindingKind::DeadLetters).await;
+    assert_eq!(
+        (found.summary.as_str(), found.level),
+        ("share group `mailer` has 2 dead letters", Level::Healthy)
+    );
+    assert!(matches!(found.next, NextStep::Person { task } if task.contains("`tidelog group retry mailer`")));
+    assert_eq!(
+        samples(&broker, "tidelog_queue_dead_letters{").await,
+        [r#"share_group="mailer",channel="jobs"} 2"#]
+    );
+    let of_release_1 = broker.call(Request::Health(HealthRequest::Verdict), Bytes::new()).await;
+    assert!(
+        matches!(of_release_1, Ok(Answer::Health(health)) if health.findings[0].kind == FindingKind::LimitNear)
+    );
+
+    for (offset, action) in [(0, DeadLetterAction::Retry), (1, DeadLetterAction::Discard)] {
+        broker.queues().settle(("mailer", log), vec![Offset(offset)], action).await.unwrap();
+    }
+    no_finding(&broker, FindingKind::DeadLetters).await;
+}
+
+#[tokio::test]
+async fn removed_jobs_are_a_notice_also_before_a_worker_comes() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "jobs").await;
+    for values in [&["a", "b"][..], &["c"]] {
+        broker.produce(log, batch_of(values)).await.unwrap();
+    }
+    broker.queues().subscribe("mailer", "jobs", vec![(log, Offset::ZERO)]).await.unwrap();
+    broker.call(Request::Trim { log, to: Offset(2) }, Bytes::new()).await.unwrap();
+
+    let found = finding(&broker, FindingKind::JobsRemoved).await;
+    assert_eq!(
+        (found.summary.as_str(), found.level),
+        ("share group `mailer` has lost 2 jobs", Level::Healthy)
+    );
+    take(&broker, log).await;
+    assert!(subscription(&broker).await.totals.unwrap().removed_at.is_some());
+    assert_eq!(
+        samples(&broker, "tidelog_queue_lost_records{").await,
+        [r#"share_group="mailer",channel="jobs"} 2"#]
+    );
 }
 
 #[tokio::test]
@@ -61,8 +142,9 @@ async fn an_abandoned_queue_is_stuck_until_a_worker_comes_but_the_cluster_stays_
     broker.queues().subscribe("mailer", "jobs", vec![(log, Offset::ZERO)]).await.unwrap();
     assert_eq!(subscription(&broker).await.stuck, [], "a new group has time to start its workers");
 
+    let opening = Opening { unseen: Offset::ZERO..Offset::ZERO, compacted_to: Offset::ZERO };
     let (handle, starts) =
-        (node.handle(), [0, 1].map(|at| (LogId { partition: Partition(at), ..log }, Offset::ZERO)));
+        (node.handle(), [0, 1].map(|at| (LogId { partition: Partition(at), ..log }, opening.clone())));
     let queue = handle.catalogue().share_groups().of_channel("jobs").next().unwrap();
     let time = TimestampMs(handle.append_time().get() - 3_600_000);
     let opened_earlier = QueueCommand::Open { queue, starts: starts.into(), replaces: true, time };
@@ -91,11 +173,10 @@ async fn a_missing_dead_letter_channel_is_a_finding_until_its_command_is_run() {
     let target = [(crate::queues::DEAD_LETTERS.to_owned(), Some("failed".to_owned()))];
     broker.queues().configure("mailer", target.into(), false).await.unwrap();
     broker.queues().subscribe("mailer", "jobs", vec![(log, Offset::ZERO)]).await.unwrap();
-    let reject = Acknowledgement { first: Offset::ZERO, last: Offset::ZERO, kind: AcknowledgeType::Reject };
-    broker.queues().acknowledge(("mailer", &take(&broker, log).await), log, vec![reject]).await.unwrap();
+    reject(&broker, log, 0).await;
 
-    let found = eventually(async || broker.health().await.unwrap().findings.first().cloned()).await;
-    assert_eq!((found.kind, found.level), (FindingKind::QueueStuck, Level::Healthy));
+    let found = finding(&broker, FindingKind::QueueStuck).await;
+    assert_eq!(found.level, Level::Healthy);
     // Regression: this setting of one tenant made the cluster degraded, which stopped an upgrade.
     assert_eq!(broker.health().await.unwrap().level, Level::Healthy);
     assert!(found.evidence[0].starts_with("share group `mailer`, partition 0 of jobs: "), "{found:?}");
@@ -104,7 +185,7 @@ async fn a_missing_dead_letter_channel_is_a_finding_until_its_command_is_run() {
     );
 
     channel(&broker, "failed").await;
-    eventually(async || broker.health().await.unwrap().findings.is_empty().then_some(())).await;
+    no_finding(&broker, FindingKind::QueueStuck).await;
     eventually(async || subscription(&broker).await.totals.filter(|all| all.given_up == 1)).await;
 }
 

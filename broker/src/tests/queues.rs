@@ -1,11 +1,14 @@
 //! Work queues on a real node. The simulation has them under faults.
 
+mod dead_letters;
+mod tenants;
+
 use std::collections::BTreeMap;
 
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::protocol::{
-    AccessRequest, AcknowledgeType, Acknowledgement, QueueInfo, QueueRequest, QueueStep, UsageAnswer,
-    UsageRequest,
+    AccessRequest, AcknowledgeType, Acknowledgement, Acknowledgements, DeadLetterAction, QueueInfo,
+    QueueRequest, QueueStep, Settled, UsageAnswer, UsageRequest,
 };
 use tidelog_wire::records::{DELIVER_AT, Record, Records};
 
@@ -78,7 +81,12 @@ impl Jobs {
         let taken = self
             .broker
             .queues()
-            .take((NAME, worker), &[self.log], limits, &mut Counted::default())
+            .take(
+                (NAME, worker),
+                (&[self.log], limits),
+                self.broker.queues().pending(),
+                &mut Counted::default(),
+            )
             .await
             .unwrap();
         let Some((_, parcel)) = taken.logs.into_iter().next() else { return Vec::new() };
@@ -111,7 +119,18 @@ impl Jobs {
         kind: AcknowledgeType,
     ) -> Result<(), BrokerError> {
         let all = vec![Acknowledgement { first: Offset(first), last: Offset(last), kind }];
-        self.broker.queues().acknowledge((NAME, worker), self.log, all).await
+        self.broker.queues().acknowledge((NAME, worker), (self.log, all), None).await
+    }
+
+    async fn settle(&self, offsets: &[u64], action: DeadLetterAction) -> Settled {
+        let offsets = offsets.iter().copied().map(Offset).collect();
+        self.broker.queues().settle((NAME, self.log), offsets, action).await.unwrap()
+    }
+
+    /// The stored state of the queue.
+    fn stored(&self) -> tidelog_consensus::apply::Queue {
+        let queues = self.node.handle().readers().queues(GROUP).unwrap();
+        queues.read(|queues| queues.all().values().next().unwrap().clone())
     }
 
     async fn until(&self, holds: impl Fn(&QueueInfo) -> bool) -> QueueInfo {
@@ -122,6 +141,8 @@ impl Jobs {
             let key = tidelog_consensus::entry::queues::QueueKey { log: self.log, queue };
             let info = self.broker.queue_state(&handle, &catalogue, (key, GROUP)).unwrap().info;
             if holds(&info) {
+                let queues = handle.readers().queues(GROUP).unwrap();
+                assert!(queues.read(|queues| queues.all().get(&key).is_none_or(|queue| queue.is_balanced())));
                 return info;
             }
             assert!(!self.broker.shared.effects.has_passed(deadline), "{info:?}");
@@ -191,7 +212,7 @@ async fn acknowledgements_succeed_or_fail_together_and_only_for_the_holder() {
     assert!(is_lost(&jobs.acknowledge(&worker(1), (0, 2), Accept).await), "the lock of another worker");
     assert!(is_lost(&jobs.acknowledge(&worker(1), (3, 3), Accept).await), "a record that nobody has got");
     let both = [Accept, RELEASE].map(|kind| Acknowledgement { first: Offset(0), last: Offset(0), kind });
-    let refused = jobs.broker.queues().acknowledge((NAME, &worker(1)), jobs.log, both.into()).await;
+    let refused = jobs.broker.queues().acknowledge((NAME, &worker(1)), (jobs.log, both.into()), None).await;
     assert!(matches!(refused, Err(BrokerError::InvalidRequest { .. })));
 
     jobs.fail_over();
@@ -199,7 +220,7 @@ async fn acknowledgements_succeed_or_fail_together_and_only_for_the_holder() {
     jobs.acknowledge(&worker(1), (0, 0), Accept).await.expect("a repetition");
     assert!(is_lost(&jobs.acknowledge(&worker(1), (0, 0), Renew).await));
     jobs.acknowledge(&worker(1), (1, 1), RELEASE).await.unwrap();
-    assert_eq!(jobs.take(&worker(3), 10).await, [(1, 2), (3, 1), (4, 1)]);
+    assert_eq!(jobs.take(&worker(3), 10).await, [(1, 2)]);
     assert!(is_lost(&jobs.acknowledge(&worker(1), (1, 1), RELEASE).await), "a late release");
 }
 
@@ -208,9 +229,6 @@ async fn a_record_that_kills_its_workers_is_a_dead_letter_and_takes_no_neighbour
     let jobs = Jobs::start(&[LETTERS, COPIES, ("share.delivery.count.limit", "2")]).await;
     let letters = create(&jobs.broker, "letters", &[]).await;
     jobs.append_plain(3).await;
-    // An earlier failure of its own does not make a neighbour the culprit.
-    jobs.take(&worker(1), 1).await;
-    jobs.acknowledge(&worker(1), (0, 0), RELEASE).await.unwrap();
     let mut deliveries = Vec::new();
     for _ in 0..4 {
         let session = jobs.broker.queues().session(NAME).unwrap();
@@ -220,7 +238,7 @@ async fn a_record_that_kills_its_workers_is_a_dead_letter_and_takes_no_neighbour
         }
         deliveries.push(taken);
     }
-    assert_eq!(deliveries, [vec![(0, 2), (1, 1), (2, 1)], vec![(0, 3)], vec![(1, 2)], vec![(2, 2)]]);
+    assert_eq!(deliveries, [vec![(0, 1), (1, 1), (2, 1)], vec![(0, 2)], vec![(1, 2)], vec![(2, 2)]]);
     assert_eq!(jobs.until(|info| info.unfinished() == 0).await.given_up, 1);
     let [(value, headers)] = &jobs.letters(letters).await[..] else { panic!("one letter") };
     assert_eq!(value.as_deref(), Some(&b"value"[..]));
@@ -256,8 +274,8 @@ async fn dead_records_wait_for_their_channel_and_outlast_the_log() {
         "removed, copied, copied, too large"
     );
 
-    let missing = jobs.broker.queues().retry(NAME, jobs.log, vec![Offset(0), Offset(2), Offset(9)]).await;
-    assert_eq!(missing, Ok(vec![Offset(0)]));
+    let settled = jobs.settle(&[0, 2, 9], DeadLetterAction::Retry).await;
+    assert_eq!(settled, Settled { done: vec![Offset(2)], gone: vec![Offset(0)] });
     assert_eq!(jobs.take(&worker(2), 10).await, [(2, 1)]);
 }
 
@@ -367,8 +385,8 @@ async fn a_scan_for_delayed_records_ends_with_the_draft_that_began_it() {
 /// Kafka's Java client 4.3 sometimes fetches once more than its program polls. It then held two suspects, and the innocent one
 /// became a dead letter, too.
 #[tokio::test]
-async fn a_session_that_fetches_ahead_holds_a_suspect_alone() {
-    let jobs = Jobs::start(&[]).await;
+async fn a_session_that_fetches_ahead_holds_a_last_attempt_alone() {
+    let jobs = Jobs::start(&[("share.delivery.count.limit", "2")]).await;
     jobs.append_plain(4).await;
     let [crashed, busy, free] = [(); 3].map(|()| jobs.broker.queues().session(NAME).unwrap());
     assert_eq!(jobs.take(&crashed, 2).await, [(0, 1), (1, 1)]);
@@ -377,24 +395,129 @@ async fn a_session_that_fetches_ahead_holds_a_suspect_alone() {
     jobs.until(|info| info.locked == 1).await;
     assert_eq!(jobs.take(&free, 10).await, [(0, 2)]);
     assert_eq!(jobs.take_within(&free, 10, Duration::ZERO).await, []);
-    assert_eq!(jobs.take(&busy, 10).await, [(3, 1)]);
+    assert_eq!(jobs.take_within(&busy, 10, Duration::ZERO).await, []);
     jobs.acknowledge(&free, (0, 0), Accept).await.unwrap();
     assert_eq!(jobs.take(&free, 10).await, [(1, 2)]);
+    assert_eq!(jobs.take(&busy, 10).await, [(3, 1)]);
+}
+
+/// Regression: a worker released its whole batch if one job was bad. The same batch came five times, and all 300 jobs were
+/// given up.
+#[tokio::test]
+async fn batches_shrink_until_a_bad_job_fails_alone() {
+    let jobs = Jobs::start(&[]).await;
+    jobs.append_plain(300).await;
+    let (session, mut failed) = (jobs.broker.queues().session(NAME).unwrap(), Vec::new());
+    while jobs.until(|info| info.dead == 0).await.unfinished() > 0 {
+        let taken = jobs.take(&session, 500).await;
+        let is_bad = taken.iter().any(|(offset, _)| *offset == 100);
+        failed.extend(is_bad.then_some(taken.len()));
+        let all = (taken[0].0, taken[taken.len() - 1].0);
+        jobs.acknowledge(&session, all, if is_bad { RELEASE } else { Accept }).await.unwrap();
+    }
+    assert_eq!(failed, [300, 64, 16, 4, 1]);
+    let info = jobs.until(|_| true).await;
+    assert_eq!((info.accepted, info.dead_letters), (299, 1));
+}
+
+/// Regression: the round that made a record's next attempt its last one also gave it to a session with another record.
+#[tokio::test]
+async fn a_release_and_a_take_in_one_request_keep_the_last_attempt_alone() {
+    let jobs = Jobs::start(&[("share.delivery.count.limit", "2")]).await;
+    jobs.append_plain(3).await;
+    let (queues, session) = (jobs.broker.queues(), jobs.broker.queues().session(NAME).unwrap());
+    jobs.take(&session, 2).await;
+    let (mut pending, release) =
+        (queues.pending(), Acknowledgement { first: Offset(0), last: Offset(0), kind: RELEASE });
+    let released = queues.acknowledge_with_take((NAME, &session), (jobs.log, vec![release]), &mut pending);
+    let limits = TakeLimits { records_max: 9, bytes_max: 1 << 20, wait: Duration::ZERO, asks_in_turn: false };
+    let taken = queues.take((NAME, &session), (&[jobs.log], limits), pending, &mut Counted::default()).await;
+    assert_eq!((released.await, taken.unwrap().logs), (Ok(()), Vec::new()));
+}
+
+#[tokio::test]
+async fn a_lower_limit_gives_no_record_up_that_came_with_others() {
+    let jobs = Jobs::start(&[]).await;
+    jobs.append_plain(2).await;
+    jobs.take(&worker(1), 2).await;
+    jobs.configure(&[("share.delivery.count.limit", "1")]).await.unwrap();
+    jobs.acknowledge(&worker(1), (0, 1), RELEASE).await.unwrap();
+    assert_eq!(jobs.take(&worker(2), 2).await, [(0, 2)]);
+}
+
+/// Regression: after any end of a session, each of its records came in a fetch of its own.
+#[tokio::test]
+async fn a_closed_session_counts_no_failure_and_a_lost_one_leaves_batches() {
+    let jobs = Jobs::start(&[]).await;
+    jobs.append_plain(100).await;
+    for (closes, expected) in [(true, 100), (false, 100), (true, 64)] {
+        let session = jobs.broker.queues().session(NAME).unwrap();
+        assert_eq!(jobs.take(&session, 500).await.len(), expected);
+        if closes {
+            session.close();
+        }
+        drop(session);
+        jobs.until(|info| info.locked == 0).await;
+    }
+}
+
+#[tokio::test]
+async fn an_accept_and_the_next_take_share_one_entry() {
+    let jobs = Jobs::start(&[]).await;
+    jobs.append_plain(2).await;
+    jobs.take(&worker(1), 1).await;
+    let (queues, before) = (jobs.broker.queues(), jobs.stored().revision);
+    let (mut pending, accept) =
+        (queues.pending(), Acknowledgement { first: Offset(0), last: Offset(0), kind: Accept });
+    let accepted = queues.acknowledge_with_take((NAME, &worker(1)), (jobs.log, vec![accept]), &mut pending);
+    // The task of the queue gets its turn, as on another thread.
+    tokio::task::yield_now().await;
+    let limits = TakeLimits { records_max: 1, bytes_max: 1 << 20, wait: PROMPT, asks_in_turn: false };
+    let taken =
+        queues.take((NAME, &worker(2)), (&[jobs.log], limits), pending, &mut Counted::default()).await;
+    assert_eq!((accepted.await, taken.unwrap().logs.len()), (Ok(()), 1));
+    assert_eq!(jobs.stored().revision.get(), before.get() + 1);
+}
+
+/// Regression: a group began at the end of a backlog. Later a default removed that backlog as finished, and nothing counted it.
+#[tokio::test]
+async fn records_that_a_queue_has_never_seen_count_if_they_are_removed_as_finished() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = create(&broker, "jobs", &[]).await;
+    let jobs = Jobs { node, broker, log };
+    jobs.append_plain(10).await;
+    jobs.broker.queues().subscribe(NAME, "jobs", Vec::new()).await.unwrap();
+    let change = [("retention.finished".to_owned(), SettingChange::Set("true".to_owned()))];
+    jobs.broker.change_settings("jo*", &change.into(), false).await.unwrap();
+    jobs.broker.trim(log, Offset(8)).await.unwrap();
+    assert!(jobs.until(|info| info.removed == 8).await.removed_at.is_some());
+}
+
+/// Regression: the group left the list with its last offsets, so Kafka's tool could not delete it.
+#[tokio::test]
+async fn a_group_without_queues_exists_until_it_is_deleted() {
+    let jobs = Jobs::start(&[]).await;
+    let queues = jobs.broker.queues();
+    for (channel, listed) in [(Some("jobs"), 1), (None, 0)] {
+        while let Err(error) = queues.delete(NAME, channel).await {
+            assert!(matches!(error, BrokerError::NotReady { .. }), "{error}");
+            jobs.broker.shared.effects.sleep(Duration::from_millis(50)).await;
+        }
+        assert_eq!((queues.coordinated().unwrap().len(), queues.exists(NAME)), (listed, listed == 1));
+    }
 }
 
 /// After a restore, an old dead letter named the offset of a new, delayed record. Its retry delivered that one an hour early.
 #[tokio::test]
-async fn a_retry_delivers_no_delayed_record_early() {
+async fn a_retry_delivers_neither_a_delayed_nor_an_accepted_record() {
     let jobs = Jobs::with(LIMITS, &[("delivery.delay.enable", "true")], &[]).await;
     let later = jobs.node.handle().append_time().get() + 3_600_000;
     jobs.append([("key", Some(later.to_string())), ("key", None)]).await.unwrap();
     assert_eq!(jobs.take(&worker(1), 2).await, [(1, 1)]);
     jobs.acknowledge(&worker(1), (1, 1), Accept).await.unwrap();
-    let (group, offsets) = (NAME.to_owned(), vec![Offset(0), Offset(1)]);
-    jobs.broker.queues().answer(QueueRequest::Retry { group, log: jobs.log, offsets }).await.unwrap();
-    assert_eq!(jobs.take(&worker(1), 2).await, [(1, 1)]);
-    let info = jobs.until(|_| true).await;
-    assert_eq!((info.delayed, info.unfinished()), (1, 2));
+    assert_eq!(jobs.settle(&[0, 1], DeadLetterAction::Retry).await, Settled::default());
+    assert!(jobs.is_empty().await);
 }
 
 #[tokio::test]
@@ -572,14 +695,23 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
     let (group, log) = (|| NAME.to_owned(), jobs.log);
     let letters = vec![(LETTERS.0.to_owned(), LETTERS.1.to_owned())];
     let queue = jobs.node.handle().catalogue().share_groups().of_channel("jobs").next().unwrap();
+    let settle = |action| QueueRequest::Settle { group: group(), log, offsets: Vec::new(), action };
     let requests = [
         QueueRequest::Subscribe { group: group(), channel: "jobs".to_owned(), starts: Vec::new() },
-        QueueRequest::Acknowledge { group: group(), log, holder: 1, acknowledgements: Vec::new() },
-        QueueRequest::Retry { group: group(), log, offsets: Vec::new() },
-        QueueRequest::StoredCursor { log, name: group() },
+        QueueRequest::Acknowledge {
+            group: group(),
+            records: Acknowledgements { log, holder: 1, ranges: Vec::new() },
+            report: None,
+        },
+        settle(DeadLetterAction::Retry),
+        QueueRequest::DeadLetters { group: group(), log, from: Offset(0), count: 1, with_reports: true },
         QueueRequest::Reset { group: group(), starts: vec![(log, Offset(0))] },
         QueueRequest::Configure { group: group(), set: letters, reset: Vec::new(), only_new: false },
         QueueRequest::Delete { group: group(), channel: None },
+        settle(DeadLetterAction::Discard),
+        QueueRequest::Restore { group: group(), log },
+        QueueRequest::WriteLetters { log, frees_space: true, exceeds_limit: true },
+        QueueRequest::ReadLetters { log, offsets: Vec::new(), with_records: true },
         QueueRequest::Manage { queue, stored_by: GROUP, step: QueueStep::Reset(vec![(log, Offset(0))]) },
     ];
     let steps = [
@@ -591,12 +723,17 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
     for (operations, resource, allowed) in steps {
         change_access(&jobs.broker, AccessRequest::Allow(acl("user:eve", operations, resource))).await;
         for (place, request) in requests.iter().enumerate() {
-            let is_denied =
-                matches!(eve.queues().answer(request.clone()).await, Err(BrokerError::Denied { .. }));
+            let is_denied = matches!(
+                eve.queues().answer(request.clone(), Bytes::new()).await,
+                Err(BrokerError::Denied { .. })
+            );
             assert_eq!(is_denied, place >= allowed, "{resource}: {request:?}");
         }
         let limits = TakeLimits { records_max: 1, bytes_max: 1, wait: Duration::ZERO, asks_in_turn: false };
-        let taken = eve.queues().take((NAME, &worker(1)), &[log], limits, &mut Counted::default()).await;
+        let taken = eve
+            .queues()
+            .take((NAME, &worker(1)), (&[log], limits), eve.queues().pending(), &mut Counted::default())
+            .await;
         assert_eq!(taken.is_ok_and(|taken| taken.logs.is_empty()), allowed > 0, "{resource}");
     }
     // To see a group is not to see its settings.

@@ -182,7 +182,9 @@ async fn without_a_leader_the_consumer_groups_are_unknown_and_before_the_start_t
 fn each_kind_of_finding_has_an_alert_rule() {
     let rules = include_str!("../../../monitoring/alerts.yml");
     for kind in FindingKind::ALL.iter().map(|kind| kind.name()) {
-        assert!(rules.contains(&format!("(tidelog_health_findings{{kind=\"{kind}\"}}) > 0")), "{kind}");
+        // A rule that reads a metric of its own sets the label itself.
+        let forms = [format!("(tidelog_health_findings{{kind=\"{kind}\"}}) > 0"), format!(" kind: {kind}\n")];
+        assert!(forms.iter().any(|form| rules.contains(form)), "{kind}");
         assert!(rules.contains(&format!("health.md#{kind}\n")), "{kind}");
     }
 }

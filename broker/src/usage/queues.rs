@@ -127,8 +127,10 @@ impl Measured {
             waiting: info.waiting,
             delayed: info.delayed,
             dead: info.dead,
+            dead_letters: info.dead_letters,
             given_up: info.given_up,
             removed: info.removed,
+            removed_at: info.removed_at,
             oldest_seconds: self.oldest,
             idle_seconds: self.idle_seconds(now),
             stalled_seconds,
@@ -154,12 +156,14 @@ fn add(all: &mut NodeQueues, (queue, part): (QueueId, QueueTotals)) {
         (&mut sum.waiting, part.waiting),
         (&mut sum.delayed, part.delayed),
         (&mut sum.dead, part.dead),
+        (&mut sum.dead_letters, part.dead_letters),
         (&mut sum.given_up, part.given_up),
         (&mut sum.removed, part.removed),
     ] {
         *sum = sum.saturating_add(part);
     }
     sum.oldest_seconds = sum.oldest_seconds.zip(part.oldest_seconds).map(|(one, other)| one.max(other));
+    sum.removed_at = sum.removed_at.max(part.removed_at);
     sum.idle_seconds = sum.idle_seconds.min(part.idle_seconds);
     sum.stalled_seconds = longer_stall(sum.stalled_seconds, part.stalled_seconds);
     for stuck in part.stuck {
@@ -229,8 +233,8 @@ impl Broker {
         self.shared.usage.queues.of_cluster.get(&self.shared.effects, |_| true, measure).await
     }
 
-    /// The sums of the queues that this node leads. Without `with_ages` it has only the stuck ones, and reads nothing.
-    /// `None` if the node stops.
+    /// The sums of the queues that this node leads. Without `with_ages` it reads nothing, and has only the queues that are
+    /// stuck, have dead letters or have lost records. `None` if the node stops.
     pub(crate) async fn own_queues(&self, handle: &NodeHandle, with_ages: bool) -> Arc<Option<NodeQueues>> {
         let (effects, measures) = (&self.shared.effects, &self.shared.usage.queues);
         let measure = async {
@@ -246,7 +250,9 @@ impl Broker {
             let (now, items) = (handle.append_time(), queues.len());
             match with_ages {
                 true => Box::pin(self.add_ages(handle, &mut queues, now)).await,
-                false => queues.retain(|queue| queue.state.cause.is_some()),
+                false => queues.retain(|Measured { state: QueueState { info, cause, .. }, .. }| {
+                    cause.is_some() || info.dead > 0 || info.dead_letters > 0 || info.removed > 0
+                }),
             }
             queues.iter().for_each(|queue| add(&mut all, (queue.key.queue, queue.totals(now))));
             (Some(all), items)
@@ -270,7 +276,11 @@ impl Broker {
             let logs = live.into_iter().flat_map(|channel| channel.logs());
             all.extend(logs.filter(|(_, group)| led.contains(group)).filter_map(|(log, group)| {
                 let key = QueueKey { log, queue: subscription.queue };
-                let state = self.queue_state(handle, &catalogue, (key, group))?;
+                let mut state = self.queue_state(handle, &catalogue, (key, group))?;
+                // A queue without workers has not stored the time of this removal yet.
+                if state.next < handle.log_start(log)? {
+                    state.info.removed_at = Some(handle.append_time());
+                }
                 Some(Measured { key, state, end: handle.reader(log)?.end(), oldest: None, first_ready: None })
             }));
         }
@@ -366,8 +376,12 @@ mod tests {
             waiting: 0,
             delayed: 0,
             dead: 0,
+            dead_letters: 0,
+            accepted: 0,
             given_up: 0,
+            discarded: 0,
             removed: 0,
+            removed_at: None,
             oldest: None,
             delivered_at: ago(3_600),
             due: None,

@@ -24,9 +24,9 @@ pub struct Job {
     pub deliveries: u32,
     /// The token of the lock. All jobs of one take have the same one.
     pub token: u64,
-    /// Whether the last lock of the record has expired, so that it may have killed a worker. It comes alone. Run no
-    /// other job beside it, or that one fails with it.
-    pub is_suspect: bool,
+    /// Set if a worker has disappeared with a record of this take, so that the record may have killed it. Run at most so
+    /// many jobs at once, or the others fail with it. The number falls with each failure, down to 1.
+    pub jobs_max: Option<u32>,
     /// How long the lock lasts after the take, and after each renewal.
     pub lock: Duration,
 }
@@ -74,8 +74,8 @@ pub(super) fn jobs_of(
                         "it has more than the {records_max} records that were asked for"
                     )));
                 }
-                let (token, is_suspect) = (taken.holder, taken.is_suspect);
-                jobs.push(Job { record, log, deliveries, token, is_suspect, lock });
+                let (token, jobs_max) = (taken.holder, taken.jobs_max);
+                jobs.push(Job { record, log, deliveries, token, jobs_max, lock });
             }
         }
         if !batches.is_empty() {
@@ -113,7 +113,14 @@ mod tests {
         let (bytes, acquired) = (batch.len().try_into().unwrap(), locked.iter().map(range).collect());
         let taken = Taken { logs: vec![TakenLog { log, bytes, acquired }], ..Taken::default() };
         let (group, generation) = ("g".to_owned(), log.generation);
-        let request = TakeRequest { group, generation, records_max, bytes_max: 1, wait_ms: 0 };
+        let request = TakeRequest {
+            group,
+            generation,
+            records_max,
+            bytes_max: 1,
+            wait_ms: 0,
+            acknowledgements: Vec::new(),
+        };
         jobs_of(NodeId(0), &request, &taken, batch.into())
     }
 

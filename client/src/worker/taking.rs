@@ -7,22 +7,24 @@
 //!    reports work, it is ready again. So the worker finds a new leader even if its metadata is stale.
 //! 4. Fresh metadata makes all leaders ready. The worker fetches it at intervals, and soon after a leader has failed.
 //!
+//! Accepts go with the next take to the node of their records. So the worker stays at one node for a few takes.
+//!
 //! If a node is slow to answer a take, the worker asks the next one, too. The caller gets the first answer with records.
 //! Records that nobody claims go back to their queue without a failure.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::ids::{Generation, NodeId};
+use tidelog_wire::ids::{Generation, LogId, NodeId};
 use tidelog_wire::protocol::{
-    AcknowledgeType, Answer, ChannelInfo, ErrorCode, QUEUE_RECORDS_PER_REQUEST_MAX, QueueAnswer,
-    QueueRequest, Request, Retry, TakeRequest,
+    AcknowledgeType, Acknowledgements, Answer, ChannelInfo, ErrorCode, QUEUE_RECORDS_PER_REQUEST_MAX,
+    QueueAnswer, QueueRequest, Request, Retry, TakeRequest,
 };
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::Subscription;
 use super::job::{Job, jobs_of};
@@ -31,6 +33,7 @@ use crate::client::MISSING;
 use crate::cluster::CallError;
 use crate::error::ClientError;
 use crate::link::Lane;
+use crate::queues::ITEMS_PER_REQUEST_MAX;
 
 /// Longest wait of a probe at its node.
 const PROBE_WAIT: Duration = Duration::from_secs(1);
@@ -40,6 +43,10 @@ const PAUSE: Duration = Duration::from_millis(100);
 const METADATA_INTERVAL: Duration = Duration::from_secs(5);
 /// The worker asks another node after a take has been unanswered for this long.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// Most takes with accepts in a row at one node, while another one is ready.
+const STAY_MAX: u32 = 16;
+/// Most logs whose accepts go with one take.
+const LOGS_MAX: usize = 64;
 
 /// What a node has answered to a take or a probe.
 #[derive(Debug)]
@@ -67,7 +74,8 @@ impl Drop for Unclaimed {
         {
             let (subscription, jobs) = (self.subscription.clone(), std::mem::take(&mut self.jobs));
             // If this fails, the locks expire.
-            runtime.spawn(async move { subscription.acknowledge(&jobs, AcknowledgeType::Return).await });
+            runtime
+                .spawn(async move { subscription.acknowledge(&jobs, AcknowledgeType::Return, None).await });
         }
     }
 }
@@ -87,6 +95,10 @@ pub(super) struct Taker {
     replicas: BTreeSet<NodeId>,
     leaders: BTreeSet<NodeId>,
     ready: VecDeque<NodeId>,
+    /// The node from which each log has last delivered.
+    sources: BTreeMap<LogId, NodeId>,
+    /// The takes with accepts since the last one without.
+    stayed: u32,
     /// The nodes with a probe in flight.
     probed: BTreeSet<NodeId>,
     background: JoinSet<News>,
@@ -104,6 +116,8 @@ impl Taker {
             replicas: BTreeSet::new(),
             leaders: BTreeSet::new(),
             ready: VecDeque::new(),
+            sources: BTreeMap::new(),
+            stayed: 0,
             probed: BTreeSet::new(),
             background: JoinSet::new(),
             metadata_due: Some(Instant::now()),
@@ -126,14 +140,8 @@ impl Taker {
                 allowed: "at least 1",
             });
         }
-        let records_max = records_max.min(u32::try_from(QUEUE_RECORDS_PER_REQUEST_MAX).unwrap_or(u32::MAX));
-        while let Some(Ok(news)) = self.background.try_join_next() {
-            // This answer may be old, so the node may have records by now.
-            if let News::Probe(node, Found::Nothing) = news {
-                self.make_ready(node);
-            }
-            self.learn(news)?;
-        }
+        self.stayed = 0;
+        self.follow_background()?;
         let (sender, mut answers) = mpsc::channel(1);
         let (mut asked, mut next_take) = (BTreeSet::new(), Instant::now());
         loop {
@@ -142,8 +150,8 @@ impl Taker {
             if now >= next_take
                 && let Some(node) = self.ready.pop_front()
             {
-                let (asking, sender) = (self.ask(node, records_max), sender.clone());
-                tokio::spawn(async move { sender.send((node, asking.await)).await.is_ok() });
+                let (asking, sender) = (self.ask(node, records_max, Vec::new()), sender.clone());
+                tokio::spawn(async move { sender.send((node, asking.await.0)).await.is_ok() });
                 asked.insert(node);
                 next_take = now + PATIENCE;
             }
@@ -170,13 +178,55 @@ impl Taker {
         }
     }
 
+    /// The node at which the next take can carry these `accepts`. `None` if it is the turn of another one.
+    pub(super) fn node_for(&self, accepts: &[Acknowledgements]) -> Option<NodeId> {
+        let node = *self.sources.get(&accepts.first()?.log)?;
+        let is_small = accepts.len() <= LOGS_MAX
+            && accepts.iter().map(|one| one.ranges.len()).sum::<usize>() <= ITEMS_PER_REQUEST_MAX;
+        let has_all = accepts.iter().all(|one| self.sources.get(&one.log) == Some(&node));
+        let may_stay = self.stayed < STAY_MAX || self.ready.iter().all(|ready| *ready == node);
+        (is_small && has_all && may_stay).then_some(node)
+    }
+
+    /// Takes once at `node`. Also returns whether the node has confirmed the `accepts`.
+    pub(super) async fn take_at(
+        &mut self,
+        node: NodeId,
+        records_max: u32,
+        accepts: Vec<Acknowledgements>,
+    ) -> (bool, Result<Vec<Job>, ClientError>) {
+        if let Err(error) = self.follow_background() {
+            return (false, Err(error));
+        }
+        self.stayed = self.stayed.saturating_add(1);
+        self.start_background(&[node].into(), Instant::now());
+        // As a task, so that the records go back if the caller or the patience ends first.
+        let asking = tokio::spawn(self.ask(node, records_max, accepts));
+        let answered = timeout(PATIENCE, asking).await.ok().and_then(Result::ok);
+        let (found, is_accepted) = answered.unwrap_or((Found::Unknown, false));
+        self.ready.retain(|ready| *ready != node);
+        (is_accepted, self.note(node, found).map(Option::unwrap_or_default))
+    }
+
+    /// Learns what the requests in the background have found.
+    fn follow_background(&mut self) -> Result<(), ClientError> {
+        while let Some(Ok(news)) = self.background.try_join_next() {
+            // This answer may be old, so the node may have records by now.
+            if let News::Probe(node, Found::Nothing) = news {
+                self.make_ready(node);
+            }
+            self.learn(news)?;
+        }
+        Ok(())
+    }
+
     /// Probes the nodes that are neither ready nor `asked`, and fetches the metadata if that is due.
     fn start_background(&mut self, asked: &BTreeSet<NodeId>, now: Instant) {
         for &node in &self.replicas {
             if !self.ready.contains(&node) && !asked.contains(&node) && self.probed.insert(node) {
-                let asking = self.ask(node, 0);
+                let asking = self.ask(node, 0, Vec::new());
                 self.background.spawn(async move {
-                    let found = asking.await;
+                    let (found, _) = asking.await;
                     if !matches!(found, Found::Work) {
                         sleep_until(now + PAUSE).await;
                     }
@@ -194,24 +244,31 @@ impl Taker {
         }
     }
 
-    /// A take, or with 0 records a probe.
-    fn ask(&self, node: NodeId, records_max: u32) -> impl Future<Output = Found> + use<> {
+    /// A take, or with 0 records a probe. The result also says whether the node has confirmed the `acknowledgements`.
+    fn ask(
+        &self,
+        node: NodeId,
+        records_max: u32,
+        acknowledgements: Vec<Acknowledgements>,
+    ) -> impl Future<Output = (Found, bool)> + use<> {
+        let records_max = records_max.min(u32::try_from(QUEUE_RECORDS_PER_REQUEST_MAX).unwrap_or(u32::MAX));
         let (subscription, generation) = (self.subscription.clone(), self.generation);
         let wait = if records_max == 0 { PROBE_WAIT } else { Duration::ZERO };
         async move {
             let Subscription { client, options, .. } = &*subscription;
             let (group, bytes_max) = (options.group.clone(), options.bytes_max);
             let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-            let take = TakeRequest { group, generation, records_max, bytes_max, wait_ms };
+            let take = TakeRequest { group, generation, records_max, bytes_max, wait_ms, acknowledgements };
             // A take that is given up leaves its records locked, so it gets the whole time.
             let (request, deadline) =
                 (Request::Queues(QueueRequest::Take(take.clone())), client.deadline() + wait);
             let frame = match client.cluster.call(node, Lane::Fetch, &request, Bytes::new(), deadline).await {
                 Ok(frame) => frame,
-                Err(CallError::Fatal(error)) => return Found::Error(*error),
-                Err(_) => return Found::Unknown,
+                Err(CallError::Fatal(error)) => return (Found::Error(*error), false),
+                Err(_) => return (Found::Unknown, false),
             };
-            match frame.answer {
+            let is_confirmed = matches!(&frame.answer, Ok(Answer::Queues(QueueAnswer::Taken(taken))) if taken.is_acknowledged);
+            let found = match frame.answer {
                 Ok(Answer::Queues(QueueAnswer::Taken(taken))) => {
                     match jobs_of(node, &take, &taken, frame.payload) {
                         Ok(jobs) if !jobs.is_empty() => Found::Jobs(Unclaimed { subscription, jobs }),
@@ -228,7 +285,8 @@ impl Taker {
                     }
                     (_, _) => Found::Unknown,
                 },
-            }
+            };
+            (found, is_confirmed)
         }
     }
 
@@ -238,6 +296,7 @@ impl Taker {
             Found::Jobs(mut unclaimed) => {
                 self.make_ready(node);
                 self.leaderless_since = None;
+                self.sources.extend(unclaimed.jobs.iter().map(|job| (job.log, node)));
                 return Ok(Some(std::mem::take(&mut unclaimed.jobs)));
             }
             Found::Work => self.make_ready(node),
@@ -297,6 +356,7 @@ impl Taker {
             self.metadata_due = Some(Instant::now() + METADATA_INTERVAL);
         }
         self.generation = channel.generation;
+        self.sources.retain(|log, _| log.generation == channel.generation);
         self.leaders = leaders.iter().flatten().copied().collect();
         let replicas = channel.partitions.iter().flat_map(|partition| &partition.replicas);
         self.replicas = replicas.chain(&self.leaders).copied().collect();

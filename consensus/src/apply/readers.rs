@@ -84,8 +84,7 @@ impl LogReaders {
     }
 
     /// As [`Self::cursors`], but as they were set. So a position may be below the log start.
-    #[must_use]
-    pub fn stored_cursors(&self, log: LogId) -> Option<BTreeMap<String, Offset>> {
+    fn stored_cursors(&self, log: LogId) -> Option<BTreeMap<String, Offset>> {
         self.open(log).map(|open| open.marks.read(|marks| marks.cursors.clone()))
     }
 

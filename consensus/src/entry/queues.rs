@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use tidelog_wire::ids::{LogId, Offset, ProducerId, QueueId, RaftIndex, TimestampMs};
+use tidelog_wire::protocol::FailureReport;
 use tidelog_wire::{encode_enum, encode_struct};
+
+use super::Owner;
 
 /// Most unfinished records of one queue, besides delayed ones.
 pub const UNFINISHED_MAX: usize = 65_536;
@@ -14,6 +17,10 @@ pub const CHANGED_MAX: usize = 2 * UNFINISHED_MAX;
 pub const SPANS_MAX: usize = 1024;
 /// Most dead letters in one batch.
 pub const LETTERS_MAX: usize = 500;
+/// Most dead letters that one queue remembers.
+pub const DEAD_LETTERS_MAX: usize = 1 << 18;
+/// Most reports of workers that wait for their letters in one queue.
+pub const REPORTS_MAX: usize = 2_048;
 /// Most settings of a share group.
 pub const SHARE_SETTINGS_MAX: usize = 32;
 /// A time that never comes.
@@ -26,11 +33,14 @@ encode_enum! {
     pub enum QueueCommand {
         /// Opens queues at these offsets. An existing one stays as it is, unless the command `replaces` it. That is
         /// refused while one of them has locked or dead records.
-        1 = Open { queue: QueueId, starts: Vec<(LogId, Offset)>, replaces: bool, time: TimestampMs },
+        1 = Open { queue: QueueId, starts: Vec<(LogId, Opening)>, replaces: bool, time: TimestampMs },
         /// Stores what the leader has decided for one queue.
         2 = Change { key: QueueKey, change: Box<QueueChange> },
         /// Deletes queues. A missing one is not an error.
         3 = Delete { keys: Vec<QueueKey> },
+        /// Replaces a queue by one of another cluster, as the change that makes it from nothing. Refused if it [is
+        /// used](Progress::is_used).
+        4 = Restore { key: QueueKey, change: Box<QueueChange> },
     }
 }
 
@@ -41,8 +51,8 @@ encode_enum! {
     pub enum ShareChange {
         /// Sets settings, or with `None` resets them. With `only_new`, an existing group stays as it is.
         1 = Configure { changes: BTreeMap<String, Option<String>> as map SHARE_SETTINGS_MAX, only_new: bool },
-        /// Gives the queues of a channel name their number, unless they have one.
-        2 = Subscribe { channel: String },
+        /// Gives the queues of a channel name their number, unless they have one. They use the share of `tenant`.
+        2 = Subscribe { channel: String, tenant: Owner },
         /// The queues with this number are open, so workers may use them.
         3 = Activate { channel: String, queue: QueueId },
         /// Removes the subscriptions with these numbers. If none is left and `with_group`, removes the group.
@@ -59,6 +69,15 @@ pub struct QueueKey {
     pub queue: QueueId,
 }
 
+/// Where a queue begins.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Opening {
+    /// It begins at their end, and counts them if `retention.finished` removes them. Empty if somebody has chosen the offset.
+    pub unseen: Range<Offset>,
+    /// See [`Progress::compacted_to`].
+    pub compacted_to: Offset,
+}
+
 /// The difference between two states of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueChange {
@@ -73,9 +92,16 @@ pub struct QueueChange {
     pub spans: BTreeMap<Offset, Option<Span>>,
     /// The new outbox, if it has changed.
     pub outbox: Option<Outbox>,
+    /// New and removed dead letters.
+    pub dead_letters: BTreeMap<Offset, Option<DeadLetter>>,
+    /// The reports for records that have just become dead. Each ends with the next change of its record.
+    pub reports: BTreeMap<Offset, FailureReport>,
 }
 
 /// The part of a queue's state that has a fixed size.
+///
+/// Each offset below `next` is in exactly one place: among the unfinished records, the delayed ones or the dead letters, or
+/// in one of the counts `accepted`, `discarded`, `removed` and `skipped`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// The first offset that the queue has not reached.
@@ -86,10 +112,26 @@ pub struct Progress {
     pub wake: TimestampMs,
     /// When it last locked a record, or else when it was opened. Only for people and tools.
     pub delivered_at: TimestampMs,
-    /// Number of records that were given up.
+    /// How often a record was given up.
     pub given_up: u64,
-    /// Number of unfinished records that the log has lost.
+    /// Number of unfinished records that the log has lost, and of dead letters that were lost or found no space.
     pub removed: u64,
+    /// When `removed` has last risen.
+    pub removed_at: Option<TimestampMs>,
+    /// Number of accepted records.
+    pub accepted: u64,
+    /// Number of dead letters that an operator has discarded, or that had no letter when the log removed their record.
+    pub discarded: u64,
+    /// Number of offsets that never were its jobs: those before its first one, markers, aborted records and old gaps.
+    pub skipped: u64,
+    /// The first and the end of the offsets that the log still has from before the queue began at a later position.
+    pub unseen: (Offset, Offset),
+    /// The compaction goal of the log when the queue was opened. While it stays the same, no gap has had a job.
+    pub compacted_to: Offset,
+    /// Whose share of the raft group it uses.
+    pub tenant: Owner,
+    /// Whether a worker or an operator has changed it, so that a restore must leave it alone.
+    pub is_used: bool,
 }
 
 /// A record with its delivery time.
@@ -104,8 +146,28 @@ pub struct Unfinished {
     pub deliveries: u32,
     /// How often it has failed.
     pub failures: u16,
-    /// Whether a worker has disappeared with it. It is then delivered alone.
+    /// Whether a worker has disappeared with it in its last failure.
     pub is_suspect: bool,
+    /// The most records of a delivery that has it. `None` before its first failure. Only with 1 can a failure be its last.
+    pub batch_max: Option<u16>,
+    /// The letter with its copy, if an operator has retried it. The log may no longer have the record.
+    pub copy: Option<Letter>,
+}
+
+/// The place of a letter in a dead-letter channel.
+pub type Letter = (LogId, Offset);
+
+/// A record that is given up, until an operator retries or discards it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeadLetter {
+    /// How often it was locked.
+    pub deliveries: u32,
+    /// How its last delivery has failed.
+    pub failure: Failure,
+    /// `None` if its group had no dead-letter channel.
+    pub letter: Option<Letter>,
+    /// Whether the letter has the whole record.
+    pub has_copy: bool,
 }
 
 encode_enum! {
@@ -178,9 +240,17 @@ pub struct Outbox {
 
 encode_struct! {
     QueueKey { log, queue }
-    QueueChange { revision, progress, records: list CHANGED_MAX, spans: map 2 * SPANS_MAX, outbox }
-    Progress { next, mark, wake, delivered_at, given_up, removed }
-    Unfinished { state, deliveries, failures, is_suspect }
+    Opening { unseen, compacted_to }
+    QueueChange {
+        revision, progress, records: list CHANGED_MAX, spans: map 2 * SPANS_MAX, outbox,
+        dead_letters: map 2 * DEAD_LETTERS_MAX, reports: map REPORTS_MAX,
+    }
+    Progress {
+        next, mark, wake, delivered_at, given_up, removed, removed_at, accepted, discarded, skipped, unseen, compacted_to,
+        tenant, is_used,
+    }
+    Unfinished { state, deliveries, failures, is_suspect, batch_max, copy }
+    DeadLetter { deliveries, failure, letter, has_copy }
     Span { end, lowest, last, count }
     Outbox { target, producer, sequence, offsets: sorted LETTERS_MAX }
 }
@@ -190,6 +260,21 @@ impl Progress {
     #[must_use]
     pub const fn at(start: Offset, time: TimestampMs) -> Self {
         let mark = (TimestampMs(i64::MIN), Offset::ZERO);
-        Self { next: start, mark, wake: NEVER, delivered_at: time, given_up: 0, removed: 0 }
+        Self {
+            next: start,
+            mark,
+            wake: NEVER,
+            delivered_at: time,
+            given_up: 0,
+            removed: 0,
+            removed_at: None,
+            accepted: 0,
+            discarded: 0,
+            skipped: start.get(),
+            unseen: (start, start),
+            compacted_to: Offset::ZERO,
+            tenant: Owner::NODES,
+            is_used: false,
+        }
     }
 }

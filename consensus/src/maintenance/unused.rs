@@ -7,6 +7,9 @@
 //! 2. The leader of the meta group deletes a channel if the last recorded use is older than the limit and
 //!    an eighth of it. So a use that is not recorded yet is younger than the limit, and the channel stays.
 //!
+//! The leader of a work queue notes a use while it has unfinished records or dead letters. While a log with queues has no
+//! leader, nobody knows that, so its channel counts as used.
+//!
 //! A channel without a recorded use counts as used now. A change of the limit removes the recorded use
 //! (`crate::apply::catalogue`), so the time begins when the limit is set.
 //!
@@ -68,9 +71,12 @@ impl Task for UnusedChannels {
     /// Records uses, and deletes unused channels if this node leads the meta group.
     async fn run_pass(&mut self) {
         let Some(now) = self.node.cluster_time() else { return };
-        let used = self.node.take_uses();
+        let mut used = self.node.take_uses();
         let led_ms = self.led_ms();
         let catalogue = self.node.catalogue();
+        if led_ms.is_some() && !self.limited(&catalogue).is_empty() {
+            used.extend(self.with_unknown_queues(&catalogue));
+        }
         let mut all_due = all_due(&catalogue, self.limited(&catalogue), &used, led_ms, now);
         all_due.retain(|(generation, due)| *due != Due::Delete || self.has_expired(&catalogue, *generation));
         // The limit may have been removed a moment ago.
@@ -108,6 +114,29 @@ impl UnusedChannels {
             (Arc::clone(catalogue), limited.map(|channel| channel.generation).collect())
         };
         &self.limited.get_or_insert_with(list).1
+    }
+
+    /// The channels with a limit whose queues, or the queues of whose dead letters, may have no leader.
+    fn with_unknown_queues(&mut self, catalogue: &Arc<Catalogue>) -> Vec<Generation> {
+        let (node, connected) = (self.node.clone(), self.node.connected_peers());
+        let lacks_member = catalogue.members().any(|(id, member)| {
+            member.takes_part() && id != node.identity().node && !connected.contains(&id)
+        });
+        let is_unled =
+            |group: &GroupId| node.status(*group).map_or(lacks_member, |status| status.leader.is_none());
+        // Only the broker knows which setting names the dead-letter channel. So each value of a setting may do so.
+        let mut names = BTreeSet::new();
+        for (_, group) in catalogue.share_groups().iter() {
+            for name in group.channels.keys() {
+                if catalogue.channel(name).is_some_and(|channel| channel.groups.iter().any(is_unled)) {
+                    names.extend(group.settings.values().chain([name]));
+                }
+            }
+        }
+        let is_unknown = |generation: &&Generation| {
+            catalogue.channel_of(**generation).is_some_and(|channel| names.contains(&channel.name))
+        };
+        self.limited(catalogue).iter().filter(is_unknown).copied().collect()
     }
 
     /// For how long this node has led the meta group.

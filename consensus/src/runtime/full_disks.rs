@@ -7,6 +7,7 @@
 //!   its groups to voters with free disk space.
 //! - Meanwhile clients may store only [`STATE_BYTES_MAX`] of offsets, cursors, members and new transactions. The
 //!   rest of the disk reserve is for trims, the ends of transactions, and the next start.
+//! - Dead letters for which retention waits may take [`LETTER_BYTES_MAX`], and a quarter of the space that becomes free.
 //! - Appends continue automatically once there is free disk space.
 //!
 //! Each node checks its own disk about every second (`super::threads::checkpointer`). While the
@@ -22,6 +23,7 @@ use std::time::Duration;
 
 use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::{NodeId, ReplicaId};
+use tidelog_wire::lengths::wide;
 
 use crate::core::{GroupStatus, Members};
 use crate::entry::{Command, ConsumerCommand, LogCommand, TransactionCommand};
@@ -32,6 +34,8 @@ const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 const NOTICE_VALID: Duration = Duration::from_secs(5);
 /// What one leader accepts of the state of clients, until no disk is full any more.
 const STATE_BYTES_MAX: usize = 4 << 20;
+/// What one leader accepts of such dead letters. The raft log and the segments each have a copy.
+const LETTER_BYTES_MAX: u64 = 8 << 20;
 /// About what the raft log adds to each entry.
 const ENTRY_BYTES: usize = 64;
 
@@ -54,6 +58,10 @@ struct Known {
     others: BTreeMap<NodeId, Duration>,
     /// The used part of [`STATE_BYTES_MAX`].
     state_bytes: usize,
+    /// The used part of [`LETTER_BYTES_MAX`].
+    letter_bytes: u64,
+    /// The free space of this node at its last measurement.
+    free_bytes: u64,
 }
 
 impl FullDisks {
@@ -69,7 +77,7 @@ impl FullDisks {
         let any_full = known.this_node || !known.others.is_empty();
         self.any_full.store(any_full, Ordering::Relaxed);
         if !any_full {
-            known.state_bytes = 0;
+            (known.state_bytes, known.letter_bytes) = (0, 0);
         }
         known
     }
@@ -79,6 +87,23 @@ impl FullDisks {
         let changed = std::mem::replace(&mut self.known().this_node, full) != full;
         drop(self.known());
         changed
+    }
+
+    /// Notes the free space of this node.
+    pub(super) fn set_free(&self, bytes: u64) {
+        let mut known = self.known();
+        let freed = bytes.saturating_sub(std::mem::replace(&mut known.free_bytes, bytes));
+        known.letter_bytes = known.letter_bytes.saturating_sub(freed / 4);
+    }
+
+    /// Whether a group that refuses appends takes `bytes` of dead letters for which retention waits. Counts them.
+    pub(super) fn admits_letters(&self, bytes: usize) -> bool {
+        let mut known = self.known();
+        let after = known.letter_bytes.saturating_add(wide(bytes + ENTRY_BYTES));
+        if after <= LETTER_BYTES_MAX {
+            known.letter_bytes = after;
+        }
+        after <= LETTER_BYTES_MAX
     }
 
     /// Records the notice of another node.

@@ -73,6 +73,8 @@ pub enum Admission {
     Open,
     /// It has taken one.
     Admitted,
+    /// They are dead letters for which retention waits. So even full disks take a few.
+    FreesSpace,
 }
 
 /// State shared by all handles.
@@ -210,7 +212,10 @@ impl NodeHandle {
                 Some(leader) if leader == shared.identity.node => ProposeError::NotReady { group },
                 other => ProposeError::not_leader(group, other),
             }),
-            Some(_) if shared.full_disks.refuses(shared.published.status(group).as_deref()) => {
+            Some(_)
+                if shared.full_disks.refuses(shared.published.status(group).as_deref())
+                    && !(*admission == Admission::FreesSpace && shared.full_disks.admits_letters(size)) =>
+            {
                 Err(ProposeError::DiskFull { group })
             }
             Some(_) if *admission == Admission::Open => {

@@ -24,7 +24,7 @@ use bytes::{Bytes, BytesMut};
 use tidelog_wire::fields::{FieldReader, FieldWriter};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::limits::{KIB, TEXT_BYTES_MAX};
+use tidelog_wire::limits::{ENTRY_BYTES_MAX, KIB, TEXT_BYTES_MAX};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -36,8 +36,9 @@ use super::network::{ANSWER_BYTES_MAX, Asker};
 use super::shared::Shared;
 use crate::metrics::TransportMetrics;
 
-/// Largest request in bytes. A report of closed logs has up to 8,192 offsets and cursor names.
-pub const BULK_REQUEST_BYTES_MAX: usize = 4096 * KIB;
+/// Largest request in bytes. A dead letter may be as large as any batch. All other requests keep the limit of
+/// release 0.1, which is 4 MiB.
+pub const BULK_REQUEST_BYTES_MAX: usize = ENTRY_BYTES_MAX;
 /// Bytes that are read from a source and sent at a time.
 const STEP: usize = 128 * KIB;
 const SERVED: [u8; 4] = [1, 0, 0, 0];

@@ -12,7 +12,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId};
-use tidelog_wire::limits::KIB;
+use tidelog_wire::limits::ENTRY_BYTES_MAX;
 
 use super::directory::Directory;
 use super::error::{ServeError, TransportError};
@@ -152,7 +152,7 @@ pub enum Dropped {
 }
 
 /// Largest response in bytes. The largest ones answer forwarded requests of clients.
-pub const ANSWER_BYTES_MAX: usize = 4096 * KIB;
+pub const ANSWER_BYTES_MAX: usize = ENTRY_BYTES_MAX;
 
 /// The future response, or the reason for a refusal.
 pub type LaterAnswer = Pin<Box<dyn Future<Output = Result<Bytes, ServeError>> + Send>>;

@@ -9,6 +9,7 @@
 mod access;
 mod backups;
 mod channels;
+mod dead_letters;
 mod groups;
 mod quotas;
 mod records;
@@ -29,6 +30,7 @@ use tidelog_wire::protocol::{
 pub(crate) use access::*;
 pub(crate) use backups::*;
 pub(crate) use channels::*;
+pub(crate) use dead_letters::*;
 pub(crate) use groups::*;
 pub(crate) use quotas::*;
 pub(crate) use records::*;

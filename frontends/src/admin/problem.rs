@@ -72,6 +72,11 @@ pub(crate) enum Refusal {
         "E2263 only {done} of {all} offsets are set for sure; repeat the reset. The rest failed with: {cause}"
     )]
     PartlyReset { done: usize, all: usize, cause: String },
+    #[error(
+        "E2265 only {done} dead letters are retried or discarded for sure, and {gone} were gone; repeat the request. The rest \
+         failed with: {cause}"
+    )]
+    PartlySettled { done: u64, gone: u64, cause: String },
 }
 
 impl Problem {
@@ -112,7 +117,9 @@ impl From<Refusal> for Problem {
             Refusal::Malformed { status, .. } => *status,
             Refusal::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Refusal::Missing { .. } => StatusCode::NOT_FOUND,
-            Refusal::TooSlow { .. } | Refusal::PartlyReset { .. } => StatusCode::GATEWAY_TIMEOUT,
+            Refusal::TooSlow { .. } | Refusal::PartlyReset { .. } | Refusal::PartlySettled { .. } => {
+                StatusCode::GATEWAY_TIMEOUT
+            }
             Refusal::TlsNeeded => StatusCode::BAD_REQUEST,
         };
         Self { status, message: refusal.to_string(), login_helps: status == StatusCode::UNAUTHORIZED }

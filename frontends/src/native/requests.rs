@@ -82,6 +82,9 @@ pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) ->
                 Err(error) => (Reply::error(error.reply()), None),
             };
         }
+        if let Request::Queues(request @ QueueRequest::Restore { .. }) = request {
+            return (broker.queues().answer(request, payload).await.into(), None);
+        }
         if let Request::Echo { through } = request {
             return (echo(&broker, through, payload).await, None);
         }

@@ -129,7 +129,61 @@ async fn acknowledgements_with_a_foreign_record_or_a_malformed_range_change_noth
     assert_eq!(other.acknowledge(1, &[(2, 2, ACCEPT)]).await, ErrorCode::NONE);
     let in_any_order = [(2, 2, RELEASE), (0, 1, &[2, 1])];
     let again = one.fetch(epochs.start, (2, 30_000), &in_any_order).await;
-    assert_eq!(locked(&again), [(0, 2), (3, 1)], "a finished record is no error, and stays finished");
+    assert_eq!(locked(&again), [(0, 2)], "a finished record is no error, and stays finished");
+    assert_eq!(lock(&mut one, epochs.start + 1, 1).await, [(3, 1)]);
+}
+
+/// Regression: a clean close counted as a crash. The successor got each of its records alone, and the fifth close made them dead
+/// letters.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_records_of_a_closed_session_come_again_as_one_batch_and_have_not_failed() {
+    let scene = Scene::start().await;
+    assert_eq!(scene.produce(numbered(10..200)).await.error_code, ErrorCode::NONE);
+    for (id, deliveries) in ["a", "b", "c", "d", "e", "f", "g"].into_iter().zip(1..) {
+        let mut member = scene.member(id).await;
+        let expected: Vec<_> = (0..200).map(|offset| (offset, deliveries)).collect();
+        assert_eq!(lock(&mut member, OPEN, 500).await, expected);
+        assert_eq!(member.acknowledge(CLOSE, &[]).await, ErrorCode::NONE);
+    }
+}
+
+/// Regression: a group left the list with its last offsets, so Kafka's tool refused to delete it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_share_group_without_offsets_is_listed_and_described_until_it_is_deleted() {
+    let (scene, name) = (Scene::start().await, || "emptied".to_owned());
+    let mut client = Client::connect(scene.address).await;
+    let alter = || async {
+        let partitions = vec![AlterShareOffsetsPartition { partition_index: 0, start_offset: 0 }];
+        let topics = vec![AlterShareOffsetsTopic { topic_name: TOPIC.to_owned(), partitions }];
+        let request = AlterShareGroupOffsetsRequest { group_id: name(), topics };
+        let answer = ask!(Client::connect(scene.address).await, 0, AlterShareGroupOffsets, request);
+        (answer.error_code == ErrorCode::NONE).then_some(())
+    };
+    until("the group has offsets", alter).await;
+    // A new coordinator does not know the members for a moment.
+    let delete = || async {
+        let topics = vec![DeleteShareOffsetsTopic { topic_name: TOPIC.to_owned() }];
+        let request = DeleteShareGroupOffsetsRequest { group_id: name(), topics };
+        ask!(Client::connect(scene.address).await, 0, DeleteShareGroupOffsets, request).responses.pop()
+    };
+    assert_eq!(until("the coordinator answers", delete).await.error_code, ErrorCode::NONE);
+
+    let request = DescribeShareGroupOffsetsRequest {
+        groups: vec![ShareOffsetsGroup { group_id: name(), topics: None }],
+    };
+    let offsets = ask!(client, 0, DescribeShareGroupOffsets, request).groups.remove(0);
+    assert_eq!((offsets.error_code, offsets.topics.len()), (ErrorCode::NONE, 0));
+    for (code, state) in [(ErrorCode::NONE, Some("Empty")), (ErrorCode::GROUP_ID_NOT_FOUND, None)] {
+        let listed = ask!(client, 5, ListGroups, ListGroupsRequest::default()).groups;
+        assert_eq!(
+            listed.iter().find(|group| group.group_id == name()).map(|group| group.group_state.as_str()),
+            state
+        );
+        let request = ShareGroupDescribeRequest { group_ids: vec![name()], ..Default::default() };
+        assert_eq!(ask!(client, 1, ShareGroupDescribe, request).groups[0].error_code, code);
+        let request = DeleteGroupsRequest { groups_names: vec![name()] };
+        assert_eq!(ask!(client, 2, DeleteGroups, request).results[0].error_code, code);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

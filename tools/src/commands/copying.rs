@@ -15,6 +15,7 @@ mod changes;
 mod channel;
 mod positions;
 mod queues;
+mod saved_queue;
 mod target;
 
 use std::future::poll_fn;

@@ -3,21 +3,21 @@
 //! The members and the committed offsets come from the coordinator of the group. A node computes the lag, by
 //! the same rules as for the metrics and the console.
 //!
-//! A name means a consumer group if there is one, and else a share group. `queues`, `retry` and `work` are about share
+//! A name means a consumer group if there is one, and else a share group. `queues`, `dead_letters` and `work` are about share
 //! groups only.
 
+mod dead_letters;
 mod delete;
 mod describe;
 mod list;
 mod queues;
 mod reset;
-mod retry;
 pub(crate) mod work;
 
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use tidelog_client::{Client, ClientError, Start};
+use tidelog_client::{Client, ClientError, DeadLetterAction, Start};
 use tidelog_wire::ids::{Generation, LogId, Offset};
 use tidelog_wire::protocol::OffsetSpec;
 use tokio::task::JoinSet;
@@ -34,11 +34,11 @@ const ASKED_AT_ONCE: usize = 64;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Group {
     /// Lists all consumer groups with their lag: unread records, and the age of the oldest one. Then lists the
-    /// share groups.
+    /// share groups with the numbers of their queues.
     List,
     /// Shows the members of a consumer group, and for each partition how many records it is behind.
     ///
-    /// For a share group, shows its settings, and the ready, locked, waiting, delayed and dead records.
+    /// For a share group, shows its settings, and for each queue its unfinished, accepted, dead and removed records.
     Describe {
         /// Name of the group.
         name: String,
@@ -54,11 +54,17 @@ pub(crate) enum Group {
     ///
     /// Creates a missing group as `tidelog work` does, with the channel dlq.GROUP for its dead letters.
     Configure(queues::Configure),
-    /// Puts the records of a share group's dead letters back into their queues.
+    /// Lists the dead letters of a share group, each with its reason, exit code and error output.
+    DeadLetters(dead_letters::List),
+    /// Puts the records of a share group's dead letters back into their queues: all, or the selected ones.
     ///
-    /// A cursor in the dead-letter channel remembers which letters were retried. Exits with 1 if a record
-    /// cannot be put back.
-    Retry(retry::Retry),
+    /// Each leaves the list of dead letters, so a second run repeats none. Exits with 1 if a record is gone, or if
+    /// a queue has no leader or no space.
+    Retry(dead_letters::Selection),
+    /// Lets the queues of a share group forget dead letters. Nobody can retry them afterwards.
+    ///
+    /// The dead-letter channel stays as it is.
+    Discard(dead_letters::Discard),
 }
 
 #[derive(Debug, Args)]
@@ -101,7 +107,13 @@ pub(crate) async fn run(group: Group, client: &Client, output: &Output) -> Resul
         Group::List => list::list(client, output).await,
         Group::Describe { name } => describe::describe(client, name, output).await,
         Group::Configure(configure) => Box::pin(queues::configure(client, configure, output)).await,
-        Group::Retry(retry) => Box::pin(retry::retry(client, retry, output)).await,
+        Group::DeadLetters(list) => Box::pin(dead_letters::list(client, list, output)).await,
+        Group::Retry(selection) => {
+            Box::pin(dead_letters::settle(client, selection, DeadLetterAction::Retry, output)).await
+        }
+        Group::Discard(discard) => {
+            Box::pin(dead_letters::settle(client, discard.selection, DeadLetterAction::Discard, output)).await
+        }
         Group::Reset(reset) => reset::reset(client, reset, output).await,
         Group::Delete(Delete { name: Some(name), .. }) => delete::one(client, name, output).await,
         Group::Delete(Delete { name: None, prefix, apply, .. }) => {

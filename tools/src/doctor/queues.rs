@@ -1,4 +1,5 @@
-//! Reports the work queues whose workers are missing or hang, and the unfinished records that were removed.
+//! Reports the work queues whose workers are missing or hang, their dead letters, and the unfinished records
+//! that were removed.
 //!
 //! The nodes judge each queue. The verdict has only the causes within the cluster, because it decides whether a node
 //! may be restarted. The doctor adds the causes in applications.
@@ -63,7 +64,16 @@ pub(super) fn check(usage: Result<QueueUsage, String>, profile: &Path, report: &
     for stall in STALLS {
         stalled(&subscriptions, stall, profile).into_iter().for_each(|found| report.add(found));
     }
-    let mut removed = subscriptions.iter().filter_map(|one| {
+    let dead = subscriptions.iter().filter_map(|one| {
+        let letters = one.totals.as_ref().map(|all| all.dead_letters).filter(|letters| *letters > 0)?;
+        Some(format!(
+            "{} has {letters} dead letters; this lists them: {}",
+            named(one),
+            command("dead-letters", one, profile)
+        ))
+    });
+    report.notes.extend(first_notes(dead, "have dead letters"));
+    let removed = subscriptions.iter().filter_map(|one| {
         let records = one.totals.as_ref().map(|all| all.removed).filter(|removed| *removed > 0)?;
         Some(format!(
             "retention, a trim or compaction has removed unfinished records of {}: {records} since its start or its last \
@@ -71,11 +81,21 @@ pub(super) fn check(usage: Result<QueueUsage, String>, profile: &Path, report: &
             named(one)
         ))
     });
-    report.notes.extend(removed.by_ref().take(NOTES_MAX));
-    let more = removed.count();
-    report
-        .notes
-        .extend((more > 0).then(|| format!("{more} more subscriptions have lost unfinished records")));
+    report.notes.extend(first_notes(removed, "have lost unfinished records"));
+}
+
+/// The first notes, and one that counts the other subscriptions.
+fn first_notes(mut all: impl Iterator<Item = String>, others: &str) -> Vec<String> {
+    let mut notes: Vec<String> = all.by_ref().take(NOTES_MAX).collect();
+    let more = all.count();
+    notes.extend((more > 0).then(|| format!("{more} more subscriptions {others}")));
+    notes
+}
+
+/// A subcommand of `tidelog group` for the group of a subscription.
+fn command(name: &str, one: &SubscriptionUsage, profile: &Path) -> String {
+    let dashes = if one.group.starts_with('-') { "-- " } else { "" };
+    format!("{} {name} {dashes}{}", shell::with_profile("tidelog group", profile), shell::quoted(&one.group))
 }
 
 fn named(one: &SubscriptionUsage) -> String {
@@ -90,12 +110,8 @@ fn stalled(all: &[SubscriptionUsage], (cause, what, task): Stall, profile: &Path
         .collect();
     let (first, _) = all.first()?;
     let more = if all.len() > 1 { format!(", and {} more", all.len() - 1) } else { String::new() };
-    let dashes = if first.group.starts_with('-') { "-- " } else { "" };
-    let describe = shell::with_profile("tidelog group describe", profile);
-    let next = shell::person(format!(
-        "{task} This shows each queue: {describe} {dashes}{}",
-        shell::quoted(&first.group)
-    ));
+    let next =
+        shell::person(format!("{task} This shows each queue: {}", command("describe", first, profile)));
     let evidence = all.iter().map(|(one, stuck)| {
         let sums = one.totals.as_ref().and_then(|all| {
             let (time, others) =
@@ -147,6 +163,17 @@ mod tests {
             text.contains("7 ready") && text.contains("--profile /p group describe -- '-a $(b)'"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn dead_letters_are_a_note_with_the_command_that_lists_them() {
+        let report = examined(Some(QueueTotals { dead_letters: 4, ..Default::default() }), &[]);
+        let [note] = &report.notes[..] else { panic!("{:?}", report.notes) };
+        assert!(
+            note.contains("4 dead letters") && note.ends_with("group dead-letters -- '-a $(b)'"),
+            "{note}"
+        );
+        assert_eq!(report.level, Some(Level::Healthy));
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod health;
 mod init;
 mod queues;
 mod transactions;
+mod work;
 
 use serde_json::Value;
 

@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Follower, number, output};
 
-const NO_BACK_OFF: &str = "share.release.backoff.mode=off";
+pub(super) const NO_BACK_OFF: &str = "share.release.backoff.mode=off";
 
 /// Creates the group `jobs` with these settings.
-fn configure(cluster: &Cluster, settings: &[&str]) {
+pub(super) fn configure(cluster: &Cluster, settings: &[&str]) {
     let flags = settings.iter().flat_map(|setting| ["--set", setting]);
     cluster.json(&["group", "configure", "jobs"].into_iter().chain(flags).collect::<Vec<_>>());
 }
@@ -26,7 +26,7 @@ fn work(cluster: &Cluster, flags: &[&str], script: &str) -> Output {
 
 /// As [`work`], and returns what the jobs have printed. The worker must succeed.
 #[track_caller]
-fn worked(cluster: &Cluster, flags: &[&str], script: &str) -> String {
+pub(super) fn worked(cluster: &Cluster, flags: &[&str], script: &str) -> String {
     let output = work(cluster, flags, script);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
@@ -55,80 +55,120 @@ fn exit_codes_decide_and_a_retry_brings_back_each_dead_letter_once() {
 
     cluster.json(&["group", "reset", "jobs", "--to", "2", "--apply"]);
     assert_eq!(worked(&cluster, &[], report), "2 1 1\n");
-    assert_eq!(
-        cluster.json(&["group", "list"])["share_groups"],
-        json!([{ "group": "jobs", "channels": ["jobs"] }])
-    );
+    assert_eq!(cluster.json(&["group", "list"])["share_groups"][0]["channels"], json!(["jobs"]));
     cluster.json(&["group", "delete", "jobs"]);
     assert!(cluster.refused(1, &["group", "describe", "jobs"]).contains("E3274"));
 }
 
+/// A command of `tidelog group` for the record at this offset of `jobs`.
+fn of_record<'a>(command: &'a str, offset: &'a str) -> [&'a str; 9] {
+    ["group", command, "jobs", "--channel", "jobs", "--partition", "0", "--offset", offset]
+}
+
+/// Regression: all jobs of a group were dead letters, and the verdict and the doctor found nothing.
 #[test]
-fn a_retry_reports_letters_whose_records_are_gone_forged_or_of_an_earlier_channel() {
+fn dead_letters_are_reported_and_listed_until_each_is_retried_or_discarded() {
     let cluster = Cluster::of(1);
     cluster.create("jobs", &[]);
-    cluster.send_with(&["jobs"], b"trimmed\nkept\n");
-    worked(&cluster, &[], "exit 65");
-    cluster.json(&["channel", "trim", "jobs", "--to", "1"]);
-    cluster.send_with(&["dlq.jobs", "-H", "__dlq.errors.group=jobs"], b"forged\n");
-    cluster.send_with(&["dlq.jobs", "-H", "__dlq.errors.group=other"], b"foreign\n");
+    cluster.send_with(&["jobs"], b"a\nb\nc\nd\n");
+    worked(&cluster, &[], r#"printf 'no \033[2J%s\n' "$(cat)" >&2; exit 65"#);
 
-    let (text, exit_code) = cluster.printed(&["group", "retry", "jobs"]);
+    let summary = "share group `jobs` has 4 dead letters";
+    let health =
+        cluster.wait_for(&["health"], "a notice", |health| health["findings"][0]["summary"] == summary);
+    assert_eq!(health["level"], "healthy");
+    let (text, exit_code) = cluster.printed(&["doctor"]);
+    assert!(text.contains(summary) && exit_code == Some(0), "{text}");
+    assert_eq!(number(&cluster.json(&["group", "list"]), "/share_groups/0/subscriptions/0/dead_letters"), 4);
+    let listed = cluster.json(&["group", "dead-letters", "jobs", "--max", "2"]);
+    let [_, second] = &listed["dead_letters"].as_array().unwrap()[..] else { panic!("{listed}") };
+    assert_eq!(
+        (number(&listed, "/total"), number(second, "/offset"), number(second, "/exit_code")),
+        (4, 1, 65)
+    );
+    let (text, _) = cluster.printed(&of_record("dead-letters", "2"));
     assert!(
-        text.contains("no longer has offset 0") && text.ends_with("retried 1 dead letters, skipped 2\n"),
+        text.contains(r"no \u{1b}[2Jc") && text.contains("rejected") && !text.contains('\u{1b}'),
         "{text}"
     );
-    assert_eq!(exit_code, Some(1));
-    assert_eq!(worked(&cluster, &[], "cat; exit 65"), "kept");
 
-    cluster.delete("jobs");
-    cluster.create("jobs", &["--start-offset", "0"]);
-    cluster.send_with(&["jobs"], b"a\nb\n");
-    assert_eq!(worked(&cluster, &[], "cat"), "ab");
-    assert!(cluster.refused(1, &["group", "retry", "jobs"]).contains("E3406"));
-    assert_eq!(worked(&cluster, &[], "cat"), "", "the old letter does not name a record of the new channel");
-    assert_eq!(number(&cluster.json(&["group", "retry", "jobs", "--restored"]), "/retried"), 1);
+    assert_eq!(number(&cluster.json(&of_record("retry", "1")), "/retried"), 1);
     assert_eq!(worked(&cluster, &[], "cat"), "b");
+    assert_eq!(number(&cluster.json(&of_record("discard", "2")), "/discarded"), 1);
+    for (command, offset) in [("retry", "1"), ("retry", "2"), ("discard", "1"), ("dead-letters", "1")] {
+        assert!(cluster.refused(1, &of_record(command, offset)).contains("E3404"), "{command} {offset}");
+    }
+    assert!(cluster.refused(1, &["group", "retry", "jobs", "--channel", "dlq.jobs"]).contains("E3407"));
+    cluster.refused(2, &["group", "discard", "jobs"]);
+    assert_eq!(number(&cluster.json(&["group", "discard", "jobs", "--all"]), "/discarded"), 2);
+    let group = cluster.json(&["group", "describe", "jobs"]);
+    assert_eq!(["/dead_letters", "/accepted", "/discarded"].map(|count| number(&group, count)), [0, 1, 3]);
+    cluster.wait_for(&["health"], "no notice", |health| health["findings"] == json!([]));
 }
 
-/// Regression: without a cursor, a retry began at the log start. So it hid the letters that were removed, and exited with 0.
+/// Regression: `retention.finished` removed the records of dead letters within seconds, and a retry skipped them all.
 #[test]
-fn the_first_retry_reports_removed_letters_but_not_those_of_an_earlier_channel() {
+fn a_retry_delivers_the_records_that_retention_has_removed_from_their_letters() {
+    let cluster = Cluster::configured("[checkpoint]\nseconds = 1\n[maintenance]\ninterval_ms = 500\n");
+    cluster.create("jobs", &["--set", "retention.finished=true", "--set", "segment.bytes=65536"]);
+    for job in 0..8 {
+        cluster.send_with(&["jobs"], format!("{job} {}\n", "x".repeat(30_000)).as_bytes());
+    }
+    worked(&cluster, &[], r#"read -r job rest; [ "$job" -gt 1 ] || exit 65"#);
+    cluster.wait_for(&["consume", "jobs", "--max", "1"], "retention", |first| {
+        first["offset"].as_u64() > Some(1)
+    });
+
+    assert_eq!(number(&cluster.json(&["group", "retry", "jobs"]), "/retried"), 2);
+    assert_eq!(worked(&cluster, &[], r#"read -r job rest; echo "$job ${#rest}""#), "0 30000\n1 30000\n");
+}
+
+#[test]
+fn a_retry_fails_once_for_a_record_that_is_gone_and_the_verdict_shows_the_loss() {
     let cluster = Cluster::of(1);
     cluster.create("jobs", &[]);
-    cluster.send_with(&["jobs"], b"removed\nkept\n");
+    cluster.send_with(&["jobs"], b"gone\ncopied\n");
     worked(&cluster, &[], "exit 65");
+    cluster.json(&["channel", "trim", "jobs", "--to", "2"]);
     cluster.json(&["channel", "trim", "dlq.jobs", "--to", "1"]);
 
-    let (text, exit_code) = cluster.printed(&["group", "retry", "jobs"]);
-    assert!(text.contains("up to offset 1 were removed") && exit_code == Some(1), "{text}");
-
-    cluster.delete("dlq.jobs");
-    cluster.create("dlq.jobs", &[]);
-    cluster.json(&["cursor", "delete", "dlq.jobs", "retry.jobs"]);
-    assert_eq!(worked(&cluster, &[], "cat; exit 65"), "kept");
-    assert_eq!(number(&cluster.json(&["group", "retry", "jobs"]), "/retried"), 1);
+    let (json, exit_code) = cluster.printed(&["group", "retry", "jobs", "--json"]);
+    let report: Value = serde_json::from_str(&json).unwrap();
+    assert!(json.contains("E3405") && report["outcome"] == "committed" && exit_code == Some(1), "{json}");
+    assert_eq!(
+        ["/retried", "/gone", "/gone_records/0/offset"].map(|count| number(&report, count)),
+        [1, 1, 0]
+    );
+    assert_eq!(worked(&cluster, &[], "cat"), "copied");
+    assert_eq!(number(&cluster.json(&["group", "retry", "jobs"]), "/gone"), 0);
+    let summary = "share group `jobs` has lost 1 job";
+    cluster.wait_for(&["health"], "a notice", |health| health["findings"][0]["summary"] == summary);
 }
 
-/// Regression: a node shows no cursor below the log start. So a later retry hid removed letters too, and exited with 0.
-/// Then it reported them as `not_committed`, so a script repeated the command and got 0 after all.
 #[test]
-fn a_later_retry_reports_removed_letters_unless_it_has_retried_them() {
-    let cluster = Cluster::of(1);
-    cluster.create("jobs", &[]);
-    cluster.send_with(&["jobs"], b"a\nb\n");
-    for retried in ["0", "2"] {
-        worked(&cluster, &[], "exit 65");
-        cluster.json(&["channel", "trim", "dlq.jobs", "--to", retried]);
-        assert_eq!(number(&cluster.json(&["group", "retry", "jobs"]), "/retried"), 2);
-    }
+fn a_retry_fails_while_a_queue_has_no_leader() {
+    let cluster = Cluster::start();
+    cluster.create("jobs", &["--replicas", "1"]);
+    let leader = cluster.leader();
+    cluster.send_with(&["jobs"], b"a\n");
     worked(&cluster, &[], "exit 65");
-    cluster.json(&["channel", "trim", "dlq.jobs", "--to", "6"]);
+    cluster.kill(leader);
 
-    let (json, exit_code) = cluster.printed(&["group", "retry", "jobs", "--json"]);
-    assert!(json.contains("up to offset 6 were removed") && exit_code == Some(1), "{json}");
-    assert!(json.contains(r#""outcome":"committed""#), "{json}");
-    assert_eq!(number(&cluster.json(&["group", "retry", "jobs"]), "/skipped"), 0, "it says so once");
+    let report =
+        cluster.wait_for(&["group", "retry", "jobs"], "a coordinator", |report| report["retried"] == 0);
+    assert!(report["error"].as_str().unwrap().starts_with("E3406"), "{report}");
+    assert_eq!(report["unfinished"][0]["channel"], "jobs");
+}
+
+#[test]
+fn a_share_group_without_queues_is_listed_described_and_deleted() {
+    let cluster = Cluster::of(1);
+    configure(&cluster, &[]);
+    let (text, _) = cluster.printed(&["group", "list"]);
+    assert!(text.lines().any(|line| line.starts_with("jobs ")), "{text}");
+    assert_eq!(cluster.json(&["group", "describe", "jobs"])["partitions"], json!([]));
+    cluster.json(&["group", "delete", "jobs"]);
+    assert_eq!(cluster.json(&["group", "list"])["share_groups"], json!([]));
 }
 
 /// A stopped node whose group has accepted `done`, and given up `dead`. `open` is ready, and `later` is delayed.
@@ -267,10 +307,21 @@ fn a_job_keeps_its_lock_across_a_failover_and_finishes_after_sigterm() {
     let cluster = Cluster::start();
     cluster.create("jobs", &[]);
     cluster.send_with(&["jobs"], b"long\nnext\n");
-    configure(&cluster, &["share.record.lock.duration.ms=4000"]);
+    configure(&cluster, &["share.record.lock.duration.ms=15000"]);
     // The job outlasts its lock, so it needs renewals at the new leader.
-    let script = r#"until [ -e "$0/go" ] || [ ! -e "$0" ]; do sleep 0.05; done; sleep 5"#;
-    let worker = cluster.follow(&["work", "jobs", "--json", "--", "sh", "-c", script, cluster.text()]);
+    let script = r#"until [ -e "$0/go" ] || [ ! -e "$0" ]; do sleep 0.05; done; sleep 16"#;
+    let worker = cluster.follow(&[
+        "work",
+        "jobs",
+        "--json",
+        "--grace",
+        "1m",
+        "--",
+        "sh",
+        "-c",
+        script,
+        cluster.text(),
+    ]);
     cluster.wait_for(&["group", "describe", "jobs"], "one lock", |group| {
         group["locked"] == 1 && group["ready"] == 1
     });

@@ -139,3 +139,31 @@ fn kafka_clients_of_a_local_cluster_must_use_tls_if_it_was_created_so() {
     assert!(answer.first().is_none_or(|kind| *kind == TLS_ALERT), "{answer:?}");
     assert!(!cluster.log(0).contains("E2280"), "the certificate has the address of the node");
 }
+
+/// Regression: a reader of the dead-letter channel deleted the cursor of `group retry`. The next retry delivered a payment that
+/// was accepted already.
+#[test]
+fn a_client_of_the_dead_letter_channel_has_no_effect_on_retries() {
+    let cluster = Cluster::configured("[access]\nadmins = [\"client:client\"]\n");
+    let shop = client(&cluster, "shop");
+    let work = |script| cluster.printed(&["work", "payments", "--until-empty", "--", "sh", "-c", script]);
+    cluster.create("payments", &[]);
+    cluster.send_with(&["payments"], b"pay-17\n");
+    work("exit 65");
+    cluster.json(&["acl", "add", "client:shop", "all", "channel:dlq.payments"]);
+    shop.wait_for(&["channel", "describe", "dlq.payments"], "its permission", |channel| {
+        channel["error"].is_null()
+    });
+    assert!(shop.refused(1, &["group", "retry", "payments"]).contains("permission"));
+    assert_eq!(cluster.json(&["group", "retry", "payments"])["retried"], 1);
+    assert_eq!(work("cat"), ("pay-17".to_owned(), Some(0)));
+
+    shop.printed(&["cursor", "delete", "dlq.payments", "retry.payments"]);
+    let notice = ["group=payments", "topic=payments", "partition=0", "offset=0"]
+        .map(|one| format!("__dlq.errors.{one}"));
+    let forged: Vec<&str> = notice.iter().flat_map(|header| ["-H", header]).chain(["dlq.payments"]).collect();
+    shop.send_with(&forged, b"pay-17\n");
+
+    assert_eq!(cluster.json(&["group", "retry", "payments"])["retried"], 0);
+    assert_eq!(work("cat"), (String::new(), Some(0)));
+}

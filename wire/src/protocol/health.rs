@@ -212,6 +212,10 @@ finding_kinds! {
     TaskStalled = "task_stalled",
     /// Removal by age pauses, because the clocks have jumped or no majority of them agrees.
     TimeInDoubt = "time_in_doubt",
+    /// Work queues have dead letters that nobody has retried or discarded.
+    DeadLetters = "dead_letters",
+    /// Work queues have lost unfinished records within the last 24 hours.
+    JobsRemoved = "jobs_removed",
 }
 
 /// One thing that is wrong.

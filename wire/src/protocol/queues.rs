@@ -10,6 +10,12 @@ use crate::ids::{Generation, GroupId, LogId, Offset, QueueId, TimestampMs};
 
 /// Most records that one request takes or retries, and most ranges that it acknowledges in one log.
 pub const QUEUE_RECORDS_PER_REQUEST_MAX: usize = 65_536;
+/// Most dead letters that one request lists, retries or discards.
+pub const DEAD_LETTERS_PER_REQUEST_MAX: usize = 2_048;
+/// Most bytes of [`FailureReport::message`].
+pub const FAILURE_MESSAGE_BYTES_MAX: usize = 255;
+/// Most bytes of [`FailureReport::output`].
+pub const FAILURE_OUTPUT_BYTES_MAX: usize = 1_024;
 
 /// A request about work queues. `group` is the name of a share group. Add new variants at the end only, because their
 /// order is the encoding.
@@ -25,9 +31,9 @@ pub enum QueueRequest {
     Subscribe { group: String, channel: String, starts: Vec<(LogId, Offset)> },
     /// Locks records in the logs that the answering node leads, and returns them.
     Take(TakeRequest),
-    /// Acknowledges records of one log that `holder` has locked: all or none. The log's leader answers once a quorum
-    /// has the change.
-    Acknowledge { group: String, log: LogId, holder: u64, acknowledgements: Vec<Acknowledgement> },
+    /// Acknowledges records of one log: all or none. Its leader answers once a quorum has the change. The records that
+    /// are given up by it have the `report` in their dead letters.
+    Acknowledge { group: String, records: Acknowledgements, report: Option<FailureReport> },
     /// Returns the groups that the client may see. Any node answers.
     List,
     /// Describes one group with its queues. Its coordinator answers.
@@ -35,16 +41,98 @@ pub enum QueueRequest {
     /// Lets queues begin again at these offsets. Fails while the group has members, or locked or dead records in
     /// these logs. Its coordinator answers.
     Reset { group: String, starts: Vec<(LogId, Offset)> },
-    /// Puts finished records back into their queue, with no failures. The log's leader answers.
-    Retry { group: String, log: LogId, offsets: Vec<Offset> },
+    /// Retries or discards the dead letters with these offsets. Other offsets stay as they are. The log's leader answers.
+    Settle { group: String, log: LogId, offsets: Vec<Offset>, action: DeadLetterAction },
     /// Deletes the queues of one channel, or with `None` the whole group. Fails as `Reset` does. A missing group is
     /// not an error. Its coordinator answers.
     Delete { group: String, channel: Option<String> },
     /// The part of a coordinator's work that the leader of the raft group `stored_by` does.
     Manage { queue: QueueId, stored_by: GroupId, step: QueueStep },
-    /// As [`Request::Cursors`](super::Request::Cursors) for one name, but with the position as it was set. If that is
-    /// below the log start, a retry has missed dead letters.
-    StoredCursor { log: LogId, name: String },
+    /// Lists up to `count` dead letters of one queue, from an offset on. Only an empty list shows the end. With
+    /// `with_reports`, the node reads the letters, if the client may. The log's leader answers.
+    DeadLetters { group: String, log: LogId, from: Offset, count: u32, with_reports: bool },
+    /// Replaces a queue by the encoded one in the payload, unless somebody has used it. Needs `alter` on the cluster. The
+    /// log's leader answers.
+    Restore { group: String, log: LogId },
+    /// Between nodes: appends the batch of dead letters in the payload. With `frees_space`, retention waits for it, so
+    /// full disks take a few. With `exceeds_limit`, `max.message.bytes` does not apply.
+    WriteLetters { log: LogId, frees_space: bool, exceeds_limit: bool },
+    /// Between nodes: reads the first of these letters, or without `with_records` only their notices.
+    ReadLetters { log: LogId, offsets: Vec<Offset>, with_records: bool },
+}
+
+/// What a worker says about the records that one take has locked in one log.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Acknowledgements {
+    /// The log.
+    pub log: LogId,
+    /// The token of the take.
+    pub holder: u64,
+    /// They must not overlap.
+    pub ranges: Vec<Acknowledgement>,
+}
+
+/// What a worker knows about a failure.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct FailureReport {
+    /// Why the job has failed. Nodes keep the first [`FAILURE_MESSAGE_BYTES_MAX`] bytes.
+    pub message: String,
+    /// The exit code of its process.
+    pub exit_code: Option<i32>,
+    /// Its error output. Nodes keep the last [`FAILURE_OUTPUT_BYTES_MAX`] bytes.
+    pub output: String,
+}
+
+crate::encode_struct!(FailureReport {
+    message: text FAILURE_MESSAGE_BYTES_MAX,
+    exit_code,
+    output: text FAILURE_OUTPUT_BYTES_MAX,
+});
+
+impl FailureReport {
+    /// The part that nodes keep.
+    #[must_use]
+    pub fn shortened(mut self) -> Self {
+        self.message.truncate(self.message.floor_char_boundary(FAILURE_MESSAGE_BYTES_MAX));
+        let surplus = self.output.len().saturating_sub(FAILURE_OUTPUT_BYTES_MAX);
+        self.output.drain(..self.output.ceil_char_boundary(surplus));
+        self
+    }
+}
+
+/// What an operator does with dead letters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum DeadLetterAction {
+    /// The queue delivers their records again, with no deliveries and failures.
+    Retry,
+    /// The queue forgets them. The dead-letter channel stays as it is.
+    Discard,
+}
+
+/// The result of [`QueueRequest::Settle`]. An offset in neither list was no dead letter.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Settled {
+    /// These were retried or discarded.
+    pub done: Vec<Offset>,
+    /// Neither the log nor a letter has their records any more. They now count as removed.
+    pub gone: Vec<Offset>,
+}
+
+/// A record that was given up, and that nobody has retried or discarded.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct DeadLetterInfo {
+    /// The offset of the record.
+    pub offset: Offset,
+    /// How often it was delivered.
+    pub deliveries: u32,
+    /// How the last delivery has failed, for people.
+    pub reason: String,
+    /// Its letter in the dead-letter channel. `None` if the group has no such channel, or the letter is not written yet.
+    pub letter: Option<(LogId, Offset)>,
+    /// When the letter was written. `None` if it was not read.
+    pub written_at: Option<TimestampMs>,
+    /// What the worker has reported. `None` if it has reported nothing, or if the letter was not read.
+    pub report: Option<FailureReport>,
 }
 
 /// The parameters of [`QueueRequest::Take`].
@@ -60,6 +148,8 @@ pub struct TakeRequest {
     pub bytes_max: u32,
     /// Longest wait for a record, in milliseconds.
     pub wait_ms: u32,
+    /// Acknowledgements for at most 64 logs that the node leads. Each shares one raft entry with the new locks in its log.
+    pub acknowledgements: Vec<Acknowledgements>,
 }
 
 /// What [`QueueRequest::Manage`] does in at most 4,096 logs.
@@ -120,10 +210,16 @@ pub enum QueueAnswer {
     Listed(Vec<ShareGroupSummary>),
     /// To `Describe`. `None` if there is no such group.
     Described(Option<Box<ShareGroupInfo>>),
-    /// To `Retry`: the offsets that the log no longer has. All others are in the queue.
-    Retried(Vec<Offset>),
+    /// To `Settle`.
+    Settled(Settled),
     /// To [`QueueStep::Describe`].
     States(Vec<QueueInfo>),
+    /// To `DeadLetters`, by offset.
+    DeadLetters(Vec<DeadLetterInfo>),
+    /// To `Restore`: whether the queue was replaced.
+    Restored(bool),
+    /// To `ReadLetters`: a batch for each of the first offsets, or `None` if the log no longer has that letter.
+    Letters(Vec<Option<Vec<u8>>>),
 }
 
 /// The records that one request has locked.
@@ -135,8 +231,10 @@ pub struct Taken {
     pub lock_ms: u32,
     /// Whether the node has a record for the group. It matters only if `logs` is empty.
     pub has_work: bool,
-    /// Whether this is one record that may have killed a worker. Run nothing else beside it.
-    pub is_suspect: bool,
+    /// Set if one of the records may have killed a worker. Run at most so many jobs at once while they run.
+    pub jobs_max: Option<u32>,
+    /// Whether a quorum has all acknowledgements of the request. If not, send them again by themselves.
+    pub is_acknowledged: bool,
     /// The records, by log.
     pub logs: Vec<TakenLog>,
 }
@@ -205,10 +303,18 @@ pub struct QueueInfo {
     pub delayed: u64,
     /// They are given up, and their dead letters are not written yet.
     pub dead: u64,
-    /// So many were given up and are finished, since the queue was opened or reset.
+    /// They are given up and finished, and an operator can retry or discard them.
+    pub dead_letters: u64,
+    /// So many were accepted since the queue was opened or reset.
+    pub accepted: u64,
+    /// So often a record was given up since then.
     pub given_up: u64,
-    /// So many unfinished ones were removed by retention, a trim or compaction since then.
+    /// So many dead letters were discarded since then.
+    pub discarded: u64,
+    /// At most so many unfinished ones were removed by retention, a trim or compaction since then.
     pub removed: u64,
+    /// When the last of them was removed.
+    pub removed_at: Option<TimestampMs>,
     /// The append time of the record at `start`, or of the oldest one on the nodes. `None` if all are finished, or if
     /// it cannot be read.
     pub oldest: Option<TimestampMs>,
@@ -241,21 +347,26 @@ impl QueueRequest {
             Self::List => "ListShareGroups",
             Self::Describe { .. } => "DescribeShareGroup",
             Self::Reset { .. } => "ResetQueues",
-            Self::Retry { .. } => "RetryRecords",
+            Self::Settle { .. } => "SettleDeadLetters",
             Self::Delete { .. } => "DeleteShareGroup",
             Self::Manage { .. } => "ManageQueues",
-            Self::StoredCursor { .. } => "StoredCursor",
+            Self::DeadLetters { .. } => "ListDeadLetters",
+            Self::Restore { .. } => "RestoreQueue",
+            Self::WriteLetters { .. } => "WriteLetters",
+            Self::ReadLetters { .. } => "ReadLetters",
         }
     }
 
-    /// Whether the request changes a group or a queue. A lost `Take` does not count: its locks expire.
+    /// Whether the request changes a group or a queue. A lost `Take` does not count: its locks expire, and its
+    /// acknowledgements can be repeated.
     #[must_use]
     pub const fn has_side_effects(&self) -> bool {
         !matches!(
             self,
             Self::Take(_)
                 | Self::List
-                | Self::StoredCursor { .. }
+                | Self::DeadLetters { .. }
+                | Self::ReadLetters { .. }
                 | Self::Describe { .. }
                 | Self::Manage { step: QueueStep::Describe(_), .. }
         )

@@ -305,7 +305,7 @@ impl Request {
             Self::CreateChannels { .. } | Self::DeleteChannel { .. } | Self::ConfigureChannel { .. }
         );
         // A second retry would bring back the records that workers have accepted since the first.
-        !changes_channel && !matches!(self, Self::Produce { .. } | Self::Queues(QueueRequest::Retry { .. }))
+        !changes_channel && !matches!(self, Self::Produce { .. } | Self::Queues(QueueRequest::Settle { .. }))
     }
 
     /// Whether the request or its answer may contain generations, which are valid in one cluster only.
@@ -339,6 +339,13 @@ impl Request {
     /// Whether the request needs a payload. All other requests must have none.
     #[must_use]
     pub const fn takes_payload(&self) -> bool {
-        matches!(self, Self::Produce { .. } | Self::Copy { .. } | Self::Import { .. } | Self::Echo { .. })
+        matches!(
+            self,
+            Self::Produce { .. }
+                | Self::Copy { .. }
+                | Self::Import { .. }
+                | Self::Echo { .. }
+                | Self::Queues(QueueRequest::Restore { .. } | QueueRequest::WriteLetters { .. })
+        )
     }
 }

@@ -344,8 +344,10 @@ pub struct QueueTotals {
     pub waiting: u64,
     pub delayed: u64,
     pub dead: u64,
+    pub dead_letters: u64,
     pub given_up: u64,
     pub removed: u64,
+    pub removed_at: Option<TimestampMs>,
     /// Age of the oldest unfinished record, by its append time; 0 if there is none.
     pub oldest_seconds: Option<u64>,
     /// Time since any of the queues has delivered a record, or was opened.

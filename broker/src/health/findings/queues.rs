@@ -1,19 +1,24 @@
-//! Findings about work queues that the nodes cannot serve as their groups ask.
+//! Findings about work queues that the nodes cannot serve as their groups ask, and about jobs that no worker has finished.
 //!
 //! A queue that only lacks workers is no finding. The verdict decides whether a node may be restarted, and one
 //! abandoned group must not prevent that for good. The doctor and an alert rule report such a queue.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::entry::events::quoted;
-use tidelog_wire::ids::LogId;
+use tidelog_wire::ids::{LogId, QueueId};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{Finding, FindingKind, Level, NextStep, StuckCause, StuckQueues};
+use tidelog_wire::protocol::{Finding, FindingKind, Level, NextStep, QueueTotals, StuckCause, StuckQueues};
 
-use super::draft::{LISTED_MAX, NOTICE, counted, finding, named, person, run};
+use super::draft::{LISTED_MAX, NOTICE, counted, duration, finding, named, person, run};
+use crate::Broker;
 use crate::health::survey::Survey;
 use crate::queues::DEAD_LETTERS;
+
+/// How long removed jobs are a finding.
+const REMOVAL_SHOWN_SECONDS: u64 = 24 * 3_600;
 
 /// Why queues are a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,13 +38,108 @@ struct Troubled<'a> {
     stuck: &'a StuckQueues,
 }
 
+/// A number of records in the queues of one subscription.
+struct Counted<'a> {
+    group: &'a str,
+    channel: &'a str,
+    records: u64,
+    totals: &'a QueueTotals,
+}
+
 pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
+    let mut found = stuck(survey);
+    found.extend(dead_letters(survey));
+    found.extend(jobs_removed(survey));
+    found
+}
+
+/// The share group and the channel of a subscription.
+fn names<'a>(survey: &Survey<'a>, queue: QueueId) -> Option<(&'a str, &'a str)> {
+    let (group, stored) = survey.catalogue.share_groups().owner(queue)?;
+    Some((group, stored.channels.iter().find(|(_, subscription)| subscription.queue == queue)?.0))
+}
+
+/// The subscriptions that have such `records`, the one with the most first.
+fn having<'a>(survey: &'a Survey<'_>, records: impl Fn(&QueueTotals) -> u64) -> Vec<Counted<'a>> {
+    let all = survey.queues.iter().filter(|(_, totals)| records(totals) > 0).filter_map(|(queue, totals)| {
+        let (group, channel) = names(survey, *queue)?;
+        Some(Counted { group, channel, records: records(totals), totals })
+    });
+    let mut all: Vec<_> = all.collect();
+    all.sort_by_key(|one| Reverse(one.records));
+    all
+}
+
+/// The subject of a summary with its verb, and the sum of the records.
+fn summed(all: &[Counted<'_>]) -> (String, u64) {
+    let groups = Vec::from_iter(all.iter().map(|one| one.group).collect::<BTreeSet<_>>());
+    let subject = match groups[..] {
+        [only] => format!("share group {} has", quoted(only)),
+        _ => format!("{} share groups have", groups.len()),
+    };
+    (subject, all.iter().map(|one| one.records).fold(0, u64::saturating_add))
+}
+
+fn dead_letters(survey: &Survey<'_>) -> Option<Finding> {
+    let all = having(survey, |totals| totals.dead.saturating_add(totals.dead_letters));
+    // Clients choose the names of groups. Only a name that a channel could have is safe in a shell.
+    let name =
+        Some(all.first()?.group).filter(|name| Broker::is_channel_name(name) && !name.starts_with('-'));
+    let (name, (subject, sum)) = (name.unwrap_or("NAME"), summed(&all));
+    let next = person(format!(
+        "See why the jobs have failed with `tidelog group dead-letters {name}`, and remove the cause. Only then run `tidelog \
+         group retry {name}`. If nobody needs the jobs, run `tidelog group discard {name} --all`."
+    ));
+    let risk = "These jobs do not run until somebody retries them. A retry needs the record, or its copy in the dead-letter \
+                channel. Retention may remove both.";
+    let evidence = |Counted { group, channel, records, .. }: &Counted<'_>| {
+        format!("share group {}: {} of {channel}", quoted(group), counted(*records, "dead letter"))
+    };
+    let summary = format!("{subject} {}", counted(sum, "dead letter"));
+    Some(Finding {
+        evidence: all.iter().take(LISTED_MAX).map(evidence).collect(),
+        ..finding(FindingKind::DeadLetters, NOTICE, summary, risk, next)
+    })
+}
+
+fn jobs_removed(survey: &Survey<'_>) -> Option<Finding> {
+    let age = |totals: &QueueTotals| {
+        let ms = survey.stamp.get().saturating_sub(totals.removed_at?.get());
+        Some(u64::try_from(ms / 1_000).unwrap_or(0))
+    };
+    let all = having(survey, |totals| match age(totals) {
+        Some(..REMOVAL_SHOWN_SECONDS) => totals.removed,
+        _ => 0,
+    });
+    let (subject, sum) = summed(&all);
+    let next = person(
+        "Produce these jobs again if you need them. Then add workers, keep the records longer, or set `retention.finished` \
+         in place of the other limits. This notice ends 24 hours after the last removal.",
+    );
+    let risk = "Retention, a trim or compaction has removed these records before a worker had finished them. They do not run.";
+    let evidence = |Counted { group, channel, records, totals }: &Counted<'_>| {
+        format!(
+            "share group {}: up to {} of {channel} since its start or its last reset; the last one was counted {} ago",
+            quoted(group),
+            counted(*records, "record"),
+            duration(age(totals).unwrap_or(0))
+        )
+    };
+    let summary = format!("{subject} lost {}", counted(sum, "job"));
+    (sum > 0).then(|| Finding {
+        evidence: all.iter().take(LISTED_MAX).map(evidence).collect(),
+        ..finding(FindingKind::JobsRemoved, NOTICE, summary, risk, next)
+    })
+}
+
+fn stuck(survey: &Survey<'_>) -> Vec<Finding> {
     let live = |name: &str| survey.catalogue.channel(name).filter(|channel| channel.is_live());
     let mut troubled: BTreeMap<Trouble, Vec<Troubled<'_>>> = BTreeMap::new();
     for (queue, totals) in &survey.queues {
-        let Some((group, stored)) = survey.catalogue.share_groups().owner(*queue) else { continue };
-        let subscribed = stored.channels.iter().find(|(_, subscription)| subscription.queue == *queue);
-        let Some(channel) = subscribed.and_then(|(name, _)| live(name)) else { continue };
+        let Some((group, channel)) = names(survey, *queue) else { continue };
+        let Some((stored, channel)) = survey.catalogue.share_groups().get(group).zip(live(channel)) else {
+            continue;
+        };
         let target = stored.settings.get(DEAD_LETTERS).map(String::as_str);
         let missing = target.filter(|name| !name.is_empty() && live(name).is_none());
         for stuck in &totals.stuck {

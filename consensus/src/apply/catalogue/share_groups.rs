@@ -19,6 +19,7 @@ use tidelog_wire::ids::QueueId;
 
 use super::Catalogue;
 use super::channel::check_name;
+use crate::entry::Owner;
 use crate::entry::queues::{SHARE_SETTINGS_MAX, ShareChange};
 use crate::outcome::{Outcome, QueueRefusal, Refusal};
 
@@ -29,13 +30,15 @@ pub const SUBSCRIPTIONS_MAX: usize = 65_536;
 /// Most subscriptions of one group.
 pub const GROUP_SUBSCRIPTIONS_MAX: usize = 4096;
 
-/// One share group. Without subscriptions, its name is still free for a consumer group.
+/// One share group. Before its first subscription, its name is still free for a consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShareGroup {
     /// The settings that somebody has set. Only the broker knows their meaning.
     pub settings: BTreeMap<String, String>,
     /// Its subscriptions, by channel name.
     pub channels: BTreeMap<String, Subscription>,
+    /// Whether it has ever had a subscription. It then exists until it is deleted.
+    pub has_subscribed: bool,
 }
 
 /// The subscription of a share group to a channel name.
@@ -45,11 +48,13 @@ pub struct Subscription {
     pub queue: QueueId,
     /// Whether workers may use them.
     pub is_active: bool,
+    /// Whose share of each raft group its queues use.
+    pub tenant: Owner,
 }
 
 encode_struct! {
-    ShareGroup { settings: map SHARE_SETTINGS_MAX, channels: map GROUP_SUBSCRIPTIONS_MAX }
-    Subscription { queue, is_active }
+    ShareGroup { settings: map SHARE_SETTINGS_MAX, channels: map GROUP_SUBSCRIPTIONS_MAX, has_subscribed }
+    Subscription { queue, is_active, tenant }
 }
 
 /// All share groups of a cluster.
@@ -75,10 +80,10 @@ impl ShareGroups {
         self.groups.iter().map(|(name, group)| (name.as_str(), group))
     }
 
-    /// Whether a group with this name has a subscription. No consumer group can have the name then.
+    /// Whether a group with this name has, or has had, a subscription. No consumer group can have the name then.
     #[must_use]
-    pub fn has_queues(&self, name: &str) -> bool {
-        self.get(name).is_some_and(|group| !group.channels.is_empty())
+    pub fn has_subscribed(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|group| group.has_subscribed)
     }
 
     /// The group that has this subscription, with its name.
@@ -86,6 +91,12 @@ impl ShareGroups {
     pub fn owner(&self, queue: QueueId) -> Option<(&str, &Arc<ShareGroup>)> {
         let name = self.owners.get(&queue)?;
         Some((name, self.get(name)?))
+    }
+
+    /// The tenant of the queues for a channel name in the group that has this subscription.
+    #[must_use]
+    pub fn tenant(&self, queue: QueueId, channel: &str) -> Option<Owner> {
+        Some(self.owner(queue)?.1.channels.get(channel)?.tenant)
     }
 
     /// The subscriptions to a channel name, active or not.
@@ -100,7 +111,7 @@ impl ShareGroups {
         self.owners.size()
     }
 
-    /// Replaces a group. One without settings and subscriptions does not exist.
+    /// Replaces a group. One that has neither settings nor a past subscription does not exist.
     fn put(&mut self, name: &str, group: ShareGroup) {
         let before = self.groups.get(name).cloned().unwrap_or_default();
         for (channel, old) in
@@ -173,8 +184,8 @@ impl Catalogue {
                     return Err(QueueRefusal::TooManyGroups.into());
                 }
             }
-            ShareChange::Subscribe { channel } if group.channels.contains_key(&channel) => {}
-            ShareChange::Subscribe { channel } => {
+            ShareChange::Subscribe { channel, .. } if group.channels.contains_key(&channel) => {}
+            ShareChange::Subscribe { channel, tenant } => {
                 check_name(&channel).map_err(|reason| Refusal::InvalidName { reason })?;
                 let is_full = is_full || self.share_groups.subscriptions() >= SUBSCRIPTIONS_MAX;
                 if is_full || group.channels.len() >= GROUP_SUBSCRIPTIONS_MAX {
@@ -182,7 +193,8 @@ impl Catalogue {
                 }
                 let queue = QueueId(self.next_producer.get().unsigned_abs());
                 self.mint_producer()?;
-                group.channels.insert(channel, Subscription { queue, is_active: false });
+                group.channels.insert(channel, Subscription { queue, is_active: false, tenant });
+                group.has_subscribed = true;
             }
             ShareChange::Activate { channel, queue } => {
                 if let Some(found) = group.channels.get_mut(&channel).filter(|found| found.queue == queue) {
@@ -193,7 +205,7 @@ impl Catalogue {
                 queues.sort_unstable();
                 group.channels.retain(|_, subscription| queues.binary_search(&subscription.queue).is_err());
                 if with_group && group.channels.is_empty() {
-                    group.settings.clear();
+                    group = ShareGroup::default();
                 }
             }
         }
@@ -211,7 +223,7 @@ mod tests {
     #[test]
     fn a_new_subscription_never_gets_the_queues_of_a_deleted_one() {
         let mut catalogue = Catalogue::genesis(&[GroupId(1)], &[NodeId(0)]);
-        let subscribe = || ShareChange::Subscribe { channel: "jobs".to_owned() };
+        let subscribe = || ShareChange::Subscribe { channel: "jobs".to_owned(), tenant: Owner(9) };
         let activate = |queue| ShareChange::Activate { channel: "jobs".to_owned(), queue };
         let delete = || ShareChange::Delete { queues: vec![QueueId(1)], with_group: true };
         // The last three are late repetitions.

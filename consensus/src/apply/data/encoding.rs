@@ -11,7 +11,7 @@ use super::consumers::{ConsumerState, offsets_max};
 use super::marks::Marks;
 use super::participant::Participant;
 use super::producers::OwnedProducers;
-use super::queues::Queues;
+use super::queues::{Queue, Queues};
 use super::transaction_state::TransactionState;
 use crate::apply::catalogue::encoding::STATE_VERSION;
 use crate::apply::recent_ends::RecentEnds;
@@ -45,8 +45,8 @@ pub struct Positions {
     pub holds: BTreeSet<u64>,
     /// Whether the group is the home of a transactional id, or has taken part in a transaction.
     pub has_transactions: bool,
-    /// The first unfinished offset of each work queue.
-    pub queues: BTreeMap<QueueKey, Offset>,
+    /// The work queues.
+    pub queues: BTreeMap<QueueKey, Queue>,
 }
 
 impl Positions {
@@ -57,7 +57,7 @@ impl Positions {
     pub fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         DataState::decode(state).map(|state| {
             let DataState { marks, consumers, ends, transactions, in_logs, queues, .. } = state;
-            let queues = queues.all().iter().map(|(key, queue)| (*key, queue.start())).collect();
+            let queues = queues.all().clone();
             let TransactionState { home, participant } = transactions;
             let has_transactions = !home.ids().is_empty() || participant != Participant::default();
             let closed_ends = ends.iter().flat_map(|(&generation, ends)| {

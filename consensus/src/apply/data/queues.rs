@@ -1,10 +1,14 @@
-//! The work queues of a data group's logs.
+//! The work queues of a data group's logs, and the limits that they share.
 //!
-//! A queue is a position with holes: the first offset that it has not reached, and the unfinished records below that.
-//! Finished records cost nothing. The leader decides every change. Apply reads no record, setting or clock, and checks
-//! only that the change was decided for the current state and keeps the limits.
+//! The leader decides every change. Apply reads no record, setting or clock, and checks only that the change was decided for
+//! the current state and keeps the limits.
+//!
+//! A leader lets a tenant use half of what the others leave. Its queues decide at the same time, so together they could take
+//! more. Apply refuses growth beyond three quarters.
 //!
 //! Not here: the decisions (`tidelog-broker`), and which queues should exist ([`crate::apply::catalogue`]).
+
+mod queue;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -12,201 +16,51 @@ use std::sync::{Arc, PoisonError, RwLock};
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{LogId, Offset, ProducerId, QueueId, RaftIndex, TimestampMs};
 
-use crate::entry::queues::{
-    CHANGED_MAX, Outbox, Progress, QueueChange, QueueCommand, QueueKey, RecordState, SPANS_MAX, Span,
-    UNFINISHED_MAX, Unfinished,
-};
+use crate::entry::Owner;
+use crate::entry::queues::{Opening, QueueChange, QueueCommand, QueueKey};
 use crate::outcome::{Outcome, QueueRefusal};
+use queue::EMPTY_WEIGHT;
+pub use queue::{Queue, REPORT_WEIGHT, RecordCounts, Weight};
 
-/// The limit of [`Queues::weight`]. A unit needs about 64 bytes of memory and 24 in a checkpoint.
+/// The limit for each part of the [`Weight`] of a raft group. A unit needs about 100 bytes of memory and 35 in a checkpoint.
 pub const QUEUE_WEIGHT_MAX: usize = 1 << 20;
-/// The weight of an empty queue.
-const EMPTY_WEIGHT: usize = 4;
 /// No subscription opens more queues in one raft group. Those of later logs may be as many again. So half of the weight
 /// remains for records.
 const OPENED_MAX: usize = QUEUE_WEIGHT_MAX / EMPTY_WEIGHT / 4;
-
-/// The state of one queue.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Queue {
-    /// The entry that changed it last. 0 if it is not stored.
-    pub revision: RaftIndex,
-    /// Its position.
-    pub progress: Progress,
-    /// Where its delayed records are, by first offset.
-    pub spans: BTreeMap<Offset, Span>,
-    /// Its producer of dead letters, once it has had one.
-    pub outbox: Option<Outbox>,
-    records: BTreeMap<Offset, Unfinished>,
-    /// Derived from `records`.
-    counts: RecordCounts,
-}
-
-/// Numbers of a queue's unfinished records.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RecordCounts {
-    /// Those that a worker has.
-    pub locked: usize,
-    /// Those that wait for their dead letter.
-    pub dead: usize,
-    /// Those that wait to be delivered alone.
-    pub suspects: usize,
-}
-
-impl RecordCounts {
-    const fn of(&mut self, record: Unfinished) -> Option<&mut usize> {
-        match record.state {
-            RecordState::Locked(_) => Some(&mut self.locked),
-            RecordState::Dead(_) => Some(&mut self.dead),
-            RecordState::Waiting(_) if record.is_suspect => Some(&mut self.suspects),
-            RecordState::Waiting(_) => None,
-        }
-    }
-}
-
-impl Queue {
-    /// A queue that begins at `start`, and is not stored.
-    #[must_use]
-    pub fn at(start: Offset, time: TimestampMs) -> Self {
-        Self {
-            revision: RaftIndex::ZERO,
-            progress: Progress::at(start, time),
-            spans: BTreeMap::new(),
-            outbox: None,
-            records: BTreeMap::new(),
-            counts: RecordCounts::default(),
-        }
-    }
-
-    /// Its unfinished records, without the delayed ones.
-    #[must_use]
-    pub const fn records(&self) -> &BTreeMap<Offset, Unfinished> {
-        &self.records
-    }
-
-    /// How many of them are in each state.
-    #[must_use]
-    pub const fn counts(&self) -> RecordCounts {
-        self.counts
-    }
-
-    /// No record below this offset is unfinished.
-    #[must_use]
-    pub fn start(&self) -> Offset {
-        let firsts = self.records.keys().next().into_iter().chain(self.spans.keys().next());
-        firsts.copied().fold(self.progress.next, Offset::min)
-    }
-
-    /// Changes a record, or with `None` finishes it. Returns its earlier state.
-    pub fn set(&mut self, offset: Offset, record: Option<Unfinished>) -> Option<Unfinished> {
-        let before = match record {
-            Some(record) => self.records.insert(offset, record),
-            None => self.records.remove(&offset),
-        };
-        if let Some(count) = before.and_then(|before| self.counts.of(before)) {
-            *count -= 1;
-        }
-        if let Some(count) = record.and_then(|record| self.counts.of(record)) {
-            *count += 1;
-        }
-        before
-    }
-
-    /// Its part of [`QUEUE_WEIGHT_MAX`].
-    #[must_use]
-    pub fn weight(&self) -> usize {
-        EMPTY_WEIGHT + self.records.len() + self.spans.len()
-    }
-
-    /// The weight after `change`. `None` if it breaks a rule of a queue whose log ends at `end`.
-    fn weight_after(&self, change: &QueueChange, end: Offset) -> Option<usize> {
-        let (next, mut records, mut changed, mut from) =
-            (change.progress.next, self.records.len(), 0, Offset::ZERO);
-        for (range, record) in &change.records {
-            if range.start < from || range.is_empty() || range.end > next {
-                return None;
-            }
-            let count = usize::try_from(range.end.get() - range.start.get()).ok()?;
-            changed = count.checked_add(changed).filter(|changed| *changed <= CHANGED_MAX)?;
-            records = records + record.map_or(0, |_| count) - self.records.range(range.clone()).count();
-            from = range.end;
-        }
-        let mut spans = self.spans.len();
-        for (start, span) in &change.spans {
-            spans = spans + usize::from(span.is_some()) - usize::from(self.spans.contains_key(start));
-        }
-        let is_valid =
-            (self.progress.next..=end).contains(&next) && change.progress.mark >= self.progress.mark;
-        (is_valid && records <= UNFINISHED_MAX && spans <= SPANS_MAX)
-            .then_some(EMPTY_WEIGHT + records + spans)
-    }
-
-    fn change(&mut self, at: RaftIndex, change: QueueChange) {
-        (self.revision, self.progress) = (at, change.progress);
-        for (range, record) in change.records {
-            for offset in range.start.get()..range.end.get() {
-                self.set(Offset(offset), record);
-            }
-        }
-        for (start, span) in change.spans {
-            match span {
-                Some(span) => self.spans.insert(start, span),
-                None => self.spans.remove(&start),
-            };
-        }
-        self.outbox = change.outbox.or(self.outbox.take());
-    }
-}
-
-impl Field for Queue {
-    fn write(&self, out: &mut FieldWriter) {
-        out.put(&self.revision).put(&self.progress).map(&self.spans, SPANS_MAX).put(&self.outbox);
-        #[cfg(feature = "defects")]
-        if crate::defects::plays(crate::defects::Defect::CheckpointWithoutWaiting) {
-            let mut records = self.records.clone();
-            records.retain(|_, record| !matches!(record.state, RecordState::Waiting(_)));
-            out.map(&records, UNFINISHED_MAX);
-            return;
-        }
-        out.map(&self.records, UNFINISHED_MAX);
-    }
-
-    fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
-        let mut queue = Self::at(Offset::ZERO, TimestampMs::ZERO);
-        (queue.revision, queue.progress) = (from.get("revision")?, from.get("progress")?);
-        (queue.spans, queue.outbox) = (from.map("spans", SPANS_MAX)?, from.get("outbox")?);
-        for (offset, record) in from.map("records", UNFINISHED_MAX)? {
-            if offset >= queue.progress.next {
-                return Err(MalformedField {
-                    field: "records",
-                    problem: "an offset that the queue has not reached",
-                });
-            }
-            queue.set(offset, Some(record));
-        }
-        Ok(queue)
-    }
-}
 
 /// All queues of one raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Queues {
     all: BTreeMap<QueueKey, Queue>,
     /// Derived from `all`.
-    weight: usize,
+    weight: Weight,
+    /// The same for each tenant with a queue.
+    tenants: BTreeMap<Owner, Weight>,
 }
 
 impl Queues {
+    fn of(all: BTreeMap<QueueKey, Queue>) -> Self {
+        let mut queues = Self::default();
+        all.into_iter().for_each(|(key, queue)| queues.put(key, Some(queue)));
+        queues
+    }
+
     /// The queues.
     #[must_use]
     pub const fn all(&self) -> &BTreeMap<QueueKey, Queue> {
         &self.all
     }
 
-    /// The sum of their weights: one for each unfinished record and each span, and four for each queue.
+    /// The sum of their weights.
     #[must_use]
-    pub const fn weight(&self) -> usize {
+    pub const fn weight(&self) -> Weight {
         self.weight
+    }
+
+    /// The part of a tenant in that sum.
+    #[must_use]
+    pub fn weight_of(&self, tenant: Owner) -> Weight {
+        self.tenants.get(&tenant).copied().unwrap_or_default()
     }
 
     /// Applies the command of the entry `at`. `end_of` returns the end of a log, if that is open.
@@ -219,11 +73,14 @@ impl Queues {
         let applied = match command {
             QueueCommand::Open { queue, starts, replaces, time } => {
                 // A log that is not open gets no queue. One that opens later begins at its first record.
-                let starts =
-                    starts.into_iter().filter_map(|(log, start)| Some((log, start.min(end_of(log)?))));
-                self.open((at, time), queue, starts.collect(), replaces)
+                let within = |(log, opening): (LogId, Opening)| {
+                    let end = opening.unseen.end.min(end_of(log)?);
+                    Some((log, Opening { unseen: opening.unseen.start.min(end)..end, ..opening }))
+                };
+                self.open((at, time), queue, starts.into_iter().filter_map(within).collect(), replaces)
             }
             QueueCommand::Change { key, change } => self.change(at, key, *change, end_of(key.log)),
+            QueueCommand::Restore { key, change } => self.restore(at, key, *change, end_of(key.log)),
             QueueCommand::Delete { keys } => {
                 keys.into_iter().for_each(|key| self.put(key, None));
                 Ok(())
@@ -236,24 +93,34 @@ impl Queues {
         &mut self,
         (at, time): (RaftIndex, TimestampMs),
         queue: QueueId,
-        starts: BTreeMap<LogId, Offset>,
+        starts: BTreeMap<LogId, Opening>,
         replaces: bool,
     ) -> Result<(), QueueRefusal> {
         let existing = || starts.keys().filter_map(|&log| self.all.get(&QueueKey { log, queue }));
-        if replaces && existing().any(|known| known.counts.locked + known.counts.dead > 0) {
+        if replaces && existing().any(|known| known.counts().locked + known.counts().dead > 0) {
             return Err(QueueRefusal::InUse);
         }
         let new = starts.len() - existing().count();
         if new > 0
-            && (self.all.len() + new > OPENED_MAX || self.weight + new * EMPTY_WEIGHT > QUEUE_WEIGHT_MAX)
+            && (self.all.len() + new > OPENED_MAX
+                || self.weight.unfinished + new * EMPTY_WEIGHT > QUEUE_WEIGHT_MAX)
         {
             return Err(QueueRefusal::Full);
         }
-        for (log, start) in starts {
+        for (log, Opening { unseen, compacted_to }) in starts {
             let key = QueueKey { log, queue };
-            if replaces || !self.all.contains_key(&key) {
-                self.put(key, Some(Queue { revision: at, ..Queue::at(start, time) }));
+            if !replaces && self.all.contains_key(&key) {
+                continue;
             }
+            let mut new = Queue::at(unseen.end, time);
+            (new.revision, new.progress.is_used) = (at, replaces);
+            (new.progress.unseen, new.progress.compacted_to) = ((unseen.start, unseen.end), compacted_to);
+            if let Some(old) = self.take(key) {
+                // The queue delivers the records of later dead letters again.
+                (new.dead_letters, new.progress.tenant) = (old.dead_letters, old.progress.tenant);
+                new.truncate(unseen.end);
+            }
+            self.put(key, Some(new));
         }
         Ok(())
     }
@@ -271,28 +138,72 @@ impl Queues {
         let is_current = is_current || crate::defects::plays(crate::defects::Defect::IgnoreRevision);
         let end = end.filter(|_| is_current).ok_or(QueueRefusal::Stale)?;
         let after = known.unwrap_or(&new).weight_after(&change, end).ok_or(QueueRefusal::Invalid)?;
-        let weight = self.weight - known.map_or(0, Queue::weight) + after;
-        if weight > QUEUE_WEIGHT_MAX || known.is_none() && self.all.len() >= 2 * OPENED_MAX {
-            return Err(QueueRefusal::Full);
-        }
-        self.weight = weight;
-        self.all.entry(key).or_insert(new).change(at, change);
+        self.admit(known, (change.progress.tenant, after))?;
+        let mut queue = self.take(key).unwrap_or(new);
+        queue.change(at, change);
+        self.put(key, Some(queue));
         Ok(())
     }
 
-    fn put(&mut self, key: QueueKey, queue: Option<Queue>) {
-        self.weight += queue.as_ref().map_or(0, Queue::weight);
-        let before = match queue {
-            Some(queue) => self.all.insert(key, queue),
-            None => self.all.remove(&key),
+    fn restore(
+        &mut self,
+        at: RaftIndex,
+        key: QueueKey,
+        change: QueueChange,
+        end: Option<Offset>,
+    ) -> Result<(), QueueRefusal> {
+        let (known, mut queue) = (self.all.get(&key), Queue::at(Offset::ZERO, TimestampMs::ZERO));
+        if known.is_some_and(|known| known.progress.is_used) {
+            return Err(QueueRefusal::InUse);
+        }
+        let after =
+            queue.weight_after(&change, end.ok_or(QueueRefusal::Stale)?).ok_or(QueueRefusal::Invalid)?;
+        self.admit(known, (change.progress.tenant, after))?;
+        queue.change(at, change);
+        self.put(key, Some(queue));
+        Ok(())
+    }
+
+    /// Checks that a queue, which is `known` if it is stored, may have this tenant and weight.
+    fn admit(&self, known: Option<&Queue>, (tenant, after): (Owner, Weight)) -> Result<(), QueueRefusal> {
+        let before = known.map_or_else(Weight::default, Queue::weight);
+        let counted = if known.is_some_and(|known| known.progress.tenant == tenant) {
+            before
+        } else {
+            Weight::default()
         };
-        self.weight -= before.as_ref().map_or(0, Queue::weight);
+        let own = self.weight_of(tenant) - counted + after;
+        let others = self.weight - before + after - own;
+        let fits = |part: fn(Weight) -> usize| {
+            part(after) <= part(before) || part(own) <= QUEUE_WEIGHT_MAX.saturating_sub(part(others)) / 4 * 3
+        };
+        let has_place = known.is_some() || self.all.len() < 2 * OPENED_MAX;
+        let is_admitted = has_place && fits(|weight| weight.unfinished) && fits(|weight| weight.dead_letters);
+        if is_admitted { Ok(()) } else { Err(QueueRefusal::Full) }
+    }
+
+    fn take(&mut self, key: QueueKey) -> Option<Queue> {
+        let queue = self.all.remove(&key)?;
+        let (tenant, weight) = (queue.progress.tenant, queue.weight());
+        let left = self.tenants.remove(&tenant).unwrap_or_default() - weight;
+        self.tenants.extend((left != Weight::default()).then_some((tenant, left)));
+        self.weight = self.weight - weight;
+        Some(queue)
+    }
+
+    fn put(&mut self, key: QueueKey, queue: Option<Queue>) {
+        self.take(key);
+        let Some(queue) = queue else { return };
+        let (tenant, weight) = (queue.progress.tenant, queue.weight());
+        self.tenants.insert(tenant, self.weight_of(tenant) + weight);
+        self.weight = self.weight + weight;
+        self.all.insert(key, queue);
     }
 
     /// Removes the queues of all logs for which `kept` is false.
     pub(in crate::apply) fn retain(&mut self, kept: impl Fn(LogId) -> bool) {
         self.all.retain(|key, _| kept(key.log));
-        self.weight = self.all.values().map(Queue::weight).sum();
+        *self = Self::of(std::mem::take(&mut self.all));
     }
 
     /// Continues after an unsafe recovery, which may have lost entries and the ends of logs.
@@ -301,14 +212,7 @@ impl Queues {
     /// their repetition. So the next batch gets a new producer. It may repeat letters, but hides none.
     pub(in crate::apply) fn continue_after_loss(&mut self, end_of: impl Fn(LogId) -> Option<Offset>) {
         for (key, queue) in &mut self.all {
-            let end = end_of(key.log).unwrap_or(queue.progress.next).min(queue.progress.next);
-            let lost: Vec<Offset> = queue.records.range(end..).map(|(offset, _)| *offset).collect();
-            for offset in lost {
-                queue.set(offset, None);
-            }
-            queue.progress.next = end;
-            queue.spans.retain(|start, _| *start < end);
-            queue.spans.values_mut().for_each(|span| span.end = span.end.min(end));
+            queue.truncate(end_of(key.log).unwrap_or(queue.progress.next));
             if let Some(outbox) = &mut queue.outbox {
                 (outbox.producer, outbox.offsets) = (ProducerId::ZERO, Vec::new());
             }
@@ -323,8 +227,7 @@ impl Field for Queues {
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        let all: BTreeMap<QueueKey, Queue> = from.map(field, QUEUE_WEIGHT_MAX / EMPTY_WEIGHT)?;
-        Ok(Self { weight: all.values().map(Queue::weight).sum(), all })
+        from.map(field, QUEUE_WEIGHT_MAX / EMPTY_WEIGHT).map(Self::of)
     }
 }
 
@@ -353,7 +256,7 @@ mod tests {
 
     use super::*;
     use crate::apply::data::encoding::DataState;
-    use crate::entry::queues::{Failure, Holder};
+    use crate::entry::queues::{DeadLetter, Failure, Holder, Outbox, Progress, RecordState, Unfinished};
 
     const KEY: QueueKey =
         QueueKey { log: LogId { generation: Generation(4), partition: Partition(1) }, queue: QueueId(6) };
@@ -365,22 +268,28 @@ mod tests {
         queues.apply(RaftIndex(index), command, |_| Some(Offset(100_000)))
     }
 
+    fn at(start: u64) -> Opening {
+        Opening { unseen: Offset(start)..Offset(start), compacted_to: Offset::ZERO }
+    }
+
     fn open(start: u64, replaces: bool) -> QueueCommand {
-        QueueCommand::Open { queue: KEY.queue, starts: vec![(KEY.log, Offset(start))], replaces, time: TIME }
+        QueueCommand::Open { queue: KEY.queue, starts: vec![(KEY.log, at(start))], replaces, time: TIME }
     }
 
     /// Gives the records below `next`, from `from` on, this state.
     fn change(revision: u64, (from, next): (u64, u64), state: Option<RecordState>) -> QueueCommand {
-        let record = state.map(|state| Unfinished { state, deliveries: 1, failures: 0, is_suspect: false });
+        let record = state.map(|state| Unfinished {
+            state,
+            deliveries: 1,
+            failures: 0,
+            is_suspect: false,
+            batch_max: None,
+            copy: None,
+        });
         let (progress, records) =
             (Progress::at(Offset(next), TIME), vec![(Offset(from)..Offset(next), record)]);
-        let change = QueueChange {
-            revision: RaftIndex(revision),
-            progress,
-            records,
-            spans: BTreeMap::new(),
-            outbox: None,
-        };
+        let nothing = Queue::at(Offset::ZERO, TIME).into_change();
+        let change = QueueChange { revision: RaftIndex(revision), progress, records, ..nothing };
         QueueCommand::Change { key: KEY, change: Box::new(change) }
     }
 
@@ -405,7 +314,7 @@ mod tests {
         apply(&mut queues, 3, open(50, false));
         assert_eq!(queues, before, "a repeated opening moves no queue");
         apply(&mut queues, 4, change(2, (10, 12), None));
-        assert_eq!((queues.all[&KEY].start(), queues.weight()), (Offset(12), EMPTY_WEIGHT));
+        assert_eq!((queues.all[&KEY].start(), queues.weight().unfinished), (Offset(12), EMPTY_WEIGHT));
     }
 
     /// Regression: a hundred subscriptions to a wide channel left no space for any record of any queue.
@@ -413,7 +322,7 @@ mod tests {
     fn empty_queues_leave_space_for_records() {
         let mut queues = Queues::default();
         let starts: Vec<_> =
-            (0..4096).map(|number| (LogId { partition: Partition(number), ..KEY.log }, Offset(0))).collect();
+            (0..4096).map(|number| (LogId { partition: Partition(number), ..KEY.log }, at(0))).collect();
         let open = |queue| QueueCommand::Open {
             queue: QueueId(queue),
             starts: starts.clone(),
@@ -421,7 +330,33 @@ mod tests {
             time: TIME,
         };
         assert!((0..100).any(|queue| apply(&mut queues, 1, open(queue)) == QueueRefusal::Full.into()));
-        assert_eq!(queues.weight(), QUEUE_WEIGHT_MAX / 4);
+        assert_eq!(queues.weight().unfinished, QUEUE_WEIGHT_MAX / 4);
+    }
+
+    /// The leader stops a tenant earlier, but its queues may grow at the same time.
+    #[test]
+    fn a_tenant_cannot_fill_the_raft_group() {
+        let mut queues = Queues::default();
+        let mut fill = |number, tenant| {
+            let QueueCommand::Change { mut change, .. } = change(0, (0, 60_000), Some(LOCKED)) else {
+                panic!()
+            };
+            change.progress.tenant = Owner(tenant);
+            let key = QueueKey { queue: QueueId(number), ..KEY };
+            apply(&mut queues, 1, QueueCommand::Change { key, change }) != QueueRefusal::Full.into()
+        };
+        assert_eq!((0..20).filter(|number| fill(*number, 1)).count(), 13);
+        assert!(fill(20, 2));
+    }
+
+    #[test]
+    fn a_reset_keeps_the_dead_letters_that_it_does_not_deliver_again() {
+        let dead = DeadLetter { deliveries: 1, failure: Failure::Rejected, letter: None, has_copy: false };
+        let mut queue = Queue::at(Offset(20), TIME);
+        queue.dead_letters = [(Offset(3), dead), (Offset(10), dead)].into();
+        let mut queues = Queues::of([(KEY, queue)].into());
+        apply(&mut queues, 1, open(10, true));
+        assert!(queues.all[&KEY].dead_letters.keys().eq([&Offset(3)]) && queues.all[&KEY].is_balanced());
     }
 
     fn with_dead_records() -> Queues {

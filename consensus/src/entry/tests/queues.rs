@@ -1,21 +1,42 @@
 //! The commands of work queues.
 
 use tidelog_wire::ids::{ProducerId, QueueId};
+use tidelog_wire::protocol::FailureReport;
 
 use super::*;
 use crate::entry::queues::*;
 
-pub(super) fn golden() -> Vec<Golden> {
-    let (queue, time) = (QueueId(6), TimestampMs(1_000));
-    let key = QueueKey { log: log(), queue };
-    let record = |state| Some(Unfinished { state, deliveries: 3, failures: 2, is_suspect: true });
-    let change = QueueChange {
+fn change(time: TimestampMs) -> QueueChange {
+    let record = |state| {
+        Some(Unfinished {
+            state,
+            deliveries: 3,
+            failures: 2,
+            is_suspect: true,
+            batch_max: Some(16),
+            copy: Some((log(), Offset(7))),
+        })
+    };
+    let dead = DeadLetter {
+        deliveries: 5,
+        failure: Failure::Released,
+        letter: Some((log(), Offset(8))),
+        has_copy: true,
+    };
+    let report = FailureReport { message: "m".to_owned(), exit_code: Some(65), output: "o".to_owned() };
+    QueueChange {
         revision: RaftIndex(40),
         progress: Progress {
             mark: (time, Offset(1)),
             wake: TimestampMs(2_000),
             given_up: 4,
             removed: 5,
+            removed_at: Some(time),
+            accepted: 6,
+            discarded: 7,
+            compacted_to: Offset(8),
+            tenant: Owner(9),
+            is_used: true,
             ..Progress::at(Offset(20), time)
         },
         records: vec![
@@ -35,8 +56,17 @@ pub(super) fn golden() -> Vec<Golden> {
             sequence: 9,
             offsets: vec![Offset(6)],
         }),
-    };
-    let open = QueueCommand::Open { queue, starts: vec![(log(), Offset(20))], replaces: true, time };
+        dead_letters: [(Offset(0), None), (Offset(2), Some(dead))].into(),
+        reports: [(Offset(6), report)].into(),
+    }
+}
+
+pub(super) fn golden() -> Vec<Golden> {
+    let (queue, time) = (QueueId(6), TimestampMs(1_000));
+    let (key, change) = (QueueKey { log: log(), queue }, change(time));
+    let restore = QueueCommand::Restore { key, change: Box::new(change.clone()) };
+    let opening = Opening { unseen: Offset(3)..Offset(20), compacted_to: Offset(8) };
+    let open = QueueCommand::Open { queue, starts: vec![(log(), opening)], replaces: true, time };
     let group = |change| Command::Meta(MetaCommand::ChangeShareGroup { name: "mail".to_owned(), change });
     let changes = [("a".to_owned(), None), ("b".to_owned(), Some("c".to_owned()))].into();
     let channel = || "jobs".to_owned();
@@ -47,9 +77,14 @@ pub(super) fn golden() -> Vec<Golden> {
             "change-queue",
             Command::Queues(QueueCommand::Change { key, change: Box::new(change) })
         ),
+        case!("format-2", "restore-queue", Command::Queues(restore)),
         case!("format-2", "delete-queues", Command::Queues(QueueCommand::Delete { keys: vec![key] })),
         case!("format-2", "configure-share-group", group(ShareChange::Configure { changes, only_new: true })),
-        case!("format-2", "subscribe", group(ShareChange::Subscribe { channel: channel() })),
+        case!(
+            "format-2",
+            "subscribe",
+            group(ShareChange::Subscribe { channel: channel(), tenant: Owner(9) })
+        ),
         case!(
             "format-2",
             "activate-subscription",

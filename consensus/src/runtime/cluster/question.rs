@@ -82,7 +82,7 @@ encode_enum! {
 }
 
 impl NodeHandle {
-    pub(in crate::runtime) fn connected_peers(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn connected_peers(&self) -> BTreeSet<NodeId> {
         let peers = self.transport().into_iter().flat_map(|transport| transport.connected());
         peers.map(|hello| hello.node).collect()
     }

@@ -108,3 +108,13 @@ fn positions_of_readers_get_only_a_part_of_the_reserve() {
         disks.set_full(false);
     }
 }
+
+#[test]
+fn dead_letters_get_a_part_of_the_reserve_and_of_the_space_that_they_free() {
+    let (disks, _, _) = leader_of(1);
+    let admitted = || (0..100).filter(|_| disks.admits_letters(1_000_000)).count();
+    disks.set_full(true);
+    assert_eq!(admitted(), 8);
+    disks.set_free(12_000_000);
+    assert_eq!(admitted(), 3);
+}

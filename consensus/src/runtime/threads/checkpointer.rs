@@ -253,6 +253,7 @@ impl Checkpointer {
         self.metrics.set_recovered(self.engine.recovery_counts());
         let open_files = self.engine.open_files().saturating_add(self.engine.writer_files());
         self.metrics.open_files.set(u64::try_from(open_files).unwrap_or(u64::MAX));
+        self.full_disks.set_free(space.free_bytes.min(raft_space.free_bytes));
         if self.full_disks.set_full(refused) {
             tracing::warn!(
                 refused,

@@ -14,10 +14,11 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tidelog_broker::{Broker, BrokerError, Isolation};
 use tidelog_wire::access::{Acl, Operation, ResourceKind};
-use tidelog_wire::ids::{LogId, Offset, TimestampMs};
+use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::{narrow, wide};
 use tidelog_wire::protocol::{
-    BrowseFrom, Browsed, BrowsedRecord, ConsumerMemberInfo, ConsumerPartitionInfo, EventsRequest, Excerpt,
+    BrowseFrom, Browsed, BrowsedRecord, ConsumerMemberInfo, ConsumerPartitionInfo, DeadLetterAction,
+    DeadLetterInfo, EventsRequest, Excerpt,
 };
 use tidelog_wire::quotas::{Entity, Rates};
 
@@ -287,6 +288,32 @@ pub(super) async fn describe_share_group(call: Call) -> Answered {
         "members": group.members.iter().map(member).collect::<Vec<_>>(),
         "settings": group.settings,
     })))
+}
+
+pub(super) async fn list_dead_letters(call: Call) -> Answered {
+    let (partition, offset): (Option<Partition>, Option<Offset>) =
+        (call.get("partition")?, call.get("offset")?);
+    let from = (call.text("channel"), partition.unwrap_or_default(), offset.unwrap_or_default());
+    let (group, count) = (call.text("group"), call.get::<Option<u32>>("count")?.unwrap_or(RECORDS_DEFAULT));
+    let queues = operations::share_group(&call.visitor, group).await?.queues;
+    let page = operations::dead_letters(&call.visitor, (group, &queues), from, count).await?;
+    let letters = page.letters.into_iter().map(|(record, info)| {
+        let DeadLetterInfo { deliveries, reason, written_at, report, .. } = info;
+        json!({ "record": record, "deliveries": deliveries, "reason": reason, "written_at": written_at, "report": report })
+    });
+    Ok(shown(
+        json!({ "dead_letters": letters.collect::<Vec<_>>(), "next": page.next, "complete": page.complete }),
+    ))
+}
+
+pub(super) async fn retry_dead_letters(call: Call) -> Answered {
+    let (group, only) = (call.text("group"), call.field("record")?);
+    operations::settle_dead_letters(&call.visitor, group, only, DeadLetterAction::Retry).await.map(shown)
+}
+
+pub(super) async fn discard_dead_letters(call: Call) -> Answered {
+    let (group, only) = (call.text("group"), call.field("record")?);
+    operations::settle_dead_letters(&call.visitor, group, only, DeadLetterAction::Discard).await.map(shown)
 }
 
 pub(super) async fn list_groups(call: Call) -> Answered {

@@ -1,9 +1,11 @@
 //! The schemas of share groups and their work queues.
 
 use super::health_shapes::STUCK_CAUSES;
-use super::schema::Schema::{self, Boolean, List, Named, Nullable, Object, Word};
+use super::schema::Schema::{self, Boolean, Integer, List, Named, Nullable, Object, Word};
 use super::schema::{Field, field};
-use super::shapes::{LOG, MAYBE_TEXT, MEMBER, NUMBERS, SETTING, TIME, U64, number, text, unknown_or};
+use super::shapes::{
+    GENERATION, LOG, MAYBE_TEXT, MEMBER, NUMBERS, SETTING, TIME, U32, U64, number, text, unknown_or,
+};
 
 const READY: Field = field("ready", U64, "Offsets that the queue has not reached. Some may have no record.");
 const LOCKED: Field = field("locked", U64, "Records that workers hold.");
@@ -11,10 +13,14 @@ const WAITING: Field =
     field("waiting", U64, "Records that wait for a retry, or for an earlier one with their key.");
 const DELAYED: Field = field("delayed", U64, "Records that wait for their delivery time.");
 const DEAD: Field = field("dead", U64, "Records whose dead letters are not written yet.");
+const DEAD_LETTERS: Field =
+    field("dead_letters", U64, "Finished records that an operator can retry or discard.");
 const GIVEN_UP: Field =
     field("given_up", U64, "Records that were given up, since the opening or the last reset.");
 const REMOVED: Field =
     field("removed", U64, "Unfinished records that retention, a trim or compaction removed since then.");
+const REMOVED_AT: Field =
+    field("removed_at", Nullable(&TIME), "When the last of them was counted, in ms since 1970.");
 
 const TOTALS: Schema = Object(&[
     number("partitions"),
@@ -23,8 +29,10 @@ const TOTALS: Schema = Object(&[
     WAITING,
     DELAYED,
     DEAD,
+    DEAD_LETTERS,
     GIVEN_UP,
     REMOVED,
+    REMOVED_AT,
     unknown_or("oldest_seconds", "Age of the oldest unfinished record; 0 without one."),
     field("idle_seconds", U64, "Time since any of the queues has delivered a record, or was opened."),
     unknown_or(
@@ -59,8 +67,12 @@ const QUEUE: Schema = Object(&[
     WAITING,
     DELAYED,
     DEAD,
+    DEAD_LETTERS,
+    field("accepted", U64, "Records that were accepted, since the opening or the last reset."),
     GIVEN_UP,
+    field("discarded", U64, "Dead letters that were discarded since then."),
     REMOVED,
+    REMOVED_AT,
     field(
         "oldest",
         Nullable(&TIME),
@@ -93,4 +105,56 @@ pub(super) const SHARE_GROUP: Schema = Object(&[
     ),
     field("members", List(&MEMBER), "Its Kafka clients. Native workers are no members."),
     field("settings", Nullable(&List(&SETTING)), "null without the permission describe-configs."),
+]);
+
+const RECORD: Schema = Named(
+    "QueuedRecord",
+    &Object(&[text("channel"), GENERATION, field("partition", U32, ""), number("offset")]),
+);
+
+const REPORT: Schema = Object(&[
+    text("message"),
+    field("exit_code", Nullable(&Integer(-2_147_483_648, 2_147_483_647)), ""),
+    field("output", Schema::Text, "The last 1024 bytes of the error output."),
+]);
+
+const DEAD_LETTER: Schema = Object(&[
+    field("record", RECORD, ""),
+    number("deliveries"),
+    field("reason", Schema::Text, "How the last delivery has failed."),
+    field(
+        "written_at",
+        Nullable(&TIME),
+        "When its letter was written, in ms since 1970. null if none was read.",
+    ),
+    field(
+        "report",
+        Nullable(&REPORT),
+        "What a native worker has reported. It needs read on the dead-letter channel.",
+    ),
+]);
+
+pub(super) const DEAD_LETTER_PAGE: Schema = Object(&[
+    field("dead_letters", List(&DEAD_LETTER), "Ordered by channel, partition and offset."),
+    field("next", Nullable(&RECORD), "The first one of the next page."),
+    field(
+        "complete",
+        Boolean,
+        "false if it skips a queue without a leader, or in a channel that you may not read.",
+    ),
+]);
+
+pub(super) const SELECTION: Schema = Object(&[field(
+    "record",
+    Nullable(&RECORD),
+    "One dead letter of the list, or null for all of the group.",
+)]);
+
+pub(super) const SETTLED: Schema = Object(&[
+    field("done", U64, "So many were retried or discarded."),
+    field(
+        "gone",
+        U64,
+        "So many records are gone from their channel and from their letters. They now count as removed.",
+    ),
 ]);

@@ -82,6 +82,7 @@ const EMPTY: Route = Route {
 const CHANNEL: Field = field("channel", Text, "Name of the channel.");
 const PARTITION: Field = field("partition", U32, "Number of the partition, from 0.");
 const GROUP: Field = field("group", Text, "Name of the consumer group.");
+const SHARE_GROUP: Field = field("group", Text, "Name of the share group.");
 const USER: Field = field("user", Text, "Name of the user.");
 
 const EVENTS_QUERY: &[Field] = &[
@@ -125,6 +126,14 @@ const RESET_QUERY: &[Field] = &[
     optional("at", Integer(0, i64::MAX.unsigned_abs()), "The time in ms since 1970, or the offset."),
     optional("channel", Text, "Default: all partitions that the group has read."),
     optional("partition", U32, "Only this partition of the channel."),
+];
+
+const DEAD_LETTERS_QUERY: &[Field] = &[
+    SHARE_GROUP,
+    optional("channel", Text, "The page begins in this channel. Default: in the first one."),
+    optional("partition", U32, "It begins in this partition of that channel. Default: 0."),
+    optional("offset", U64, "It begins at this offset of that partition. Default: 0."),
+    optional("count", Integer(1, 500), "Default: 50."),
 ];
 
 const QUOTA_QUERY: &[Field] = &[
@@ -233,8 +242,25 @@ pub(crate) const ROUTES: &[Route] = routes! {
     GET "/v1/share-groups", Viewing => Call(list_share_groups) { answers: &[(200, Some(queue_shapes::SHARE_GROUPS))] }
     /// A share group with its work queues, members and settings.
     GET "/v1/share-groups/{group}", Viewing => Call(describe_share_group) {
-        parameters: &[field("group", Text, "Name of the share group.")],
+        parameters: &[SHARE_GROUP],
         answers: &[(200, Some(queue_shapes::SHARE_GROUP))],
+    }
+    /// A page of the dead letters of a share group, with their reasons, exit codes and error output.
+    GET "/v1/share-groups/{group}/dead-letters", Acting => Call(list_dead_letters) {
+        parameters: DEAD_LETTERS_QUERY,
+        answers: &[(200, Some(queue_shapes::DEAD_LETTER_PAGE))],
+    }
+    /// Puts the record of one dead letter, or those of all, back into their queues.
+    POST "/v1/share-groups/{group}/dead-letters/retry", Acting => Call(retry_dead_letters) {
+        parameters: &[SHARE_GROUP],
+        body: Some(queue_shapes::SELECTION),
+        answers: &[(200, Some(queue_shapes::SETTLED))],
+    }
+    /// Lets the queues forget one dead letter, or all. Nobody can retry them afterwards.
+    POST "/v1/share-groups/{group}/dead-letters/discard", Acting => Call(discard_dead_letters) {
+        parameters: &[SHARE_GROUP],
+        body: Some(queue_shapes::SELECTION),
+        answers: &[(200, Some(queue_shapes::SETTLED))],
     }
 
     /// The names of all users.

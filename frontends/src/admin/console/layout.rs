@@ -9,13 +9,19 @@ use super::widgets::{self, DOCUMENTATION};
 use super::{contents, text};
 
 /// The value of `done` after a change, and what the next page says. A link cannot choose the words.
-const DONE: [(&str, &str); 13] = [
+const DONE: [(&str, &str); 16] = [
     ("created", "The channel is created."),
     ("configured", "The channel is changed."),
     ("deleted", "The channel is deleted."),
     ("produced", "The record is appended. A majority has persisted it."),
     ("reset", "The offsets are set."),
     ("group-deleted", "The consumer group is deleted."),
+    ("retried", "The records are back in their queues."),
+    (
+        "retried-or-gone",
+        "Some records were gone, and now count as removed. Any others are back in their queues.",
+    ),
+    ("discarded", "The dead letters are discarded."),
     ("user-set", "The user has the new password."),
     ("user-removed", "The user is removed."),
     ("allowed", "The permission is added."),

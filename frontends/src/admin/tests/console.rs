@@ -7,7 +7,7 @@ use tidelog_wire::protocol::ConsumerRequest;
 use super::super::stall::Socket;
 use super::*;
 
-const HOSTILE: &str = "\"><img src=x onerror=alert(1)>\u{202e}";
+pub(super) const HOSTILE: &str = "\"><img src=x onerror=alert(1)>\u{202e}";
 
 fn encoded(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02x}")).collect()
@@ -36,7 +36,7 @@ async fn post(client: &Client, (address, body): &(String, String)) -> Answer {
 }
 
 /// Loads a page, and sends its form.
-async fn submit(client: &Client, page: &str, typed: &[(&str, &str)]) -> Answer {
+pub(super) async fn submit(client: &Client, page: &str, typed: &[(&str, &str)]) -> Answer {
     post(client, &filled(&client.get(page).await, typed)).await
 }
 

@@ -59,8 +59,9 @@ async fn on_loopback_only_records_changes_and_users_need_a_login() {
     let node = TestNode::start().await;
     let served = Served::local(&node);
     for route in ROUTES.iter().filter(|route| !route.path.ends_with("session")) {
-        let is_private =
-            ["/records", "/users", "/permissions", "/quotas"].iter().any(|end| route.path.ends_with(end));
+        let is_private = ["/records", "/users", "/permissions", "/quotas", "/dead-letters"]
+            .iter()
+            .any(|end| route.path.ends_with(end));
         let needs_login = route.method != "GET" || is_private;
         assert_eq!(route.needs == Needs::Acting, needs_login, "{}", route.operation);
         let answer = served.client().json(route.method, &path(route), json!({})).await;

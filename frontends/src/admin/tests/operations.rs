@@ -149,6 +149,14 @@ async fn every_route_does_what_it_says_and_answers_as_the_document_says() {
     served.broker.queues().subscribe("mailer", "jobs", Vec::new()).await.unwrap();
     assert_eq!(client.read("/v1/share-groups").await["subscriptions"][0]["channel"], "jobs");
     assert_eq!(client.read("/v1/share-groups/mailer").await["queues"], json!([]));
+    assert_eq!(client.read("/v1/share-groups/mailer/dead-letters").await["dead_letters"], json!([]));
+    for action in ["retry", "discard"] {
+        let path = format!("/v1/share-groups/mailer/dead-letters/{action}");
+        assert_eq!(
+            client.ok("POST", &path, json!({ "record": null })).await,
+            json!({ "done": 0, "gone": 0 })
+        );
+    }
     users_and_permissions(&client).await;
     quotas(&client).await;
     for path in

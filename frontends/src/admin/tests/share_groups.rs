@@ -1,9 +1,11 @@
 //! Share groups in the API and in the console.
 
-use tidelog_broker::test_node::batch_of;
-use tidelog_wire::ids::Offset;
+use tidelog_broker::test_node::{TIMEOUT, batch_of};
+use tidelog_broker::{ResponseBudget, Worker};
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, FailureReport, TakeRequest};
 
-use super::console::create;
+use super::console::{HOSTILE, create, submit};
 use super::*;
 
 #[tokio::test]
@@ -43,4 +45,124 @@ async fn a_visitor_sees_the_queues_and_settings_that_its_permissions_allow() {
         assert!(hers.contains("jobs</a>") && hers.contains("<td class=\"number\">2</td>"), "{hers}");
         assert!(secrets.iter().all(|secret| all.contains(secret) && !hers.contains(secret)), "{hers}");
     }
+}
+
+const LETTERS: &str = "/v1/share-groups/mailer/dead-letters";
+
+struct Unlimited;
+
+impl ResponseBudget for Unlimited {
+    async fn grow(&mut self, _: usize) {}
+    fn shrink(&mut self, _: usize) {}
+}
+
+/// Gives the group `mailer` two dead letters in each of the two partitions of `jobs`. Their output is [`HOSTILE`].
+async fn with_dead_letters(served: &Served) -> Vec<LogId> {
+    let (logs, queues) = (create(served, "jobs", 2).await, served.broker.queues());
+    create(served, "failed", 1).await;
+    let target = [("errors.deadletterqueue.topic.name".to_owned(), Some("failed".to_owned()))];
+    queues.configure("mailer", target.into(), false).await.unwrap();
+    queues.subscribe("mailer", "jobs", vec![(logs[0], Offset::ZERO)]).await.unwrap();
+    for &log in &logs {
+        served.broker.produce(log, batch_of(&["a", "b"])).await.unwrap();
+        let request = TakeRequest {
+            group: "mailer".to_owned(),
+            generation: log.generation,
+            records_max: 2,
+            bytes_max: 1_000,
+            wait_ms: 10_000,
+            acknowledgements: Vec::new(),
+        };
+        let worker = Worker::with_token(queues.take_native(&request, &mut Unlimited).await.unwrap().0.holder);
+        let reject = Acknowledgement { first: Offset::ZERO, last: Offset(1), kind: AcknowledgeType::Reject };
+        let report = FailureReport {
+            message: "no address".to_owned(),
+            exit_code: Some(65),
+            output: HOSTILE.to_owned(),
+        };
+        queues.acknowledge(("mailer", &worker), (log, vec![reject]), Some(report)).await.unwrap();
+    }
+    let written = async {
+        while queues
+            .describe("mailer")
+            .await
+            .unwrap()
+            .unwrap()
+            .queues
+            .iter()
+            .any(|queue| queue.dead_letters < 2)
+        {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, written).await.expect("the letters are written");
+    logs
+}
+
+#[tokio::test]
+async fn the_api_lists_dead_letters_in_pages_and_settles_them_as_far_as_permissions_allow() {
+    let node = TestNode::start().await;
+    let served = Served::local(&node);
+    with_dead_letters(&served).await;
+    served.set_user("alice", "secret", &[("read", "channel:jobs"), ("read", "group:mailer")]).await;
+    served.set_user("ops", "secret", &[("all", "channel:*"), ("all", "group:*")]).await;
+    let (alice, ops) = (
+        served.client().logged_in("alice", "secret").await,
+        served.client().logged_in("ops", "secret").await,
+    );
+    let (retry, discard) = (format!("{LETTERS}/retry"), format!("{LETTERS}/discard"));
+
+    let first = ops.read(&format!("{LETTERS}?count=3")).await;
+    assert_eq!(
+        first["dead_letters"][2]["report"],
+        json!({ "message": "no address", "exit_code": 65, "output": HOSTILE })
+    );
+    let last = ops.read(&format!("{LETTERS}?channel=jobs&partition=1&offset=1")).await;
+    assert_eq!((&last["dead_letters"][0]["record"], &last["next"]), (&first["next"], &Value::Null));
+    assert_eq!(
+        alice.read(LETTERS).await["dead_letters"][3]["report"],
+        Value::Null,
+        "she may not read the letters"
+    );
+    let page = served.client().get("/console/share-group?name=mailer").await;
+    assert!(
+        page.status == 200 && page.body.contains("E2250") && !page.body.contains("no address"),
+        "{page:?}"
+    );
+
+    let (one, all) = (json!({ "record": first["next"] }), json!({ "record": null }));
+    assert_eq!(alice.json("POST", &discard, all.clone()).await.status, 403);
+    assert_eq!(alice.ok("POST", &retry, one.clone()).await, json!({ "done": 1, "gone": 0 }));
+    assert_eq!(alice.json("POST", &retry, one).await.refusal(), "404 E2258");
+    assert_eq!(
+        ops.json("POST", &discard, json!({})).await.status,
+        400,
+        "a forgotten field does not mean all"
+    );
+    assert_eq!(ops.ok("POST", &discard, all).await["done"], 3);
+    assert_eq!(ops.read(LETTERS).await["dead_letters"], json!([]));
+}
+
+#[tokio::test]
+async fn the_console_shows_the_output_of_dead_letters_as_text_and_discards_one_and_retries_all() {
+    let node = TestNode::start().await;
+    let served = Served::anonymous(&node);
+    let (generation, client) = (with_dead_letters(&served).await[0].generation.get(), served.client());
+
+    let page = client.get("/console/share-group?name=mailer").await.body;
+    assert!(
+        page.contains("no address") && page.contains("&lt;img src=x") && !page.contains("<img src=x"),
+        "{page}"
+    );
+    let one =
+        format!("/console/discard-dead-letters?name=mailer&channel=jobs&generation={generation}&partition=1");
+    assert!(page.contains(&format!("{one}&offset=0").replace('&', "&amp;")), "{page}");
+    assert_eq!(client.get(&one).await.status, 400, "a part of a record does not mean all");
+    for form in [format!("{one}&offset=0"), "/console/retry-dead-letters?name=mailer".to_owned()] {
+        assert_eq!(submit(&client, &form, &[]).await.status, 303);
+    }
+    let queues = served.broker.queues().describe("mailer").await.unwrap().unwrap().queues;
+    let counts: Vec<_> =
+        queues.iter().map(|queue| (queue.waiting, queue.discarded, queue.dead_letters)).collect();
+    assert_eq!(counts, [(2, 0, 0), (1, 1, 0)]);
 }

@@ -39,6 +39,8 @@ const SETTINGS: [(&str, &str); 3] = [
 const BACKUPS: usize = 2;
 /// A delay that does not end during the test.
 const NEVER_MS: u32 = 3_600_000;
+/// A release with such a back-off.
+const POSTPONE: AcknowledgeType = AcknowledgeType::Release { delay_ms: Some(NEVER_MS) };
 /// Delays of the last jobs. A restore ends before some of them.
 const LAST_DELAYS_MS: [u32; 4] = [4_000, 8_000, 12_000, NEVER_MS];
 /// Longest wait of a worker for a job.
@@ -59,6 +61,10 @@ struct Fate {
     /// When a worker began to accept or reject it.
     ended: Option<usize>,
     is_rejected: bool,
+    /// When its accept was confirmed.
+    accepted: Option<usize>,
+    /// When its [`POSTPONE`] was confirmed.
+    postponed: Option<usize>,
 }
 
 /// What has happened in the lost cluster.
@@ -150,12 +156,22 @@ impl Shop {
         jobs: &[tidelog_client::Job],
         kind: AcknowledgeType,
     ) -> Result<()> {
-        for job in jobs.iter().filter(|_| matches!(kind, AcknowledgeType::Accept | AcknowledgeType::Reject)) {
-            let mut fates = self.fates.borrow_mut();
-            let fate = fates.entry((job.log.partition.get(), job.record.offset.get())).or_default();
-            (fate.ended, fate.is_rejected) = (Some(self.phase.get()), kind == AcknowledgeType::Reject);
+        let note = |change: &dyn Fn(&mut Fate, Option<usize>)| {
+            for job in jobs {
+                let place = (job.log.partition.get(), job.record.offset.get());
+                change(self.fates.borrow_mut().entry(place).or_default(), Some(self.phase.get()));
+            }
+        };
+        if matches!(kind, AcknowledgeType::Accept | AcknowledgeType::Reject) {
+            note(&|fate, now| (fate.ended, fate.is_rejected) = (now, kind == AcknowledgeType::Reject));
         }
-        Ok(worker.acknowledge(jobs, kind).await?)
+        worker.acknowledge(jobs, kind).await?;
+        if kind == AcknowledgeType::Accept {
+            note(&|fate, now| fate.accepted = now);
+        } else if kind == POSTPONE {
+            note(&|fate, now| fate.postponed = now);
+        }
+        Ok(())
     }
 
     async fn starts(&self, group: &str) -> Result<Vec<u64>> {
@@ -175,8 +191,7 @@ impl Shop {
     /// Leaves jobs in each unfinished state, with finished ones between them.
     async fn leave_unfinished(&self, rng: &mut Rng) -> Result<()> {
         let worker = self.client.worker(CHANNEL, WorkerOptions::new(BUSY)).await?;
-        let wait = AcknowledgeType::Release { delay_ms: Some(NEVER_MS) };
-        for kind in [AcknowledgeType::Renew, AcknowledgeType::Accept, wait, AcknowledgeType::Reject] {
+        for kind in [AcknowledgeType::Renew, AcknowledgeType::Accept, POSTPONE, AcknowledgeType::Reject] {
             self.append(rng.u32(..PARTITIONS), None).await?;
             let take = async || {
                 let jobs = worker.take_within(1, WAIT).await.map_err(|error| error.to_string())?;

@@ -13,7 +13,7 @@
 //! | `member` | a member of a consumer group, with either protocol |
 //! | `group_tool` | reads and resets the offsets of these groups |
 //! | `worker` | a worker of a share group, native or with sessions |
-//! | `queue_admin` | configures, subscribes and describes a share group |
+//! | `queue_admin` | configures, subscribes and describes a share group; retries its dead letters |
 //! | `admin` | creates, deletes and trims channels; changes users |
 //! | `configurator` | sets defaults by prefix and a quota; changes settings |
 //! | `admin::spare` | creates a channel that nobody uses |

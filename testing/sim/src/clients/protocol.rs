@@ -11,7 +11,8 @@ use tidelog_wire::kafka::{
     JoinGroupResponse, SyncGroupRequest,
 };
 use tidelog_wire::protocol::{
-    AccessRequest, AcknowledgeType, Acquired, ChannelInfo, NewChannel, ShareGroupInfo, TakeRequest,
+    AccessRequest, AcknowledgeType, Acknowledgement, Acquired, ChannelInfo, DeadLetterAction, DeadLetterInfo,
+    FailureReport, NewChannel, Settled, ShareGroupInfo, TakeRequest,
 };
 use tidelog_wire::records::TransactionEnd;
 
@@ -108,7 +109,7 @@ pub(crate) enum QueueRequest {
         channel: String,
     },
     Describe,
-    /// With `logs`, the session of the connection takes records of these. Otherwise a native worker asks.
+    /// With `logs`, the session of the connection acknowledges, and takes records of these. Otherwise a native worker asks.
     Take {
         request: TakeRequest,
         logs: Option<Vec<LogId>>,
@@ -118,18 +119,55 @@ pub(crate) enum QueueRequest {
         log: LogId,
         token: Option<u64>,
         kinds: Vec<(Offset, AcknowledgeType)>,
+        report: Option<FailureReport>,
     },
+    /// The worker of the session has disappeared.
     EndSession,
+    /// It has stopped cleanly.
+    CloseSession,
+    DeadLetters {
+        log: LogId,
+        from: Offset,
+    },
+    Settle {
+        log: LogId,
+        offsets: Vec<Offset>,
+        action: DeadLetterAction,
+    },
+}
+
+/// The ranges for what a worker says about single records.
+pub(crate) fn ranges_of(kinds: &[(Offset, AcknowledgeType)]) -> Vec<Acknowledgement> {
+    let mut ranges: Vec<Acknowledgement> = Vec::new();
+    for &(offset, kind) in kinds {
+        match ranges.last_mut() {
+            Some(range) if range.last.plus(1) == offset && range.kind == kind => range.last = offset,
+            _ => ranges.push(Acknowledgement { first: offset, last: offset, kind }),
+        }
+    }
+    ranges
+}
+
+/// The reverse of [`ranges_of`].
+pub(crate) fn kinds_of(ranges: &[Acknowledgement]) -> Vec<(Offset, AcknowledgeType)> {
+    let kinds = |&Acknowledgement { first, last, kind }| {
+        (first.get()..=last.get()).map(move |offset| (Offset(offset), kind))
+    };
+    ranges.iter().flat_map(kinds).collect()
 }
 
 /// The result of a take.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Delivery {
     /// `None` for a session.
     pub(crate) token: Option<u64>,
     pub(crate) logs: Vec<Handed>,
     /// The errors of other logs.
     pub(crate) errors: Vec<BrokerError>,
+    /// Whether a quorum has the acknowledgements of the request.
+    pub(crate) is_acknowledged: bool,
+    /// Set if a record may have killed a worker.
+    pub(crate) jobs_max: Option<u32>,
 }
 
 /// The records of one log that a take has locked.
@@ -292,6 +330,10 @@ pub enum Response {
     Taken(Delivery),
     /// A share group, if it exists.
     Described(Option<Box<ShareGroupInfo>>),
+    /// Some dead letters of a queue.
+    DeadLetters(Vec<DeadLetterInfo>),
+    /// The dead letters that were retried or discarded.
+    Settled(Settled),
 }
 
 impl Response {

@@ -8,10 +8,13 @@ use std::time::Duration;
 
 use tidelog_broker::{Broker, BrokerError, TakeLimits, WorkQueues, Worker};
 use tidelog_wire::ids::LogId;
-use tidelog_wire::protocol::{Acknowledgement, TakeRequest};
+use tidelog_wire::protocol::TakeRequest;
 
-use super::protocol::{Delivery, Handed, QueueRequest, Response};
+use super::protocol::{Delivery, Handed, QueueRequest, Response, ranges_of};
 use super::serve::Unlimited;
+
+/// Most dead letters of a list. An entry that retries them fits a node with little memory.
+const LISTED_MAX: u32 = 6;
 
 /// The session of a connection. Its first take begins it.
 #[derive(Debug, Default)]
@@ -48,20 +51,23 @@ pub(super) async fn execute(
         QueueRequest::Take { request, logs: Some(logs) } => {
             return take(queues, &*session.open(queues, group)?, request, logs).await;
         }
-        QueueRequest::Acknowledge { log, token, kinds } => {
+        QueueRequest::Acknowledge { log, token, kinds, report } => {
             let native = token.map(|token| Arc::new(Worker::with_token(token)));
             let no_session = || BrokerError::NotReady { what: "a session".to_owned() };
             let worker = native.or_else(|| session.current().clone()).ok_or_else(no_session)?;
-            let mut ranges: Vec<Acknowledgement> = Vec::new();
-            for &(offset, kind) in kinds {
-                match ranges.last_mut() {
-                    Some(range) if range.last.plus(1) == offset && range.kind == kind => range.last = offset,
-                    _ => ranges.push(Acknowledgement { first: offset, last: offset, kind }),
-                }
-            }
-            queues.acknowledge((group, &worker), *log, ranges).await?;
+            queues.acknowledge((group, &worker), (*log, ranges_of(kinds)), report.clone()).await?;
         }
         QueueRequest::EndSession => drop(session.current().take()),
+        QueueRequest::CloseSession => session.current().take().iter().for_each(|worker| worker.close()),
+        QueueRequest::DeadLetters { log, from } => {
+            return queues
+                .dead_letters((group, *log), (*from, LISTED_MAX), true)
+                .await
+                .map(Response::DeadLetters);
+        }
+        QueueRequest::Settle { log, offsets, action } => {
+            return queues.settle((group, *log), offsets.clone(), *action).await.map(Response::Settled);
+        }
     }
     Ok(Response::Done)
 }
@@ -79,7 +85,8 @@ async fn take_native(queues: WorkQueues<'_>, request: &TakeRequest) -> Result<Re
         }
         logs.push(Handed { log: log.log, acquired: log.acquired, batches: own });
     }
-    Ok(Response::Taken(Delivery { token: Some(taken.holder), logs, errors: Vec::new() }))
+    let (token, is_acknowledged, jobs_max) = (Some(taken.holder), taken.is_acknowledged, taken.jobs_max);
+    Ok(Response::Taken(Delivery { token, logs, errors: Vec::new(), is_acknowledged, jobs_max }))
 }
 
 async fn take(
@@ -95,10 +102,20 @@ async fn take(
         wait: Duration::from_millis(request.wait_ms.into()),
         asks_in_turn: true,
     };
-    let mut delivery = Delivery { token: None, logs: Vec::new(), errors: Vec::new() };
-    for (log, result) in queues.take((&request.group, worker), logs, limits, &mut Unlimited).await?.logs {
+    let (worker, mut pending, mut acknowledging) =
+        ((request.group.as_str(), worker), queues.pending(), Vec::new());
+    for one in &request.acknowledgements {
+        acknowledging.push(queues.acknowledge_with_take(worker, (one.log, one.ranges.clone()), &mut pending));
+    }
+    let taken = queues.take(worker, (logs, limits), pending, &mut Unlimited).await?;
+    let mut delivery = Delivery { is_acknowledged: true, ..Delivery::default() };
+    for result in acknowledging {
+        delivery.is_acknowledged &= result.await.is_ok();
+    }
+    for (log, result) in taken.logs {
         match result {
             Ok(parcel) => {
+                delivery.jobs_max = delivery.jobs_max.or(parcel.jobs_max.map(u32::from));
                 delivery.logs.push(Handed { log, acquired: parcel.acquired, batches: parcel.batches });
             }
             Err(error) => delivery.errors.push(error),

@@ -1,17 +1,18 @@
 //! A worker of a share group: a native one, or one with sessions as Kafka's clients have them.
 //!
 //! - It takes a few records, and accepts, releases, rejects or returns each. It has several such jobs at once.
-//! - It renews the locks of long jobs, stalls beyond its locks, and dies with its records.
+//! - It sends about half of its results with its next take. A native worker reports why some jobs have failed.
+//! - It renews the locks of long jobs, stalls beyond its locks, and dies with its records or closes its session.
 //! - A native worker retries an acknowledgement at any node. A session knows only its own node.
 //! - It repeats some acknowledgements later, when another worker may have the records.
 //!
-//! After the faults it accepts everything. The checkers get its requests where the nodes serve them.
+//! After the faults it accepts everything, without a pause. The checkers get its requests where the nodes serve them.
 
 use tidelog_broker::BrokerError;
 use tidelog_wire::ids::{LogId, NodeId, Offset};
-use tidelog_wire::protocol::{AcknowledgeType, ChannelInfo, TakeRequest};
+use tidelog_wire::protocol::{AcknowledgeType, Acknowledgements, ChannelInfo, FailureReport, TakeRequest};
 
-use super::protocol::{Call, Delivery, QueueRequest, Request, Response, channel_name, is_gone};
+use super::protocol::{Call, Delivery, QueueRequest, Request, Response, channel_name, is_gone, ranges_of};
 use super::{Client, Context};
 use crate::oracle::Violation;
 use crate::schedule::Micros;
@@ -40,6 +41,7 @@ struct Job {
     log: LogId,
     token: Option<u64>,
     results: Vec<(Offset, AcknowledgeType)>,
+    report: Option<FailureReport>,
     /// So often the worker renews the locks before it tells the results.
     renewals: u64,
     /// The time of the next request.
@@ -60,15 +62,22 @@ impl Client for Worker {
             self.jobs.retain(|job| job.node != Some(call.node));
         }
         match (self.sent.take(), response) {
-            (Some(job), response) => self.settle(job, &response, context),
-            (None, Response::Channel(channel)) => self.channel = channel,
-            (None, Response::Taken(delivery)) => {
+            (job, Response::Taken(delivery)) => {
+                match job {
+                    Some(job) if delivery.is_acknowledged => self.settle(job, &Response::Done, context),
+                    job => self.jobs.extend(job.map(|job| Job { attempts: job.attempts + 1, ..job })),
+                }
                 self.begin(call.node, &delivery, context);
                 // A native take does not tell that the leaders have changed.
                 if !delivery.errors.is_empty() || delivery.logs.is_empty() && context.chance.one_in(3) {
                     self.channel = None;
                 }
+                if context.calm && !delivery.logs.is_empty() {
+                    self.act(context);
+                }
             }
+            (Some(job), response) => self.settle(job, &response, context),
+            (None, Response::Channel(channel)) => self.channel = channel,
             (None, _) => self.channel = None,
         }
         Ok(())
@@ -87,31 +96,54 @@ impl Worker {
     fn act(&mut self, context: &mut Context<'_>) {
         if let Some(place) = self.jobs.iter().position(|job| job.at <= context.now) {
             let job = self.jobs.remove(place);
-            let kind = |result| if job.renewals > 0 { AcknowledgeType::Renew } else { result };
-            let kinds = job.results.iter().map(|(offset, result)| (*offset, kind(*result))).collect();
-            self.send(job.node, QueueRequest::Acknowledge { log: job.log, token: job.token, kinds }, context);
+            let request = self.acknowledgement(&job, context);
+            self.send(job.node, request, context);
             self.sent = Some(job);
         } else if self.jobs.len() < JOBS_MAX {
-            self.take(context);
+            let Some((log, leader)) = context.any_log(self.channel.as_ref()) else {
+                return context.send(None, Request::Metadata { name: channel_name(self.group.channel) });
+            };
+            let request = self.take((log, leader), Vec::new(), context);
+            self.send(leader, request, context);
         }
     }
 
-    fn take(&self, context: &mut Context<'_>) {
-        let Some(((log, leader), channel)) =
-            context.any_log(self.channel.as_ref()).zip(self.channel.as_ref())
-        else {
-            return context.send(None, Request::Metadata { name: channel_name(self.group.channel) });
-        };
+    /// The next request for a job. Only its first attempt may come with a take.
+    fn acknowledgement(&self, job: &Job, context: &mut Context<'_>) -> QueueRequest {
+        let Job { log, token, .. } = *job;
+        if job.renewals > 0 {
+            let kinds = job.results.iter().map(|(offset, _)| (*offset, AcknowledgeType::Renew)).collect();
+            return QueueRequest::Acknowledge { log, token, kinds, report: None };
+        }
+        let may_take = job.attempts == 0 && job.report.is_none() && self.jobs.len() < JOBS_MAX;
+        if may_take && self.led_by(job.node).contains(&log) && (context.calm || context.chance.one_in(2)) {
+            let results =
+                Acknowledgements { log, holder: token.unwrap_or(0), ranges: ranges_of(&job.results) };
+            return self.take((log, job.node), vec![results], context);
+        }
+        QueueRequest::Acknowledge { log, token, kinds: job.results.clone(), report: job.report.clone() }
+    }
+
+    fn led_by(&self, leader: Option<NodeId>) -> Vec<LogId> {
+        let partitions = self.channel.iter().flat_map(|channel| &channel.partitions);
+        partitions.filter(|found| found.leader == leader).map(|found| found.log).collect()
+    }
+
+    fn take(
+        &self,
+        (log, leader): (LogId, Option<NodeId>),
+        acknowledgements: Vec<Acknowledgements>,
+        context: &mut Context<'_>,
+    ) -> QueueRequest {
         let request = TakeRequest {
             group: self.group.name.clone(),
             generation: log.generation,
             records_max: context.chance.pick(&[0, 1, 1, 2, 4, 4, 8, 8, 16, 16]).unwrap_or(1),
             bytes_max: context.chance.pick(&[1, 400, 1 << 16, 1 << 16]).unwrap_or(1),
             wait_ms: 100,
+            acknowledgements,
         };
-        let led = channel.partitions.iter().filter(|found| found.leader == leader).map(|found| found.log);
-        let logs = self.has_sessions.then(|| led.collect());
-        self.send(leader, QueueRequest::Take { request, logs }, context);
+        QueueRequest::Take { request, logs: self.has_sessions.then(|| self.led_by(leader)) }
     }
 
     /// Decides what becomes of the records of a take.
@@ -122,22 +154,28 @@ impl Worker {
             let trouble = (!is_calm && context.chance.one_in(settings.stall_one_in / 2))
                 .then(|| context.chance.below(4));
             let (renewals, pause) = match trouble {
+                None if is_calm => (0, 0),
                 None => (0, context.chance.below(20_000)),
                 Some(0) => return self.die(node, context),
                 Some(1) => (0, context.chance.between(lock_micros / 2, lock_micros * 3 / 2)),
                 Some(_) => (context.chance.between(1, 2), lock_micros / 2),
             };
-            let results = handed.offsets().map(|(offset, _)| (offset, result(context))).collect();
+            let results: Vec<_> = handed.offsets().map(|(offset, _)| (offset, result(context))).collect();
+            let has_failed = results.iter().any(|(_, result)| *result != AcknowledgeType::Accept);
+            let report =
+                (has_failed && !self.has_sessions && context.chance.one_in(2)).then(|| report(context));
             let (log, token, at) = (handed.log, delivery.token, context.now.after(pause));
-            self.jobs.push(Job { node: Some(node), log, token, results, renewals, at, attempts: 0 });
+            self.jobs.push(Job { node: Some(node), log, token, results, report, renewals, at, attempts: 0 });
         }
     }
 
-    /// Forgets all records. Its session at `node` ends, or stays silent.
+    /// Forgets all records. Its session at `node` is lost, is closed, or stays silent.
     fn die(&mut self, node: NodeId, context: &mut Context<'_>) {
         self.jobs.clear();
-        if self.has_sessions && !context.chance.one_in(3) {
-            self.send(Some(node), QueueRequest::EndSession, context);
+        if self.has_sessions && !context.chance.one_in(4) {
+            let end =
+                if context.chance.one_in(2) { QueueRequest::EndSession } else { QueueRequest::CloseSession };
+            self.send(Some(node), end, context);
         }
     }
 
@@ -160,6 +198,16 @@ impl Worker {
             }
         };
         self.jobs.push(Job { at: context.now.after(pause.min(2 * lock_micros)), ..job });
+    }
+}
+
+/// Why a job has failed. The message has the separator that a letter puts before it.
+fn report(context: &mut Context<'_>) -> FailureReport {
+    let number = context.chance.below(1_000);
+    FailureReport {
+        message: format!("error: {number}"),
+        exit_code: context.chance.pick(&[None, Some(1), Some(-9)]).flatten(),
+        output: if context.chance.one_in(2) { format!("line {number}\n") } else { String::new() },
     }
 }
 

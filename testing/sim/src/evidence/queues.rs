@@ -5,11 +5,11 @@
 use tidelog_broker::BrokerError;
 use tidelog_consensus::core::Committed;
 use tidelog_consensus::entry::queues::{QueueCommand, ShareChange};
-use tidelog_consensus::entry::{Command, LogCommand, MetaCommand};
+use tidelog_consensus::entry::{AccessChange, Command, LogCommand, MetaCommand};
 use tidelog_consensus::outcome::{Outcome, QueueRefusal, Refusal};
 use tidelog_wire::ids::NodeId;
 
-use crate::clients::protocol::{Call, QueueRequest, Response};
+use crate::clients::protocol::{Call, QueueRequest, Response, kinds_of};
 use crate::coverage::Seen;
 use crate::oracle::queues::Moment;
 use crate::oracle::{Oracles, Result, Violation};
@@ -63,7 +63,7 @@ impl World {
                 Outcome::Appended { base_offset, duplicate, .. },
             ) => match (queues.has_letters(*log), duplicate) {
                 (true, true) => self.coverage.note(Seen::LettersRepeated),
-                (true, false) => queues.lettered(log.generation, batch, others)?,
+                (true, false) => queues.lettered((*log, *base_offset), batch, others)?,
                 (false, true) => {}
                 (false, false) => queues.appended(*log, *base_offset, batch),
             },
@@ -71,7 +71,7 @@ impl World {
                 Command::Log { log, command: LogCommand::SetLogStart { .. } },
                 Outcome::LogStartSet { start },
             ) => {
-                queues.trimmed(*log, *start);
+                queues.trimmed(*log, *start, log_start.is_by_finished(*log, *start));
             }
             (Command::CloseLogs { generations }, _) => queues.closed(generations),
             (Command::Meta(meta), _) => self.record_share_catalogue(meta.plain(), outcome),
@@ -80,7 +80,7 @@ impl World {
         Ok(())
     }
 
-    /// Records new channels and subscriptions.
+    /// Records channels, subscriptions and rights.
     fn record_share_catalogue(&mut self, command: &MetaCommand, outcome: &Outcome) {
         let queues = &mut self.oracles.queues;
         match (command, outcome) {
@@ -93,6 +93,9 @@ impl World {
             (MetaCommand::ChangeShareGroup { name, change: ShareChange::Activate { .. } }, _) => {
                 queues.activated(name);
             }
+            (MetaCommand::DeleteChannels(generations), _) => queues.deleted(generations),
+            (MetaCommand::ChangeAccess(AccessChange::Allow(rule)), _) => queues.changed_right(rule, true),
+            (MetaCommand::ChangeAccess(AccessChange::Withdraw(rule)), _) => queues.changed_right(rule, false),
             _ => {}
         }
     }
@@ -127,15 +130,23 @@ impl World {
     }
 
     /// A node begins a request about queues.
-    pub(super) fn record_queue_request(&mut self, call: &Call, request: &QueueRequest) {
-        let holders = &mut self.oracles.queues.holders;
+    pub(super) fn record_queue_request(&mut self, call: &Call, group: &str, request: &QueueRequest) {
+        let (queues, now_ms) = (&mut self.oracles.queues, self.processes.wall().get());
         match request {
-            QueueRequest::Acknowledge { log, token, kinds } => {
-                if let Some(holder) = holders.of(*token, call.connection) {
-                    holders.says(holder, *log, kinds, self.processes.wall().get());
+            QueueRequest::Acknowledge { log, token, kinds, report } => {
+                let Some(holder) = queues.holders.of(*token, call.connection) else { return };
+                queues.holders.says(holder, *log, (kinds, report.as_ref()), now_ms);
+            }
+            QueueRequest::Take { request, logs } => {
+                for one in &request.acknowledgements {
+                    let token = logs.is_none().then_some(one.holder);
+                    let Some(holder) = queues.holders.of(token, call.connection) else { continue };
+                    queues.holders.says(holder, one.log, (&kinds_of(&one.ranges), None), now_ms);
                 }
             }
-            QueueRequest::EndSession => holders.ends_session(call.connection),
+            QueueRequest::EndSession => queues.holders.ends_session(call.connection),
+            QueueRequest::CloseSession => queues.holders.closes_session(call.connection),
+            QueueRequest::Settle { log, offsets, action } => queues.asked((group, *log), offsets, *action),
             _ => {}
         }
     }
@@ -154,11 +165,17 @@ impl World {
         });
         let Oracles { queues, transactions, compaction, .. } = &mut self.oracles;
         match (request, response) {
-            (QueueRequest::Take { request, .. }, Response::Taken(delivery)) => {
+            (QueueRequest::Take { request, logs }, Response::Taken(delivery)) => {
+                for one in request.acknowledgements.iter().filter(|_| delivery.is_acknowledged) {
+                    let token = logs.is_none().then_some(one.holder);
+                    let Some(holder) = queues.holders.of(token, call.connection) else { continue };
+                    queues.confirmed((group, one.log, holder), &kinds_of(&one.ranges), (began_ms, now_ms))?;
+                    self.coverage.note(Seen::AcknowledgedWithTake);
+                }
                 let take = (request.records_max, began_ms);
                 queues.delivered((group, call.connection), take, delivery, (transactions, compaction))
             }
-            (QueueRequest::Acknowledge { log, token, kinds }, _) => {
+            (QueueRequest::Acknowledge { log, token, kinds, .. }, _) => {
                 let Some(holder) = queues.holders.of(*token, call.connection) else { return Ok(()) };
                 match response {
                     Response::Done => queues.confirmed((group, *log, holder), kinds, (began_ms, now_ms)),
@@ -167,6 +184,16 @@ impl World {
                     }
                     _ => Ok(()),
                 }
+            }
+            (QueueRequest::CloseSession, Response::Done) => {
+                queues.holders.closed_session(call.connection);
+                Ok(())
+            }
+            (QueueRequest::DeadLetters { log, .. }, Response::DeadLetters(listed)) => {
+                queues.listed((group, *log), listed)
+            }
+            (QueueRequest::Settle { log, .. }, Response::Settled(settled)) => {
+                queues.settled((group, *log), settled)
             }
             _ => Ok(()),
         }

@@ -2,7 +2,8 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "the checker needs only some requests and commands")]
 
-use tidelog_consensus::entry::{ChannelChange, Command, LogCommand, MetaCommand};
+use tidelog_consensus::entry::queues::QueueCommand;
+use tidelog_consensus::entry::{ChannelChange, Command, LogCommand, MetaCommand, Setting};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_wire::ids::LogId;
 use tidelog_wire::lengths::wide;
@@ -56,6 +57,12 @@ impl World {
             (Command::Log { log, .. }, Outcome::CompactionGoalSet(goal)) => {
                 checker.compacts(*log, goal.keys, now)?;
             }
+            // Retention may have decided before a retry, which makes a finished record an unfinished one.
+            (Command::Queues(QueueCommand::Change { key, change }), _)
+                if change.dead_letters.values().any(Option::is_none) =>
+            {
+                self.record_finished(key.log);
+            }
             (Command::Meta(command), _) => self.record_settings(command.plain(), outcome)?,
             _ => {}
         }
@@ -76,7 +83,13 @@ impl World {
             }
             (MetaCommand::DeleteChannels(generations), Outcome::ChannelsDeleted(results)) => {
                 let mut deleted = generations.iter().zip(results).filter(|(_, result)| result.is_ok());
-                return deleted.try_for_each(|(generation, _)| checker.deleted(*generation, now));
+                let Oracles { queues, transactions, compaction, log_start, .. } = &mut self.oracles;
+                return deleted.try_for_each(|(generation, _)| {
+                    if !log_start.is_deletable(*generation) {
+                        queues.check_unused(*generation, (transactions, compaction))?;
+                    }
+                    log_start.deleted(*generation, now)
+                });
             }
             (
                 MetaCommand::ChangeChannel { generation, change: ChannelChange::Settings { set, reset } },
@@ -89,6 +102,10 @@ impl World {
         };
         self.trace.explain(self.schedule.now(), || format!("{command:?}"));
         checker.logs().into_iter().for_each(|log| self.record_finished(log));
+        let is_changed = |setting| set.get(setting).is_some() || reset.contains(&setting);
+        if is_changed(Setting::RetentionFinished) || is_changed(Setting::CleanupPolicy) {
+            self.oracles.queues.retention_changed();
+        }
         self.oracles.log_start.configured(subject, set, reset, now);
         Ok(())
     }

@@ -75,7 +75,7 @@ impl World {
                 logs = self.logs_on(call.node, topic);
             }
             Request::Group(..) => self.doubt_if_overtaken(&call),
-            Request::Queue(_, request) => self.record_queue_request(&call, request),
+            Request::Queue(group, request) => self.record_queue_request(&call, group, request),
             _ => {}
         }
         self.served.insert(call.number, Served { call, began, logs });

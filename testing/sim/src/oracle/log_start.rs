@@ -222,6 +222,20 @@ impl LogStart {
         self.logs.get(&log).is_some_and(|log| start <= log.asked)
     }
 
+    /// Whether nothing but `retention.finished` explains a log start now.
+    pub(crate) fn is_by_finished(&self, log: LogId, start: Offset) -> bool {
+        let policy = self.policies.of(log.generation);
+        let limits = [Setting::RetentionMs, Setting::RetentionBytes, Setting::RetentionRecords];
+        policy.retention(Setting::RetentionFinished) == Some(1)
+            && limits.into_iter().all(|limit| policy.retention(limit).is_none())
+            && !self.is_asked(log, start)
+    }
+
+    /// Whether the deletion of a channel needs no further reason.
+    pub(crate) fn is_deletable(&self, generation: Generation) -> bool {
+        self.deletable.contains(&generation)
+    }
+
     /// Records a request to delete a channel.
     pub(crate) fn asked_to_delete(&mut self, generation: Generation) {
         self.deletable.insert(generation);

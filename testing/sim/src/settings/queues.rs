@@ -4,8 +4,11 @@
 //!
 //! Not here: the workers (`crate::clients`), and the checkers (`crate::oracle::queues`).
 
+use tidelog_wire::access::{Acl, Operation, Principal, Resource, ResourceKind};
+
 use super::{FaultKind, Focus, Settings};
 use crate::chance::Chance;
+use crate::clients::protocol::channel_name;
 
 /// The name of the channel for the dead letters of all groups.
 pub(crate) const DEAD_LETTERS: &str = "dead-letters";
@@ -53,6 +56,8 @@ pub struct ShareGroup {
     pub(crate) orders_by_key: bool,
     pub(crate) backoff: Backoff,
     pub(crate) letters: Letters,
+    /// Whether its letters are written for a user whose rights come and go.
+    pub(crate) has_principal: bool,
 }
 
 /// How long a record waits after a failure, in milliseconds.
@@ -87,7 +92,37 @@ impl ShareGroup {
             orders_by_key: !has_delays && chance.one_in(2),
             backoff: chance.pick(&backoffs).unwrap_or(Backoff::Off),
             letters: chance.pick(&letters).unwrap_or(Letters::Copies),
+            has_principal: Chance::new(settings.seed).fork(560 + number).one_in(3),
         }
+    }
+
+    /// The user for whom its letters are written.
+    fn principal(&self) -> Option<Principal> {
+        (self.has_principal && self.letters != Letters::None)
+            .then(|| Principal::User(format!("{}-owner", self.name)))
+    }
+
+    /// The rules that its letters need.
+    pub(crate) fn rights(&self) -> Vec<Acl> {
+        let needed =
+            [(Operation::Read, channel_name(self.channel)), (Operation::Write, DEAD_LETTERS.to_owned())];
+        let rule = |(operation, name)| {
+            let resource = Resource { kind: ResourceKind::Channel, name };
+            Some(Acl {
+                principal: self.principal()?,
+                resource,
+                operations: [operation].into_iter().collect(),
+            })
+        };
+        needed.into_iter().filter_map(rule).collect()
+    }
+
+    /// The most records of a response with a record that has failed so often.
+    pub(crate) fn batch_max(&self, failures: u16) -> Option<usize> {
+        let shrunk = failures
+            .checked_sub(1)
+            .map(|earlier| [64, 16, 4].get(usize::from(earlier)).copied().unwrap_or(1));
+        if failures + 1 >= self.failures_max { Some(1) } else { shrunk }
     }
 
     /// The back-off after this number of failures.
@@ -100,7 +135,7 @@ impl ShareGroup {
     }
 
     /// Its settings, as an operator writes them.
-    pub(crate) fn texts(&self) -> [(&'static str, String); 11] {
+    pub(crate) fn texts(&self) -> [(&'static str, String); 12] {
         let word =
             |is_first: bool, first: &str, second: &str| if is_first { first } else { second }.to_owned();
         let (mode, backoff_ms) = match self.backoff {
@@ -119,6 +154,10 @@ impl ShareGroup {
             ("share.release.backoff.max.ms", BACKOFF_MS_MAX.to_string()),
             ("errors.deadletterqueue.topic.name", word(self.letters == Letters::None, "", DEAD_LETTERS)),
             ("errors.deadletterqueue.copy.record.enable", (self.letters == Letters::Copies).to_string()),
+            (
+                "errors.deadletterqueue.principal",
+                self.principal().map(|user| user.to_string()).unwrap_or_default(),
+            ),
             ("share.order", word(self.orders_by_key, "key", "none")),
         ]
     }
@@ -155,6 +194,10 @@ impl Settings {
             letters_from_micros: if chance.one_in(3) { chance.between(2_000_000, 6_000_000) } else { 0 },
             ..self.queues
         };
+        if self.queues.groups.iter().any(|group| group.failures_max == 1) {
+            // Each take has one record.
+            self.pause_micros = self.pause_micros.max(self.producers * 100_000);
+        }
         if is_focus {
             (self.focus, self.mixes_releases, self.lingers) = (Some(Focus::Queues), false, false);
             self.admin_micros *= 2;

@@ -20,7 +20,7 @@ use tidelog_wire::records::TransactionEnd;
 
 use super::*;
 
-struct Unlimited;
+pub(crate) struct Unlimited;
 
 impl ResponseBudget for Unlimited {
     async fn grow(&mut self, _: usize) {}

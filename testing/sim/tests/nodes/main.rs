@@ -17,6 +17,7 @@ mod isolation;
 mod lost_replicas;
 mod merges;
 mod producers;
+mod queues;
 mod retention;
 mod stopping_disks;
 mod volumes;

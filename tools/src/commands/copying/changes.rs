@@ -19,9 +19,9 @@ pub(in crate::commands) async fn configure(
 }
 
 /// Makes a `change` that has no further effect the second time. Repeats it if its answer is lost.
-pub(super) async fn repeated<F>(change: impl Fn() -> F) -> Result<(), ClientError>
+pub(super) async fn repeated<T, F>(change: impl Fn() -> F) -> Result<T, ClientError>
 where
-    F: Future<Output = Result<(), ClientError>>,
+    F: Future<Output = Result<T, ClientError>>,
 {
     let mut tries = 0;
     loop {

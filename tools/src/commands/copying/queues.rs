@@ -1,45 +1,53 @@
-//! Copies share groups: their settings, their subscriptions, and the first unfinished offset of each queue.
+//! Copies share groups: their settings, their subscriptions, and the whole state of each queue.
 //!
 //! 1. A channel with queues is created with `retention.finished` off. Otherwise one group could remove the records of
 //!    another one that is not back yet.
-//! 2. After the records, each group gets its settings, and subscribes with its offsets. A group or a subscription that
-//!    exists stays as it is, so the command can be repeated.
-//! 3. The command reads the queues back. One that begins too late is a failure, because it may have skipped records.
+//! 2. After the records, each group gets its settings, and subscribes at its first unfinished offsets. So a worker that
+//!    comes too early skips nothing. A group or a subscription that exists stays as it is.
+//! 3. Each queue gets its saved state, unless a worker or an operator has used it. So the command can be repeated. A used
+//!    queue that is ahead of its source is a failure, because it may have skipped records.
 //! 4. Once all groups of a channel are back, it gets the `retention.finished` of its source.
 //!
 //! The checkpoints of the raft groups are of different moments. In doubt, a queue begins earlier:
 //!
 //! | the source has | the queue begins |
 //! |---|---|
-//! | an offset outside of the copied log | at the nearest end of that log |
-//! | a subscription, active or not, and no offset for a log | at the first record |
-//! | an offset of a deleted subscription | nowhere |
-//! | an offset of a subscription that is newer than the catalogue | nowhere. That is a failure |
+//! | a subscription, active or not, and no queue for a log | at the first record |
+//! | a queue of a deleted subscription | nowhere |
+//! | a queue of a subscription that is newer than the catalogue | nowhere. That is a failure |
 //!
-//! Not here: why a backup has the dead letter of each record that it has given up (`tidelog_broker`).
+//! Not here: what a copy lacks of a queue (`super::saved_queue`), and why a backup has the dead letter of each record that it
+//! has given up (`tidelog_broker`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use serde::Serialize;
-use tidelog_client::{Client, ClientError, DEAD_LETTER_CHANNEL, QueueInfo};
-use tidelog_consensus::apply::{Catalogue, Positions};
+use tidelog_client::{Client, ClientError, DEAD_LETTER_CHANNEL, QueueInfo, ShareGroupInfo};
+use tidelog_consensus::apply::{Catalogue, Positions, Queue};
 use tidelog_consensus::entry::queues::QueueKey;
-use tidelog_wire::ids::{Generation, LogId, Offset, Partition, QueueId, TimestampMs};
+use tidelog_wire::fields::Field as _;
+use tidelog_wire::ids::{Generation, LogId, Offset, Partition, QueueId};
 
 use super::changes::{configure, repeated};
 use super::channel::{HELD, Template, holds_retention};
+use super::saved_queue::{Fitted, Letters};
 use super::target::Copies;
 use crate::concurrently::each;
 use crate::error::{CliError, Result};
+use crate::times;
 
-/// Share groups that are copied at the same time.
-const AT_ONCE: usize = 16;
-/// Offsets that fit into one request. Further queues of a channel are opened at their first record, and then moved.
+/// Share groups that are copied at the same time, and queues of one group.
+const GROUPS_AT_ONCE: usize = 16;
+const QUEUES_AT_ONCE: usize = 4;
+/// Offsets that fit into one request. Further queues of a channel are opened at their first record.
 const STARTS_MAX: usize = 2_048;
 /// The offset of a log that cannot exist. With any offset, a subscription begins all other logs at their first record.
 const NO_START: (LogId, Offset) =
     (LogId { generation: Generation(0), partition: Partition(0) }, Offset::ZERO);
+/// A group whose subscriptions were all deleted subscribes to this name for a moment. That makes it exist.
+const NO_CHANNEL: &str = "tidelog-restore";
+/// The setting that names the principal for whom the nodes write dead letters. They set it if a request does not.
+const PRINCIPAL: &str = "errors.deadletterqueue.principal";
 
 /// Which share groups to copy, and where to.
 #[derive(Clone, Copy, Debug, Default)]
@@ -70,21 +78,22 @@ pub(in crate::commands) struct CopiedQueues {
 struct Group {
     settings: BTreeMap<String, String>,
     /// By the names that the channels have here.
-    channels: BTreeMap<String, Vec<Start>>,
+    channels: BTreeMap<String, Vec<Saved>>,
+    /// Whether it has had subscriptions, and has none left.
+    is_emptied: bool,
     /// The subscriptions that it had here before this command. `None` if it did not exist.
     existing: Option<Vec<String>>,
 }
 
-/// Where the queue of a copied log begins.
-#[derive(Clone, Debug)]
-struct Start {
+/// The queue of a copied log.
+#[derive(Debug)]
+struct Saved {
     log: LogId,
-    /// The first unfinished offset in the source.
-    saved: Option<Offset>,
-    /// The offsets of the copy.
-    copied: Range<Offset>,
+    fitted: Fitted,
     /// Whether this is no copy, but the log of the source itself.
     is_original: bool,
+    /// Whether its source has `retention.finished`.
+    removes_finished: bool,
 }
 
 /// What has become of one group.
@@ -96,12 +105,6 @@ struct Outcome {
     waits_in: BTreeSet<String>,
 }
 
-impl Start {
-    fn offset(&self) -> Offset {
-        self.saved.unwrap_or_default().max(self.copied.start).min(self.copied.end)
-    }
-}
-
 /// Copies the share groups of the `copies`. Adds to `failures` what it could not do.
 pub(super) async fn set_queues(
     client: &Client,
@@ -109,8 +112,8 @@ pub(super) async fn set_queues(
     (copies, scope): (&Copies, Scope),
     failures: &mut Vec<String>,
 ) -> Result<CopiedQueues> {
-    let saved: BTreeMap<QueueKey, Offset> =
-        positions.iter().flat_map(|positions| positions.queues.clone()).collect();
+    let saved: BTreeMap<&QueueKey, &Queue> =
+        positions.iter().flat_map(|positions| &positions.queues).collect();
     let is_unknown = |queue| {
         catalogue.is_none_or(|known| !known.has_deleted(queue) && known.share_groups().owner(queue).is_none())
     };
@@ -120,7 +123,9 @@ pub(super) async fn set_queues(
         format!("a share group of channel `{name}` that the saved list of share groups does not have")
     }));
     let Some(catalogue) = catalogue else { return Ok(CopiedQueues::default()) };
-    let mut groups = plan(catalogue, &saved, copies, scope);
+    let here = if scope.is_own { client.metadata(None).await?.channels } else { Vec::new() };
+    let originals = here.iter().map(|channel| channel.generation).collect();
+    let mut groups = plan(&saved, &Letters { source: catalogue, copies, originals }, scope);
     // A cluster of an older release knows no share groups, and may get a source without any.
     for found in if groups.is_empty() { Vec::new() } else { client.share_groups().await? } {
         groups.entry(found.name).and_modify(|group| group.existing = Some(found.channels));
@@ -130,7 +135,7 @@ pub(super) async fn set_queues(
         let client = client.clone();
         async move { Ok::<_, CliError>(group.copy(&client, &name, scope).await) }
     };
-    for outcome in each(groups, AT_ONCE, copy).await? {
+    for outcome in each(groups, GROUPS_AT_ONCE, copy).await? {
         copied.share_groups += usize::from(outcome.failures.is_empty());
         copied.queue_notes.extend(outcome.notes);
         failures.extend(outcome.failures);
@@ -144,7 +149,7 @@ pub(super) async fn set_queues(
         let is_waiting = waiting.contains(name);
         match resume_retention(client, name, (catalogue, generation), is_waiting).await {
             Ok(true) if is_waiting => copied.queue_notes.push(format!(
-                "channel `{name}` has `retention.finished` off until a repetition finds all its share groups"
+                "channel `{name}` has `retention.finished` off until a repetition finds all its share groups and their letters"
             )),
             Ok(_) => {}
             Err(error) => {
@@ -156,35 +161,33 @@ pub(super) async fn set_queues(
 }
 
 /// The groups to copy, by name.
-fn plan(
-    catalogue: &Catalogue,
-    saved: &BTreeMap<QueueKey, Offset>,
-    copies: &Copies,
-    scope: Scope,
-) -> BTreeMap<String, Group> {
+fn plan(saved: &BTreeMap<&QueueKey, &Queue>, letters: &Letters<'_>, scope: Scope) -> BTreeMap<String, Group> {
+    let (catalogue, now) = (letters.source, times::now());
     let (all, mut groups) = (catalogue.share_groups(), BTreeMap::<String, Group>::new());
     for (name, group) in all.iter().filter(|_| scope.is_all) {
         let is_absent = |name: &&String| catalogue.channel(name).is_none_or(|channel| !channel.is_live());
-        let channels = group.channels.keys().filter(is_absent).map(|name| (name.clone(), Vec::new()));
-        groups.insert(
-            name.to_owned(),
-            Group { settings: group.settings.clone(), channels: channels.collect(), existing: None },
-        );
+        let channels =
+            group.channels.keys().filter(is_absent).map(|name| (name.clone(), Vec::new())).collect();
+        let (settings, is_emptied) =
+            (group.settings.clone(), group.has_subscribed && group.channels.is_empty());
+        groups.insert(name.to_owned(), Group { settings, channels, is_emptied, existing: None });
     }
-    for (&log, copy) in copies {
+    for (&log, copy) in letters.copies {
         // A log that is newer than the catalogue has no name there, but may have queues.
-        let stored =
-            saved.range(QueueKey { log, queue: QueueId::ZERO }..=QueueKey { log, queue: QueueId(u64::MAX) });
+        let key = |queue| QueueKey { log, queue };
+        let channel = catalogue.channel_of(log.generation);
+        let removes_finished = channel.is_some_and(|channel| catalogue.settings(channel).removes_finished());
+        let stored = saved.range::<QueueKey, _>(key(QueueId::ZERO)..=key(QueueId(u64::MAX)));
         let named = catalogue.name_of(log.generation).into_iter().flat_map(|name| all.of_channel(name));
         for queue in named.chain(stored.map(|(key, _)| key.queue)).collect::<BTreeSet<_>>() {
             let Some((name, source)) = all.owner(queue) else { continue };
             let new = || Group { settings: source.settings.clone(), ..Group::default() };
             let group = groups.entry(name.to_owned()).or_insert_with(new);
-            group.channels.entry(copy.channel.clone()).or_default().push(Start {
+            group.channels.entry(copy.channel.clone()).or_default().push(Saved {
                 log: copy.log,
-                saved: saved.get(&QueueKey { log, queue }).copied(),
-                copied: copy.offsets.clone(),
+                fitted: Fitted::new(saved.get(&key(queue)).copied(), &copy.offsets, letters, now),
                 is_original: scope.is_own && log == copy.log,
+                removes_finished,
             });
         }
     }
@@ -194,10 +197,12 @@ fn plan(
 impl CopiedQueues {
     /// What is known before the `groups` are copied.
     fn of(groups: &BTreeMap<String, Group>, catalogue: &Catalogue, copies: &Copies) -> Self {
-        let has_target =
-            |group: &&Group| group.settings.get(DEAD_LETTER_CHANNEL).is_some_and(|name| !name.is_empty());
-        let lettering =
-            || groups.values().filter(has_target).flat_map(|group| group.channels.values().flatten());
+        let lettering = || {
+            groups
+                .values()
+                .filter(|group| group.has_target())
+                .flat_map(|group| group.channels.values().flatten())
+        };
         let without_settings =
             copies.iter().filter(|(from, _)| catalogue.channel_of(from.generation).is_none());
         let mut names: BTreeSet<&String> = without_settings.map(|(_, copy)| &copy.channel).collect();
@@ -211,13 +216,16 @@ impl CopiedQueues {
             share_groups: 0,
             queue_notes: names.into_iter().map(note).collect(),
             has_letters: lettering().next().is_some(),
-            lacks_unfinished: lettering()
-                .any(|start| start.saved.is_some_and(|saved| saved < start.copied.start)),
+            lacks_unfinished: lettering().any(|saved| saved.fitted.removed.is_some()),
         }
     }
 }
 
 impl Group {
+    fn has_target(&self) -> bool {
+        self.settings.get(DEAD_LETTER_CHANNEL).is_some_and(|name| !name.is_empty())
+    }
+
     async fn copy(self, client: &Client, name: &str, scope: Scope) -> Outcome {
         let mut outcome = Outcome::default();
         if let Err(error) = self.try_copy(client, name, scope, &mut outcome).await {
@@ -239,12 +247,15 @@ impl Group {
             let set = || self.settings.clone().into_iter().collect();
             repeated(|| client.configure_share_group(name, set(), Vec::new())).await?;
         }
-        for (channel, starts) in &self.channels {
-            let mut starts: Vec<_> =
-                starts.iter().take(STARTS_MAX).map(|start| (start.log, start.offset())).collect();
-            starts.extend(starts.is_empty().then_some(NO_START));
-            if let Err(error) = repeated(|| client.subscribe(name, channel, &starts)).await {
-                outcome.fail(name, channel, &error.to_string());
+        if self.is_emptied && self.existing.iter().flatten().all(|channel| channel == NO_CHANNEL) {
+            repeated(|| client.subscribe(name, NO_CHANNEL, &[NO_START])).await?;
+            repeated(|| client.delete_share_group(name, Some(NO_CHANNEL))).await?;
+        }
+        let mut used = BTreeMap::new();
+        for (channel, queues) in &self.channels {
+            match Box::pin(copy_queues(client, (name, channel), queues)).await {
+                Ok(logs) => _ = used.insert(channel, logs),
+                Err(error) => outcome.fail((name, channel), &error.to_string()),
             }
         }
         let Some(found) = client.share_group(name).await? else {
@@ -254,86 +265,131 @@ impl Group {
             outcome.waits_in.extend(self.channels.keys().cloned());
             return Ok(());
         };
-        let own = found.settings.into_iter().filter(|setting| setting.is_set);
-        let differences = self.differences(&own.map(|setting| (setting.name, setting.value)).collect());
-        let lines = if scope.is_own { &mut outcome.notes } else { &mut outcome.failures };
-        let line =
-            |setting| format!("share group {name} existed, and keeps its own setting instead of {setting}");
-        lines.extend(differences.into_iter().map(line));
-        let queues: BTreeMap<LogId, QueueInfo> =
-            found.queues.into_iter().map(|queue| (queue.log, queue)).collect();
-        for (channel, starts) in &self.channels {
-            if !outcome.waits_in.contains(channel) {
-                let is_new = !self.existing.as_ref().is_some_and(|existing| existing.contains(channel));
-                outcome.check(client, (name, channel), (starts, is_new), &queues).await;
+        self.compare_settings((name, &found), scope, outcome);
+        for (channel, queues) in &self.channels {
+            let Some(used) = used.get(channel) else { continue };
+            let (originals, copies): (Vec<_>, Vec<_>) = queues.iter().partition(|saved| saved.is_original);
+            let (kept, replaced): (Vec<_>, Vec<_>) =
+                copies.into_iter().partition(|saved| used.contains(&saved.log));
+            outcome.check_used((name, channel), &kept, &found.queues);
+            outcome.note_losses((name, channel), &replaced);
+            if !originals.is_empty() && !self.existing.iter().flatten().any(|known| known == channel) {
+                outcome.notes.push(format!(
+                    "share group {name} begins again at its first unfinished jobs of channel `{channel}`, because that is \
+                     the original: only a copy gets whole queues"
+                ));
             }
         }
         Ok(())
     }
 
-    /// The settings of the source that differ from those of the group here.
-    fn differences(&self, own: &BTreeMap<String, String>) -> Vec<String> {
-        let set = self.settings.iter().filter(|(setting, value)| own.get(*setting) != Some(value));
-        let reset = own.keys().filter(|setting| !self.settings.contains_key(*setting));
-        let set = set.map(|(setting, value)| format!("{setting}={value}"));
-        set.chain(reset.map(|setting| format!("the default of {setting}"))).collect()
+    /// Reports the settings of the source that differ from those of the group here.
+    fn compare_settings(&self, (name, found): (&str, &ShareGroupInfo), scope: Scope, outcome: &mut Outcome) {
+        let own = found.settings.iter().filter(|setting| setting.is_set);
+        let own: BTreeMap<_, _> = own.map(|setting| (&setting.name, &setting.value)).collect();
+        let line =
+            |setting| format!("share group {name} existed, and keeps its own setting instead of {setting}");
+        let lines = if scope.is_own { &mut outcome.notes } else { &mut outcome.failures };
+        let reset =
+            own.keys().filter(|setting| !self.settings.contains_key(**setting) && **setting != PRINCIPAL);
+        lines.extend(reset.map(|setting| line(format!("the default of {setting}"))));
+        let set = self.settings.iter().filter(|(setting, value)| own.get(setting) != Some(value));
+        let (principal, others): (Vec<_>, Vec<_>) = set.partition(|(setting, _)| *setting == PRINCIPAL);
+        let line = |(setting, value)| line(format!("{setting}={value}"));
+        lines.extend(others.into_iter().map(line));
+        // Another principal skips no record: if it lacks a permission, the letters wait.
+        outcome.notes.extend(principal.into_iter().filter(|_| self.has_target()).map(line));
     }
 }
 
+/// Subscribes a group to a channel, and gives the copied logs their `queues`. Returns the logs whose queues are in use.
+async fn copy_queues(
+    client: &Client,
+    (group, channel): (&str, &str),
+    queues: &[Saved],
+) -> Result<BTreeSet<LogId>> {
+    let mut starts: Vec<_> =
+        queues.iter().take(STARTS_MAX).map(|saved| (saved.log, saved.fitted.start)).collect();
+    starts.extend(starts.is_empty().then_some(NO_START));
+    repeated(|| client.subscribe(group, channel, &starts)).await?;
+    let restore = |place: usize| {
+        let copy = queues.get(place).filter(|saved| !saved.is_original);
+        let copy = copy.map(|saved| (saved.log, saved.fitted.queue.clone().into_change().to_bytes()));
+        let (client, group, channel) = (client.clone(), group.to_owned(), channel.to_owned());
+        async move {
+            let Some((log, encoded)) = copy else { return Ok(None) };
+            let is_replaced =
+                repeated(|| client.restore_queue(&group, (&channel, log), encoded.clone())).await?;
+            Ok((!is_replaced).then_some(log))
+        }
+    };
+    Ok(each(0..queues.len(), QUEUES_AT_ONCE, restore).await?.into_iter().flatten().collect())
+}
+
 impl Outcome {
-    fn fail(&mut self, group: &str, channel: &str, why: &str) {
+    fn fail(&mut self, (group, channel): (&str, &str), why: &str) {
         self.failures.push(format!("share group {group}, channel `{channel}`: {why}"));
         self.waits_in.insert(channel.to_owned());
     }
 
-    /// Compares the `queues` of a group in one channel with their `starts`. Moves them if the subscription `is_new`, or if
-    /// nobody has used them. An operator may have set others back on purpose.
-    async fn check(
-        &mut self,
-        client: &Client,
-        (group, channel): (&str, &str),
-        (starts, is_new): (&[Start], bool),
-        queues: &BTreeMap<LogId, QueueInfo>,
-    ) {
-        let (mut unused, mut early) = (Vec::new(), Vec::new());
-        for start in starts.iter().filter(|start| !start.is_original) {
-            let (partition, expected) = (start.log.partition.get(), start.offset());
-            if let Some(saved) = start.saved.filter(|saved| *saved < start.copied.start) {
-                self.notes.push(format!(
-                    "share group {group} does not get the jobs {saved}..{expected} of channel `{channel}`, partition \
-                     {partition}: its saved position is before them, but they are removed or lost"
-                ));
-            }
-            let Some(queue) = queues.get(&start.log) else {
-                self.fail(
-                    group,
-                    channel,
-                    &format!("the leader of partition {partition} has not confirmed its queue"),
-                );
-                continue;
-            };
-            let found = queue.start.max(start.copied.start);
-            if found > expected {
-                self.fail(group, channel, &CliError::QueueAhead { partition, found, expected }.to_string());
-            } else if found < expected && (is_new || queue.delivered_at == TimestampMs::ZERO) {
-                // A queue has no time until it is stored. Its subscription is older than the channel then.
-                unused.push((start.log, expected));
-            } else if found < expected {
-                early.push(partition);
+    /// Reports the queues that the command has left alone. One that is ahead of its source may have skipped records.
+    fn check_used(&mut self, (group, channel): (&str, &str), kept: &[&Saved], here: &[QueueInfo]) {
+        let mut partitions = Vec::new();
+        for saved in kept {
+            let (partition, expected) = (saved.log.partition.get(), saved.fitted.start);
+            match here.iter().find(|queue| queue.log == saved.log).map(|queue| queue.start) {
+                Some(found) if found <= expected => partitions.push(partition.to_string()),
+                Some(found) => {
+                    self.fail(
+                        (group, channel),
+                        &CliError::QueueAhead { partition, found, expected }.to_string(),
+                    );
+                }
+                None => {
+                    let why = format!("the leader of partition {partition} has not confirmed its queue");
+                    self.fail((group, channel), &why);
+                }
             }
         }
-        let mut why = "it had these queues already".to_owned();
-        if !unused.is_empty()
-            && let Err(error) = client.reset_queues(group, &unused).await
-        {
-            early.extend(unused.iter().map(|(log, _)| log.partition.get()));
-            why = error.to_string();
-        }
-        if !early.is_empty() {
-            let partitions = early.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        if !partitions.is_empty() {
             self.notes.push(format!(
-                "share group {group} repeats finished records of channel `{channel}`, partitions {partitions}: {why}"
+                "share group {group} keeps the queues that it has used in channel `{channel}`, partitions {}: they repeat \
+                 finished jobs, unless an earlier run has restored them",
+                partitions.join(", ")
             ));
+        }
+    }
+
+    /// Notes what the `replaced` queues lack of their sources.
+    fn note_losses(&mut self, (group, channel): (&str, &str), replaced: &[&Saved]) {
+        for Saved { log, fitted, .. } in replaced {
+            self.notes.extend(fitted.removed.iter().map(|removed| {
+                format!(
+                    "share group {group} does not get its unfinished jobs {}..{} of channel `{channel}`, partition {}: \
+                     the copy begins behind them, so they count as removed",
+                    removed.start, removed.end, log.partition
+                )
+            }));
+        }
+        let sum =
+            |count: fn(&Fitted) -> usize| replaced.iter().map(|saved| count(&saved.fitted)).sum::<usize>();
+        let counted = [
+            (sum(|fitted| fitted.unwritten), "given-up jobs had no dead letter yet, and are delivered again"),
+            (
+                sum(|fitted| fitted.without_letter),
+                "dead letters are without their letters, which this command has not copied: you can retry them while \
+                 the channel has their records",
+            ),
+            (
+                sum(|fitted| fitted.gone),
+                "dead letters count as removed, because this command has copied neither their records nor their letters",
+            ),
+        ];
+        let note = |(count, what)| format!("share group {group}, channel `{channel}`: {count} {what}");
+        self.notes.extend(counted.into_iter().filter(|(count, _)| *count > 0).map(note));
+        // Retention would remove the only records of those dead letters.
+        if replaced.iter().any(|saved| saved.removes_finished && saved.fitted.without_letter > 0) {
+            self.waits_in.insert(channel.to_owned());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `group list`: all consumer groups with their lag, and all share groups.
+//! `group list`: all consumer groups with their lag, and all share groups with the sums of their queues.
 //!
 //! A node measures the lag of all groups at intervals. The names come from the coordinators, so that the list
 //! shows every change that was made before. A group that is newer than the measurement has an unknown lag.
@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Map, Value, json};
 use tidelog_client::{Client, ConsumerGroupSummary, ErrorCode, GroupLag, GroupLags, ShareGroupSummary};
+use tidelog_wire::protocol::{QueueTotals, QueueUsage};
 
 use super::{behind, queues};
 use crate::error::{CliError, Result};
@@ -15,6 +16,19 @@ use crate::output::{Output, or_unknown, row, table};
 
 /// Longest wait for the share groups if a coordinator has not answered. They need a majority.
 const SHARE_GROUPS_WAIT: Duration = Duration::from_secs(2);
+
+/// A number of records in the queues of one subscription: its name in JSON, and its value.
+type Count = (&'static str, fn(&QueueTotals) -> u64);
+
+const COUNTS: [Count; 7] = [
+    ("ready", |all| all.ready),
+    ("locked", |all| all.locked),
+    ("waiting", |all| all.waiting),
+    ("delayed", |all| all.delayed),
+    ("dead", |all| all.dead),
+    ("dead_letters", |all| all.dead_letters),
+    ("removed", |all| all.removed),
+];
 
 pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
     let GroupLags { groups: lags, complete } = client.group_lags().await?;
@@ -38,14 +52,47 @@ pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
         );
     }
     let mut text = table(&["group", "state", "members", "lag", "behind"], rows);
-    if let Some(shared) = shared.as_ref().filter(|shared| !shared.is_empty()) {
-        let rows = shared.iter().map(|group| row(&[&group.name, &group.channels.join(", ")]));
-        text = format!("{text}\n\n{}", table(&["share group", "channels"], rows));
-    }
-    let view = |group: &ShareGroupSummary| json!({ "group": group.name, "channels": group.channels });
-    let shared = shared.map(|shared| shared.iter().map(view).collect::<Vec<_>>());
+    let shared = match shared {
+        Some(shared) if !shared.is_empty() => {
+            // Without an answer the numbers are unknown, like a lag. The list is still complete.
+            let usage = tokio::time::timeout(wait, Box::pin(client.queue_usage())).await;
+            let (table, views) = with_numbers(&shared, &usage.ok().and_then(Result::ok).unwrap_or_default());
+            text = format!("{text}\n\n{table}");
+            Some(views)
+        }
+        shared => shared.map(|_| Vec::new()),
+    };
     output.show(&text, &json!({ "groups": listed, "share_groups": shared, "complete": complete }));
     if complete { Ok(()) } else { Err(CliError::GroupsMissing) }
+}
+
+/// The share groups as a table and as JSON, with one row for each subscription.
+fn with_numbers(groups: &[ShareGroupSummary], usage: &QueueUsage) -> (String, Vec<Value>) {
+    let known =
+        usage.subscriptions.iter().filter_map(|one| Some(((&one.group, &one.channel), one.totals.as_ref()?)));
+    let known: BTreeMap<_, &QueueTotals> = known.collect();
+    let (mut rows, mut views) = (Vec::new(), Vec::new());
+    for ShareGroupSummary { name, channels } in groups {
+        let mut subscriptions = Vec::new();
+        for channel in channels {
+            let totals = known.get(&(name, channel)).copied();
+            let counts = COUNTS.map(|(name, count)| (name, totals.map(count)));
+            let seconds = totals.and_then(|all| all.oldest_seconds);
+            let cells = counts.iter().map(|(_, count)| or_unknown(*count)).chain([behind(seconds)]);
+            rows.push(row(&[name, channel]).into_iter().chain(cells).collect());
+            let fields = counts.into_iter().chain([("oldest_seconds", seconds)]);
+            let mut view: Map<String, Value> =
+                fields.map(|(name, value)| (name.to_owned(), value.into())).collect();
+            view.insert("channel".to_owned(), channel.as_str().into());
+            subscriptions.push(view);
+        }
+        rows.extend(channels.is_empty().then(|| row(&[name, &"-"])));
+        views.push(json!({ "group": name, "channels": channels, "subscriptions": subscriptions }));
+    }
+    let labels = COUNTS.map(|(name, _)| name.replace('_', " "));
+    let labels = labels.iter().map(String::as_str);
+    let head: Vec<&str> = ["share group", "channel"].into_iter().chain(labels).chain(["oldest"]).collect();
+    (table(&head, rows), views)
 }
 
 /// Asks the coordinators. A client that may not see the cluster cannot name them, and gets the `measured` groups.

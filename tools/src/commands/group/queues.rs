@@ -36,9 +36,11 @@ Settings, with their values in a new group. Kafka's defaults follow in brackets 
   share.release.backoff.max.ms = 60000
       The longest exponential wait: 0 to 604800000.
   errors.deadletterqueue.topic.name = dlq.GROUP [none]
-      The channel for dead letters. With an empty value, records that are given up are only counted.
+      The channel for dead letters. With an empty value, a dead letter has no copy and no error output.
   errors.deadletterqueue.copy.record.enable = true [false]
       Whether a dead letter has the key, the value and the headers of its record.
+  errors.deadletterqueue.principal
+      The principal for which the nodes write dead letters. A change of the two settings above sets it to you.
   share.order = none
       With `key`, a record waits until all earlier ones with its key are finished.
 Accepted without an effect: share.session.timeout.ms, share.heartbeat.interval.ms,
@@ -47,17 +49,20 @@ share.assignment.interval.ms, share.assignor.offload.enable, share.renew.acknowl
 /// A number of records in a queue: its name in JSON, and its value.
 type Count = (&'static str, fn(&QueueInfo) -> u64);
 
-const COUNTS: [Count; 7] = [
+const COUNTS: [Count; 10] = [
     ("ready", |queue| queue.ready),
     ("locked", |queue| queue.locked),
     ("waiting", |queue| queue.waiting),
     ("delayed", |queue| queue.delayed),
     ("dead", |queue| queue.dead),
+    ("dead_letters", |queue| queue.dead_letters),
+    ("accepted", |queue| queue.accepted),
     ("given_up", |queue| queue.given_up),
+    ("discarded", |queue| queue.discarded),
     ("removed", |queue| queue.removed),
 ];
 /// Why the state of a queue is unknown.
-const NO_ANSWER: &str = "its leader did not answer: see `tidelog health`";
+pub(super) const NO_ANSWER: &str = "its leader did not answer: see `tidelog health`";
 
 #[derive(Debug, Args)]
 #[command(after_help = SETTINGS)]
@@ -70,7 +75,7 @@ pub(crate) struct Configure {
     /// Returns a setting to Kafka's default. Can be repeated.
     #[arg(long, value_name = "NAME")]
     reset: Vec<String>,
-    /// A new group gets Kafka's defaults: it starts at the end, does not back off, and keeps no dead letters.
+    /// A new group gets Kafka's defaults: it starts at the end, does not back off, and has no dead-letter channel.
     #[arg(long)]
     kafka_defaults: bool,
 }
@@ -150,6 +155,7 @@ pub(super) async fn describe(
             "start": queue.map(|queue| queue.start),
             "oldest_seconds": seconds,
             "due": queue.and_then(|queue| queue.due),
+            "removed_at": queue.and_then(|queue| queue.removed_at),
             "trouble": trouble,
         });
         views.push(with(with_counts(view, counts), "error", error));
@@ -190,7 +196,7 @@ pub(super) async fn describe(
 }
 
 /// Adds [`COUNTS`] to a JSON object. Unknown ones are `null`.
-fn with_counts(object: Value, counts: [Option<u64>; 7]) -> Value {
+fn with_counts(object: Value, counts: [Option<u64>; COUNTS.len()]) -> Value {
     let mut fields = if let Value::Object(fields) = object { fields } else { Map::new() };
     fields.extend(COUNTS.iter().zip(counts).map(|((name, _), count)| ((*name).to_owned(), count.into())));
     fields.into()

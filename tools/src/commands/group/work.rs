@@ -1,37 +1,43 @@
 //! `tidelog work`: runs a command for each record of a work queue.
 //!
 //! 1. The loop takes as many records as it has free slots, so it locks only what it runs.
-//! 2. Each record gets a process and a task, which renews the lock and acknowledges the result: see `job`.
-//! 3. A *suspect* may have killed a worker, so it runs alone. If it arrives while jobs run, the loop returns it, and runs
-//!    one job at a time until it comes again. If the loop kept the lock, a crash of those jobs would count against it.
-//! 4. The first signal ends the takes, and the running jobs finish. The second one kills them. A closed standard output
-//!    acts as the first signal.
+//! 2. Each record gets a process (`process`) and a task (`job`), which renews the lock and acknowledges the result. If the
+//!    loop is waiting for a slot, it accepts a job itself, in one request with its next take.
+//! 3. A *suspect* may have killed a worker, so [`Job::jobs_max`] limits the slots while it runs. If too many jobs run when it
+//!    arrives, the loop returns it, and keeps to its limit until it comes again. If the loop kept the lock, a crash of those
+//!    jobs would count against it.
+//! 4. A signal or an error ends the takes, and the running jobs get time to finish (`stop`).
 //!
-//! The loop never cancels a take, because that could leave records locked.
+//! The loop never cancels a take, because that could leave records locked. Two other processes help: `guard` kills the jobs
+//! if the worker cannot, and `init` is process 1 of a container.
 
+pub(crate) mod guard;
+pub(crate) mod init;
 mod job;
+mod process;
+mod stop;
 
-use std::convert::Infallible;
 use std::ffi::OsString;
-use std::io::Write as _;
-use std::os::fd::AsRawFd;
+use std::io::{self, Write as _};
+use std::slice;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::{Args, ValueHint};
 use serde::Serialize;
 use serde_json::json;
-use tidelog_client::{AcknowledgeType, Client, ClientError, ErrorCode, Job, Worker, WorkerOptions};
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
-use tokio::sync::watch;
+use tidelog_client::{AcknowledgeType, Client, ClientError, ErrorCode, Job, WorkerOptions};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::error::{CliError, Result};
 use crate::output::{Failure, Output, warn, with};
-use crate::signals::interrupted;
 use crate::values::{channel_name, positive_duration};
-use job::{Ended, Launcher, Phase, Verdict};
+use guard::Guard;
+use job::{Ended, Supervisor, Verdict};
+use process::Launcher;
+use stop::{Phase, Stop};
 
 /// Longest wait of one take. Then the loop looks at signals and finished jobs.
 const TAKE_WAIT: Duration = Duration::from_millis(250);
@@ -39,8 +45,10 @@ const TAKE_WAIT: Duration = Duration::from_millis(250);
 const PAUSE: Duration = Duration::from_millis(100);
 /// The same warning appears at most once in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
-/// Most single jobs while the loop waits for a returned suspect. Another worker may have taken it.
-const SINGLE_JOBS_MAX: u32 = 16;
+/// Most takes for which the loop keeps to the limit of a returned suspect. Another worker may have taken it.
+const AWAITING_TAKES_MAX: u32 = 16;
+/// Longest wait for the end of the guard.
+const GUARD_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(crate) struct Work {
@@ -56,6 +64,9 @@ pub(crate) struct Work {
     /// Kills a job after this time, such as 90s or 15m, and releases its record. Default: no limit.
     #[arg(long, value_name = "D", value_parser = positive_duration)]
     timeout: Option<Duration>,
+    /// After Ctrl-C or SIGTERM, jobs have this time to finish. Then they get SIGTERM, and 5 s later SIGKILL.
+    #[arg(long, value_name = "D", default_value = "20s", value_parser = positive_duration)]
+    grace: Duration,
     /// Ends after this many jobs, whatever their results are.
     #[arg(long, value_name = "N")]
     max: Option<u64>,
@@ -85,15 +96,13 @@ struct Shift<'a> {
     work: &'a Work,
     client: &'a Client,
     output: &'a Output,
-    worker: Worker,
-    launcher: Launcher,
-    phase: watch::Receiver<Phase>,
+    supervisor: Arc<Supervisor>,
     running: JoinSet<Ended>,
     started: u64,
-    /// Whether the running job is a suspect.
-    runs_suspect: bool,
-    /// So many more jobs run one at a time, unless a suspect comes earlier.
-    single_jobs: u32,
+    /// The limits of the suspects that run.
+    limits: Vec<u32>,
+    /// The limit of a returned suspect, and for how many more takes it holds.
+    awaited: Option<(u32, u32)>,
     warned: Option<(String, Instant)>,
     summary: Summary,
 }
@@ -101,179 +110,192 @@ struct Shift<'a> {
 pub(crate) async fn run(work: Work, client: &Client, output: &Output) -> Result<()> {
     let group = work.group.clone().unwrap_or_else(|| work.channel.clone());
     let worker = Box::pin(client.worker(&work.channel, WorkerOptions::new(&group))).await?;
-    let (phases, phase) = watch::channel(Phase::Working);
-    let (channel, command) = (work.channel.clone(), work.command.clone());
-    let launcher =
-        Launcher { channel, group, command, timeout: work.timeout, keeps_stdout: output.is_json() };
+    process::allow_files_for(work.jobs);
+    let (guard, mut guard_process) = Guard::start().await.map_err(|source| CliError::Runtime { source })?;
+    let (channel, command, stop) = (work.channel.clone(), work.command.clone(), Stop::follow(work.grace));
+    let supervisor = Arc::new(Supervisor {
+        worker,
+        launcher: Launcher { channel, group, command, keeps_stdout: output.is_json() },
+        guard,
+        stop: stop.clone(),
+        timeout: work.timeout.unwrap_or(Duration::MAX),
+        offers_accept: AtomicBool::new(false),
+    });
     let mut shift = Shift {
         work: &work,
         client,
         output,
-        worker,
-        launcher,
-        phase,
+        supervisor: supervisor.clone(),
         running: JoinSet::new(),
         started: 0,
-        runs_suspect: false,
-        single_jobs: 0,
+        limits: Vec::new(),
+        awaited: None,
         warned: None,
         summary: Summary::default(),
     };
     let working = async {
-        let taken = shift.take_jobs().await;
-        if taken.is_err() {
-            phases.send_modify(|phase| *phase = (*phase).max(Phase::Finishing));
+        if let Err(error) = shift.take_jobs().await {
+            stop.fail(Phase::Finishing, error);
         }
         while let Some(ended) = shift.running.join_next().await {
             shift.note(ended.ok());
         }
-        taken
     };
-    let mut has_reader = true;
-    let watching = async {
-        tokio::select! {
-            () = reader_gone(std::io::stdout()) => {}
-            () = reader_gone(std::io::stderr()) => {}
-        }
-        has_reader = false;
-        phases.send_modify(|phase| *phase = (*phase).max(Phase::Finishing));
-        std::future::pending::<Infallible>().await
+    let guarding = async {
+        drop(guard_process.wait().await);
+        let source = io::Error::other("the process `tidelog work-guard` has ended, so no job may run");
+        stop.fail(Phase::Killing, CliError::Runtime { source });
+        std::future::pending::<()>().await;
     };
-    let result = tokio::select! {
-        biased;
-        source = follow_signals(&phases) => Err(CliError::Runtime { source }),
-        never = watching => match never {},
-        result = Box::pin(working) => result,
-    };
+    tokio::select! {
+        () = guarding => {}
+        () = Box::pin(working) => {}
+    }
+    supervisor.guard.close().await;
+    drop(timeout(GUARD_WAIT, guard_process.wait()).await);
     let mut summary = shift.summary;
-    let result = result.and(match (summary.unconfirmed, *phases.borrow()) {
-        (0, Phase::Killing) => Err(CliError::Interrupted),
-        (0, Phase::Finishing) if !has_reader => Err(CliError::ReaderGone),
-        (0, Phase::Working | Phase::Finishing) => Ok(()),
-        (jobs, _) => Err(CliError::JobsUnconfirmed { jobs }),
-    });
+    let result = match (stop.take_error(), summary.unconfirmed) {
+        (None | Some(CliError::Interrupted | CliError::ReaderGone), jobs @ 1..) => {
+            Err(CliError::JobsUnconfirmed { jobs })
+        }
+        (error, _) => error.map_or(Ok(()), Err),
+    };
     summary.failure = result.as_ref().err().map(|error| Failure::new(error, error.outcome()));
     summary.print(output);
     result
 }
 
-/// Completes once a standard `stream` is a pipe or socket that nothing reads. Every job that writes would then fail.
-#[expect(deprecated, reason = "standard streams stay open, and the successor needs `unsafe`")]
-async fn reader_gone(stream: impl AsRawFd) {
-    let interest = Interest::WRITABLE | Interest::ERROR;
-    // A file cannot be watched, and has no reader.
-    if let Ok(stream) = AsyncFd::with_interest(stream, interest) {
-        while let Ok(mut event) = stream.ready(interest).await {
-            if event.ready().is_write_closed() || event.ready().is_error() {
-                return;
-            }
-            event.clear_ready();
-        }
-    }
-    std::future::pending::<()>().await;
-}
-
-/// Moves to the next phase with each signal. Ends only if signals cannot be handled.
-async fn follow_signals(phases: &watch::Sender<Phase>) -> std::io::Error {
-    let mut next = Phase::Finishing;
-    let mut signal = interrupted();
-    loop {
-        if let Err(error) = signal.await {
-            return error;
-        }
-        signal = interrupted();
-        phases.send_replace(next);
-        if std::mem::replace(&mut next, Phase::Killing) == Phase::Finishing {
-            warn("stopping after the running jobs; a second signal kills them");
-        }
-    }
-}
-
 impl Shift<'_> {
-    /// Starts jobs until a signal, a limit or a fatal error. Jobs may still run on return.
+    /// Starts jobs until a stop, a limit or a fatal error. Jobs may still run on return.
     async fn take_jobs(&mut self) -> Result<()> {
         loop {
-            while let Some(ended) = self.running.try_join_next() {
-                self.note(ended.ok());
-            }
-            let left = self.work.max.map_or(u64::MAX, |max| max.saturating_sub(self.started));
-            if left == 0 || self.is_stopping() {
+            self.note_ended();
+            if self.left() == 0 || self.supervisor.stop.has_begun() {
                 return Ok(());
             }
-            let slots = if self.runs_suspect || self.single_jobs > 0 { 1 } else { self.work.jobs };
-            let free = slots.saturating_sub(u32::try_from(self.running.len()).unwrap_or(u32::MAX));
+            let free = self.free();
             if free == 0 {
-                let ended = self.running.join_next().await;
-                self.note(ended.and_then(Result::ok));
+                if let Some(job) = self.wait_for_slot().await {
+                    Box::pin(self.accept_and_take(job)).await?;
+                }
                 continue;
             }
-            let free = free.min(u32::try_from(left).unwrap_or(u32::MAX));
-            match self.worker.take_within(free, TAKE_WAIT).await {
+            let asked = Instant::now();
+            match self.supervisor.worker.take_within(free, TAKE_WAIT).await {
                 Ok(jobs) if jobs.is_empty() => {
-                    self.single_jobs = 0;
+                    self.awaited = None;
                     if self.work.until_empty && self.running.is_empty() && self.is_empty().await? {
                         return Ok(());
                     }
                 }
-                Ok(jobs) => self.start(jobs).await?,
+                Ok(jobs) => self.start(jobs, asked).await,
                 Err(error) => self.endure(error).await?,
             }
         }
     }
 
-    fn is_stopping(&self) -> bool {
-        *self.phase.borrow() != Phase::Working
+    /// The number of jobs that `--max` still allows.
+    fn left(&self) -> u32 {
+        let left = |max: u64| max.saturating_sub(self.started).try_into().ok();
+        self.work.max.and_then(left).unwrap_or(u32::MAX)
     }
 
-    /// Starts the jobs of one take, or returns them to their queue.
-    async fn start(&mut self, jobs: Vec<Job>) -> Result<()> {
-        // Jobs may have ended during the take.
-        while let Some(ended) = self.running.try_join_next() {
-            self.note(ended.ok());
+    /// The number of jobs that may start now.
+    fn free(&self) -> u32 {
+        let limits = self.limits.iter().copied().chain(self.awaited.map(|(limit, _)| limit));
+        let slots = limits.fold(self.work.jobs, u32::min);
+        slots.saturating_sub(self.running.len().try_into().unwrap_or(u32::MAX)).min(self.left())
+    }
+
+    /// Waits for the end of a job. Returns a job that has succeeded and leaves its accept to the loop.
+    async fn wait_for_slot(&mut self) -> Option<Job> {
+        self.supervisor.offers_accept.store(true, Ordering::SeqCst);
+        loop {
+            match self.running.join_next().await?.ok() {
+                Some(Ended { job, verdict: None, .. }) => return Some(job),
+                ended => self.note(ended),
+            }
+            // Otherwise another job has used the offer, as the last step of its task.
+            if self.supervisor.offers_accept.swap(false, Ordering::SeqCst) {
+                return None;
+            }
         }
-        let is_suspect = jobs.iter().any(|job| job.is_suspect);
-        if self.is_stopping() || is_suspect && !self.running.is_empty() {
-            self.single_jobs = SINGLE_JOBS_MAX;
-            self.give_back(&jobs).await;
+    }
+
+    /// Accepts a job, and fills the free slots with the same request. It does not wait for records.
+    async fn accept_and_take(&mut self, mut job: Job) -> Result<()> {
+        self.lift_limit(job.jobs_max.take());
+        self.note_ended();
+        let (supervisor, free, asked) = (self.supervisor.clone(), self.free(), Instant::now());
+        if free == 0 || supervisor.stop.has_begun() {
+            self.running.spawn(supervisor.accept(job));
             return Ok(());
         }
-        self.runs_suspect = is_suspect;
-        self.single_jobs = if is_suspect { 0 } else { self.single_jobs.saturating_sub(1) };
-        for (place, job) in jobs.iter().enumerate() {
-            match self.launcher.start(job, &self.worker, &self.phase) {
-                Ok(running) => drop(self.running.spawn(running)),
-                Err(source) => {
-                    self.give_back(jobs.get(place..).unwrap_or_default()).await;
-                    let program = self.work.command.first().cloned().unwrap_or_default().into();
-                    return Err(CliError::JobNotStarted { program, source });
-                }
-            }
-            self.started += 1;
+        let (accepted, taken) = supervisor.worker.accept_and_take(slice::from_ref(&job), free).await;
+        match accepted {
+            Ok(()) => self.note(Some(Ended { job, verdict: Some(Verdict::Accepted), reason: String::new() })),
+            Err(_) => drop(self.running.spawn(supervisor.accept(job))),
+        }
+        match taken {
+            Ok(jobs) => self.start(jobs, asked).await,
+            Err(error) => self.endure(error).await?,
         }
         Ok(())
     }
 
-    /// Returns records whose command has not run. That is no failure.
-    async fn give_back(&mut self, jobs: &[Job]) {
-        if let Err(error) = self.worker.acknowledge(jobs, AcknowledgeType::Return).await {
+    /// Starts the jobs of a take that began at `asked`. Returns those that may not run now to their queue.
+    async fn start(&mut self, mut jobs: Vec<Job>, asked: Instant) {
+        // Jobs may have ended during the take.
+        self.note_ended();
+        let limit = jobs.iter().filter_map(|job| job.jobs_max).min();
+        let slots = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+        let fitting =
+            if self.supervisor.stop.has_begun() { 0 } else { slots.saturating_sub(self.running.len()) };
+        let surplus = jobs.split_off(fitting.min(jobs.len()));
+        self.awaited = match limit {
+            Some(limit) => (!surplus.is_empty()).then_some((limit, AWAITING_TAKES_MAX)),
+            None => self.awaited.and_then(|(limit, takes)| Some((limit, takes.checked_sub(1)?))),
+        };
+        for job in jobs {
+            self.limits.extend(job.jobs_max);
+            self.running.spawn(self.supervisor.clone().run(job, asked));
+            self.started += 1;
+        }
+        // A return is no failure.
+        if let Err(error) = self.supervisor.worker.acknowledge(&surplus, AcknowledgeType::Return).await {
             warn(&format!(
                 "{} unstarted records come back only when their locks expire: {error}",
-                jobs.len()
+                surplus.len()
             ));
+        }
+    }
+
+    /// Removes the limit of a job that has ended.
+    fn lift_limit(&mut self, limit: Option<u32>) {
+        if let Some(place) = self.limits.iter().position(|running| Some(*running) == limit) {
+            self.limits.swap_remove(place);
+        }
+        // A task that has panicked does not name its job.
+        self.limits.truncate(self.running.len());
+    }
+
+    fn note_ended(&mut self) {
+        while let Some(ended) = self.running.try_join_next() {
+            self.note(ended.ok());
         }
     }
 
     /// Whether the leaders of all partitions report that the group has finished every record.
     async fn is_empty(&mut self) -> Result<bool> {
-        let (client, Launcher { channel, group, .. }, mut phase) =
-            (self.client, &self.launcher, self.phase.clone());
+        let (client, supervisor) = (self.client, self.supervisor.clone());
+        let Launcher { channel, group, .. } = &supervisor.launcher;
         let asking = async { Ok((client.share_group(group).await?, client.channel(channel).await?)) };
         let (group, channel) = tokio::select! {
             found = Box::pin(asking) => match found {
                 Ok(found) => found,
                 Err(error) => return self.endure(error).await.map(|()| false),
             },
-            _ = phase.changed() => return Ok(false),
+            () = supervisor.stop.reached(Phase::Finishing) => return Ok(false),
         };
         let mut queues = group.map(|group| group.queues).unwrap_or_default();
         queues.retain(|queue| queue.log.generation == channel.generation);
@@ -312,8 +334,10 @@ impl Shift<'_> {
 
     /// Counts and reports the end of a job. `None` if its task has panicked.
     fn note(&mut self, ended: Option<Ended>) {
-        self.runs_suspect = false;
-        let Some(Ended { job, verdict, reason }) = ended else { return self.summary.unconfirmed += 1 };
+        self.lift_limit(ended.as_ref().and_then(|ended| ended.job.jobs_max));
+        let Some(Ended { job, verdict: Some(verdict), reason }) = ended else {
+            return self.summary.unconfirmed += 1;
+        };
         let (count, result) = match verdict {
             Verdict::Accepted => (&mut self.summary.accepted, "accepted"),
             Verdict::Released => (&mut self.summary.released, "released"),
@@ -345,7 +369,7 @@ impl Summary {
         let rare: String =
             rare.filter(|(_, count)| **count > 0).map(|(name, count)| format!(", {name} {count}")).collect();
         drop(writeln!(
-            std::io::stderr(),
+            io::stderr(),
             "jobs: accepted {accepted}, released {released}, rejected {rejected}{rare}"
         ));
     }

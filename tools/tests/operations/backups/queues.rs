@@ -1,15 +1,20 @@
-//! docs/operations/archive.md: work queues continue at their first unfinished record, and read from the archive.
+//! docs/operations/archive.md: a restore returns the whole state of work queues, and they read from the archive.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tidelog_archive::{Archive, ArchiveId, remote};
-use tidelog_client::{Client, ClientOptions, DEAD_LETTER_CHANNEL, Profile, WorkerOptions};
+use tidelog_client::{
+    AcknowledgeType, Client, ClientOptions, DEAD_LETTER_CHANNEL, DeadLetterAction, FailureReport, Job,
+    Profile, QueueInfo, Settled, WorkerOptions,
+};
 use tidelog_wire::ids::Offset;
 
 use super::{incomplete, objects, records};
 use crate::cluster::Cluster;
 use crate::operations::restored_clients::archived_cluster;
+
+const PRINCIPAL: &str = "errors.deadletterqueue.principal";
 
 pub(super) fn client_of(cluster: &Cluster) -> Client {
     Client::new(Profile::load(&cluster.0).unwrap(), ClientOptions::default()).unwrap()
@@ -20,11 +25,32 @@ async fn subscribe(client: &Client, group: &str, channel: &str, start: u64) {
     client.subscribe(group, channel, &[(log, Offset(start))]).await.unwrap();
 }
 
-/// The first unfinished offset of a group in the only partition of a channel.
-pub(super) async fn start(client: &Client, group: &str, channel: &str) -> Option<u64> {
+/// The queue of a group in the only partition of a channel.
+async fn queue(client: &Client, group: &str, channel: &str) -> Option<QueueInfo> {
     let log = client.log(channel, 0).await.unwrap();
-    let queues = client.share_group(group).await.unwrap()?.queues;
-    queues.iter().find(|queue| queue.log == log).map(|queue| queue.start.get())
+    client.share_group(group).await.unwrap()?.queues.into_iter().find(|queue| queue.log == log)
+}
+
+/// The first unfinished offset of that queue.
+pub(super) async fn start(client: &Client, group: &str, channel: &str) -> Option<u64> {
+    Some(queue(client, group, channel).await?.start.get())
+}
+
+/// Locks the next job of `senders`, and acknowledges it.
+async fn next_job(client: &Client, channel: &str, kind: AcknowledgeType) -> Job {
+    let worker = client.worker(channel, WorkerOptions::new("senders")).await.unwrap();
+    let mut jobs = worker.take_within(1, Duration::from_secs(60)).await.unwrap();
+    worker
+        .fail(&jobs, kind, FailureReport { exit_code: Some(65), ..FailureReport::default() })
+        .await
+        .unwrap();
+    jobs.pop().unwrap()
+}
+
+/// Retries the dead letter of `senders` at offset 0.
+async fn retry(client: &Client, channel: &str) -> Settled {
+    let place = (channel, client.log(channel, 0).await.unwrap());
+    client.settle_dead_letters("senders", place, &[Offset::ZERO], DeadLetterAction::Retry).await.unwrap()
 }
 
 /// Takes and accepts so many records, and returns their offsets.
@@ -105,13 +131,141 @@ async fn a_restore_returns_share_groups_and_names_those_that_it_cannot() {
     let settings = client.share_group("senders").await.unwrap().unwrap().settings;
     assert!(settings.iter().any(|own| own.name == DEAD_LETTER_CHANNEL && own.value == "dlq.senders"));
     assert_eq!(accept(&client, "senders", "jobs", 4).await, [6, 7, 8, 9]);
+}
 
-    // A worker has subscribed at the end of the channel, before the restore could.
-    client.delete_share_group("auditors", Some("jobs")).await.unwrap();
-    let log = client.channel("jobs").await.unwrap().partitions[0].log;
-    client.subscribe("auditors", "jobs", &[(log, Offset(10))]).await.unwrap();
-    let skipped = incomplete(&new, &monday);
+#[tokio::test]
+async fn a_restore_replaces_a_queue_only_until_a_worker_has_used_it() {
+    let (old, _store, url) = backed_up_jobs().await;
+    drop(old);
+    let (new, monday) = (Cluster::of(1), ["restore", "--from", &url, "--backup", "monday"]);
+    let client = client_of(&new);
+    new.json(&monday);
+    // As a worker does that comes before the restore.
+    let subscribe_too_late = async || {
+        client.delete_share_group("auditors", Some("jobs")).await.unwrap();
+        subscribe(&client, "auditors", "jobs", 9).await;
+    };
+
+    subscribe_too_late().await;
+    new.json(&monday);
+    assert_eq!(start(&client, "auditors", "jobs").await, Some(2));
+
+    subscribe_too_late().await;
+    accept(&client, "auditors", "jobs", 1).await;
+    let skipped = incomplete(&new, &monday[1..]);
     assert!(has_line(&skipped, "missing", &["auditors", "E3421", "offset 10", "source at 2"]), "{skipped}");
+    assert_eq!(start(&client, "auditors", "jobs").await, Some(10));
+}
+
+/// Regression: a restore kept only the first unfinished offset. Behind one job that was delayed by 30 days, all 200
+/// accepted ones ran again.
+#[tokio::test]
+async fn a_restore_repeats_no_accepted_job_and_keeps_counts_back_offs_and_delays() {
+    let (old, _store, url) = archived_cluster();
+    let client = client_of(&old);
+    old.create("jobs", &["--set", "delivery.delay.enable=true"]);
+    old.send_with(&["jobs", "--delay", "30d"], b"reminder\n");
+    old.send("jobs", &records(1..204));
+    next_job(&client, "jobs", AcknowledgeType::Release { delay_ms: Some(3_600_000) }).await;
+    assert_eq!(accept(&client, "senders", "jobs", 200).await, Vec::from_iter(2..202));
+    old.json(&["group", "configure", "senders", "--set", "share.record.lock.duration.ms=3600000"]);
+    next_job(&client, "jobs", AcknowledgeType::Renew).await;
+    old.json(&["backup", "--name", "night"]);
+    drop(old);
+
+    let new = Cluster::of(1);
+    for attempt in ["first", "repeated"] {
+        let restored = new.json(&["restore", "--from", &url, "--backup", "night"]);
+        assert_eq!(restored["queue_notes"], json!([]), "{attempt}");
+    }
+    let client = client_of(&new);
+    for expected in [(202, 2), (203, 1)] {
+        let job = next_job(&client, "jobs", AcknowledgeType::Accept).await;
+        assert_eq!((job.record.offset.get(), job.deliveries), expected);
+    }
+    let left = queue(&client, "senders", "jobs").await.unwrap();
+    assert_eq!((left.accepted, left.delayed, left.waiting, left.unfinished()), (202, 1, 1, 2), "{left:?}");
+}
+
+/// A backup `night` in which the jobs 0 and 1 are dead letters. Only its letter has job 0.
+async fn backed_up_dead_letters() -> (Cluster, tempfile::TempDir, String) {
+    let (cluster, store, url) = archived_cluster();
+    let client = client_of(&cluster);
+    // So the letters have another generation in a new cluster.
+    cluster.create("deleted", &[]);
+    cluster.delete("deleted");
+    cluster.create("jobs", &["--set", "retention.finished=true"]);
+    cluster.send_with(&["jobs"], b"trimmed\nkept\n");
+    for _ in 0..2 {
+        next_job(&client, "jobs", AcknowledgeType::Reject).await;
+    }
+    let written = async { while queue(&client, "senders", "jobs").await.unwrap().dead_letters < 2 {} };
+    tokio::time::timeout(Duration::from_secs(60), written).await.unwrap();
+    cluster.json(&["channel", "trim", "jobs", "--to", "1"]);
+    cluster.json(&["backup", "--name", "night"]);
+    (cluster, store, url)
+}
+
+#[tokio::test]
+async fn dead_letters_are_retried_from_restored_letters_and_a_restore_names_those_without() {
+    let (old, _store, url) = backed_up_dead_letters().await;
+    drop(old);
+    let (new, jobs) = (Cluster::of(1), ["restore", "--from", &url, "--backup", "night", "--channel", "jobs"]);
+    let client = client_of(&new);
+
+    let alone = new.json(&jobs);
+    assert!(has_line(&alone, "queue_notes", &["1 dead letters are without their letters"]), "{alone}");
+    assert!(has_line(&alone, "queue_notes", &["1 dead letters count as removed"]), "{alone}");
+    let found = queue(&client, "senders", "jobs").await.unwrap();
+    assert_eq!((found.dead_letters, found.removed, found.unfinished()), (1, 1, 0), "{found:?}");
+    assert!(!removes_finished(&client, "jobs").await, "only the channel has job 1");
+
+    let both = new.json(&[&jobs[..], &["--channel", "dlq.senders"]].concat());
+    assert!(both["queue_notes"] == json!([]) && removes_finished(&client, "jobs").await, "{both}");
+    let place = ("jobs", client.log("jobs", 0).await.unwrap());
+    let listed = client.dead_letters("senders", place, (Offset::ZERO, 10), true).await.unwrap();
+    assert_eq!(Vec::from_iter(listed.into_iter().map(|dead| dead.report?.exit_code)), [Some(65); 2]);
+    assert_eq!(retry(&client, "jobs").await.done, [Offset::ZERO]);
+    assert_eq!(next_job(&client, "jobs", AcknowledgeType::Accept).await.record.value.unwrap(), "trimmed");
+}
+
+#[tokio::test]
+async fn a_copy_beside_its_original_retries_from_the_original_letters() {
+    let (cluster, _store, _) = backed_up_dead_letters().await;
+    let client = client_of(&cluster);
+    cluster.json(&["restore", "--backup", "night", "--channel", "jobs", "--as", "copy"]);
+    assert_eq!(retry(&client, "copy").await.done, [Offset::ZERO]);
+    assert_eq!(next_job(&client, "copy", AcknowledgeType::Accept).await.record.value.unwrap(), "trimmed");
+    assert_eq!(queue(&client, "senders", "jobs").await.unwrap().dead_letters, 2);
+}
+
+#[tokio::test]
+async fn a_restore_keeps_the_principal_of_letters_and_groups_without_subscriptions() {
+    let (old, _store, url) = archived_cluster();
+    let client = client_of(&old);
+    old.json(&["group", "configure", "senders", "--set", &format!("{PRINCIPAL}=user:alice")]);
+    // This one still copies records, and has neither a dead-letter channel nor a principal.
+    old.json(&["group", "configure", "silent"]);
+    old.json(&["group", "configure", "silent", "--reset", DEAD_LETTER_CHANNEL]);
+    client.subscribe("emptied", "jobs", &[]).await.unwrap();
+    client.delete_share_group("emptied", Some("jobs")).await.unwrap();
+    let groups = client.share_groups().await.unwrap();
+    old.json(&["backup", "--name", "night"]);
+    drop(old);
+
+    let new = Cluster::of(1);
+    for attempt in ["first", "repeated"] {
+        let restored = new.json(&["restore", "--from", &url, "--backup", "night"]);
+        assert_eq!(
+            (&restored["share_groups"], &restored["queue_notes"]),
+            (&json!(3), &json!([])),
+            "{attempt}"
+        );
+    }
+    let client = client_of(&new);
+    assert_eq!(client.share_groups().await.unwrap(), groups);
+    let settings = client.share_group("senders").await.unwrap().unwrap().settings;
+    assert!(settings.iter().any(|own| own.name == PRINCIPAL && own.value == "user:alice"), "{settings:?}");
 }
 
 #[tokio::test]
@@ -137,7 +291,7 @@ async fn queues_of_the_running_cluster_stay_and_those_of_restored_channels_begin
     // An operator wants all records again.
     client.reset_queues("senders", &[(client.log("jobs", 0).await.unwrap(), Offset::ZERO)]).await.unwrap();
     let repeated = cluster.json(&monday);
-    assert!(has_line(&repeated, "queue_notes", &["senders repeats"]), "{repeated}");
+    assert!(has_line(&repeated, "queue_notes", &["senders keeps the queues"]), "{repeated}");
     assert_eq!(start(&client, "senders", "jobs").await, Some(0));
 }
 
@@ -228,7 +382,9 @@ async fn a_restore_names_the_jobs_that_were_removed_after_the_checkpoint_of_thei
     drop(old);
     Archive::new(remote::open(&url).unwrap(), id).record_start(log, Offset(10), &[]).await.unwrap();
 
-    let restored = Cluster::of(1).json(&["restore", "--from", &url]);
+    let new = Cluster::of(1);
+    let restored = new.json(&["restore", "--from", &url]);
     assert!(has_line(&restored, "queue_notes", &["senders", "jobs 2..10"]), "{restored}");
     assert!(restored["may_lack_results"].is_string(), "{restored}");
+    assert_eq!(queue(&client_of(&new), "senders", "jobs").await.unwrap().removed, 8);
 }

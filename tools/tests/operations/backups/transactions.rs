@@ -100,6 +100,24 @@ fn ended(committed: u32, aborted: u32, restored: &Value) -> bool {
     (&found["committed"], &found["aborted"]) == (&json!(committed), &json!(aborted))
 }
 
+/// Regression: the node moved a restored queue over the aborted records by itself. The restore took them for skipped jobs,
+/// and failed with E3421.
+#[test]
+fn a_restore_can_be_repeated_after_a_queue_has_passed_aborted_jobs() {
+    let (old, _store, url) = archived_cluster();
+    old.create("orders", &["--set", "delivery.delay.enable=true"]);
+    old.json(&["work", "orders", "--json", "--until-empty", "--", "true"]);
+    Producer::new(&old, "slow").write(0, "open");
+    old.json(&["backup", "--name", "night"]);
+    drop(old);
+
+    let (new, restore) = (Cluster::of(1), ["restore", "--from", &url, "--backup", "night"]);
+    assert!(ended(0, 1, &new.json(&restore)));
+    new.wait_for(&["group", "describe", "orders"], "the queue passes the job", |group| group["ready"] == 0);
+    let repeated = new.json(&restore);
+    assert_eq!((&repeated["share_groups"], &repeated["queue_notes"]), (&json!(1), &json!([])), "{repeated}");
+}
+
 #[test]
 fn a_backup_has_each_transaction_with_its_offsets_or_not_at_all() {
     let (old, _store, url) = archived_cluster();

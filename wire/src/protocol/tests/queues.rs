@@ -6,6 +6,10 @@ use crate::protocol::*;
 
 const LOG: LogId = LogId { generation: Generation(3), partition: Partition(1) };
 
+fn report() -> FailureReport {
+    FailureReport { message: "m".to_owned(), exit_code: Some(65), output: "o".to_owned() }
+}
+
 pub(super) fn requests() -> Vec<Request> {
     let (group, channel, starts) = (|| "mail".to_owned(), || "jobs".to_owned(), || vec![(LOG, Offset(7))]);
     let kinds = [
@@ -15,8 +19,8 @@ pub(super) fn requests() -> Vec<Request> {
         AcknowledgeType::Renew,
         AcknowledgeType::Return,
     ];
-    let acknowledgements =
-        kinds.map(|kind| Acknowledgement { first: Offset(7), last: Offset(8), kind }).into();
+    let ranges = kinds.map(|kind| Acknowledgement { first: Offset(7), last: Offset(8), kind }).into();
+    let records = Acknowledgements { log: LOG, holder: 77, ranges };
     let manage = |step| QueueRequest::Manage { queue: QueueId(6), stored_by: GroupId(2), step };
     let all = [
         QueueRequest::Configure {
@@ -32,12 +36,18 @@ pub(super) fn requests() -> Vec<Request> {
             records_max: 10,
             bytes_max: 20,
             wait_ms: 30,
+            acknowledgements: vec![records.clone()],
         }),
-        QueueRequest::Acknowledge { group: group(), log: LOG, holder: 77, acknowledgements },
+        QueueRequest::Acknowledge { group: group(), records, report: Some(report()) },
         QueueRequest::List,
         QueueRequest::Describe { group: group() },
         QueueRequest::Reset { group: group(), starts: starts() },
-        QueueRequest::Retry { group: group(), log: LOG, offsets: vec![Offset(7)] },
+        QueueRequest::Settle {
+            group: group(),
+            log: LOG,
+            offsets: vec![Offset(7)],
+            action: DeadLetterAction::Discard,
+        },
         QueueRequest::Delete { group: group(), channel: Some(channel()) },
         manage(QueueStep::Open(vec![
             (LOG, QueueStart::Position(OffsetSpec::Latest)),
@@ -45,10 +55,13 @@ pub(super) fn requests() -> Vec<Request> {
         ])),
         manage(QueueStep::Reset(starts())),
         manage(QueueStep::Describe(vec![LOG])),
+        QueueRequest::DeadLetters { group: group(), log: LOG, from: Offset(7), count: 8, with_reports: true },
+        QueueRequest::Restore { group: group(), log: LOG },
+        QueueRequest::WriteLetters { log: LOG, frees_space: true, exceeds_limit: false },
+        QueueRequest::ReadLetters { log: LOG, offsets: vec![Offset(7)], with_records: true },
     ];
     let usage = [UsageRequest::Queues, UsageRequest::NodeQueues { with_ages: true }];
-    let cursor = Request::Queues(QueueRequest::StoredCursor { log: LOG, name: group() });
-    all.map(Request::Queues).into_iter().chain(usage.map(Request::Usage)).chain([cursor]).collect()
+    all.map(Request::Queues).into_iter().chain(usage.map(Request::Usage)).collect()
 }
 
 pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
@@ -57,7 +70,8 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         holder: 77,
         lock_ms: 30,
         has_work: false,
-        is_suspect: true,
+        jobs_max: Some(4),
+        is_acknowledged: true,
         logs: vec![TakenLog { log: LOG, bytes: 0, acquired }],
     };
     let queue = QueueInfo {
@@ -68,7 +82,11 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         waiting: 3,
         delayed: 4,
         dead: 5,
+        dead_letters: 10,
+        accepted: 11,
         given_up: 6,
+        discarded: 12,
+        removed_at: Some(TimestampMs(13)),
         removed: 7,
         oldest: Some(TimestampMs(8)),
         delivered_at: TimestampMs(9),
@@ -88,12 +106,27 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         QueueAnswer::Taken(taken),
         QueueAnswer::Listed(vec![summary]),
         QueueAnswer::Described(Some(Box::new(info))),
-        QueueAnswer::Retried(vec![Offset(7)]),
+        QueueAnswer::Settled(Settled { done: vec![Offset(7)], gone: vec![Offset(8)] }),
         QueueAnswer::States(vec![queue]),
+        QueueAnswer::DeadLetters(vec![dead_letter()]),
+        QueueAnswer::Restored(true),
+        QueueAnswer::Letters(vec![None, Some(vec![1, 2])]),
     ];
     let errors = [ErrorCode::LockLost, ErrorCode::NotSubscribed]
         .map(|code| Err(ErrorReply { code, message: String::new(), retry: Retry::Never }));
     all.into_iter().map(Answer::Queues).chain(usage().map(Answer::Usage)).map(Ok).chain(errors).collect()
+}
+
+fn dead_letter() -> DeadLetterInfo {
+    let (letter, written_at) = (Some((LOG, Offset(8))), Some(TimestampMs(9)));
+    DeadLetterInfo {
+        offset: Offset(7),
+        deliveries: 5,
+        reason: "why".to_owned(),
+        letter,
+        written_at,
+        report: Some(report()),
+    }
 }
 
 fn usage() -> [UsageAnswer; 2] {
@@ -105,7 +138,9 @@ fn usage() -> [UsageAnswer; 2] {
         waiting: 4,
         delayed: 5,
         dead: 6,
+        dead_letters: 12,
         given_up: 7,
+        removed_at: Some(TimestampMs(13)),
         removed: 8,
         oldest_seconds: Some(9),
         idle_seconds: 10,
@@ -130,9 +165,22 @@ fn version_1_bytes_of_queues_never_change() {
     assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-queues.bin").as_slice());
 }
 
-/// Regression: after a lost answer, the client sent a retry again. That brought back records that were accepted meanwhile.
+/// A repetition would say that the records were no dead letters.
 #[test]
 fn a_retry_is_not_repeated() {
-    let retry = QueueRequest::Retry { group: "mail".to_owned(), log: LOG, offsets: vec![Offset(7)] };
+    let retry = QueueRequest::Settle {
+        group: "mail".to_owned(),
+        log: LOG,
+        offsets: vec![Offset(7)],
+        action: DeadLetterAction::Retry,
+    };
     assert!(!Request::Queues(retry).is_repeatable());
+}
+
+#[test]
+fn a_report_keeps_the_start_of_its_message_and_the_end_of_its_output() {
+    let long = format!("<{}>", "ä".repeat(999));
+    let short = FailureReport { message: long.clone(), exit_code: None, output: long }.shortened();
+    assert!(short.message.starts_with('<') && short.output.ends_with('>'));
+    assert_eq!((short.message.len(), short.output.len()), (255, 1_023));
 }

@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use tidelog_wire::protocol::{ConsumerMemberInfo, QueueUsage, SettingInfo, StuckCause, SubscriptionUsage};
 
 use super::channels::setting_value;
+use super::dead_letters;
 use crate::admin::console::visit::{Page, Visit, link};
 use crate::admin::console::widgets::Column::{self, Number, Text};
 use crate::admin::console::widgets::{self, Pager, ROWS, Tone, known, prose, section, table, unknown};
@@ -70,10 +71,11 @@ pub(super) fn list(visit: &Visit, QueueUsage { mut subscriptions, complete }: Qu
                 th.name scope="row" { a href=(link("share-group", &[("name", &one.group)])) { (contents::name(&one.group)) } }
                 td.name { (channel_link(&one.channel)) }
                 (sums(one))
+                (counts(one.totals.as_ref().map(|all| [all.dead_letters])))
             }
         }
     };
-    let columns = columns(&[Text("Share group"), Text("Channel")], &[Text("State")]);
+    let columns = columns(&[Text("Share group"), Text("Channel")], &[Text("State"), Number("Dead letters")]);
     html! {
         (section("Share groups", "The unfinished records of their work queues."))
         @if !complete { (Tone::Warn.notice("There are too many subscriptions to list them all.")) }
@@ -85,9 +87,11 @@ pub(super) fn list(visit: &Visit, QueueUsage { mut subscriptions, complete }: Qu
 pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     let name = visit.fields.text("name");
     let group = operations::share_group(&visit.visitor, name).await?;
+    let letters = dead_letters::list(visit, &group.queues).await;
     Ok(Page::new(name)
         .fixed(widgets::heading(&[("Groups", link("groups", &[]))], name, &html! {}))
         .live("channels", channels(visit, &group.subscriptions))
+        .live("dead-letters", letters)
         .live("queues", queues(visit, &group.queues))
         .live("members", members(visit, &group.members))
         .live("settings", settings(group.settings.as_deref())))
@@ -100,13 +104,16 @@ fn channels(visit: &Visit, all: &[SubscriptionUsage]) -> Markup {
             tr data-key=(one.channel) {
                 th.name scope="row" { (channel_link(&one.channel)) }
                 (sums(one))
-                (counts(one.totals.as_ref().map(|all| [all.given_up, all.removed])))
+                (counts(one.totals.as_ref().map(|all| [all.dead_letters, all.given_up, all.removed])))
             }
         }
     };
-    let columns = columns(&[Text("Channel")], &[Text("State"), Number("Given up"), Number("Removed")]);
+    let columns = columns(
+        &[Text("Channel")],
+        &[Text("State"), Number("Dead letters"), Number("Given up"), Number("Removed")],
+    );
     html! {
-        (section("Channels", "Dead records wait for their dead letters. Then they count as given up."))
+        (section("Channels", "Dead records wait until their letters are written. Then they count as dead letters, and as given up."))
         @for notice in all.iter().flat_map(troubles).take(NAMED_MAX) { (Tone::Warn.notice(&notice)) }
         (table("Channels", &columns, &rows, "The group subscribes to no channel that you may see."))
         (pager.links())

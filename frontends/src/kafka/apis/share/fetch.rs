@@ -1,6 +1,6 @@
 //! `ShareFetch` and `ShareAcknowledge`, within a [session](crate::kafka::share_sessions).
 //!
-//! Both acknowledge first. A fetch then asks for records without waiting for that result, so both share one raft entry.
+//! The acknowledgements of a fetch share one raft entry with its new locks. A closed session returns its records without a failure.
 //!
 //! Java and librdkafka raise most errors of a partition to the application, but retry `NOT_LEADER_OR_FOLLOWER` silently. So every
 //! problem that passes gets that code, also an unknown outcome.
@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use tidelog_broker::{Broker, BrokerError, ChannelRef, Later, Parcel, TakeLimits, TakenRecords, Worker};
+use tidelog_broker::{
+    Broker, BrokerError, ChannelRef, Later, Parcel, PendingAcknowledgements, TakeLimits, TakenRecords, Worker,
+};
 use tidelog_wire::access::Operation;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
@@ -82,7 +84,8 @@ async fn fetch(
     };
     let mut partitions = named(&request.topics);
     update(&session, &partitions, request)?;
-    let acknowledging = begin(broker, (group, &session.worker), &request.topics);
+    let mut pending = broker.queues().pending();
+    let acknowledging = begin(broker, (group, &session.worker), &request.topics, &mut pending);
     let size = |number: i32| usize::try_from(number).unwrap_or(0);
     if epoch != CLOSE && request.max_records > 0 && !request.is_renew_ack {
         let limits = TakeLimits {
@@ -100,7 +103,7 @@ async fn fetch(
             biased;
             // The wait of a dead worker would keep its locks, and take further records along.
             _ = has_closed.wait_for(|has_closed| *has_closed) => Ok(TakenRecords::default()),
-            taken = broker.queues().take((group, &session.worker), &all, limits, budget) => taken,
+            taken = broker.queues().take((group, &session.worker), (&all, limits), pending, budget) => taken,
         };
         let failed = |error: BrokerError| all.iter().map(|log| (*log, Err(error.clone()))).collect();
         for (log, result) in taken.map_or_else(failed, |taken| taken.logs) {
@@ -109,10 +112,12 @@ async fn fetch(
             }
         }
         limit_failures(&session, &partitions);
+    } else {
+        drop(pending);
     }
     end(broker, acknowledging, &mut partitions).await;
     if epoch == CLOSE {
-        session.worker.end();
+        session.worker.close();
     }
     Ok((lock, partitions))
 }
@@ -136,9 +141,11 @@ pub(super) async fn acknowledge(
             };
         }
     };
-    end(broker, begin(broker, (group, &session.worker), &request.topics), &mut partitions).await;
+    let acknowledging =
+        begin(broker, (group, &session.worker), &request.topics, &mut broker.queues().pending());
+    end(broker, acknowledging, &mut partitions).await;
     if epoch == CLOSE {
-        session.worker.end();
+        session.worker.close();
     }
     let node_endpoints = endpoints(client, partitions.values().map(|found| &found.current_leader));
     let result = |found: ShareFetchPartitionResponse| ShareAcknowledgePartitionResponse {
@@ -245,7 +252,12 @@ fn logs_of(broker: &Broker, places: &[Place], partitions: &mut Partitions) -> BT
 /// Acknowledgements that wait for their result.
 type Acknowledging = Vec<(Place, Option<LogId>, Later<Result<(), BrokerError>>)>;
 
-fn begin(broker: &Broker, worker: (&str, &Worker), topics: &[ShareTopic]) -> Acknowledging {
+fn begin(
+    broker: &Broker,
+    worker: (&str, &Worker),
+    topics: &[ShareTopic],
+    pending: &mut PendingAcknowledgements<'_>,
+) -> Acknowledging {
     // A request may name a partition twice, and has one result for it.
     let mut batches: BTreeMap<Place, Vec<&AcknowledgementBatch>> = BTreeMap::new();
     for topic in topics {
@@ -258,8 +270,9 @@ fn begin(broker: &Broker, worker: (&str, &Worker), topics: &[ShareTopic]) -> Ack
     }
     let begin = |(place, batches): (Place, Vec<_>)| {
         let log = broker.find_log(ChannelRef::Uuid(place.0), place.1, Operation::Read);
-        let sent =
-            log.clone().and_then(|log| Ok(broker.queues().acknowledge(worker, log, ranges(&batches)?)));
+        let sent = log.clone().and_then(|log| {
+            Ok(broker.queues().acknowledge_with_take(worker, (log, ranges(&batches)?), pending))
+        });
         let result: Later<_> = sent.unwrap_or_else(|error| Box::pin(std::future::ready(Err(error))));
         (place, log.ok(), result)
     };

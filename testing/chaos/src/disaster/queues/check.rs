@@ -2,17 +2,20 @@
 //!
 //! | a restored queue must | a restored queue must not |
 //! |---|---|
-//! | deliver each job that no worker had accepted or rejected when the backup returned | deliver a job before its time |
-//! | deliver each rejected job whose dead letter is not restored | deliver a job below its first unfinished one before the backup |
+//! | deliver each job that no worker had accepted or rejected when the backup returned | deliver a job before its time, or during its back-off |
+//! | deliver each rejected job whose letter is not restored | deliver a job whose accept was confirmed before the backup |
+//! | list each other rejected job as a dead letter | deliver a job below its first unfinished one before the backup |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::Deserialize;
-use tidelog_client::{ConsumerOptions, Record, Start, WorkerOptions};
+use tidelog_client::{ConsumerOptions, QueueInfo, Record, Start, WorkerOptions};
+use tidelog_wire::ids::Offset;
+use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::OffsetSpec;
 
-use super::{BACKUPS, BUSY, CHANNEL, IDLE, Jobs, LETTERS, Place, WAIT, now_ms, queues_of, settings};
+use super::{BACKUPS, BUSY, CHANNEL, Fate, IDLE, Jobs, LETTERS, Place, WAIT, now_ms, queues_of, settings};
 use crate::disaster::kafka::patiently;
 use crate::disaster::world::{Lost, World, ensure_none};
 use crate::error::{ChaosError, Result};
@@ -20,6 +23,9 @@ use crate::wait;
 
 /// Longest time in which a group works off a channel.
 const DRAINED: Duration = Duration::from_secs(90);
+
+/// The nodes set it together with the dead-letter channel.
+const PRINCIPAL: &str = "errors.deadletterqueue.principal";
 
 /// A part of the output of `tidelog restore --json`.
 #[derive(Debug, Deserialize)]
@@ -36,8 +42,10 @@ struct Found {
     ends: BTreeMap<u32, u64>,
     /// When each job was first delivered, in milliseconds since 1970.
     delivered: BTreeMap<Place, i64>,
-    /// The jobs that have a dead letter.
+    /// The jobs that have a letter in the dead-letter channel.
     letters: BTreeSet<Place>,
+    /// The jobs that an operator can retry.
+    dead_letters: BTreeSet<Place>,
 }
 
 impl World<'_> {
@@ -45,7 +53,10 @@ impl World<'_> {
     pub(in crate::disaster) async fn restore_jobs(&mut self, jobs: &Jobs, lost: &Lost) -> Result<()> {
         let group =
             patiently("describes a share group", async || self.site.client.share_group(BUSY).await).await?;
-        let own = group.into_iter().flat_map(|group| group.settings).filter(|setting| setting.is_set);
+        let own = group
+            .into_iter()
+            .flat_map(|group| group.settings)
+            .filter(|setting| setting.is_set && setting.name != PRINCIPAL);
         let own: Vec<_> = own.map(|setting| (setting.name, setting.value)).collect();
         if own != settings() {
             return Err(ChaosError::broken(format!("the share group {BUSY} has the settings {own:?}")));
@@ -95,9 +106,14 @@ impl World<'_> {
     ) -> Result<()> {
         let mut found = Found { ends: self.ends(channel).await?, ..Found::default() };
         found.letters = patiently("serves dead letters", async || self.letters(letters).await).await?;
+        found.dead_letters =
+            patiently("lists dead letters", async || self.dead_letters(channel).await).await?;
         let began = now_ms();
         for group in [BUSY, IDLE] {
-            found.delivered = self.work_off(jobs, (group, channel), &found.ends).await?;
+            let far = jobs.fates.iter().filter(|((partition, offset), fate)| {
+                (fate.is_far || fate.backs_off(group, backup)) && found.ends.get(partition) > Some(offset)
+            });
+            found.delivered = self.work_off((group, channel), wide(far.count())).await?;
             let violations = jobs.violations(group, backup, &found);
             ensure_none(
                 violations.into_iter().map(|what| format!("{group} in {channel}: {what}")).collect(),
@@ -137,22 +153,25 @@ impl World<'_> {
         Ok(places)
     }
 
-    /// Accepts jobs until only those are left that are never due.
-    async fn work_off(
-        &self,
-        jobs: &Jobs,
-        (group, channel): (&str, &str),
-        ends: &BTreeMap<u32, u64>,
-    ) -> Result<BTreeMap<Place, i64>> {
+    async fn dead_letters(&self, channel: &str) -> Result<BTreeSet<Place>> {
+        let (client, mut places) = (&self.site.client, BTreeSet::new());
+        for log in client.channel(channel).await?.partitions.iter().map(|partition| partition.log) {
+            let mut from = Some(Offset::ZERO);
+            while let Some(offset) = from {
+                let page = client.dead_letters(BUSY, (channel, log), (offset, u32::MAX), false).await?;
+                places.extend(page.iter().map(|dead| (log.partition.get(), dead.offset.get())));
+                from = page.last().map(|dead| dead.offset.plus(1));
+            }
+        }
+        Ok(places)
+    }
+
+    /// Accepts jobs until only the `far` ones are left, which are never due.
+    async fn work_off(&self, (group, channel): (&str, &str), far: u64) -> Result<BTreeMap<Place, i64>> {
         let (client, mut delivered) = (&self.site.client, BTreeMap::new());
         // A worker would subscribe by itself, and hide that the restore has not.
         queues_of(client, group, channel).await?;
         let worker = client.worker(channel, WorkerOptions::new(group)).await?;
-        let far = jobs
-            .fates
-            .iter()
-            .filter(|((partition, offset), fate)| fate.is_far && ends.get(partition) > Some(offset));
-        let far = u64::try_from(far.count()).unwrap_or_default();
         let round = async || -> Result<()> {
             let taken = worker.take_within(1_000, WAIT).await?;
             for job in &taken {
@@ -160,8 +179,9 @@ impl World<'_> {
             }
             worker.accept(&taken).await?;
             let queues = queues_of(client, group, channel).await?;
-            let left: u64 = queues.iter().map(tidelog_client::QueueInfo::unfinished).sum();
-            let is_done = left <= far && queues.iter().all(|queue| queue.unfinished() == queue.delayed);
+            let left: u64 = queues.iter().map(QueueInfo::unfinished).sum();
+            let is_done =
+                left <= far && queues.iter().all(|queue| queue.unfinished() == queue.delayed + queue.waiting);
             if is_done { Ok(()) } else { Err(ChaosError::broken(format!("{queues:?}"))) }
         };
         wait::until(&format!("{group} works off {channel}"), DRAINED, Duration::ZERO, round).await?;
@@ -178,6 +198,13 @@ fn place_in_letter(letter: &Record) -> Option<Place> {
     Some((text("__dlq.errors.partition")?.parse().ok()?, text("__dlq.errors.offset")?.parse().ok()?))
 }
 
+impl Fate {
+    /// Whether the job waits for its back-off in the backup with this number.
+    fn backs_off(&self, group: &str, backup: usize) -> bool {
+        group == BUSY && self.postponed.is_some_and(|at| at < 2 * backup - 1)
+    }
+}
+
 impl Jobs {
     /// What `group` should not have found in a restore of the backup with this number.
     fn violations(&self, group: &str, backup: usize, found: &Found) -> Vec<String> {
@@ -192,12 +219,19 @@ impl Jobs {
             let what = match found.delivered.get(&place) {
                 Some(at) if Some(*at) < fate.due => "is delivered before its time",
                 Some(_) if was_finished => "is delivered again, although all jobs up to it were finished",
+                Some(_) if is_busy && fate.accepted.is_some_and(|at| at < during) => {
+                    "is delivered again, although it was accepted before the backup"
+                }
+                Some(_) if fate.backs_off(group, backup) => "is delivered during its back-off",
                 Some(_) => continue,
                 None if !is_restored && fate.appended.is_some_and(|at| at < during) => "is not restored",
-                None if !is_restored || fate.is_far => continue,
+                None if !is_restored || fate.is_far || fate.backs_off(group, backup) => continue,
                 None if !may_be_finished => "was unfinished, and is not delivered",
                 None if is_busy && fate.is_rejected && !found.letters.contains(&place) => {
                     "is finished, and has no dead letter"
+                }
+                None if is_busy && fate.is_rejected && !found.dead_letters.contains(&place) => {
+                    "is given up, and cannot be retried"
                 }
                 None => continue,
             };
@@ -209,7 +243,6 @@ impl Jobs {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Fate;
     use super::*;
 
     /// One partition. Before backup 1, job 0 was rejected and finished. Job 1 is delayed, and job 2 accepted after it.
@@ -225,6 +258,7 @@ mod tests {
             ends: [(0, end)].into(),
             delivered: delivered.iter().map(|(offset, at)| ((0, *offset), *at)).collect(),
             letters: letters.iter().map(|offset| (0, *offset)).collect(),
+            dead_letters: [(0, 0)].into(),
         };
         let violations =
             Jobs { fates, starts: vec![vec![1]], idle_starts: vec![0] }.violations(BUSY, 1, &found);
@@ -242,5 +276,23 @@ mod tests {
             verdict(&[(0, 0), (1, 100), (2, 0)], &[0], 3),
             ["job 0/0 is delivered again, although all jobs up to it were finished"]
         );
+    }
+
+    #[test]
+    fn a_queue_must_remember_what_was_confirmed_behind_its_first_unfinished_job() {
+        let violations = |fate: Fate, is_delivered: bool| {
+            let delivered = is_delivered.then_some(((0, 0), 0)).into_iter().collect();
+            let found =
+                Found { ends: [(0, 1)].into(), delivered, letters: [(0, 0)].into(), ..Found::default() };
+            let jobs = Jobs { fates: [((0, 0), fate)].into(), starts: vec![vec![0]], idle_starts: vec![0] };
+            jobs.violations(BUSY, 1, &found).concat()
+        };
+        let ended = Fate { appended: Some(0), ended: Some(0), ..Fate::default() };
+        assert!(violations(Fate { accepted: Some(0), ..ended }, true).contains("accepted before the backup"));
+        assert_eq!(violations(Fate { accepted: Some(1), ..ended }, true), "");
+        assert!(violations(Fate { is_rejected: true, ..ended }, false).contains("cannot be retried"));
+        let postponed = Fate { postponed: Some(0), ended: None, ..ended };
+        assert!(violations(postponed, true).contains("during its back-off"));
+        assert_eq!(violations(postponed, false), "");
     }
 }

@@ -5,17 +5,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::entry::queues::{Due, QueueChange, RecordState, Unfinished};
+use tidelog_consensus::entry::queues::{
+    DeadLetter, Due, Failure, Letter, Opening, QueueChange, RecordState, Unfinished,
+};
 use tidelog_wire::ids::{Generation, Offset, RaftIndex, TimestampMs};
+use tidelog_wire::lengths::wide;
 use tidelog_wire::records::TransactionEnd;
 
+use super::counts::Counts;
+use super::letters::Death;
 use super::locks::{ClusterTimes, Effect, Holders, Lock};
 use super::records::{Log, due};
-use super::{BOUNDS, COUNTS, LETTERS, Moment, NEVER_AGAIN, NONE_LOST, ONE_HOLDER, SAME_BYTES};
+use super::{BOUNDS, COUNTS, Moment, NEVER_AGAIN, NONE_LOST, ONE_HOLDER, SAME_BYTES};
 use crate::coverage::{Coverage, Seen};
 use crate::node::LIMITS;
 use crate::oracle::{Result, Violation, holds};
-use crate::settings::{Letters, ShareGroup};
+use crate::settings::ShareGroup;
 
 pub(super) const NOT_EARLY: &str = "no record is delivered before its time";
 pub(super) const KEY_ORDER: &str = "records with one key are delivered in order";
@@ -32,6 +37,10 @@ pub(super) struct Ledger {
     /// All records that it has taken.
     pub(super) histories: BTreeMap<Offset, RecordHistory>,
     pub(super) given_up: u64,
+    pub(super) dead_letters: BTreeMap<Offset, DeadLetter>,
+    /// The records of the batch of letters that it writes.
+    pub(super) sending: Vec<Offset>,
+    pub(super) counts: Counts,
 }
 
 /// What has happened to one record.
@@ -40,12 +49,17 @@ pub(super) struct RecordHistory {
     /// One for each delivery.
     pub(super) locks: Vec<Lock>,
     /// Its back-off ends no earlier than this time of the cluster.
-    resumes_ms: Option<i64>,
+    pub(super) resumes_ms: Option<i64>,
     /// When a node first confirmed that it was accepted.
     pub(super) confirmed_ms: Option<i64>,
-    pub(super) is_given_up: bool,
-    /// The channels that have a dead letter for it.
-    pub(super) letters: BTreeSet<Generation>,
+    pub(super) deaths: Vec<Death>,
+    /// Its letters, and whether each has the whole record.
+    pub(super) letters: BTreeMap<Letter, bool>,
+    /// The requests to retry it that have had no effect yet.
+    pub(super) retries_asked: u32,
+    pub(super) is_discard_asked: bool,
+    /// Whether its queue has ever forgotten or retried it.
+    pub(super) was_settled: bool,
 }
 
 /// The circumstances of one entry.
@@ -55,12 +69,16 @@ pub(super) struct Entry<'a> {
     pub(super) log: Log<'a>,
     pub(super) holders: &'a Holders,
     pub(super) times: &'a ClusterTimes,
+    /// The deleted channels.
+    pub(super) deleted: &'a BTreeSet<Generation>,
+    /// See [`super::letters::Rights::denial`].
+    pub(super) denial: Option<u64>,
     pub(super) at: Moment,
     pub(super) seen: &'a mut Coverage,
 }
 
 impl Entry<'_> {
-    fn holds(
+    pub(super) fn holds(
         &self,
         property: &'static str,
         it: bool,
@@ -79,13 +97,22 @@ fn may_skip(group: &ShareGroup, log: Log<'_>, offset: Offset) -> bool {
     group.reads_committed && log.outcome(offset) == Some(TransactionEnd::Aborted) || log.may_lack(offset)
 }
 
+/// Whether the group may get a record.
+fn is_visible(entry: &Entry<'_>, offset: Offset) -> bool {
+    !entry.group.reads_committed || entry.log.outcome(offset) == Some(TransactionEnd::Committed)
+}
+
 impl Ledger {
-    /// The queue is opened at `start`, unless it exists.
-    pub(super) fn opens(&mut self, start: Offset, entry: &Entry<'_>) -> Result<()> {
+    /// The queue is opened, unless it exists.
+    pub(super) fn opens(&mut self, opening: &Opening, entry: &Entry<'_>) -> Result<()> {
         if self.revision != RaftIndex::ZERO {
             return Ok(());
         }
+        let start = opening.unseen.end;
         (self.revision, self.next) = (entry.at.index, start);
+        self.counts.jobs_from = start.max(entry.log.compaction.may_lack(entry.log.id));
+        self.counts.unseen = opening.unseen.clone();
+        self.counts.trimmed(entry.log.written.start, false);
         entry.log.records(Offset::ZERO..start).try_for_each(|record| {
             let is_right = entry.group.starts_at_end || entry.log.may_lack(record.offset);
             entry.holds(NONE_LOST, is_right, record.offset, || format!("the queue begins at {start}"))
@@ -102,12 +129,19 @@ impl Ledger {
 
     /// An entry changes the queue.
     pub(super) fn changes(&mut self, change: &QueueChange, entry: &mut Entry<'_>) -> Result<()> {
-        let mut locked = Vec::new();
+        let (mut records, mut locked) = (BTreeMap::new(), Vec::new());
         for (range, after) in &change.records {
-            for offset in (range.start.get()..range.end.get()).map(Offset) {
-                locked.extend(self.changes_record(offset, *after, entry)?.then_some(offset));
-            }
+            records.extend((range.start.get()..range.end.get()).map(|offset| (Offset(offset), *after)));
         }
+        for (offset, letter) in &change.dead_letters {
+            let after = records.remove(offset).flatten();
+            self.changes_letter(*offset, (*letter, after), entry)?;
+            records.extend(after.map(|after| (*offset, Some(after))));
+        }
+        for (offset, after) in records {
+            locked.extend(self.changes_record(offset, after, entry)?.then_some(offset));
+        }
+        change.outbox.iter().for_each(|outbox| self.sending.clone_from(&outbox.offsets));
         self.moves(change, entry)?;
         locked.iter().try_for_each(|offset| self.check_order(*offset, entry))?;
         let locks = self.unfinished.values().filter(|record| matches!(record.state, RecordState::Locked(_)));
@@ -121,12 +155,19 @@ impl Ledger {
             change.revision == before,
             self.next,
             || format!("it was decided after entry {}, but entry {before} came between", change.revision),
-        )
+        )?;
+        let (given_up, kept) = (self.given_up, wide(self.unfinished.len() + self.dead_letters.len()));
+        let problem = self.counts.problem(change, kept, entry.log.intact_from()).or_else(|| {
+            (change.progress.given_up != given_up).then(|| format!("it has given up {given_up} records"))
+        });
+        entry.holds(NONE_LOST, problem.is_none(), self.next, || problem.clone().unwrap_or_default())
     }
 
     /// The position and the mark of the queue may pass only the records that it stores, or that are not for it.
     fn moves(&mut self, change: &QueueChange, entry: &mut Entry<'_>) -> Result<()> {
         let (next, mark) = (change.progress.next, change.progress.mark);
+        let reached = entry.log.records(self.next.max(self.counts.jobs_from)..next);
+        self.counts.jobs += wide(reached.filter(|record| is_visible(entry, record.offset)).count());
         for record in
             entry.log.records(self.next..next).filter(|new| !self.histories.contains_key(&new.offset))
         {
@@ -177,19 +218,19 @@ impl Ledger {
         let is_counted =
             after.is_none_or(|after| after.deliveries == deliveries + u32::from(new_holder.is_some()));
         entry.holds(COUNTS, is_counted, offset, seen)?;
-        match (before.map(|before| before.state), after) {
+        let copy = before.and_then(|before| before.copy);
+        entry.holds(NONE_LOST, after.is_none_or(|after| after.copy == copy), offset, seen)?;
+        match (before, after) {
             _ if before.is_some() && before == after => {}
-            (Some(RecordState::Locked(_)), _) => history.ends_lock((offset, failures), after, entry)?,
-            (Some(RecordState::Dead(_)), _) => {
-                let is_written = entry.group.letters == Letters::None || !history.letters.is_empty();
-                entry.holds(LETTERS, after.is_none() && is_written, offset, || {
-                    format!("no letter, and {}", seen())
-                })?;
-                (history.is_given_up, self.given_up) = (true, self.given_up + 1);
-                entry.seen.note(Seen::RecordGivenUp);
+            (Some(locked @ Unfinished { state: RecordState::Locked(_), .. }), _) => {
+                history.ends_lock((offset, locked), after, &mut self.counts, entry)?;
+            }
+            (Some(Unfinished { state: RecordState::Dead(_), .. }), _) => {
+                entry.holds(NONE_LOST, false, offset, || format!("no dead letter, and {}", seen()))?;
             }
             (_, None) => {
-                entry.holds(NONE_LOST, entry.log.may_lack(offset), offset, seen)?;
+                let is_lost = entry.log.may_lack(offset) && !history.survives_in(copy, entry);
+                entry.holds(NONE_LOST, is_lost, offset, seen)?;
                 entry.seen.note(Seen::RecordRemoved);
             }
             (_, Some(after)) => {
@@ -200,12 +241,7 @@ impl Ledger {
         }
         let Some((holder, after)) = new_holder.zip(after) else { return Ok(false) };
         history.check_delivery(offset, entry)?;
-        history.locks.push(Lock {
-            holder,
-            term: entry.at.term,
-            is_suspect: after.is_suspect,
-            since_ms: None,
-        });
+        history.locks.push(Lock { holder, term: entry.at.term, record: after, since_ms: None });
         Ok(true)
     }
 
@@ -232,11 +268,12 @@ impl Ledger {
 }
 
 impl RecordHistory {
-    /// The lock of a record that had so many `failures` ends, and leaves it as `after`.
-    fn ends_lock(
+    /// The lock of a record ends, and leaves it as `after`.
+    pub(super) fn ends_lock(
         &mut self,
-        (offset, failures): (Offset, u16),
+        (offset, Unfinished { deliveries, failures, is_suspect, copy, .. }): (Offset, Unfinished),
         after: Option<Unfinished>,
+        counts: &mut Counts,
         entry: &mut Entry<'_>,
     ) -> Result<()> {
         let (group, Moment { term, now_ms, .. }) = (entry.group, entry.at);
@@ -248,13 +285,24 @@ impl RecordHistory {
         let backoff = (group, group.backoff_ms(failures + 1));
         let mut reasons = entry.holders.reasons((entry.log.id, offset, &lock), backoff, (term, now_ms));
         let seen = format!("{lock:?} ends at {now_ms} with {after:?}, and its reasons are {reasons:?}");
-        let is_dead = after.is_some_and(|after| matches!(after.state, RecordState::Dead(_)));
+        let death = after.and_then(|after| match after.state {
+            RecordState::Dead(failure) => Some(failure),
+            RecordState::Locked(_) | RecordState::Waiting(_) => None,
+        });
+        let (is_dead, is_told) =
+            (death.is_some(), matches!(death, Some(Failure::Rejected | Failure::Released)));
+        // Another job may have killed the worker, unless this record was a suspect already.
+        let is_last =
+            failures + 1 >= group.failures_max && (is_told || is_suspect || group.failures_max == 1);
         reasons.retain(|(effect, _)| match (effect, after) {
             (Effect::Accepts, _) => after.is_none(),
-            (Effect::Rejects, _) => is_dead,
-            (Effect::Fails { .. } | Effect::Returns, None) => entry.log.may_lack(offset),
+            (Effect::Rejects, _) => death == Some(Failure::Rejected),
+            (Effect::Fails { .. } | Effect::Returns, None) => {
+                entry.log.may_lack(offset) && !self.survives_in(copy, entry)
+            }
             (Effect::Fails { .. }, Some(after)) => {
-                after.failures == failures + 1 && (!is_dead || after.failures >= group.failures_max)
+                after.failures == failures + 1
+                    && death.is_none_or(|death| death != Failure::Rejected && is_last)
             }
             (Effect::Returns, Some(after)) => after.failures == failures && !is_dead,
         });
@@ -268,6 +316,13 @@ impl RecordHistory {
         entry.holds(BOUNDS, is_bounded, offset, || seen.clone())?;
         reasons.first().into_iter().for_each(|(_, seen)| entry.seen.note(*seen));
         let is_accepted = reasons.iter().any(|(effect, _)| *effect == Effect::Accepts);
+        counts.accepted.add(is_accepted, reasons.iter().any(|(effect, _)| *effect != Effect::Accepts));
+        if is_dead {
+            let report = entry.holders.reports.get(&(lock.holder, entry.log.id)).filter(|_| is_told).cloned();
+            let (denial, channels) = (entry.denial, BTreeSet::new());
+            self.deaths.push(Death { deliveries, report, denial, channels, repetitions: 0 });
+            entry.seen.add(Seen::LettersDenied, u64::from(denial.is_some()));
+        }
         entry.seen.add(Seen::AcceptedAtNewLeader, u64::from(is_accepted && term != lock.term));
         let resumes = reasons.iter().map(|(effect, _)| match *effect {
             Effect::Fails { from_ms, pause_ms: pause_ms @ 1.. } => {
@@ -287,10 +342,11 @@ impl RecordHistory {
             format!("it is due at {time:?}, its back-off ends at {resumes_ms:?}, and it is at most {latest}")
         })?;
         entry.seen.add(Seen::BackedOff, u64::from(resumes_ms.is_some()));
-        let outcome = entry.log.outcome(offset);
-        let is_visible = !entry.group.reads_committed || outcome == Some(TransactionEnd::Committed);
-        entry.holds("a queue of committed records delivers no other", is_visible, offset, || {
-            format!("its transaction is {outcome:?}")
-        })
+        entry.holds(
+            "a queue of committed records delivers no other",
+            is_visible(entry, offset),
+            offset,
+            || format!("its transaction is {:?}", entry.log.outcome(offset)),
+        )
     }
 }

@@ -1,16 +1,16 @@
 //! **One holder**: a lock ends only for a reason, and its holder can rely on it until then.
 //!
 //! The reasons are an acknowledgement of its holder, the end of its time, the end of its session, and for a session a new
-//! leader. The checker knows when a node began each request, and a timer cannot start before that. So it computes the
+//! leader. A clean close is no failure. The checker knows when a node began each request, and a timer cannot start before that. So it computes the
 //! earliest moment at which a lock may expire, and at which a back-off may end.
 //!
 //! All times are those of a correct clock, in milliseconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::entry::queues::Holder;
+use tidelog_consensus::entry::queues::{Holder, Unfinished};
 use tidelog_wire::ids::{LogId, NodeId, Offset, Term};
-use tidelog_wire::protocol::AcknowledgeType;
+use tidelog_wire::protocol::{AcknowledgeType, FailureReport};
 
 use crate::coverage::Seen;
 use crate::settings::ShareGroup;
@@ -21,7 +21,8 @@ pub(super) struct Lock {
     pub(super) holder: Holder,
     /// The term of its entry.
     pub(super) term: Term,
-    pub(super) is_suspect: bool,
+    /// The record under this lock.
+    pub(super) record: Unfinished,
     /// The begin of its take, or of its last confirmed renewal. `None` until a node has responded with the record.
     pub(super) since_ms: Option<i64>,
 }
@@ -48,6 +49,10 @@ pub(crate) struct Holders {
     /// The session of each connection that has got records.
     pub(super) sessions: BTreeMap<u64, Holder>,
     ended: BTreeSet<Holder>,
+    /// The sessions that a node has begun to close.
+    closing: BTreeSet<Holder>,
+    /// What a native worker reports for the records of one take.
+    pub(super) reports: BTreeMap<(Holder, LogId), FailureReport>,
 }
 
 impl Holders {
@@ -61,9 +66,10 @@ impl Holders {
         &mut self,
         holder: Holder,
         log: LogId,
-        kinds: &[(Offset, AcknowledgeType)],
+        (kinds, report): (&[(Offset, AcknowledgeType)], Option<&FailureReport>),
         now_ms: i64,
     ) {
+        self.reports.extend(report.map(|report| ((holder, log), report.clone())));
         for (offset, kind) in kinds {
             self.said.entry((holder, log, *offset)).or_default().push((*kind, now_ms));
         }
@@ -74,6 +80,16 @@ impl Holders {
         self.ended.extend(self.sessions.remove(&connection));
     }
 
+    /// A node begins to close the session of a connection. If the connection ends first, the session is lost.
+    pub(crate) fn closes_session(&mut self, connection: u64) {
+        self.closing.extend(self.sessions.get(&connection));
+    }
+
+    /// It has closed the session, so that can no longer fail a record.
+    pub(crate) fn closed_session(&mut self, connection: u64) {
+        self.sessions.remove(&connection);
+    }
+
     /// The reasons for which an entry of `term` may end `lock` now. `backoff_ms` is that of the group for its failure.
     pub(super) fn reasons(
         &self,
@@ -82,10 +98,6 @@ impl Holders {
         (term, now_ms): (Term, i64),
     ) -> Vec<(Effect, Seen)> {
         let fails = |from_ms| Effect::Fails { from_ms, pause_ms: backoff_ms };
-        let Some(since_ms) = lock.since_ms else {
-            // No worker has the record.
-            return vec![(Effect::Returns, Seen::DeliveryLost), (fails(0), Seen::DeliveryLost)];
-        };
         let said = self.said.get(&(lock.holder, log, offset)).into_iter().flatten();
         let said = said.filter_map(|&(kind, from_ms)| match kind {
             AcknowledgeType::Accept => Some((Effect::Accepts, Seen::RecordAccepted)),
@@ -97,10 +109,18 @@ impl Holders {
             AcknowledgeType::Return => Some((Effect::Returns, Seen::RecordReturned)),
             AcknowledgeType::Renew => None,
         });
+        let Some(since_ms) = lock.since_ms else {
+            // No worker has the record. A session may still acknowledge an earlier delivery of it.
+            return [(Effect::Returns, Seen::DeliveryLost), (fails(0), Seen::DeliveryLost)]
+                .into_iter()
+                .chain(said)
+                .collect();
+        };
         let (end_ms, has_ended) = (since_ms + group.lock_ms, self.ended.contains(&lock.holder));
         // With an order per key, the worker may still run, so only its time ends the lock.
         let is_lost = matches!(lock.holder, Holder::Session(_)) && !group.orders_by_key;
         let others = [
+            self.closing.contains(&lock.holder).then_some((Effect::Returns, Seen::SessionClosed)),
             has_ended.then(|| (fails(since_ms), Seen::SessionEnded)),
             (now_ms >= end_ms).then(|| (fails(end_ms), Seen::LockExpired)),
             (is_lost && (has_ended || term != lock.term)).then_some((Effect::Returns, Seen::SessionLost)),

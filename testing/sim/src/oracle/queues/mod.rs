@@ -6,10 +6,14 @@
 //! | [`locks`] | what each holder has said, and when | the reasons for which a lock may end |
 //! | [`ledger`] | the committed entries of a queue | no record is skipped, dropped, early, out of order, or taken again |
 //! | [`responses`] | what nodes tell workers | each delivery and each confirmation is committed; the bytes of records |
-//! | [`letters`] | the batches of the dead-letter channel | one letter for each record that is given up |
+//! | [`letters`] | the batches of the dead-letter channel | one letter for each record that is given up, with its report and the rights of its principal |
+//! | [`dead_letters`] | what operators have asked for | only a record that was given up is retried; a copy survives the log |
+//! | [`counts`] | which records are jobs | the counts of a queue add up, and have each job that the log has lost |
 //!
 //! The checkers never compute a decision of a leader. They only demand a reason for each one.
 
+mod counts;
+mod dead_letters;
 mod ledger;
 mod letters;
 pub(crate) mod locks;
@@ -26,8 +30,10 @@ use tidelog_consensus::entry::queues::{QueueCommand, QueueKey};
 use tidelog_wire::ids::{
     ChannelUuid, Generation, LogId, NodeId, Offset, QueueId, RaftIndex, Term, TimestampMs,
 };
+use tidelog_wire::lengths::wide;
 
 use self::ledger::{Entry, Ledger};
+use self::letters::Rights;
 use self::locks::{ClusterTimes, Holders};
 use self::records::{Log, Written};
 use super::compaction::Compaction;
@@ -69,7 +75,10 @@ pub(crate) struct Queues {
     subscribed: BTreeSet<String>,
     /// The name and the id of each channel that was created.
     channels: BTreeMap<Generation, (String, String)>,
+    deleted: BTreeSet<Generation>,
     closed: BTreeSet<Generation>,
+    /// By the name of the group.
+    rights: BTreeMap<String, Rights>,
     logs: BTreeMap<LogId, Written>,
     /// By log, and by the name of the group.
     ledgers: BTreeMap<LogId, BTreeMap<String, Ledger>>,
@@ -83,6 +92,7 @@ impl Queues {
     /// The run has these groups.
     pub(crate) fn begin(&mut self, groups: &[ShareGroup]) {
         self.groups = groups.iter().map(|group| (group.name.clone(), group.clone())).collect();
+        groups.iter().flat_map(ShareGroup::rights).for_each(|rule| self.changed_right(&rule, false));
     }
 
     /// Whether the run has queues.
@@ -108,6 +118,10 @@ impl Queues {
         self.channels.entry(generation).or_insert_with(|| (name.to_owned(), id.to_string()));
     }
 
+    pub(crate) fn deleted(&mut self, generations: &[Generation]) {
+        self.deleted.extend(generations);
+    }
+
     pub(crate) fn closed(&mut self, generations: &[Generation]) {
         self.closed.extend(generations);
     }
@@ -116,17 +130,29 @@ impl Queues {
         self.logs.entry(log).or_default().appended(base, batch);
     }
 
-    pub(crate) fn trimmed(&mut self, log: LogId, start: Offset) {
+    /// The log starts at `start`. With `is_by_finished`, only `retention.finished` allows that.
+    pub(crate) fn trimmed(&mut self, log: LogId, start: Offset, is_by_finished: bool) {
         self.logs.entry(log).or_default().trimmed(start);
+        let ledgers = self.ledgers.get_mut(&log).into_iter().flat_map(BTreeMap::values_mut);
+        ledgers.for_each(|ledger| ledger.counts.trimmed(start, is_by_finished));
+    }
+
+    /// `retention.finished` or a policy was changed somewhere. A queue may learn that before it counts its unseen records.
+    pub(crate) fn retention_changed(&mut self) {
+        let ledgers = self.ledgers.values_mut().flat_map(BTreeMap::values_mut);
+        ledgers.for_each(|ledger| ledger.counts.unseen_removed = 0);
     }
 
     fn ledger(&self, group: &str, log: LogId) -> Option<&Ledger> {
         self.ledgers.get(&log)?.get(group)
     }
 
-    /// The number of records that a queue has given up.
-    pub(crate) fn given_up(&self, group: &str, log: LogId) -> u64 {
-        self.ledger(group, log).map_or(0, |ledger| ledger.given_up)
+    /// How often a queue has given a record up, its dead letters, and its accepted records.
+    pub(crate) fn totals(&self, group: &str, log: LogId) -> [u64; 3] {
+        self.ledger(group, log).map_or([0; 3], |ledger| {
+            let accepted = ledger.counts.progress.map_or(0, |progress| progress.accepted);
+            [ledger.given_up, wide(ledger.dead_letters.len()), accepted]
+        })
     }
 
     /// A command has changed queues.
@@ -135,9 +161,9 @@ impl Queues {
     /// A change has no reason.
     pub(crate) fn applied(&mut self, command: &QueueCommand, at: Moment, others: Others<'_>) -> Result<()> {
         match command {
-            QueueCommand::Open { queue, starts, .. } => starts.iter().try_for_each(|&(log, start)| {
-                self.with_ledger(QueueKey { log, queue: *queue }, (at, others), |ledger, entry| {
-                    ledger.opens(start, entry)
+            QueueCommand::Open { queue, starts, .. } => starts.iter().try_for_each(|(log, opening)| {
+                self.with_ledger(QueueKey { log: *log, queue: *queue }, (at, others), |ledger, entry| {
+                    ledger.opens(opening, entry)
                 })
             }),
             QueueCommand::Change { key, change } => {
@@ -145,6 +171,9 @@ impl Queues {
             }
             QueueCommand::Delete { keys } => {
                 Err(Violation::of("a share group stays", format!("the queues {keys:?} are deleted")))
+            }
+            QueueCommand::Restore { key, .. } => {
+                Err(Violation::of("a share group stays", format!("the queue {key:?} is replaced")))
             }
         }
     }
@@ -171,19 +200,27 @@ impl Queues {
         let log =
             Log { id: key.log, written: self.logs.entry(key.log).or_default(), transactions, compaction };
         let ledger = self.ledgers.entry(key.log).or_default().entry(group.name.clone()).or_default();
-        act(
-            ledger,
-            &mut Entry { group, log, holders: &self.holders, times: &self.times, at, seen: &mut self.seen },
-        )
+        let (holders, times, deleted) = (&self.holders, &self.times, &self.deleted);
+        let denial = self.rights.get(&group.name).and_then(Rights::denial);
+        act(ledger, &mut Entry { group, log, holders, times, deleted, denial, at, seen: &mut self.seen })
     }
 
     /// A replica has this state of a queue.
     ///
     /// # Errors
-    /// It has applied all entries of the queue, and has other records than they leave.
+    /// Its counts do not add up. Or it has applied all entries of the queue, and has another state than they leave.
     pub(crate) fn stored(&self, node: NodeId, key: QueueKey, queue: &Queue) -> Result<()> {
+        holds(NONE_LOST, queue.is_balanced(), || format!("node {node}, {key:?} is not balanced: {queue:?}"))?;
         let ledger = self.owners.get(&key.queue).and_then(|group| self.ledger(group, key.log));
         let Some(ledger) = ledger.filter(|ledger| ledger.revision == queue.revision) else { return Ok(()) };
+        let has_rest = (&queue.dead_letters, &queue.spans) == (&ledger.dead_letters, &ledger.counts.spans)
+            && ledger.counts.progress.is_none_or(|progress| progress == queue.progress);
+        holds("replicas have equal queues", has_rest, || {
+            format!(
+                "node {node}, {key:?}: {queue:?}, expected {:?} and {:?}",
+                ledger.dead_letters, ledger.counts
+            )
+        })?;
         holds("replicas have equal queues", *queue.records() == ledger.unfinished, || {
             let offsets =
                 |all: &BTreeMap<Offset, _>| all.keys().map(|offset| offset.get()).collect::<Vec<_>>();
@@ -211,9 +248,16 @@ impl Queues {
         self.firsts(log, others).into_iter().map(|(_, first)| first.unwrap_or(Offset(u64::MAX))).min()
     }
 
-    /// At the end of a run: a record that a group has not finished.
+    /// At the end of a run: a record that a group has not finished, or has not counted as removed.
     pub(crate) fn unfinished(&self, others: Others<'_>) -> Option<Violation> {
         self.logs.keys().filter(|log| !self.closed.contains(&log.generation)).find_map(|log| {
+            let mut ledgers = self.ledgers.get(log).into_iter().flatten();
+            if let Some((group, ledger)) = ledgers.find(|(_, ledger)| !ledger.counts.has_unseen()) {
+                return Some(Violation::of(
+                    NONE_LOST,
+                    format!("group {group}, log {log}: {:?}", ledger.counts),
+                ));
+            }
             let (group, offset) =
                 self.firsts(*log, others).into_iter().find_map(|(group, first)| Some((group, first?)))?;
             let state = self.ledger(group, *log).and_then(|ledger| ledger.unfinished.get(&offset));

@@ -14,7 +14,7 @@ use crate::oracle::transactions::Transactions;
 #[derive(Debug, Default)]
 pub(crate) struct Written {
     all: BTreeMap<Offset, Record>,
-    start: Offset,
+    pub(super) start: Offset,
 }
 
 impl Written {
@@ -54,6 +54,11 @@ impl<'a> Log<'a> {
         let Transactions { logs, ledger, .. } = self.transactions;
         logs.batch_at(self.id, offset)
             .map_or(Some(TransactionEnd::Committed), |batch| ledger.outcome(batch.transaction))
+    }
+
+    /// The log has all its offsets from this one on.
+    pub(super) fn intact_from(self) -> Offset {
+        self.written.start.max(self.compaction.may_lack(self.id))
     }
 
     /// Whether retention, a trim or compaction may have removed a record.

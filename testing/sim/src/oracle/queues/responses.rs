@@ -1,6 +1,8 @@
 //! Compares what nodes tell workers with the committed entries.
 //!
 //! - Each record of a take has a committed lock with this holder and this count, and no other take has got that lock.
+//! - Batches shrink with the failures of their records, and a last attempt is alone. No new record comes with a failed one.
+//! - A record from its dead letter equals the original, except for its delivery time.
 //! - A confirmed acknowledgement has taken effect, and one of the holder is not refused.
 //!
 //! The ledger takes no finished record again. So no delivery begins after a confirmed accept.
@@ -8,13 +10,17 @@
 use tidelog_consensus::entry::queues::{Holder, RecordState};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::AcknowledgeType;
+use tidelog_wire::records::{DELIVER_AT, Record};
 
+use super::locks::Lock;
 use super::records::Log;
 use super::{BOUNDS, COUNTS, NEVER_AGAIN, ONE_HOLDER, Others, Queues, SAME_BYTES};
 use crate::clients::protocol::{Delivery, Handed};
 use crate::coverage::Seen;
 use crate::oracle::compaction::records;
 use crate::oracle::{Result, Violation, holds};
+
+pub(super) const FAILS_ALONE: &str = "a job fails alone";
 
 impl Queues {
     /// A node responds on `connection` to a take of at most `records_max`, which it began at `began_ms`.
@@ -31,42 +37,78 @@ impl Queues {
         let count = delivery.logs.iter().flat_map(Handed::offsets).count();
         let is_allowed = u32::try_from(count).is_ok_and(|count| count <= records_max);
         holds(BOUNDS, is_allowed, || format!("group {group}: {count} records for a take of {records_max}"))?;
+        let mut taken = Vec::new();
         for handed in &delivery.logs {
-            self.check_bytes(handed, others)?;
+            let mut locks = Vec::new();
             for (offset, deliveries) in handed.offsets() {
-                let place =
-                    || format!("group {group}, log {}, offset {offset}, delivery {deliveries}", handed.log);
-                let ledger = self.ledgers.get_mut(&handed.log).and_then(|all| all.get_mut(group));
-                let history = ledger.and_then(|ledger| ledger.histories.get_mut(&offset));
-                let confirmed_ms = history.as_ref().and_then(|history| history.confirmed_ms);
-                holds(NEVER_AGAIN, confirmed_ms.is_none_or(|at| at >= began_ms), place)?;
-                let number = usize::try_from(deliveries).ok().and_then(|count| count.checked_sub(1));
-                let lock = history.zip(number).and_then(|(history, number)| history.locks.get_mut(number));
-                let lock = lock.ok_or_else(|| Violation::of("a delivery is committed", place()))?;
-                holds(COUNTS, lock.since_ms.replace(began_ms).is_none(), || format!("{} again", place()))?;
-                let holder = match delivery.token {
-                    Some(token) => Holder::Worker(token),
-                    None => *self.holders.sessions.entry(connection).or_insert(lock.holder),
-                };
-                holds(ONE_HOLDER, lock.holder == holder, || {
-                    format!("{}: {holder:?} gets {lock:?}", place())
-                })?;
-                holds(BOUNDS, !lock.is_suspect || count == 1, || {
-                    format!("{}: a suspect is not alone", place())
-                })?;
-                self.seen.add(Seen::SuspectDelivered, u64::from(lock.is_suspect));
+                let record = (handed.log, offset, deliveries);
+                locks.push(self.hands_out((group, connection), record, (delivery.token, began_ms))?);
                 self.seen.note(if deliveries == 1 { Seen::Delivered } else { Seen::Redelivered });
             }
+            self.check_bytes(handed, &locks, others)?;
+            taken.extend(locks.iter().map(|lock| lock.record));
         }
-        Ok(())
+        let Some(settings) = self.groups.get(group) else { return Ok(()) };
+        taken.iter().try_for_each(|record| {
+            let limits = [settings.batch_max(record.failures), record.batch_max.map(usize::from)];
+            let jobs_max = record.batch_max.map(u32::from).filter(|_| record.is_suspect);
+            let is_right = limits.into_iter().flatten().all(|max| count <= max)
+                && (record.failures == 0 || taken.iter().all(|other| other.failures > 0))
+                && jobs_max.is_none_or(|max| delivery.jobs_max.is_some_and(|told| told <= max));
+            self.seen.add(Seen::SuspectDelivered, u64::from(record.is_suspect));
+            self.seen.add(Seen::LastAttempt, u64::from(record.failures + 1 >= settings.failures_max));
+            holds(FAILS_ALONE, is_right, || {
+                format!(
+                    "group {group}: {record:?} is among {taken:?}, for {:?} jobs at once",
+                    delivery.jobs_max
+                )
+            })
+        })
     }
 
-    fn check_bytes(&mut self, handed: &Handed, (transactions, compaction): Others<'_>) -> Result<()> {
+    /// Finds the committed lock of a record in a response, which no other response may have had.
+    fn hands_out(
+        &mut self,
+        (group, connection): (&str, u64),
+        (log, offset, deliveries): (LogId, Offset, u32),
+        (token, began_ms): (Option<u64>, i64),
+    ) -> Result<Lock> {
+        let place = || format!("group {group}, log {log}, offset {offset}, delivery {deliveries}");
+        let ledger = self.ledgers.get_mut(&log).and_then(|all| all.get_mut(group));
+        let history = ledger.and_then(|ledger| ledger.histories.get_mut(&offset));
+        let confirmed_ms = history.as_ref().and_then(|history| history.confirmed_ms);
+        holds(NEVER_AGAIN, confirmed_ms.is_none_or(|at| at >= began_ms), place)?;
+        // After a retry, the deliveries count from 1 again.
+        let known = self.holders.of(token, connection);
+        let locks = history.into_iter().flat_map(|history| &mut history.locks);
+        let lock = locks
+            .filter(|lock| lock.record.deliveries == deliveries)
+            .max_by_key(|lock| (Some(lock.holder) == known, lock.since_ms.is_none()));
+        let lock = lock.ok_or_else(|| Violation::of("a delivery is committed", place()))?;
+        holds(COUNTS, lock.since_ms.replace(began_ms).is_none(), || format!("{} again", place()))?;
+        let holder = known.unwrap_or_else(|| *self.holders.sessions.entry(connection).or_insert(lock.holder));
+        holds(ONE_HOLDER, lock.holder == holder, || format!("{}: {holder:?} gets {lock:?}", place()))?;
+        Ok(*lock)
+    }
+
+    fn check_bytes(
+        &mut self,
+        handed: &Handed,
+        locks: &[Lock],
+        (transactions, compaction): Others<'_>,
+    ) -> Result<()> {
         let id = handed.log;
         let log = Log { id, written: self.logs.entry(id).or_default(), transactions, compaction };
         let found: Vec<_> = handed.batches.iter().flat_map(records).collect();
-        let expected: Vec<_> = handed.offsets().map(|(offset, _)| log.record(offset)).collect();
-        holds(SAME_BYTES, found.iter().map(Some).eq(expected.iter().copied()), || {
+        let expected: Vec<_> = handed.offsets().filter_map(|(offset, _)| log.record(offset)).collect();
+        let is_same = |((found, expected), lock): ((&Record, &&Record), &Lock)| {
+            let may_be_copy = lock.record.copy.is_some() && log.may_lack(expected.offset);
+            self.seen.add(Seen::CopyDelivered, u64::from(may_be_copy));
+            found == *expected || may_be_copy && *found == without_delivery_time(expected)
+        };
+        let is_right = [found.len(), expected.len()] == [locks.len(); 2]
+            && found.iter().zip(&expected).zip(locks).all(is_same);
+        holds(SAME_BYTES, is_right, || {
             format!("log {id}, {:?}: {found:?}, expected {expected:?}", handed.acquired)
         })
     }
@@ -84,14 +126,18 @@ impl Queues {
         let ledger = self.ledgers.entry(log).or_default().entry(group.to_owned()).or_default();
         for &(offset, kind) in kinds {
             let state = ledger.unfinished.get(&offset).map(|record| record.state);
-            let is_holder = state == Some(RecordState::Locked(holder));
             let history = ledger.histories.entry(offset).or_default();
+            // The same request may have locked the record again.
+            let is_delivered = history.locks.last().is_some_and(|lock| lock.since_ms.is_some());
+            let is_holder = state == Some(RecordState::Locked(holder)) && is_delivered;
             let has_effect = match kind {
                 AcknowledgeType::Accept => {
                     history.confirmed_ms.get_or_insert(now_ms);
-                    state.is_none()
+                    state.is_none() && !ledger.dead_letters.contains_key(&offset)
                 }
-                AcknowledgeType::Reject => matches!(state, None | Some(RecordState::Dead(_))),
+                AcknowledgeType::Reject => {
+                    matches!(state, None | Some(RecordState::Dead(_))) || history.was_settled && !is_holder
+                }
                 AcknowledgeType::Release { .. } | AcknowledgeType::Return => !is_holder,
                 AcknowledgeType::Renew => {
                     if let Some(lock) = history.locks.last_mut().filter(|_| is_holder) {
@@ -123,4 +169,10 @@ impl Queues {
             format!("group {group}, log {log}, offset {offset}: {holder:?} is refused, but has the lock")
         })
     }
+}
+
+fn without_delivery_time(record: &Record) -> Record {
+    let mut record = record.clone();
+    record.headers.retain(|header| header.key != DELIVER_AT.as_bytes());
+    record
 }

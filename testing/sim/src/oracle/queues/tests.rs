@@ -1,9 +1,11 @@
 //! Shows the violations that no seeded defect causes.
 
-use tidelog_consensus::entry::queues::{Holder, Progress, QueueChange, RecordState, Unfinished};
-use tidelog_wire::batch::Codec;
-use tidelog_wire::ids::Partition;
-use tidelog_wire::protocol::{AcknowledgeType, Acquired};
+use tidelog_consensus::entry::queues::{
+    DeadLetter, Failure, Holder, Opening, Progress, QueueChange, RecordState, Unfinished,
+};
+use tidelog_wire::batch::{Batch, Codec};
+use tidelog_wire::ids::{LeaderEpoch, Partition};
+use tidelog_wire::protocol::{AcknowledgeType, Acquired, DeadLetterAction};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT};
 
 use super::*;
@@ -24,15 +26,20 @@ struct Scene {
 }
 
 fn batch(value: &str, due: Option<&str>) -> Bytes {
+    built(value, due).into_bytes()
+}
+
+fn built(value: &str, due: Option<&str>) -> Batch {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     let header = due.map(|time| (DELIVER_AT.as_bytes(), Some(time.as_bytes())));
     let _taken =
         builder.push(TimestampMs(1), Some(b"key"), Some(value.as_bytes()), header.as_slice()).unwrap();
-    builder.build(None).unwrap().into_bytes()
+    builder.build(None).unwrap()
 }
 
 const fn locked(deliveries: u32, failures: u16) -> Unfinished {
-    Unfinished { state: RecordState::Locked(Holder::Worker(7)), deliveries, failures, is_suspect: false }
+    let state = RecordState::Locked(Holder::Worker(7));
+    Unfinished { state, deliveries, failures, is_suspect: false, batch_max: None, copy: None }
 }
 
 impl Scene {
@@ -49,6 +56,7 @@ impl Scene {
             orders_by_key,
             backoff: Backoff::Fixed(300),
             letters: Letters::None,
+            has_principal: false,
         }]);
         scene.queues.numbered(KEY.queue, GROUP);
         scene.queues.activated(GROUP);
@@ -59,29 +67,70 @@ impl Scene {
 
     /// An entry gives the records below `end` this state. Returns the violated property.
     fn change(&mut self, now_ms: i64, end: u64, state: Option<Unfinished>) -> Option<&'static str> {
-        let change = Box::new(QueueChange {
+        self.change_with(now_ms, end, state, |change| change.progress.accepted = state.map_or(end, |_| 0))
+    }
+
+    /// The same, with counts and dead letters that `edit` sets.
+    fn change_with(
+        &mut self,
+        now_ms: i64,
+        end: u64,
+        state: Option<Unfinished>,
+        edit: impl FnOnce(&mut QueueChange),
+    ) -> Option<&'static str> {
+        let mut change = Box::new(QueueChange {
             revision: RaftIndex(self.entries),
-            progress: Progress::at(Offset(end), TimestampMs(0)),
+            progress: Progress { skipped: 0, ..Progress::at(Offset(end), TimestampMs(0)) },
             records: vec![(Offset(0)..Offset(end), state)],
-            spans: BTreeMap::new(),
-            outbox: None,
+            ..Queue::at(Offset(0), TimestampMs(0)).into_change()
         });
+        edit(&mut change);
+        self.apply(now_ms, &QueueCommand::Change { key: KEY, change })
+    }
+
+    fn apply(&mut self, now_ms: i64, command: &QueueCommand) -> Option<&'static str> {
         self.entries += 1;
         let at =
             Moment { index: RaftIndex(self.entries), term: Term(1), now_ms, latest: TimestampMs(now_ms) };
-        let others = (&self.transactions, &self.compaction);
         self.queues
-            .applied(&QueueCommand::Change { key: KEY, change }, at, others)
+            .applied(command, at, (&self.transactions, &self.compaction))
             .err()
             .map(|found| found.property)
     }
 
+    /// The first record is a dead letter.
+    fn given_up() -> Self {
+        let (mut scene, failure) = (Self::after(AcknowledgeType::Reject), Failure::Rejected);
+        assert_eq!(
+            scene.change(100, 1, Some(Unfinished { state: RecordState::Dead(failure), ..locked(1, 1) })),
+            None
+        );
+        let remember = |change: &mut QueueChange| {
+            let dead = DeadLetter { deliveries: 1, failure, letter: None, has_copy: false };
+            (change.progress.given_up, change.dead_letters) = (1, [(Offset(0), Some(dead))].into());
+        };
+        assert_eq!(scene.change_with(100, 1, None, remember), None);
+        scene
+    }
+
+    /// An entry retries the first record, and locks it.
+    fn retry(&mut self) -> Option<&'static str> {
+        self.change_with(200, 1, Some(locked(1, 0)), |change| {
+            (change.progress.given_up, change.dead_letters) = (1, [(Offset(0), None)].into());
+        })
+    }
+
     /// A node responds with the first delivery of the first record. Returns the violated property.
     fn deliver(&mut self, value: &str) -> Option<&'static str> {
+        self.deliver_to(Some(7), value)
+    }
+
+    /// Without a `token`, the session of connection 1 gets it.
+    fn deliver_to(&mut self, token: Option<u64>, value: &str) -> Option<&'static str> {
         let acquired = vec![Acquired { first: Offset(0), last: Offset(0), deliveries: 1 }];
         let logs = vec![Handed { log: LOG, acquired, batches: vec![batch(value, None)] }];
         let (delivery, others) =
-            (Delivery { token: Some(7), logs, errors: Vec::new() }, (&self.transactions, &self.compaction));
+            (Delivery { token, logs, ..Delivery::default() }, (&self.transactions, &self.compaction));
         self.queues.delivered((GROUP, 1), (1, 0), &delivery, others).err().map(|found| found.property)
     }
 
@@ -89,7 +138,7 @@ impl Scene {
     fn after(kind: AcknowledgeType) -> Self {
         let mut scene = Self::new(false, None);
         assert_eq!(scene.change(0, 1, Some(locked(1, 0))).or(scene.deliver("value")), None);
-        scene.queues.holders.says(Holder::Worker(7), LOG, &[(Offset(0), kind)], 100);
+        scene.queues.holders.says(Holder::Worker(7), LOG, (&[(Offset(0), kind)], None), 100);
         scene
     }
 }
@@ -120,19 +169,20 @@ fn only_an_accept_finishes_a_record_and_it_stays_finished() {
 
 #[test]
 fn a_worker_gets_the_bytes_of_the_log_and_each_lock_once() {
-    let mut scene = Scene::new(false, None);
-    assert_eq!(scene.change(0, 1, Some(locked(1, 0))), None);
-    assert_eq!(
-        ["other", "value", "value"].map(|value| scene.deliver(value)),
-        [Some(SAME_BYTES), None, Some(COUNTS)]
-    );
+    let [mut wrong, mut right] = [(); 2].map(|()| {
+        let mut scene = Scene::new(false, None);
+        assert_eq!(scene.change(0, 1, Some(locked(1, 0))), None);
+        scene
+    });
+    assert_eq!(wrong.deliver("other"), Some(SAME_BYTES));
+    assert_eq!(["value", "value"].map(|value| right.deliver(value)), [None, Some(COUNTS)]);
 }
 
 #[test]
 fn a_record_is_unfinished_until_the_log_loses_it() {
     let Scene { mut queues, transactions, compaction, .. } = Scene::new(false, None);
     for (start, expected) in [(2, Some(NONE_LOST)), (3, None)] {
-        queues.trimmed(LOG, Offset(start));
+        queues.trimmed(LOG, Offset(start), false);
         assert_eq!(queues.unfinished((&transactions, &compaction)).map(|found| found.property), expected);
     }
 }
@@ -140,8 +190,79 @@ fn a_record_is_unfinished_until_the_log_loses_it() {
 #[test]
 fn a_replica_must_have_the_unfinished_records() {
     let (scene, mut queue) = (Scene::after(AcknowledgeType::Renew), Queue::at(Offset(1), TimestampMs(0)));
-    queue.revision = RaftIndex(1);
+    (queue.revision, queue.progress.skipped) = (RaftIndex(1), 0);
     assert!(scene.queues.stored(NodeId(0), KEY, &queue).is_err());
     queue.set(Offset(0), Some(locked(1, 0)));
     assert_eq!(scene.queues.stored(NodeId(0), KEY, &queue), Ok(()));
+}
+
+#[test]
+fn only_an_operator_retries_a_record_and_never_an_accepted_one() {
+    let mut accepted = Scene::after(AcknowledgeType::Accept);
+    assert_eq!(accepted.change(100, 1, None), None);
+    assert_eq!(Scene::given_up().retry(), Some(NEVER_AGAIN));
+    for (mut scene, expected) in [(Scene::given_up(), None), (accepted, Some(NEVER_AGAIN))] {
+        scene.queues.asked((GROUP, LOG), &[Offset(0)], DeadLetterAction::Retry);
+        assert_eq!(scene.retry(), expected);
+    }
+}
+
+#[test]
+fn a_job_that_the_log_has_lost_counts_as_removed_and_as_nothing_else() {
+    let wrong =
+        [[0, 0, 0, 0], [1, 0, 0, 0], [0, 1, 0, 0], [0, 0, 1, 0]].map(|counts| (counts, Some(NONE_LOST)));
+    for (counts, expected) in wrong.into_iter().chain([([0, 0, 0, 1], None)]) {
+        let mut scene = Scene::new(false, None);
+        scene.queues.trimmed(LOG, Offset(1), false);
+        let count = |QueueChange { progress, .. }: &mut QueueChange| {
+            [progress.accepted, progress.discarded, progress.skipped, progress.removed] = counts;
+        };
+        assert_eq!(scene.change_with(0, 1, None, count), expected, "{counts:?}");
+    }
+}
+
+#[test]
+fn a_queue_must_count_the_unseen_records_that_the_retention_of_finished_ones_removes() {
+    let mut scene = Scene::new(false, None);
+    scene.queues.groups.values_mut().for_each(|group| group.starts_at_end = true);
+    let starts = vec![(LOG, Opening { unseen: Offset(0)..Offset(3), compacted_to: Offset(0) })];
+    let open = QueueCommand::Open { queue: KEY.queue, starts, replaces: false, time: TimestampMs(0) };
+    assert_eq!(scene.apply(0, &open), None);
+    scene.queues.trimmed(LOG, Offset(3), true);
+    assert!(scene.queues.unfinished((&scene.transactions, &scene.compaction)).is_some());
+    let count = |change: &mut QueueChange| (change.progress.removed, change.records) = (3, Vec::new());
+    assert_eq!(scene.change_with(0, 3, None, count), None);
+    assert_eq!(scene.queues.unfinished((&scene.transactions, &scene.compaction)), None);
+}
+
+#[test]
+fn a_last_attempt_must_be_alone() {
+    for (failures_max, expected) in [(1, Some(responses::FAILS_ALONE)), (2, None)] {
+        let mut scene = Scene::new(false, None);
+        scene.queues.groups.values_mut().for_each(|group| group.failures_max = failures_max);
+        assert_eq!(scene.change(0, 2, Some(locked(1, 0))), None);
+        let stamped = |offset| built("value", None).stamped_bytes(Offset(offset), LeaderEpoch::ZERO);
+        let acquired = vec![Acquired { first: Offset(0), last: Offset(1), deliveries: 1 }];
+        let logs = vec![Handed { log: LOG, acquired, batches: vec![stamped(0), stamped(1)] }];
+        let delivery = Delivery { token: Some(7), logs, ..Delivery::default() };
+        let found =
+            scene.queues.delivered((GROUP, 1), (2, 0), &delivery, (&scene.transactions, &scene.compaction));
+        assert_eq!(found.err().map(|found| found.property), expected);
+    }
+}
+
+#[test]
+fn a_lost_session_may_fail_its_records_but_a_closed_one_must_not() {
+    for (is_closed, expected) in [(false, None), (true, Some(ONE_HOLDER))] {
+        let mut scene = Scene::new(false, None);
+        let record = Unfinished { state: RecordState::Locked(Holder::Session(7)), ..locked(1, 0) };
+        assert_eq!(scene.change(0, 1, Some(record)).or(scene.deliver_to(None, "value")), None);
+        if is_closed {
+            scene.queues.holders.closes_session(1);
+            scene.queues.holders.closed_session(1);
+        }
+        scene.queues.holders.ends_session(1);
+        let failed = Unfinished { state: RecordState::Waiting(TimestampMs(400)), ..locked(1, 1) };
+        assert_eq!(scene.change(100, 1, Some(failed)), expected);
+    }
 }

@@ -1,47 +1,46 @@
-//! One job of `tidelog work`: its process, its lock and its acknowledgement.
+//! One job of `tidelog work`: its lock, its result and its acknowledgement.
 //!
-//! The process leads a process group of its own. So Ctrl-C reaches only the worker, and a kill reaches the children of the
-//! process, too. The worker kills the group only before it has reaped the process, so the id cannot belong to another one.
+//! A lock begins at the leader after the worker has sent the take or the renewal. So it lasts at least [`Job::lock`] from
+//! the sending of the last confirmed request. The worker kills the job before that time ends, and its guard does so a little
+//! later. So no job runs when another worker can get its record.
 //!
-//! While the cluster does not answer, the job goes on: its lock survives a failover and a restart of all nodes. Only a
-//! leader's answer shows that the lock is lost.
+//! A service manager may signal a job before its worker. So a failure counts only if no stop follows at once.
 
 use std::convert::Infallible;
-use std::ffi::{OsStr, OsString};
 use std::io;
-use std::os::unix::ffi::OsStrExt as _;
-use std::process::Stdio;
+use std::os::unix::process::ExitStatusExt as _;
+use std::pin::pin;
+use std::process::ExitStatus;
 use std::slice;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use rustix::process::{Pid, Signal, kill_process_group};
-use tidelog_client::{AcknowledgeType, ClientError, Job, Worker};
-use tokio::io::AsyncWriteExt as _;
-use tokio::process::{Child, Command};
-use tokio::sync::watch;
-use tokio::time::sleep;
+use rustix::process::{Pid, Signal};
+use tidelog_client::{AcknowledgeType, ClientError, FailureReport, Job, Worker};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::guard::Guard;
+use super::process::{Launcher, Process, signal_group};
+use super::stop::{Phase, Stop};
+use crate::error::CliError;
 use crate::output::warn;
 
 /// The exit code that rejects a record: `EX_DATAERR` of `sysexits.h`.
 const REJECT: i32 = 65;
 const RELEASE: AcknowledgeType = AcknowledgeType::Release { delay_ms: None };
-/// Longest key in the environment. Linux refuses to start a program with a variable of 128 KiB.
-const KEY_BYTES_MAX: usize = 16 << 10;
 /// Pause before the next attempt to reach the leader.
 const PAUSE: Duration = Duration::from_millis(100);
-
-/// How far the worker is from its end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Phase {
-    Working,
-    /// Running jobs finish. The worker no longer waits for a cluster that is away.
-    Finishing,
-    /// Running jobs are killed, and their records returned.
-    Killing,
-}
+/// The worker renews a lock after this part of its duration.
+const RENEW_PERCENT: u32 = 25;
+/// Without a renewal, the worker kills the job after this part, and the guard after the next one.
+const KILL_PERCENT: u32 = 85;
+const GUARD_PERCENT: u32 = 90;
+/// How long a failure waits for a stop, if a signal of a stop has ended the job.
+const SIGNAL_DOUBT: Duration = Duration::from_secs(1);
+/// The same after other failures. The job may have trapped the signal.
+const FAILURE_DOUBT: Duration = Duration::from_millis(250);
 
 /// What has become of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +48,7 @@ pub(super) enum Verdict {
     Accepted,
     Released,
     Rejected,
-    /// The worker has killed the job at its own end. That is no failure of the record.
+    /// The job has not finished, for a reason outside it. That is no failure of the record.
     Returned,
     /// The worker no longer has the lock.
     Lost,
@@ -60,155 +59,215 @@ pub(super) enum Verdict {
 /// A job that is over.
 pub(super) struct Ended {
     pub(super) job: Job,
-    pub(super) verdict: Verdict,
+    /// `None` if the job has succeeded, and the loop must accept it: see [`Supervisor::offers_accept`].
+    pub(super) verdict: Option<Verdict>,
     /// The cause of the verdict, for people.
     pub(super) reason: String,
 }
 
-/// What all jobs have in common.
-pub(super) struct Launcher {
-    pub(super) channel: String,
-    pub(super) group: String,
-    pub(super) command: Vec<OsString>,
-    pub(super) timeout: Option<Duration>,
-    /// Whether the worker needs standard output for itself. Jobs then write to standard error.
-    pub(super) keeps_stdout: bool,
+/// Why the processes of a job have ended.
+enum Cause {
+    Exit(io::Result<ExitStatus>),
+    Timeout,
+    Stop,
+    /// No leader has renewed the lock in time.
+    Unrenewed,
+    Lost(ClientError),
 }
 
-impl Launcher {
-    /// Starts the process of `job`. The future supervises it, and acknowledges the record.
-    pub(super) fn start(
-        &self,
-        job: &Job,
-        worker: &Worker,
-        phase: &watch::Receiver<Phase>,
-    ) -> io::Result<impl Future<Output = Ended> + use<>> {
-        let child = self.command(job)?.spawn()?;
-        let (job, worker, phase, timeout) = (job.clone(), worker.clone(), phase.clone(), self.timeout);
-        Ok(Box::pin(async move {
-            let (verdict, reason) = match supervise(child, (&worker, &job), timeout, phase.clone()).await {
-                Ok((kind, reason)) => acknowledge((&worker, &job), kind, reason, &phase).await,
-                Err(error) => (Verdict::Lost, format!("the job was killed: {error}")),
-            };
-            Ended { job, verdict, reason }
-        }))
-    }
-
-    fn command(&self, job: &Job) -> io::Result<Command> {
-        let (program, arguments) = self.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-        let mut command = Command::new(program);
-        command.args(arguments).stdin(Stdio::piped()).process_group(0).kill_on_drop(true);
-        if self.keeps_stdout {
-            command.stdout(io::stderr());
-        }
-        command.env("TIDELOG_CHANNEL", &self.channel).env("TIDELOG_GROUP", &self.group);
-        command.env("TIDELOG_PARTITION", job.log.partition.to_string());
-        command.env("TIDELOG_OFFSET", job.record.offset.to_string());
-        command.env("TIDELOG_DELIVERY_COUNT", job.deliveries.to_string());
-        let key = job.record.key.as_deref();
-        let short = key.filter(|key| key.len() <= KEY_BYTES_MAX);
-        for (name, value) in [
-            (
-                "TIDELOG_KEY",
-                short.filter(|key| !key.contains(&0)).map(|key| OsStr::from_bytes(key).to_owned()),
-            ),
-            ("TIDELOG_KEY_BASE64", short.map(|key| STANDARD.encode(key).into())),
-            ("TIDELOG_KEY_BYTES", key.map(|key| key.len().to_string().into())),
-        ] {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
-        Ok(command)
-    }
+/// What the tasks of all jobs share.
+pub(super) struct Supervisor {
+    pub(super) worker: Worker,
+    pub(super) launcher: Launcher,
+    pub(super) guard: Guard,
+    pub(super) stop: Stop,
+    pub(super) timeout: Duration,
+    /// Set while the loop waits for a slot. One job that has succeeded may clear it, and then leaves its accept to the loop.
+    pub(super) offers_accept: AtomicBool,
 }
 
-/// Feeds the process and renews the lock until the process has ended. Returns the acknowledgement with its reason, or the
-/// error with which the lock was lost.
-async fn supervise(
-    mut child: Child,
-    (worker, job): (&Worker, &Job),
-    timeout: Option<Duration>,
-    mut phase: watch::Receiver<Phase>,
-) -> Result<(AcknowledgeType, String), ClientError> {
-    let stdin = child.stdin.take();
-    let feeding = async {
-        if let Some(mut stdin) = stdin {
-            // A job need not read its value.
-            drop(stdin.write_all(job.record.value.as_deref().unwrap_or_default()).await);
-        }
-        std::future::pending::<Infallible>().await
-    };
-    let timeout = timeout.unwrap_or(Duration::MAX);
-    let result = tokio::select! {
-        biased;
-        status = child.wait() => match status {
-            Ok(status) if status.success() => Ok((AcknowledgeType::Accept, status.to_string())),
-            Ok(status) if status.code() == Some(REJECT) => Ok((AcknowledgeType::Reject, status.to_string())),
-            Ok(status) => Ok((RELEASE, status.to_string())),
-            Err(error) => Ok((RELEASE, format!("its exit code is unknown: {error}"))),
-        },
-        never = feeding => match never {},
-        error = keep_lock(worker, job) => Err(error),
-        () = sleep(timeout) => Ok((RELEASE, format!("killed after {} s", timeout.as_secs()))),
-        _ = phase.wait_for(|phase| *phase == Phase::Killing) => {
-            Ok((AcknowledgeType::Return, "killed after a second signal".to_owned()))
-        }
-    };
-    // The process has an id only until it is reaped.
-    if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
-        if let Err(error) = kill_process_group(pid, Signal::KILL) {
-            warn(&format!("cannot kill the process group {}: {error}", pid.as_raw_pid()));
-        }
-        // The process may have left its group.
-        drop(child.kill().await);
-    }
-    result
-}
-
-/// Renews the lock three times in its duration. Ends only if it is lost.
-async fn keep_lock(worker: &Worker, job: &Job) -> ClientError {
-    let mut pause = job.lock / 3;
-    loop {
-        sleep(pause).await;
-        pause = match worker.renew(slice::from_ref(job)).await {
-            Ok(()) => job.lock / 3,
-            Err(error) if is_unanswered(&error) => PAUSE,
-            Err(error) => return error,
+impl Supervisor {
+    /// Runs a job and acknowledges its record. Its take began at `asked`.
+    pub(super) async fn run(self: Arc<Self>, job: Job, asked: Instant) -> Ended {
+        let (mut process, asked) = match Box::pin(self.start(&job, asked)).await {
+            Ok(started) => started,
+            Err(reason) => return self.acknowledge(job, AcknowledgeType::Return, report(reason)).await,
         };
+        let cause = Box::pin(self.supervise(&job, &mut process, asked)).await;
+        let has_succeeded = matches!(&cause, Cause::Exit(Ok(status)) if status.success());
+        let mut errors = process.end(has_succeeded, &self.guard).await;
+        if has_succeeded && errors.is_done && self.offers_accept.swap(false, Ordering::SeqCst) {
+            return Ended { job, verdict: None, reason: String::new() };
+        }
+        let exit_code = if let Cause::Exit(Ok(status)) = &cause { status.code() } else { None };
+        let (kind, message) = self.judge(cause);
+        let acknowledging =
+            self.acknowledge(job, kind, FailureReport { message, exit_code, output: errors.tail() });
+        tokio::join!(acknowledging, errors.flush()).0
+    }
+
+    /// Starts the process under the guard. Also returns the earliest start of its lock. An error is the reason for people.
+    async fn start(self: &Arc<Self>, job: &Job, mut asked: Instant) -> Result<(Process, Instant), String> {
+        // After a slow take, or a pause of the worker, the lock may have expired.
+        while asked.elapsed() > job.lock / 2 {
+            asked = tokio::select! {
+                renewed = self.renew(job) => renewed.map_err(|error| format!("not started: {error}"))?,
+                () = self.stop.reached(Phase::Finishing) => return Err("not started before the stop".to_owned()),
+            };
+        }
+        let (mark, supervisor, copy) = (fastrand::u64(..), self.clone(), job.clone());
+        let starting = async {
+            self.guard.watch(mark, None, after(GUARD_PERCENT, job, asked)).await?;
+            spawn_blocking(move || supervisor.launcher.start(&copy, mark)).await?
+        };
+        match starting.await {
+            Ok(process) => Ok((process, asked)),
+            Err(source) => {
+                let reason = format!("not started: {source}");
+                let program = self.launcher.command.first().cloned().unwrap_or_default().into();
+                self.stop.fail(Phase::Finishing, CliError::JobNotStarted { program, source });
+                self.guard.forget(mark).await;
+                Err(reason)
+            }
+        }
+    }
+
+    /// Keeps the lock until the job has ended, or must be killed.
+    async fn supervise(&self, job: &Job, process: &mut Process, asked: Instant) -> Cause {
+        let group = process.group;
+        let mut locking = pin!(self.keep_lock(job, (process.mark, group), asked));
+        let terminating = async {
+            self.stop.reached(Phase::Terminating).await;
+            signal_group(group, Signal::TERM);
+            std::future::pending::<Infallible>().await
+        };
+        let status = tokio::select! {
+            biased;
+            status = process.wait() => status,
+            cause = &mut locking => return cause,
+            () = sleep(self.timeout) => return Cause::Timeout,
+            () = self.stop.reached(Phase::Killing) => return Cause::Stop,
+            never = terminating => match never {},
+        };
+        let doubt = status.as_ref().ok().and_then(|status| doubt_after(*status));
+        let settling = async {
+            process.linger().await;
+            if let Some(doubt) = doubt {
+                timeout(doubt, self.stop.reached(Phase::Finishing)).await.unwrap_or_default();
+            }
+        };
+        tokio::select! {
+            biased;
+            // The guard may have killed the job while the worker was paused.
+            cause = locking => if doubt.is_some() { cause } else { Cause::Exit(status) },
+            () = settling => Cause::Exit(status),
+        }
+    }
+
+    /// Renews the lock, and moves the guard's deadline. Ends only if the job must be killed.
+    async fn keep_lock(&self, job: &Job, (mark, group): (u64, Pid), mut asked: Instant) -> Cause {
+        loop {
+            let renewing = async move {
+                // The worker notices the end of its guard by itself.
+                drop(self.guard.watch(mark, Some(group), after(GUARD_PERCENT, job, asked)).await);
+                sleep_until(after(RENEW_PERCENT, job, asked)).await;
+                self.renew(job).await
+            };
+            asked = tokio::select! {
+                biased;
+                () = sleep_until(after(KILL_PERCENT, job, asked)) => return Cause::Unrenewed,
+                renewed = renewing => match renewed {
+                    Ok(asked) => asked,
+                    Err(error) => return Cause::Lost(error),
+                },
+            };
+        }
+    }
+
+    /// Repeats a renewal until a leader answers. Returns when the confirmed attempt began.
+    async fn renew(&self, job: &Job) -> Result<Instant, ClientError> {
+        loop {
+            let asked = Instant::now();
+            match Box::pin(self.worker.renew(slice::from_ref(job))).await {
+                Err(error) if is_unanswered(&error) => sleep(PAUSE).await,
+                result => return result.map(|()| asked),
+            }
+        }
+    }
+
+    /// The acknowledgement, and its reason.
+    fn judge(&self, cause: Cause) -> (AcknowledgeType, String) {
+        let returned = |reason: String| (AcknowledgeType::Return, reason);
+        match cause {
+            Cause::Exit(Ok(status)) if status.success() => (AcknowledgeType::Accept, status.to_string()),
+            Cause::Exit(Ok(status)) if self.stop.has_begun() => {
+                returned(format!("{status}, during the stop"))
+            }
+            Cause::Exit(Ok(status)) if status.code() == Some(REJECT) => {
+                (AcknowledgeType::Reject, status.to_string())
+            }
+            Cause::Exit(Ok(status)) => (RELEASE, status.to_string()),
+            Cause::Exit(Err(error)) => (RELEASE, format!("its exit code is unknown: {error}")),
+            Cause::Timeout => (RELEASE, format!("killed after {} s", self.timeout.as_secs())),
+            Cause::Stop => returned("killed by the stop".to_owned()),
+            Cause::Unrenewed => returned("killed, because its lock was not renewed in time".to_owned()),
+            Cause::Lost(error) => returned(format!("killed, because its lock was not renewed: {error}")),
+        }
+    }
+
+    /// Accepts a job that the loop has not accepted.
+    pub(super) async fn accept(self: Arc<Self>, job: Job) -> Ended {
+        self.acknowledge(job, AcknowledgeType::Accept, report(ExitStatus::default().to_string())).await
+    }
+
+    /// Repeats the acknowledgement until the leader answers, or until the worker ends.
+    async fn acknowledge(&self, job: Job, kind: AcknowledgeType, report: FailureReport) -> Ended {
+        let (verdict, is_failure) = match kind {
+            AcknowledgeType::Accept => (Verdict::Accepted, false),
+            AcknowledgeType::Reject => (Verdict::Rejected, true),
+            AcknowledgeType::Release { .. } => (Verdict::Released, true),
+            AcknowledgeType::Return | AcknowledgeType::Renew => (Verdict::Returned, false),
+        };
+        let (jobs, mut is_repeated) = (slice::from_ref(&job), false);
+        let (verdict, error) = loop {
+            let result = if is_failure {
+                Box::pin(self.worker.fail(jobs, kind, report.clone())).await
+            } else {
+                Box::pin(self.worker.acknowledge(jobs, kind)).await
+            };
+            match result {
+                Ok(()) => break (verdict, None),
+                // The earlier attempt may have ended the lock. The record comes back in any case.
+                Err(ClientError::LockLost { .. }) if is_repeated && kind == RELEASE => break (verdict, None),
+                Err(error) if !is_unanswered(&error) => break (Verdict::Lost, Some(error)),
+                Err(error) if self.stop.has_begun() => break (Verdict::Unconfirmed, Some(error)),
+                Err(error) if !is_repeated => warn(&format!("{error}; the worker keeps trying")),
+                Err(_) => {}
+            }
+            is_repeated = true;
+            sleep(PAUSE).await;
+        };
+        let error = error.map(|error| format!("; {error}")).unwrap_or_default();
+        Ended { job, verdict: Some(verdict), reason: report.message + &error }
     }
 }
 
-/// Repeats the acknowledgement until the leader answers, or until the worker ends.
-async fn acknowledge(
-    (worker, job): (&Worker, &Job),
-    kind: AcknowledgeType,
-    reason: String,
-    phase: &watch::Receiver<Phase>,
-) -> (Verdict, String) {
-    let verdict = match kind {
-        AcknowledgeType::Accept => Verdict::Accepted,
-        AcknowledgeType::Reject => Verdict::Rejected,
-        AcknowledgeType::Release { .. } => Verdict::Released,
-        AcknowledgeType::Return | AcknowledgeType::Renew => Verdict::Returned,
-    };
-    let mut is_repeated = false;
-    loop {
-        match worker.acknowledge(slice::from_ref(job), kind).await {
-            Ok(()) => return (verdict, reason),
-            // The earlier attempt may have ended the lock. The record comes back in any case.
-            Err(ClientError::LockLost { .. }) if is_repeated && kind == RELEASE => return (verdict, reason),
-            Err(error) if !is_unanswered(&error) => return (Verdict::Lost, format!("{reason}; {error}")),
-            Err(error) if *phase.borrow() != Phase::Working => {
-                return (Verdict::Unconfirmed, format!("{reason}; {error}"));
-            }
-            Err(error) if !is_repeated => warn(&format!("{error}; the worker keeps trying")),
-            Err(_) => {}
-        }
-        is_repeated = true;
-        sleep(PAUSE).await;
-    }
+fn report(message: String) -> FailureReport {
+    FailureReport { message, ..FailureReport::default() }
+}
+
+/// The time at which so many `percent` of a lock have passed, if it began when the worker `asked`.
+fn after(percent: u32, job: &Job, asked: Instant) -> Instant {
+    asked + job.lock * percent / 100
+}
+
+/// How long to wait for a stop that explains this status. `None` if the job has chosen its result.
+fn doubt_after(status: ExitStatus) -> Option<Duration> {
+    // A shell reports the signal of its child in the exit code.
+    let signal = status.signal().or(status.code().map(|code| code - 128));
+    let stops = [Signal::HUP, Signal::INT, Signal::KILL, Signal::TERM].map(|signal| Some(signal.as_raw()));
+    let doubt = if stops.contains(&signal) { SIGNAL_DOUBT } else { FAILURE_DOUBT };
+    (!matches!(status.code(), Some(0 | REJECT))).then_some(doubt)
 }
 
 /// Whether no leader has answered, so that the lock may still exist.
@@ -220,33 +279,4 @@ const fn is_unanswered(error: &ClientError) -> bool {
             | ClientError::Unreachable { .. }
             | ClientError::Untrusted { .. }
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use tidelog_client::Record;
-    use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
-
-    use super::*;
-
-    async fn seen(key: Option<Vec<u8>>) -> String {
-        let script = r#"printf '%s %s %s' "${TIDELOG_KEY-unset}" "${TIDELOG_KEY_BASE64-unset}" "${TIDELOG_KEY_BYTES-unset}""#;
-        let (channel, group, command) =
-            ("c".to_owned(), "g".to_owned(), ["sh", "-c", script].map(OsString::from));
-        let launcher =
-            Launcher { channel, group, command: command.into(), timeout: None, keeps_stdout: false };
-        let (offset, timestamp, key) = (Offset(0), TimestampMs::ZERO, key.map(Into::into));
-        let record = Record { offset, timestamp, key, value: None, headers: Vec::new() };
-        let log = LogId { generation: Generation(1), partition: Partition(0) };
-        let job = Job { record, log, deliveries: 1, token: 1, is_suspect: false, lock: PAUSE };
-        String::from_utf8_lossy(&launcher.command(&job).unwrap().output().await.unwrap().stdout).into_owned()
-    }
-
-    #[tokio::test]
-    async fn no_key_keeps_a_command_from_starting() {
-        assert_eq!(seen(None).await, "unset unset unset");
-        assert_eq!(seen(Some(b"a\xff".to_vec())).await, "a\u{fffd} Yf8= 2");
-        assert_eq!(seen(Some(b"a\0b".to_vec())).await, "unset YQBi 3");
-        assert_eq!(seen(Some(vec![b'k'; 200_000])).await, "unset unset 200000");
-    }
 }

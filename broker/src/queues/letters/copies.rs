@@ -1,0 +1,105 @@
+//! Delivers a retried record from its dead letter, if its log no longer has it.
+//!
+//! 1. A take finds no record at the offset. It asks for the copy, and tries the record again later.
+//! 2. Beside the rounds, the leader of the letter's log returns the letter. Its place is in the state of the queue, so nobody
+//!    can forge one.
+//! 3. The next take delivers the record at its old offset. No log gets it a second time, so no other reader sees it again.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidelog_consensus::entry::Owner;
+use tidelog_consensus::entry::queues::Letter;
+use tidelog_wire::batch::AnyBatch;
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::records::{EncodedRecord, EncodedRecords};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::notices::{alone, original};
+use crate::queues::pages::Found;
+use crate::{Broker, BrokerError};
+
+/// Most copies that one read asks for.
+const WANTED_MAX: usize = 500;
+/// Copies that no worker takes within this time leave their memory to other queues.
+const KEPT: Duration = Duration::from_secs(30);
+
+/// The copies of one queue.
+#[derive(Debug, Default)]
+pub(in crate::queues) struct Copies {
+    wanted: BTreeMap<Offset, Letter>,
+    is_reading: bool,
+    /// Whether the last read has failed.
+    has_failed: bool,
+    ready: CopiedRecords,
+}
+
+/// The result of one read, by the offsets of the records. `None` if a letter is gone.
+#[derive(Debug, Default)]
+pub(in crate::queues) struct CopiedRecords {
+    records: BTreeMap<Offset, Option<(EncodedRecord, AnyBatch)>>,
+    kept_until: Duration,
+    _memory: Option<[OwnedSemaphorePermit; 2]>,
+}
+
+impl Copies {
+    /// The record at `offset` from its `letter`. Asks for it if that is not read yet.
+    pub(in crate::queues) fn find(&mut self, offset: Offset, letter: Letter) -> Found<'_> {
+        match self.ready.records.get(&offset) {
+            Some(Some((record, batch))) => Found::Record(record, batch),
+            Some(None) => Found::Nothing(offset.plus(1)),
+            None if self.wanted.len() < WANTED_MAX && !self.is_reading => {
+                self.wanted.insert(offset, letter);
+                Found::Later
+            }
+            // While letters cannot be read, the other records of the queue go first.
+            None if self.has_failed => Found::Later,
+            None => Found::Spent,
+        }
+    }
+
+    /// Keeps only the copies of records that still wait. Returns the letters to read next, once none of these is left.
+    pub(in crate::queues) fn begin(
+        &mut self,
+        now: Duration,
+        waits: impl Fn(Offset) -> bool,
+    ) -> Option<BTreeMap<Offset, Letter>> {
+        self.ready.records.retain(|offset, _| waits(*offset));
+        if self.ready.records.is_empty() || now >= self.ready.kept_until {
+            self.ready = CopiedRecords::default();
+        }
+        let is_due = !self.is_reading && !self.wanted.is_empty() && self.ready.records.is_empty();
+        self.is_reading |= is_due;
+        is_due.then(|| self.wanted.clone())
+    }
+
+    /// Takes the result of a read. Returns the offsets that are worth another try now.
+    pub(in crate::queues) fn end(&mut self, read: Option<CopiedRecords>) -> Vec<Offset> {
+        (self.is_reading, self.has_failed) = (false, read.is_none());
+        self.ready = read.unwrap_or_default();
+        self.wanted.retain(|offset, _| !self.has_failed && !self.ready.records.contains_key(offset));
+        self.ready.records.keys().copied().collect()
+    }
+}
+
+/// Reads the first of the `wanted` records of `log`.
+pub(in crate::queues) async fn read(
+    broker: &Broker,
+    (log, tenant): (LogId, Owner),
+    wanted: BTreeMap<Offset, Letter>,
+) -> Result<CopiedRecords, BrokerError> {
+    let table = &broker.shared.queues;
+    let _turn = table.archive_searches.acquire().await;
+    let letters = broker.read_letters(&Vec::from_iter(wanted.values().copied()), true).await?;
+    let (mut records, mut bytes) = (BTreeMap::new(), 0);
+    for (offset, letter) in wanted.into_keys().zip(letters) {
+        let batch = letter.and_then(|letter| alone(&original(letter, (log.partition, offset))?));
+        bytes += batch.as_ref().map_or(0, |batch| batch.bytes().len());
+        let decoded = |batch| Some((EncodedRecords::of(&batch, offset).ok()?.next()?.ok()?, batch));
+        records.insert(offset, batch.and_then(decoded));
+    }
+    let (memory, kept_until) =
+        (table.memory_for_copies(tenant, bytes), broker.shared.effects.now().saturating_add(KEPT));
+    let no_memory = || BrokerError::NotReady { what: "memory for the records of dead letters".to_owned() };
+    Ok(CopiedRecords { records, kept_until, _memory: Some(memory.ok_or_else(no_memory)?) })
+}

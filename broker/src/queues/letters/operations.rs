@@ -1,0 +1,241 @@
+//! What operators do with dead letters: list, retry and discard them.
+//!
+//! The queue itself remembers each record that it has given up, and where its letter is. A retry takes the record from that
+//! list in the same entry that makes it a waiting one. So no record is retried twice, and neither a reader nor a writer of
+//! the dead-letter channel has any effect on a retry.
+//!
+//! Not here: writing letters (`super::writing`), and delivering their copies (`super::copies`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use tidelog_consensus::apply::{Catalogue, Queue};
+use tidelog_consensus::entry::events::quoted;
+use tidelog_consensus::entry::queues::{DeadLetter, Letter, QueueKey, RecordState};
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::ids::{GroupId, LogId, Offset};
+use tidelog_wire::lengths::narrow;
+use tidelog_wire::protocol::{
+    Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, EventKind, OffsetSpec,
+    QueueAnswer, QueueRequest, Request, Settled,
+};
+use tidelog_wire::records::{Record, Records};
+
+use super::notices::{alone, names, only_notice, reason, report};
+use super::writing::bytes_of;
+use crate::queues::jobs::{Job, Settling};
+use crate::queues::pages::Pages;
+use crate::queues::requests::WorkQueues;
+use crate::requests::forwarding::PAYLOAD_BYTES_MAX;
+use crate::{Broker, BrokerError, Isolation, read_barrier};
+
+/// Most dead letters of a list with their reports.
+const REPORTED_MAX: usize = 256;
+
+impl WorkQueues<'_> {
+    /// Up to `count` dead letters of `group` in a log that this node leads, from an offset on. Includes the records that wait
+    /// for their letter. With `with_reports`, it reads the letters in the channels that the client may read.
+    pub async fn dead_letters(
+        self,
+        (group, log): (&str, LogId),
+        (from, count): (Offset, u32),
+        with_reports: bool,
+    ) -> Result<Vec<DeadLetterInfo>, BrokerError> {
+        let place = self.locate_current(group, log).await?;
+        let count =
+            narrow(count.into()).min(if with_reports { REPORTED_MAX } else { DEAD_LETTERS_PER_REQUEST_MAX });
+        let mut listed = self.read_queue(place, |queue| listed(queue, from, count))?;
+        let catalogue = self.client.open()?.catalogue();
+        let may_read = |(log, _): &Letter| {
+            catalogue
+                .name_of(log.generation)
+                .is_some_and(|name| self.client.may(Operation::Read, ResourceKind::Channel, name))
+        };
+        let mut unread: Vec<_> = listed
+            .iter_mut()
+            .filter(|_| with_reports)
+            .filter_map(|info| Some((info.letter.filter(may_read)?, info)))
+            .collect();
+        let (own, deadline) = (self.client.own(), self.client.deadline());
+        while !unread.is_empty() {
+            let places: Vec<Letter> = unread.iter().map(|(letter, _)| *letter).collect();
+            let late = || BrokerError::NotReady { what: "the dead-letter channel".to_owned() };
+            let letters = own
+                .shared
+                .effects
+                .by(deadline, own.read_letters(&places, false))
+                .await
+                .ok_or_else(late)??;
+            for ((_, info), letter) in unread.drain(..letters.len()).zip(letters) {
+                if let Some(letter) = letter.filter(|letter| names(letter, (log.partition, info.offset))) {
+                    (info.written_at, info.report) = (Some(letter.timestamp), report(&letter));
+                }
+            }
+        }
+        Ok(listed)
+    }
+
+    /// Retries or discards the dead letters of `group` with these offsets, in a log that this node leads. To discard them, the
+    /// client also needs `delete` on the group.
+    pub async fn settle(
+        self,
+        (group, log): (&str, LogId),
+        offsets: Vec<Offset>,
+        action: DeadLetterAction,
+    ) -> Result<Settled, BrokerError> {
+        if action == DeadLetterAction::Discard {
+            self.check_group(Operation::Delete, group)?;
+        }
+        let place = self.locate_current(group, log).await?;
+        if offsets.len() > DEAD_LETTERS_PER_REQUEST_MAX {
+            let reason =
+                format!("{} offsets, at most {DEAD_LETTERS_PER_REQUEST_MAX} are allowed", offsets.len());
+            return Err(BrokerError::InvalidRequest { reason });
+        }
+        let (handle, offsets, mut starts) =
+            (self.client.open()?, BTreeSet::from_iter(offsets), BTreeMap::new());
+        let start = handle.log_start(log).filter(|_| action == DeadLetterAction::Retry).unwrap_or_default();
+        let goal =
+            handle.compaction_goal(log).filter(|_| action == DeadLetterAction::Retry).unwrap_or_default();
+        let (own, mut pages, mut compacted) =
+            (self.client.own(), Pages::new(log, Isolation::Uncommitted), BTreeSet::new());
+        for &offset in offsets.range(start..goal.keys.max(start)) {
+            compacted.extend(pages.decoded(&own, offset).await?.is_none().then_some(offset));
+        }
+        let with_letters = self.read_queue(place, |queue| {
+            offsets
+                .range(..start)
+                .chain(&compacted)
+                .filter_map(|offset| Some(queue.dead_letters.get(offset)?.letter?.0))
+                .collect::<BTreeSet<_>>()
+        })?;
+        for log in with_letters {
+            starts.insert(log, own.first_letter(log).await?);
+        }
+        let settled =
+            self.ask(place, |to| Job::Settle(Settling { offsets, action, starts, compacted }, to)).await?;
+        if let count @ 1.. = settled.done.len() {
+            let verb = if action == DeadLetterAction::Retry { "retried" } else { "discarded" };
+            let (group, log) = (quoted(group), handle.describe_log(log));
+            self.client.note_event(
+                EventKind::Group,
+                format!("{verb} {count} dead letters of share group {group} in {log}"),
+            );
+        }
+        Ok(settled)
+    }
+
+    /// Finds a queue that this node leads, and waits until it has all earlier changes.
+    async fn locate_current(self, group: &str, log: LogId) -> Result<(QueueKey, GroupId), BrokerError> {
+        let place = match self.locate(group, log) {
+            Ok(place) => place,
+            Err(error) => return Err(self.confirmed(error).await),
+        };
+        read_barrier(self.client.open()?, place.1, self.client.shared.limits.request).await?;
+        Ok(place)
+    }
+
+    /// What `read` returns for a stored queue, or the default for one that is not stored.
+    fn read_queue<T: Default>(
+        self,
+        (key, group): (QueueKey, GroupId),
+        read: impl FnOnce(&Queue) -> T,
+    ) -> Result<T, BrokerError> {
+        let not_open = || BrokerError::NotReady { what: format!("log {}", key.log) };
+        let stored = self.client.open()?.readers().queues(group).ok_or_else(not_open)?;
+        Ok(stored.read(|queues| queues.all().get(&key).map(read).unwrap_or_default()))
+    }
+
+    /// Answers [`QueueRequest::ReadLetters`]: at least the first letter, and more up to 2 MiB.
+    pub(in crate::queues) async fn stored_letters(
+        self,
+        log: LogId,
+        offsets: Vec<Offset>,
+        with_records: bool,
+    ) -> Result<Vec<Option<Vec<u8>>>, BrokerError> {
+        let (broker, mut letters, mut bytes) = (self.client, Vec::new(), 0);
+        broker.check_cluster(Operation::Alter)?;
+        let handle = broker.open()?;
+        read_barrier(handle, broker.led_group(handle, log)?, broker.shared.limits.request).await?;
+        let end =
+            handle.reader(log).ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?.end();
+        let mut pages = Pages::new(log, Isolation::Uncommitted);
+        for offset in offsets.into_iter().take(DEAD_LETTERS_PER_REQUEST_MAX) {
+            let letter = if offset < end { pages.decoded(broker, offset).await? } else { None };
+            bytes += letter.as_ref().map_or(0, bytes_of);
+            if bytes > PAYLOAD_BYTES_MAX && !letters.is_empty() {
+                break;
+            }
+            let letter = letter.map(|letter| if with_records { letter } else { only_notice(letter) });
+            letters.push(letter.as_ref().and_then(alone).map(|batch| batch.bytes().to_vec()));
+        }
+        Ok(letters)
+    }
+}
+
+impl Broker {
+    /// Reads at least the first of these letters. `None` stands for one that is gone.
+    pub(in crate::queues) async fn read_letters(
+        &self,
+        places: &[Letter],
+        with_records: bool,
+    ) -> Result<Vec<Option<Record>>, BrokerError> {
+        let Some(&(log, _)) = places.first() else { return Ok(Vec::new()) };
+        let offsets: Vec<Offset> =
+            places.iter().take_while(|(of, _)| *of == log).map(|(_, offset)| *offset).collect();
+        let asked = offsets.len();
+        if is_deleted(&self.open()?.catalogue(), log) {
+            return Ok(vec![None; asked]);
+        }
+        let request = Request::Queues(QueueRequest::ReadLetters { log, offsets, with_records });
+        let invalid = |reason: String| BrokerError::ReadFailed { log, reason };
+        let decode = |bytes: Vec<u8>| {
+            let batch = AnyBatch::parse(bytes.into(), BatchLimits::CAP)
+                .map_err(|error| invalid(error.to_string()))?;
+            Records::of(batch)
+                .and_then(|mut records| records.next().transpose())
+                .map_err(|error| invalid(error.to_string()))
+        };
+        match Box::pin(self.call(request, Bytes::new())).await.map_err(BrokerError::Forwarded)? {
+            Answer::Queues(QueueAnswer::Letters(letters)) if (1..=asked).contains(&letters.len()) => {
+                letters.into_iter().map(|letter| letter.map_or(Ok(None), decode)).collect()
+            }
+            _ => Err(invalid("its leader has not answered with letters".to_owned())),
+        }
+    }
+
+    /// No letter below this offset of `log` exists any more.
+    async fn first_letter(&self, log: LogId) -> Result<Offset, BrokerError> {
+        if is_deleted(&self.open()?.catalogue(), log) {
+            return Ok(Offset(u64::MAX));
+        }
+        let request = Request::OffsetAt { log, at: OffsetSpec::Earliest, any_replica: false };
+        let answer = Box::pin(self.call(request, Bytes::new())).await.map_err(BrokerError::Forwarded)?;
+        Ok(if let Answer::Offset { offset } = answer { offset } else { Offset::ZERO })
+    }
+}
+
+fn is_deleted(catalogue: &Catalogue, log: LogId) -> bool {
+    catalogue.was_minted(log.generation)
+        && catalogue.channel_of(log.generation).is_none_or(|channel| !channel.is_live())
+}
+
+/// The first dead letters and dead records of a queue from an offset on.
+fn listed(queue: &Queue, from: Offset, count: usize) -> Vec<DeadLetterInfo> {
+    let unwritten = queue.records().range(from..).filter_map(|(offset, record)| {
+        let RecordState::Dead(failure) = record.state else { return None };
+        Some((*offset, DeadLetter { deliveries: record.deliveries, failure, letter: None, has_copy: false }))
+    });
+    let written = queue.dead_letters.range(from..).map(|(offset, dead)| (*offset, *dead));
+    let all: BTreeMap<_, _> = unwritten.take(count).chain(written.take(count)).collect();
+    let info = |(offset, DeadLetter { deliveries, failure, letter, .. })| DeadLetterInfo {
+        offset,
+        deliveries,
+        reason: reason(failure).to_owned(),
+        letter,
+        written_at: None,
+        report: queue.reports.get(&offset).cloned(),
+    };
+    all.into_iter().take(count).map(info).collect()
+}

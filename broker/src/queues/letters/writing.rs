@@ -1,0 +1,331 @@
+//! Dead letters: each record that is given up is written to the group's dead-letter channel, once.
+//!
+//! 1. An entry of the queue fixes one batch in its *outbox*: the dead records, the target log, a producer id and a sequence.
+//! 2. The leader appends the batch as an idempotent producer. A new leader sends the same one, and the target knows it.
+//! 3. Only after the acknowledgement does an entry finish the records. It notes where their letters are.
+//!
+//! The leader acts for the principal that has chosen the channel. Each step checks that this principal may read the records
+//! and write to the target, with a catalogue that a majority has confirmed.
+//!
+//! With `retention.finished`, a letter becomes the only copy of its record. So it has the whole record, or the record stays
+//! dead. Retention waits for it, so even full disks take it.
+//!
+//! A backup notes all queues before any log end. So it has the letter of each record that it shows as finished.
+//!
+//! While the target is missing, is compacted or takes no batch, the records stay dead. A record is finished without a letter only if
+//! a majority has confirmed that the group has no target.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::apply::catalogue::channel::Channel;
+#[cfg(feature = "defects")]
+use tidelog_consensus::defects::{Defect, plays};
+use tidelog_consensus::entry::queues::{LETTERS_MAX, Letter, Outbox, QueueKey};
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::batch::{HEADER_BYTES, ProducerStamp};
+use tidelog_wire::ids::{LogId, Offset, Partition, ProducerId, TimestampMs};
+use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORD_HEADERS_MAX};
+use tidelog_wire::protocol::{Answer, ErrorCode, QueueRequest, Request, Retry};
+use tidelog_wire::records::Record;
+
+use super::notices::{self, Dead, has_copy, notice, only_notice, original, with_copy, without_value};
+use crate::queues::pages::Pages;
+use crate::queues::settings::{COPIES, DEAD_LETTERS, ShareSettings};
+use crate::requests::forwarding::PAYLOAD_BYTES_MAX;
+use crate::{Broker, BrokerError, Isolation};
+
+/// More bytes than a record needs besides its key, value and headers, and twice as many as a header needs besides its own.
+const FRAMING_BYTES: usize = 24;
+
+/// A dead record, with the earlier letter that has its copy.
+pub(in crate::queues) type Unwritten = (Dead, Option<Letter>);
+
+/// The next change of a queue with dead records.
+#[derive(Debug)]
+pub(in crate::queues) struct Step {
+    /// These records are finished. Each has the place of its letter, and whether that has the whole record.
+    pub(in crate::queues) finished: Vec<(Offset, Option<Letter>, bool)>,
+    /// The new outbox. `None` if the group has no target.
+    pub(in crate::queues) outbox: Option<Outbox>,
+}
+
+/// The queue whose letters are written.
+struct Origin<'a> {
+    broker: &'a Arc<Broker>,
+    catalogue: &'a Catalogue,
+    log: LogId,
+    channel: &'a Channel,
+    group: &'a str,
+    settings: ShareSettings,
+    /// Whether its channel has `retention.finished`.
+    removes_finished: bool,
+}
+
+/// A dead-letter channel that the queue may use.
+struct Target<'a> {
+    channel: &'a Channel,
+    /// The bytes for the letters of one batch.
+    space: usize,
+    /// The same for a letter that has a batch of its own.
+    space_alone: usize,
+}
+
+/// Takes the next step for the stored `outbox`. `dead` are the records of its batch if it has one, and else the oldest dead
+/// ones. Fails with the reason for people.
+pub(in crate::queues) async fn advance(
+    broker: &Arc<Broker>,
+    key: QueueKey,
+    outbox: Option<Outbox>,
+    dead: Vec<Unwritten>,
+) -> Result<Step, String> {
+    let handle = broker.open().map_err(|error| error.to_string())?;
+    if !handle.confirm_catalogue(broker.shared.limits.request).await {
+        return Err("no majority confirms the settings of the group".to_owned());
+    }
+    let catalogue = &handle.catalogue();
+    let found = catalogue.share_groups().owner(key.queue).zip(catalogue.channel_of(key.log.generation));
+    let ((group, stored), channel) = found.ok_or("the queue is being deleted")?;
+    let (mut settings, removes_finished) =
+        (ShareSettings::of(&stored.settings), catalogue.settings(channel).removes_finished());
+    settings.copies_records |= removes_finished && !stored.settings.contains_key(COPIES);
+    let origin = Origin { broker, catalogue, log: key.log, channel, group, settings, removes_finished };
+    match outbox {
+        Some(outbox) if !outbox.offsets.is_empty() => origin.send(outbox, &dead).await,
+        outbox => origin.fix(outbox, &dead).await,
+    }
+}
+
+impl<'a> Origin<'a> {
+    /// Checks that `channel` can take the letters, and that their principal may move the records there.
+    fn target(&self, channel: &'a Channel) -> Result<Target<'a>, String> {
+        let (name, settings) = (&channel.name, self.catalogue.settings(channel));
+        if self.settings.copies_records && settings.compacts() {
+            return Err(format!(
+                "the dead-letter channel `{name}` is compacted, so letters with one key would replace each other: run \
+                 `tidelog channel configure {name} --set cleanup.policy=delete`"
+            ));
+        }
+        let actor = self.settings.letters_for.clone().map(|principal| self.broker.serve_as(principal));
+        #[cfg(feature = "defects")]
+        let actor = actor.filter(|_| !plays(Defect::LettersWithoutRights));
+        let may = |operation, name| {
+            actor.as_ref().is_none_or(|actor| actor.may(operation, ResourceKind::Channel, name))
+        };
+        let denied = [(Operation::Read, &self.channel.name), (Operation::Write, name)]
+            .into_iter()
+            .find(|(operation, name)| !may(*operation, name));
+        if let Some(((operation, denied), principal)) = denied.zip(self.settings.letters_for.as_ref()) {
+            let operation = operation.name();
+            return Err(format!(
+                "the letters are written for {principal}, which lacks `{operation}` on channel `{denied}`: allow that, or set \
+                 `{DEAD_LETTERS}` of the group again as a principal that has it"
+            ));
+        }
+        let limit = self.broker.batch_bytes_max(&settings);
+        let space = limit.min(PAYLOAD_BYTES_MAX).saturating_sub(HEADER_BYTES);
+        let alone =
+            if self.needs_copy() && may(Operation::AlterConfigs, name) { BATCH_BYTES_CAP } else { limit };
+        Ok(Target { channel, space, space_alone: alone.saturating_sub(HEADER_BYTES) })
+    }
+
+    const fn needs_copy(&self) -> bool {
+        self.removes_finished && self.settings.copies_records
+    }
+
+    /// Chooses the next batch: as many letters as fit, and at least one.
+    async fn fix(&self, last: Option<Outbox>, dead: &[Unwritten]) -> Result<Step, String> {
+        let Some(name) = &self.settings.dead_letters else {
+            return Ok(Step {
+                finished: dead.iter().map(|(dead, _)| (dead.offset, None, false)).collect(),
+                outbox: None,
+            });
+        };
+        let missing = || {
+            format!(
+                "the dead-letter channel `{name}` does not exist: create it with `tidelog channel create {name}`"
+            )
+        };
+        let target = self
+            .target(self.catalogue.channel(name).filter(|channel| channel.is_live()).ok_or_else(missing)?)?;
+        let (channel, _turn) =
+            (target.channel, self.broker.shared.queues.letter_turn(target.channel.generation).await);
+        let (mut pages, mut space, mut offsets) =
+            (Pages::new(self.log, Isolation::Uncommitted), target.space, Vec::new());
+        for dead in dead.iter().take(LETTERS_MAX) {
+            let Some(letter) = self.letter(&mut pages, &target, dead).await? else { continue };
+            if bytes_of(&letter) > space && !offsets.is_empty() {
+                break;
+            }
+            space = space.saturating_sub(bytes_of(&letter));
+            offsets.push(dead.0.offset);
+        }
+        if let Some((first, _)) = dead.first().filter(|_| offsets.is_empty()) {
+            return Err(format!(
+                "the record at offset {} does not fit into a batch of `{name}`, so its channel keeps it: raise \
+                 `max.message.bytes` of `{name}`, or retry or discard the record",
+                first.offset
+            ));
+        }
+        let usable = |last: &Outbox| {
+            last.target.generation == channel.generation
+                && last.producer != ProducerId::ZERO
+                && last.sequence < i32::MAX / 2
+        };
+        let outbox = match last.filter(usable) {
+            Some(last) => Outbox { offsets, ..last },
+            None => {
+                let partition = Partition(self.log.partition.get() % channel.partitions().max(1));
+                let producer = self.broker.init_producer().await.map_err(|error| error.to_string())?;
+                Outbox {
+                    target: LogId { generation: channel.generation, partition },
+                    producer,
+                    sequence: 0,
+                    offsets,
+                }
+            }
+        };
+        Ok(Step { finished: Vec::new(), outbox: Some(outbox) })
+    }
+
+    /// Appends the batch of `outbox`. Gives the batch up if the target cannot have it, so that the next step fixes another.
+    async fn send(&self, outbox: Outbox, dead: &[Unwritten]) -> Result<Step, String> {
+        let Outbox { target: log, producer, sequence, .. } = outbox;
+        let unfixed = Outbox { producer: ProducerId::ZERO, offsets: Vec::new(), ..outbox };
+        let abandoned = Step { finished: Vec::new(), outbox: Some(unfixed) };
+        let Some(channel) = self.catalogue.channel_of(log.generation).filter(|channel| channel.is_live())
+        else {
+            return Ok(abandoned);
+        };
+        let is_replaced = self.settings.dead_letters.as_ref() != Some(&channel.name);
+        let target = match self.target(channel) {
+            Err(_) if is_replaced => return Ok(abandoned),
+            target => target?,
+        };
+        let turn = self.broker.shared.queues.letter_turn(channel.generation).await;
+        let stamp = ProducerStamp { id: producer, epoch: 0, first_sequence: sequence };
+        let Some((batch, copied)) = self.batch(dead, &target, stamp).await? else { return Ok(abandoned) };
+        let stored = |base: Offset| {
+            let finished = dead.iter().zip(copied).zip(0..);
+            let finished = finished.map(|(((dead, _), has_copy), number)| {
+                (dead.offset, Some((log, base.plus(number))), has_copy)
+            });
+            let sequence = sequence + i32::try_from(dead.len()).unwrap_or(0);
+            Step {
+                finished: finished.collect(),
+                outbox: Some(Outbox { sequence, offsets: Vec::new(), ..outbox }),
+            }
+        };
+        let (frees_space, exceeds_limit) =
+            (self.removes_finished, target.space_alone + HEADER_BYTES == BATCH_BYTES_CAP);
+        let request = Request::Queues(QueueRequest::WriteLetters { log, frees_space, exceeds_limit });
+        #[cfg(feature = "defects")]
+        if plays(Defect::FinishWithoutLetter) {
+            let own = self.broker.own();
+            self.broker
+                .shared
+                .effects
+                .executor
+                .spawn(Box::pin(async move { drop(own.call(request, batch).await) }));
+            return Ok(stored(Offset::ZERO));
+        }
+        let sent = Box::pin(self.broker.call(request, batch)).await;
+        drop(turn);
+        let error = match sent {
+            Ok(Answer::Produced { base_offset, .. }) => return Ok(stored(base_offset)),
+            Ok(_) => {
+                return Err("the leader of the dead-letter channel has sent another answer: report this bug"
+                    .to_owned());
+            }
+            Err(error) => error,
+        };
+        #[cfg(feature = "defects")]
+        if plays(Defect::NewSequenceForLetter) {
+            return Ok(abandoned);
+        }
+        let is_forgotten = matches!(
+            error.code,
+            ErrorCode::UnknownProducer | ErrorCode::OutOfOrderSequence | ErrorCode::ProducerFenced
+        );
+        if is_forgotten || is_replaced && error.retry == Retry::Never {
+            return Ok(abandoned);
+        }
+        Err(format!("the dead-letter channel `{}` takes no letter: {error}", channel.name))
+    }
+
+    /// The batch with one letter for each record, and which of them have a copy. `None` if they no longer fit.
+    async fn batch(
+        &self,
+        dead: &[Unwritten],
+        target: &Target<'_>,
+        stamp: ProducerStamp,
+    ) -> Result<Option<(Bytes, Vec<bool>)>, String> {
+        let (mut builder, mut pages) = (notices::builder(), Pages::new(self.log, Isolation::Uncommitted));
+        let (time, mut copied) =
+            (self.broker.attached().map_err(|error| error.to_string())?.append_time(), Vec::new());
+        for dead in dead {
+            match self.letter(&mut pages, target, dead).await? {
+                Some(letter) if notices::push(&mut builder, time, &letter) => copied.push(has_copy(&letter)),
+                _ => return Ok(None),
+            }
+        }
+        let batch = builder.build(Some(stamp)).map_err(|error| error.to_string())?.into_bytes();
+        Ok((copied.len() == 1 || batch.len() <= target.space_alone + HEADER_BYTES).then_some((batch, copied)))
+    }
+
+    /// The letter for a record. One that is too large loses its value, or else everything. `None` if it must not.
+    async fn letter(
+        &self,
+        pages: &mut Pages,
+        target: &Target<'_>,
+        dead: &Unwritten,
+    ) -> Result<Option<Record>, String> {
+        let headers = notice(self.group, (self.channel, self.log.partition), &dead.0);
+        let Some(record) = self.record(pages, dead).await.map_err(|error| error.to_string())? else {
+            return Ok(Some(Record {
+                offset: dead.0.offset,
+                timestamp: TimestampMs::ZERO,
+                key: None,
+                value: None,
+                headers,
+            }));
+        };
+        let fits = |letter: &Record| {
+            bytes_of(letter) <= target.space_alone && letter.headers.len() <= RECORD_HEADERS_MAX
+        };
+        let letter = with_copy(record, &headers);
+        if fits(&letter) || self.needs_copy() {
+            return Ok(Some(letter).filter(fits));
+        }
+        let letter = without_value(letter);
+        Ok(Some(if fits(&letter) { letter } else { only_notice(letter) }))
+    }
+
+    /// The record for a letter. `None` if the group copies none, or if neither the log nor an earlier letter has it.
+    async fn record(
+        &self,
+        pages: &mut Pages,
+        (dead, copy): &Unwritten,
+    ) -> Result<Option<Record>, BrokerError> {
+        if !self.settings.copies_records {
+            return Ok(None);
+        }
+        match (pages.decoded(self.broker, dead.offset).await?, copy) {
+            (None, Some(copy)) => {
+                let letter = self.broker.read_letters(&[*copy], true).await?.pop().flatten();
+                Ok(letter.and_then(|letter| original(letter, (self.log.partition, dead.offset))))
+            }
+            (record, _) => Ok(record),
+        }
+    }
+}
+
+/// At least the bytes of a letter in its batch.
+pub(in crate::queues) fn bytes_of(record: &Record) -> usize {
+    let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+    let header =
+        |key: usize, value: usize| key + value + if key.max(value) < 8_192 { 4 } else { FRAMING_BYTES / 2 };
+    let headers = record.headers.iter().map(|one| header(one.key.len(), length(&one.value)));
+    FRAMING_BYTES + length(&record.key) + length(&record.value) + headers.sum::<usize>()
+}

@@ -1,0 +1,40 @@
+//! How much a queue may store. All queues of a raft group share one limit.
+//!
+//! A tenant may use half of what the others leave, so no tenant stops the queues of another. A queue's tenant is the principal
+//! that has subscribed it. If that was an administrator, its share group is a tenant of its own.
+
+use tidelog_consensus::apply::{QUEUE_WEIGHT_MAX, Queue, Queues, Weight};
+use tidelog_consensus::entry::Owner;
+use tidelog_consensus::entry::queues::{DEAD_LETTERS_MAX, UNFINISHED_MAX};
+
+/// Most unfinished records of a queue whose raft group is three quarters full. So a few large tenants stop no other.
+const CROWDED_MAX: usize = 256;
+
+/// The limits of one queue at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Space {
+    /// It takes no new record while it has so many unfinished ones.
+    pub(super) records_max: usize,
+    /// The weight that its tenant may still add.
+    pub(super) free: usize,
+    /// With so many dead letters, a new one replaces the oldest.
+    pub(super) dead_letters_max: usize,
+}
+
+impl Space {
+    /// The space of `queue` among `all`. `alone` is its limit of unfinished records without the others.
+    pub(super) fn of(queue: Option<&Queue>, tenant: Owner, all: &Queues, alone: usize) -> Self {
+        let (own, total) = (all.weight_of(tenant), all.weight());
+        let limit = |has: usize, part: fn(Weight) -> usize| {
+            (has + QUEUE_WEIGHT_MAX.saturating_sub(part(total - own)) / 2).saturating_sub(part(own))
+        };
+        let (records, dead) = queue.map_or((0, 0), |queue| (queue.records().len(), queue.dead_letters.len()));
+        let by_crowd =
+            if total.unfinished >= QUEUE_WEIGHT_MAX / 4 * 3 { CROWDED_MAX } else { UNFINISHED_MAX };
+        Self {
+            records_max: limit(records, |weight| weight.unfinished).min(by_crowd).min(alone),
+            free: limit(0, |weight| weight.unfinished),
+            dead_letters_max: limit(dead, |weight| weight.dead_letters).min(DEAD_LETTERS_MAX),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Dead letters: their reports, their copies, and what operators do with them.
+
+use tidelog_wire::protocol::FailureReport;
+
+use super::*;
+use DeadLetterAction::{Discard, Retry};
+
+impl Jobs {
+    /// Takes these records, and rejects them.
+    pub(super) async fn reject(&self, (first, last): (u64, u64)) {
+        let count = usize::try_from(last - first + 1).unwrap();
+        assert_eq!(self.take(&worker(1), count).await.len(), count);
+        self.acknowledge(&worker(1), (first, last), Reject).await.unwrap();
+    }
+
+    async fn take_records(&self) -> Vec<Record> {
+        let (queues, limits) = (
+            self.broker.queues(),
+            TakeLimits { records_max: 9, bytes_max: 1 << 20, wait: PROMPT, asks_in_turn: false },
+        );
+        let taken = queues
+            .take((NAME, &worker(2)), (&[self.log], limits), queues.pending(), &mut Counted::default())
+            .await;
+        records(taken.unwrap().logs.remove(0).1.unwrap().batches)
+    }
+}
+
+#[tokio::test]
+async fn a_letter_has_the_report_of_its_worker_also_after_a_failover() {
+    let mut jobs = Jobs::start(&[LETTERS]).await;
+    jobs.append_plain(1).await;
+    jobs.take(&worker(1), 1).await;
+    let report = FailureReport {
+        message: "exit: 65".to_owned(),
+        exit_code: Some(65),
+        output: "no such user".to_owned(),
+    };
+    let reject = vec![Acknowledgement { first: Offset(0), last: Offset(0), kind: Reject }];
+    jobs.broker
+        .queues()
+        .acknowledge((NAME, &worker(1)), (jobs.log, reject), Some(report.clone()))
+        .await
+        .unwrap();
+
+    jobs.fail_over();
+    let letters = create(&jobs.broker, "letters", &[]).await;
+    jobs.until(|info| info.dead_letters == 1).await;
+    assert_eq!(jobs.letters(letters).await[0].1["__dlq.errors.exit.code"], "65");
+    let listed = jobs.broker.queues().dead_letters((NAME, jobs.log), (Offset(0), 9), true).await.unwrap();
+    assert_eq!((listed[0].letter, &listed[0].report), (Some((letters, Offset(0))), &Some(report)));
+}
+
+#[tokio::test]
+async fn each_dead_letter_is_retried_or_discarded_once() {
+    let jobs = Jobs::start(&[]).await;
+    jobs.append_plain(3).await;
+    jobs.reject((0, 2)).await;
+    jobs.until(|info| info.dead_letters == 3).await;
+    assert_eq!(jobs.settle(&[0], Discard).await.done, [Offset(0)]);
+    assert_eq!(jobs.settle(&[0, 1], Retry).await.done, [Offset(1)]);
+    assert_eq!(jobs.take(&worker(2), 9).await, [(1, 1)]);
+    jobs.acknowledge(&worker(2), (1, 1), Accept).await.unwrap();
+    assert_eq!(jobs.settle(&[0, 1], Retry).await, Settled::default());
+    let info = jobs.until(|_| true).await;
+    assert_eq!((info.discarded, info.accepted, info.dead_letters), (1, 1, 1));
+}
+
+/// Regression: the letter of a large job lacked the value, `retention.finished` removed the only copy, and a retry needed the
+/// original.
+#[tokio::test]
+async fn a_large_job_is_retried_from_its_letter_after_its_log_has_lost_it() {
+    let jobs =
+        Jobs::with(LIMITS, &[("retention.finished", "true"), ("max.message.bytes", "6000000")], &[LETTERS])
+            .await;
+    create(&jobs.broker, "letters", &[]).await;
+    let (mut builder, value) = (
+        BatchBuilder::new(
+            Codec::None,
+            BuilderLimits { batch_bytes_max: 6_000_000, ..BuilderLimits::default() },
+        ),
+        vec![7; 5_000_000],
+    );
+    assert_eq!(
+        builder.push(TimestampMs(17), Some(b"key"), Some(&value), &[(b"trace", Some(b"1"))]),
+        Ok(Pushed::Taken)
+    );
+    jobs.broker.produce(jobs.log, builder.build(None).unwrap().into_bytes()).await.unwrap();
+    let original = jobs.take_records().await;
+    for _ in 0..2 {
+        jobs.acknowledge(&worker(2), (0, 0), Reject).await.unwrap();
+        jobs.until(|info| info.dead_letters == 1).await;
+        jobs.broker.trim(jobs.log, Offset(1)).await.unwrap();
+        assert_eq!(jobs.settle(&[0], Retry).await.done, [Offset(0)]);
+        assert!(jobs.take_records().await == original);
+    }
+}
+
+#[tokio::test]
+async fn a_retry_says_so_if_both_the_record_and_its_letter_are_gone() {
+    let jobs = Jobs::start(&[LETTERS, COPIES]).await;
+    let letters = create(&jobs.broker, "letters", &[]).await;
+    jobs.append_plain(2).await;
+    jobs.reject((0, 1)).await;
+    jobs.until(|info| info.dead_letters == 2).await;
+    jobs.broker.trim(jobs.log, Offset(2)).await.unwrap();
+    jobs.broker.trim(letters, Offset(1)).await.unwrap();
+    assert_eq!(jobs.settle(&[0, 1], Retry).await, Settled { done: vec![Offset(1)], gone: vec![Offset(0)] });
+    assert_eq!(jobs.until(|_| true).await.removed, 1);
+}
+
+#[tokio::test]
+async fn a_record_whose_letter_cannot_be_written_can_be_retried() {
+    let jobs = Jobs::start(&[LETTERS]).await;
+    jobs.append_plain(1).await;
+    jobs.reject((0, 0)).await;
+    jobs.until(|info| info.trouble.is_some()).await;
+    assert_eq!(jobs.settle(&[0], Retry).await.done, [Offset(0)]);
+    assert_eq!(jobs.take(&worker(2), 9).await, [(0, 1)]);
+    jobs.until(|info| info.trouble.is_none()).await;
+}
+
+/// Regression: a late accept of a dead letter was confirmed, and a retry then delivered the record again.
+#[tokio::test]
+async fn a_dead_letter_cannot_be_accepted() {
+    let jobs = Jobs::start(&[]).await;
+    jobs.append_plain(1).await;
+    jobs.reject((0, 0)).await;
+    jobs.until(|info| info.dead_letters == 1).await;
+    assert!(is_lost(&jobs.acknowledge(&worker(1), (0, 0), Accept).await));
+    jobs.acknowledge(&worker(1), (0, 0), Reject).await.expect("a repetition");
+}
+
+/// Regression: no reset can reach a record below the log start, so it dropped the retried job without a count.
+#[tokio::test]
+async fn a_reset_waits_for_a_retried_record_that_only_its_letter_has() {
+    let jobs = Jobs::start(&[LETTERS, COPIES]).await;
+    create(&jobs.broker, "letters", &[]).await;
+    jobs.append_plain(1).await;
+    jobs.reject((0, 0)).await;
+    jobs.until(|info| info.dead_letters == 1).await;
+    jobs.broker.trim(jobs.log, Offset(1)).await.unwrap();
+    jobs.settle(&[0], Retry).await;
+    let queue = jobs.node.handle().catalogue().share_groups().of_channel("jobs").next().unwrap();
+    let reset =
+        QueueRequest::Manage { queue, stored_by: GROUP, step: QueueStep::Reset(vec![(jobs.log, Offset(0))]) };
+    assert!(jobs.broker.queues().answer(reset, Bytes::new()).await.is_err());
+    assert_eq!(jobs.take(&worker(2), 9).await, [(0, 1)]);
+}

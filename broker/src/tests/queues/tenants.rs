@@ -1,0 +1,93 @@
+//! What one tenant can do to the queues and channels of another.
+
+use tidelog_consensus::apply::Queue;
+use tidelog_consensus::entry::queues::{NEVER, RecordState, Unfinished};
+use tidelog_wire::fields::Field as _;
+
+use super::*;
+
+const PRINCIPAL: &str = "errors.deadletterqueue.principal";
+
+impl Jobs {
+    async fn eve(&self, rules: &[(&str, &str)]) -> Arc<Broker> {
+        for (operations, resource) in rules {
+            change_access(&self.broker, AccessRequest::Allow(acl("user:eve", operations, resource))).await;
+        }
+        self.broker.serve_as(Principal::User("eve".to_owned()))
+    }
+}
+
+async fn configure(client: &Broker, settings: &[(&str, &str)]) -> Result<(), BrokerError> {
+    let changes = settings.iter().map(|(name, value)| ((*name).to_owned(), Some((*value).to_owned())));
+    client.queues().configure(NAME, changes.collect(), false).await
+}
+
+/// Regression: a client made its own channel the dead-letter channel of a foreign group, and read the failed records there.
+#[tokio::test]
+async fn only_a_reader_of_the_records_decides_where_their_letters_go() {
+    let jobs = Jobs::start(&[LETTERS]).await;
+    let eve = jobs.eve(&[("all", "group:*"), ("all", "channel:inbox"), ("all", "channel:letters")]).await;
+    for change in [(LETTERS.0, "inbox"), (LETTERS.0, ""), COPIES] {
+        assert!(matches!(configure(&eve, &[change]).await, Err(BrokerError::Denied { .. })), "{change:?}");
+    }
+}
+
+/// Regression: a client lost its permission to write to a channel, and went on writing there through dead letters.
+#[tokio::test]
+async fn letters_wait_while_their_principal_lacks_a_permission() {
+    for (operation, resource) in [("write", "channel:letters"), ("read", "channel:jobs")] {
+        let jobs = Jobs::start(&[]).await;
+        let letters = create(&jobs.broker, "letters", &[]).await;
+        let eve =
+            jobs.eve(&[("all", "group:*"), ("write", "channel:letters"), ("read", "channel:jobs")]).await;
+        configure(&eve, &[LETTERS, (PRINCIPAL, "user:root")]).await.unwrap();
+        change_access(&jobs.broker, AccessRequest::Withdraw(acl("user:eve", operation, resource))).await;
+        jobs.append_plain(1).await;
+        jobs.reject((0, 0)).await;
+        let waiting = jobs.until(|info| info.trouble.is_some() || info.dead == 0).await;
+        assert!(waiting.trouble.unwrap().contains(&format!("user:eve, which lacks `{operation}`")));
+        assert_eq!(jobs.letters(letters).await, []);
+
+        jobs.configure(&[LETTERS]).await.unwrap();
+        jobs.until(|info| info.dead_letters == 1).await;
+    }
+}
+
+/// Regression: the unfinished records of one tenant filled the limit of a raft group, and no other queue there delivered.
+#[tokio::test]
+async fn a_tenant_with_its_share_of_unfinished_records_stops_only_its_own_queues() {
+    let jobs = Jobs::start(&[]).await;
+    let eve = jobs.eve(&[("all", "group:eve-*"), ("read", "channel:jobs")]).await;
+    for _ in 0..8 {
+        jobs.append_plain(8_192).await;
+    }
+    let mut full = Queue::at(Offset(65_536), TimestampMs::ZERO);
+    let waiting = Unfinished {
+        state: RecordState::Waiting(NEVER),
+        deliveries: 1,
+        failures: 1,
+        is_suspect: false,
+        batch_max: None,
+        copy: None,
+    };
+    (0..65_536).for_each(|offset| _ = full.set(Offset(offset), Some(waiting)));
+    let full = full.into_change().to_bytes();
+    for number in 0..9 {
+        let group = format!("eve-{number}");
+        eve.queues().subscribe(&group, "jobs", vec![(jobs.log, Offset(0))]).await.unwrap();
+        if number > 0 {
+            jobs.broker
+                .queues()
+                .answer(QueueRequest::Restore { group, log: jobs.log }, full.clone())
+                .await
+                .unwrap();
+        }
+    }
+    let limits = TakeLimits { records_max: 1, bytes_max: 1 << 20, wait: Duration::ZERO, asks_in_turn: false };
+    let taken = eve
+        .queues()
+        .take(("eve-0", &worker(1)), (&[jobs.log], limits), eve.queues().pending(), &mut Counted::default())
+        .await;
+    assert_eq!(taken.unwrap().logs, []);
+    assert_eq!(jobs.take(&worker(2), 1_000).await.len(), 1_000);
+}

@@ -1,0 +1,173 @@
+//! The dead letters of a share group: list, retry and discard.
+//!
+//! A report has the error output of a job. So the list needs the same login and permissions as the records.
+
+use serde::{Deserialize, Serialize};
+use tidelog_broker::Broker;
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
+use tidelog_wire::lengths::{narrow, wide};
+use tidelog_wire::protocol::{
+    Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, OffsetSpec, QueueAnswer,
+    QueueRequest, Request,
+};
+
+use super::call;
+use super::channels::find_channel;
+use super::share_groups::{NamedQueue, share_group};
+use crate::admin::problem::{Problem, Refusal};
+use crate::admin::visitor::Visitor;
+
+/// Most retries in one request. A leader refuses it unless the queue has space for all.
+const RETRIES_MAX: usize = 256;
+
+/// A record of a work queue.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct QueuedRecord {
+    pub(crate) channel: String,
+    pub(crate) generation: Generation,
+    pub(crate) partition: Partition,
+    pub(crate) offset: Offset,
+}
+
+/// A page of dead letters, ordered by channel, partition and offset.
+#[derive(Debug)]
+pub(crate) struct DeadLetterPage {
+    pub(crate) letters: Vec<(QueuedRecord, DeadLetterInfo)>,
+    /// The first one of the next page.
+    pub(crate) next: Option<QueuedRecord>,
+    /// `false` if it skips a queue whose leader has not answered, or whose channel the visitor may not read.
+    pub(crate) complete: bool,
+}
+
+/// The result of a retry or a discard.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(crate) struct SettledLetters {
+    pub(crate) done: u64,
+    /// Their records are gone, and now count as removed.
+    pub(crate) gone: u64,
+}
+
+impl NamedQueue {
+    /// The number of its dead letters, also of the unwritten ones. `None` if its leader has not answered.
+    pub(crate) fn dead_letters(&self) -> Option<u64> {
+        self.state.as_ref().map(|queue| queue.dead.saturating_add(queue.dead_letters))
+    }
+}
+
+/// Up to `count` dead letters in these `queues` of a group, from a channel, a partition and an offset on.
+pub(crate) async fn dead_letters(
+    visitor: &Visitor,
+    (group, queues): (&str, &[NamedQueue]),
+    (channel, partition, offset): (&str, Partition, Offset),
+    count: u32,
+) -> Result<DeadLetterPage, Problem> {
+    let broker = visitor.acting()?;
+    broker.check(Operation::Read, ResourceKind::ConsumerGroup, group)?;
+    let (mut letters, mut complete, count) = (Vec::new(), true, narrow(count.into()));
+    for queue in queues.iter().filter(|queue| queue.dead_letters() != Some(0)) {
+        let (LogId { generation, partition: own }, name) = (queue.log, queue.channel.as_str());
+        if (name, own) < (channel, partition) {
+            continue;
+        }
+        if queue.state.is_none() || broker.check(Operation::Read, ResourceKind::Channel, name).is_err() {
+            complete = false;
+            continue;
+        }
+        let mut from = if (name, own) == (channel, partition) { offset } else { Offset::ZERO };
+        while letters.len() <= count {
+            let page = read(&broker, (group, queue.log), (from, count + 1 - letters.len()), true).await?;
+            let Some(last) = page.last() else { break };
+            from = last.offset.plus(1);
+            let record =
+                |offset| QueuedRecord { channel: name.to_owned(), generation, partition: own, offset };
+            letters.extend(page.into_iter().map(|info| (record(info.offset), info)));
+        }
+    }
+    let next = letters.drain(count.min(letters.len())..).next().map(|(record, _)| record);
+    Ok(DeadLetterPage { letters, next, complete })
+}
+
+/// Retries or discards `only` one dead letter of a group, or all in the channels that the visitor may see.
+pub(crate) async fn settle_dead_letters(
+    visitor: &Visitor,
+    group: &str,
+    only: Option<QueuedRecord>,
+    action: DeadLetterAction,
+) -> Result<SettledLetters, Problem> {
+    let (broker, mut settled) = (visitor.acting()?, SettledLetters::default());
+    if let Some(QueuedRecord { channel, generation, partition, offset }) = only {
+        find_channel(&broker, &channel, Some(generation)).await?;
+        settle(&broker, (group, LogId { generation, partition }), (vec![offset], action), &mut settled)
+            .await?;
+        if settled.done + settled.gone == 0 {
+            let what = format!("dead letter at offset {offset}");
+            return Err(Refusal::Missing { what, next: "somebody may have retried or discarded it" }.into());
+        }
+        return Ok(settled);
+    }
+    broker.check(Operation::Read, ResourceKind::ConsumerGroup, group)?;
+    for queue in
+        share_group(visitor, group).await?.queues.iter().filter(|queue| queue.dead_letters() != Some(0))
+    {
+        if let Err(problem) = settle_all(&broker, (group, queue.log), action, &mut settled).await {
+            let SettledLetters { done, gone } = settled;
+            let partly = Refusal::PartlySettled { done, gone, cause: problem.message.clone() };
+            return Err(if done + gone == 0 { problem } else { partly.into() });
+        }
+    }
+    Ok(settled)
+}
+
+/// Settles the dead letters of one queue in the order of their offsets. So it meets no record twice.
+async fn settle_all(
+    broker: &Broker,
+    queue: (&str, LogId),
+    action: DeadLetterAction,
+    settled: &mut SettledLetters,
+) -> Result<(), Problem> {
+    let count = if action == DeadLetterAction::Retry { RETRIES_MAX } else { DEAD_LETTERS_PER_REQUEST_MAX };
+    // Workers that keep failing must not prolong the loop.
+    let answer =
+        call(broker, Request::OffsetAt { log: queue.1, at: OffsetSpec::Latest, any_replica: false }).await?;
+    let Answer::Offset { offset: end } = answer else { return Err(Problem::unexpected(&answer)) };
+    let mut from = Offset::ZERO;
+    while from < end {
+        let page = read(broker, queue, (from, count), false).await?;
+        let Some(last) = page.last() else { break };
+        from = last.offset.plus(1);
+        settle(broker, queue, (page.iter().map(|info| info.offset).collect(), action), settled).await?;
+    }
+    Ok(())
+}
+
+async fn settle(
+    broker: &Broker,
+    (group, log): (&str, LogId),
+    (offsets, action): (Vec<Offset>, DeadLetterAction),
+    settled: &mut SettledLetters,
+) -> Result<(), Problem> {
+    let answer =
+        call(broker, Request::Queues(QueueRequest::Settle { group: group.to_owned(), log, offsets, action }))
+            .await?;
+    let Answer::Queues(QueueAnswer::Settled(part)) = answer else { return Err(Problem::unexpected(&answer)) };
+    settled.done += wide(part.done.len());
+    settled.gone += wide(part.gone.len());
+    Ok(())
+}
+
+async fn read(
+    broker: &Broker,
+    (group, log): (&str, LogId),
+    (from, count): (Offset, usize),
+    with_reports: bool,
+) -> Result<Vec<DeadLetterInfo>, Problem> {
+    let (group, count) = (group.to_owned(), u32::try_from(count).unwrap_or(u32::MAX));
+    let answer =
+        call(broker, Request::Queues(QueueRequest::DeadLetters { group, log, from, count, with_reports }))
+            .await?;
+    let Answer::Queues(QueueAnswer::DeadLetters(page)) = answer else {
+        return Err(Problem::unexpected(&answer));
+    };
+    Ok(page)
+}

@@ -1,0 +1,250 @@
+//! Work queues beside full disks, large jobs, and the deletion of unused channels.
+
+use std::fmt::Debug;
+
+use tidelog_broker::{Broker, Setting};
+use tidelog_consensus::defects::{Defect, play};
+use tidelog_consensus::entry::LogCommand;
+use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::protocol::{
+    self, AcknowledgeType, Acknowledgement, Acknowledgements, ChannelStart, DeadLetterAction, QueueRequest,
+    Request, TakeRequest,
+};
+use tidelog_wire::records::{DELIVER_AT, Record, Records};
+
+use super::broker::Unlimited;
+use super::*;
+
+const GROUP: &str = "workers";
+const LETTERS: &str = "letters";
+const FINISHED: (Setting, &str) = (Setting::RetentionFinished, "true");
+
+/// The only log of a channel, and its raft group.
+type Place = (GroupId, LogId);
+
+impl Cluster {
+    fn for_queues() -> Self {
+        let mut cluster = Self::new(1);
+        (cluster.settings.archived_beyond, cluster.settings.write_ahead_bytes) = (None, None);
+        cluster
+    }
+
+    /// Repeats a request until it succeeds.
+    async fn retried<T, E: Debug>(&self, request: impl AsyncFn() -> Result<T, E>) -> T {
+        let deadline = self.now() + PATIENCE;
+        loop {
+            match request().await {
+                Ok(answer) => return answer,
+                Err(error) => assert!(self.now() < deadline, "never done: {error:?}"),
+            }
+            self.pause(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Creates a channel with one log, and waits for its preferred leader.
+    async fn channel_with(&self, name: &str, settings: &[(Setting, &str)]) -> Place {
+        let (broker, segment_bytes) = (self.broker(0), Some(1 << 18));
+        let new =
+            protocol::NewChannel { name: name.to_owned(), partitions: 1, replicas: None, segment_bytes };
+        self.retried(async || {
+            let settings =
+                broker.new_settings(settings.iter().map(|(key, value)| (key.name(), *value)), None)?;
+            broker.create_channels(vec![new.clone()], ChannelStart::Continue, &settings).await?.remove(0)
+        })
+        .await;
+        let (log, group) = self.node(0).catalogue().channel(name).unwrap().logs().next().unwrap();
+        self.wait("the preferred node leads", |cluster| {
+            let preferred =
+                tidelog_consensus::placement::preferred_leaders(&cluster.node(0).catalogue())[&group];
+            cluster
+                .handles()
+                .iter()
+                .all(|node| node.leader(group) == Some(preferred) && node.reader(log).is_some())
+        })
+        .await;
+        (group, log)
+    }
+
+    async fn ask_queues(&self, request: QueueRequest) {
+        self.retried(async || self.broker(0).call(Request::Queues(request.clone()), Bytes::new()).await)
+            .await;
+    }
+
+    /// Subscribes the group to a channel. Its dead letters go to [`LETTERS`].
+    async fn subscribe(&self, channel: &str) {
+        let set = vec![("errors.deadletterqueue.topic.name".to_owned(), LETTERS.to_owned())];
+        self.ask_queues(QueueRequest::Configure {
+            group: GROUP.to_owned(),
+            set,
+            reset: Vec::new(),
+            only_new: false,
+        })
+        .await;
+        let (group, channel) = (GROUP.to_owned(), channel.to_owned());
+        self.ask_queues(QueueRequest::Subscribe { group, channel, starts: Vec::new() }).await;
+    }
+
+    /// Appends one job, and returns its record with offset 0.
+    async fn add_job(&self, (group, log): Place, value: &[u8], header: (&str, &str)) -> Record {
+        let limits = BuilderLimits { batch_bytes_max: 6_000_000, ..BuilderLimits::default() };
+        let (mut builder, append_time) = (BatchBuilder::new(Codec::None, limits), self.node(0).append_time());
+        let headers = [(header.0.as_bytes(), Some(header.1.as_bytes()))];
+        assert_eq!(builder.push(TimestampMs(7), Some(b"key"), Some(value), &headers), Ok(Pushed::Taken));
+        let batch = builder.build(None).unwrap().into_bytes();
+        let append = Command::Append { log, append_time, batch: batch.clone() };
+        self.done(group, append, |outcome| matches!(outcome, Outcome::Appended { .. })).await;
+        only_record(&batch)
+    }
+
+    fn leading_broker(&self, group: GroupId) -> Result<Arc<Broker>, String> {
+        let leader = self.node(0).leader(group).ok_or("no leader")?;
+        Ok(self.broker(usize::try_from(leader.get()).unwrap()))
+    }
+
+    /// Takes the next job. Returns the token of its lock, and its record.
+    async fn take_job(&self, (group, log): Place) -> (u64, Record) {
+        let request = TakeRequest {
+            group: GROUP.to_owned(),
+            generation: log.generation,
+            records_max: 1,
+            bytes_max: 1 << 20,
+            wait_ms: 100,
+            acknowledgements: Vec::new(),
+        };
+        self.retried(async || {
+            let taken = self.leading_broker(group)?.queues().take_native(&request, &mut Unlimited).await;
+            let (taken, batches) = taken.map_err(|error| error.to_string())?;
+            Ok::<_, String>((taken.holder, only_record(batches.first().ok_or("no job")?)))
+        })
+        .await
+    }
+
+    async fn acknowledge(&self, log: LogId, (holder, job): &(u64, Record), kind: AcknowledgeType) {
+        let ranges = vec![Acknowledgement { first: job.offset, last: job.offset, kind }];
+        let records = Acknowledgements { log, holder: *holder, ranges };
+        self.ask_queues(QueueRequest::Acknowledge { group: GROUP.to_owned(), records, report: None }).await;
+    }
+
+    /// Waits until the first record of a log has its letter. Returns whether that has the whole record.
+    async fn wait_for_letter(&self, (group, log): Place) -> bool {
+        let dead = |cluster: &Self| {
+            cluster.node(0).readers().queues(group)?.read(|queues| {
+                let (_, queue) = queues.all().iter().find(|(key, _)| key.log == log)?;
+                queue.dead_letters.get(&Offset(0)).copied().filter(|dead| dead.letter.is_some())
+            })
+        };
+        self.wait("the letter is written", |cluster| dead(cluster).is_some()).await;
+        dead(self).unwrap().has_copy
+    }
+}
+
+fn only_record(batch: &Bytes) -> Record {
+    Records::of(AnyBatch::parse(batch.clone(), BatchLimits::CAP).unwrap()).unwrap().next().unwrap().unwrap()
+}
+
+/// Regression: the letter of a rejected job waited for disk space, and `retention.finished` waited for that letter. All
+/// channels refused records until an operator acted.
+#[test]
+fn a_rejected_job_does_not_keep_the_disks_full() {
+    const JOBS: usize = 40;
+    let mut cluster = Cluster::for_queues();
+    (cluster.settings.reserve_bytes, cluster.settings.checkpoint_bytes) = (8 << 20, 50_000);
+    cluster.play(async |cluster| {
+        cluster.begin().await;
+        let jobs @ (_, log) = cluster.channel_with("jobs", &[FINISHED]).await;
+        cluster.channel_with(LETTERS, &[]).await;
+        cluster.subscribe("jobs").await;
+        for _ in 0..JOBS {
+            cluster.add_job(jobs, &vec![1; 100_000], ("kind", "backlog")).await;
+        }
+        let first = cluster.take_job(jobs).await;
+        for _ in 1..JOBS {
+            cluster.acknowledge(log, &cluster.take_job(jobs).await, AcknowledgeType::Accept).await;
+        }
+        // The raft logs must have given back their space, so that only retention can free any.
+        let full =
+            |cluster: &Cluster| (0..NODES).filter(|node| cluster.node(0).is_disk_full(NodeId(*node))).count();
+        cluster
+            .throughout(Duration::from_secs(10), "the disks have space", |cluster| full(cluster) == 0)
+            .await;
+        // A node refuses appends below an eighth of its reserve.
+        cluster.nodes.iter().for_each(|node| node.disk.set_free_bytes(900_000));
+        cluster.wait("all disks are full", |cluster| full(cluster) == 3).await;
+        cluster
+            .throughout(Duration::from_secs(5), "the first job holds the log", |cluster| full(cluster) == 3)
+            .await;
+
+        cluster.acknowledge(log, &first, AcknowledgeType::Reject).await;
+        assert!(cluster.wait_for_letter(jobs).await, "the letter has the whole job");
+        cluster.wait("retention frees the disks", |cluster| full(cluster) == 0).await;
+        assert!(cluster.node(0).log_start(log) > Some(Offset(0)));
+        cluster.retried(async || cluster.broker(0).call(Request::Produce { log }, batch(1)).await).await;
+    });
+}
+
+/// Regression: the letter of a large job had no value. Then `retention.finished` removed the only copy of the job.
+#[test]
+fn a_large_job_is_retried_from_its_letter_at_another_leader() {
+    let mut cluster = Cluster::for_queues();
+    cluster.settings.data_groups = 2;
+    cluster.play(async |cluster| {
+        for number in 0..NODES {
+            cluster.start(number).await;
+        }
+        let jobs @ (group, log) = cluster.channel_with("jobs", &[FINISHED]).await;
+        let (of_letters, _) = cluster.channel_with(LETTERS, &[]).await;
+        cluster.subscribe("jobs").await;
+        let value: Vec<u8> = (0..1_250_000_u32).flat_map(u32::to_le_bytes).collect();
+        let original = cluster.add_job(jobs, &value, ("kind", "large")).await;
+        let are_apart =
+            |cluster: &Cluster| cluster.node(0).leader(group) != cluster.node(0).leader(of_letters);
+
+        assert!(are_apart(cluster), "one node leads the groups {group} and {of_letters}");
+        cluster.acknowledge(log, &cluster.take_job(jobs).await, AcknowledgeType::Reject).await;
+        assert!(cluster.wait_for_letter(jobs).await, "the letter has the whole job");
+        let trim = Command::Log { log, command: LogCommand::SetLogStart { start: Offset(1) } };
+        cluster.done(group, trim, |outcome| *outcome == Outcome::LogStartSet { start: Offset(1) }).await;
+
+        let (offsets, action) = (vec![Offset(0)], DeadLetterAction::Retry);
+        cluster.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
+        let (_, retried) = cluster.take_job(jobs).await;
+        assert!(retried == original, "the job has changed: {:?}", retried.headers);
+        assert!(are_apart(cluster));
+    });
+}
+
+/// Regression: `delete.unused.ms` deleted a channel with a job that was not due yet.
+#[test]
+fn channels_with_a_delayed_job_or_a_dead_letter_are_not_unused() {
+    const UNUSED: (Setting, &str) = (Setting::DeleteUnusedMs, "300000");
+    for defect in [None, Some(Defect::DeleteUnusedJobs)] {
+        play(defect);
+        Cluster::for_queues().play(async |cluster| {
+            cluster.begin().await;
+            let delayed = cluster.channel_with("delayed", &[UNUSED, (Setting::DeliveryDelay, "true")]).await;
+            let failed = cluster.channel_with("failed", &[UNUSED]).await;
+            cluster.channel_with(LETTERS, &[UNUSED]).await;
+            cluster.subscribe("delayed").await;
+            cluster.subscribe("failed").await;
+            let due = cluster.node(0).append_time().get() + 3_600_000;
+            cluster.add_job(delayed, b"later", (DELIVER_AT, &due.to_string())).await;
+            cluster.add_job(failed, b"bad", ("kind", "bad")).await;
+            cluster.acknowledge(failed.1, &cluster.take_job(failed).await, AcknowledgeType::Reject).await;
+            cluster.wait_for_letter(failed).await;
+            // It has a queue too, but no job.
+            cluster.channel_with("idle", &[UNUSED]).await;
+            cluster.subscribe("idle").await;
+
+            let exists = |name: &str| cluster.node(0).catalogue().channel(name).is_some();
+            cluster
+                .throughout(Duration::from_secs(295), "the limit is not reached", |_| exists("idle"))
+                .await;
+            cluster.wait("the idle channel is deleted", |_| !exists("idle")).await;
+            let is_as_expected =
+                |_: &Cluster| ["delayed", "failed", LETTERS].map(exists) == [defect.is_none(); 3];
+            cluster.wait("only the defect deletes the others", is_as_expected).await;
+            cluster.throughout(Duration::from_secs(30), "they stay", is_as_expected).await;
+        });
+    }
+    play(None);
+}

@@ -1,0 +1,175 @@
+//! Fits the queue of a checkpoint to the copy of its log. It does no I/O.
+//!
+//! | the saved queue has | the copy has |
+//! |---|---|
+//! | offsets behind the end of the copied log | none of them, because new records get these offsets |
+//! | unfinished records before its start | the same. The node counts them as removed |
+//! | a record that waits for its letter | a waiting record |
+//! | a dead letter whose letter is not here | one without a letter. It counts as removed if the log lacks the record, too |
+//!
+//! A restored queue must write no letter by itself. The letter would take an offset in a dead-letter channel that a later or
+//! repeated restore still has to fill.
+//!
+//! Not here: share groups, and sending the queues (`super::queues`).
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use tidelog_consensus::apply::{Catalogue, Queue};
+use tidelog_consensus::entry::queues::{Letter, RecordState, Unfinished};
+use tidelog_wire::ids::{Generation, LogId, Offset, TimestampMs};
+use tidelog_wire::lengths::wide;
+
+use super::target::Copies;
+
+/// Where the letters of the source are in this cluster.
+pub(super) struct Letters<'a> {
+    pub(super) source: &'a Catalogue,
+    pub(super) copies: &'a Copies,
+    /// The channels that still exist, if the source is an earlier state of this cluster.
+    pub(super) originals: BTreeSet<Generation>,
+}
+
+/// A queue for the copy of its log.
+#[derive(Clone, Debug)]
+pub(super) struct Fitted {
+    pub(super) queue: Queue,
+    /// Its first unfinished offset, or the nearest one in the copy.
+    pub(super) start: Offset,
+    /// The offsets before the copy, from the first job on that is lost with them.
+    pub(super) removed: Option<Range<Offset>>,
+    /// So many records waited for their letters.
+    pub(super) unwritten: usize,
+    /// So many dead letters have lost their letters in the copying, and still have their records in the log.
+    pub(super) without_letter: usize,
+    /// So many dead letters have neither.
+    pub(super) gone: usize,
+}
+
+impl Letters<'_> {
+    fn log_here(&self, log: LogId) -> Option<LogId> {
+        let original = self.originals.contains(&log.generation).then_some(log);
+        self.copies.get(&log).map(|copy| copy.log).or(original)
+    }
+
+    /// Other letters will get the offsets behind the end of a copy.
+    fn has(&self, (log, offset): Letter) -> bool {
+        self.log_here(log).is_some() && self.copies.get(&log).is_none_or(|copy| offset < copy.offsets.end)
+    }
+
+    fn was_deleted(&self, (log, _): Letter) -> bool {
+        self.source.was_minted(log.generation)
+            && self.source.channel_of(log.generation).is_none_or(|channel| !channel.is_live())
+    }
+}
+
+impl Fitted {
+    /// Fits a `saved` queue to a copy with these offsets. Without one, the queue begins at the first record.
+    pub(super) fn new(
+        saved: Option<&Queue>,
+        copied: &Range<Offset>,
+        letters: &Letters<'_>,
+        now: TimestampMs,
+    ) -> Self {
+        let mut queue = saved.cloned().unwrap_or_else(|| Queue::at(copied.start, now));
+        queue.truncate(copied.end);
+        let unwritten = queue.counts().dead;
+        for (offset, record) in queue.records().clone() {
+            let mut record = Unfinished { copy: record.copy.filter(|letter| letters.has(*letter)), ..record };
+            if matches!(record.state, RecordState::Dead(_)) {
+                // Alone, so that its next failure can be the last one.
+                (record.state, record.batch_max) = (RecordState::Waiting(TimestampMs::ZERO), Some(1));
+                queue.progress.wake = TimestampMs::ZERO;
+            }
+            queue.set(offset, Some(record));
+        }
+        let (mut without_letter, mut gone) = (0, 0);
+        queue.dead_letters.retain(|offset, dead| {
+            let Some(letter) = dead.letter.take_if(|letter| !letters.has(*letter)) else { return true };
+            let has_record = *offset >= copied.start;
+            without_letter += usize::from(has_record && !letters.was_deleted(letter));
+            gone += usize::from(!has_record);
+            has_record
+        });
+        if gone > 0 {
+            queue.progress.removed = queue.progress.removed.saturating_add(wide(gone));
+            queue.progress.removed_at = Some(now);
+        }
+        let queue = queue.restored(|log| letters.log_here(log));
+        let in_log = queue.records().iter().find(|(_, record)| record.copy.is_none());
+        let firsts = in_log.map(|(offset, _)| offset).into_iter().chain(queue.spans.keys().next());
+        let first = firsts.copied().fold(queue.progress.next, Offset::min);
+        let removed = Some(first..copied.start).filter(|removed| !removed.is_empty());
+        Self { start: queue.start().max(copied.start), queue, removed, unwritten, without_letter, gone }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_consensus::entry::queues::{DeadLetter, Failure};
+    use tidelog_wire::ids::{GroupId, NodeId, Partition};
+
+    use super::super::target::Copied;
+    use super::*;
+
+    const NOW: TimestampMs = TimestampMs(1_000);
+
+    const fn log(generation: u64) -> LogId {
+        LogId { generation: Generation(generation), partition: Partition(0) }
+    }
+
+    /// The copy has the offsets 10..20. Log 71 is copied up to offset 5, as log 81. Log 72 still exists, and 73 does not.
+    fn fitted(queue: &Queue) -> Fitted {
+        let copy = Copied { channel: "letters".to_owned(), log: log(81), offsets: Offset(0)..Offset(5) };
+        let letters = Letters {
+            source: &Catalogue::genesis(&[GroupId(1)], &[NodeId(0)]),
+            copies: &[(log(71), copy)].into(),
+            originals: [Generation(72)].into(),
+        };
+        Fitted::new(Some(queue), &(Offset(10)..Offset(20)), &letters, NOW)
+    }
+
+    fn record(state: RecordState, copy: Option<Letter>) -> Option<Unfinished> {
+        Some(Unfinished { state, deliveries: 5, failures: 5, is_suspect: false, batch_max: None, copy })
+    }
+
+    #[test]
+    fn a_dead_letter_keeps_only_a_letter_that_is_here_and_none_vanishes() {
+        let mut queue = Queue::at(Offset(30), NOW);
+        let places = [(1, 71, 4), (2, 72, 9), (3, 71, 5), (4, 73, 0), (10, 71, 6), (11, 73, 1), (20, 71, 0)];
+        for (offset, generation, at) in places {
+            let letter = Some((log(generation), Offset(at)));
+            let dead = DeadLetter { deliveries: 1, failure: Failure::Rejected, letter, has_copy: true };
+            queue.dead_letters.insert(Offset(offset), dead);
+            queue.progress.skipped -= 1;
+        }
+        let Fitted { queue, without_letter, gone, .. } = fitted(&queue);
+        let kept = queue.dead_letters.iter().map(|(offset, dead)| (offset.get(), dead.letter, dead.has_copy));
+        let (copy, original) = (Some((log(81), Offset(4))), Some((log(72), Offset(9))));
+        assert_eq!(
+            Vec::from_iter(kept),
+            [(1, copy, true), (2, original, true), (10, None, false), (11, None, false)]
+        );
+        assert_eq!((without_letter, gone, queue.progress.removed), (2, 2, 2));
+        assert!(queue.progress.removed_at == Some(NOW) && queue.is_balanced());
+    }
+
+    #[test]
+    fn a_record_that_waits_for_its_letter_is_delivered_again() {
+        let mut queue = Queue::at(Offset(15), NOW);
+        queue.set(Offset(12), record(RecordState::Dead(Failure::Released), None));
+        let Fitted { queue, unwritten, .. } = fitted(&queue);
+        let found = queue.records()[&Offset(12)];
+        assert_eq!((found.state, found.deliveries), (RecordState::Waiting(TimestampMs::ZERO), 5));
+        assert_eq!((unwritten, queue.progress.wake), (1, TimestampMs::ZERO));
+    }
+
+    #[test]
+    fn a_retried_record_before_the_copy_is_lost_only_without_its_letter() {
+        let (mut queue, waiting) = (Queue::at(Offset(15), NOW), RecordState::Waiting(TimestampMs::ZERO));
+        queue.set(Offset(2), record(waiting, Some((log(71), Offset(0)))));
+        assert_eq!(fitted(&queue).removed, None);
+        queue.set(Offset(3), record(waiting, Some((log(73), Offset(0)))));
+        assert_eq!(fitted(&queue).removed, Some(Offset(3)..Offset(10)));
+    }
+}

@@ -1,0 +1,358 @@
+//! `group dead-letters`, `group retry` and `group discard`.
+//!
+//! Each queue remembers its dead letters, and ignores an offset that is none. So these commands keep no state, and it is
+//! safe to interrupt them or to run two at once.
+//!
+//! A retry lists all dead letters of a queue before it sends the first one back. So it does not retry a record that dies
+//! again meanwhile. A queue that fails does not stop the others.
+
+use clap::{ArgGroup, Args};
+use serde::Serialize;
+use tidelog_client::{Client, ClientError, DeadLetterAction, DeadLetterInfo, Outcome, QueueInfo, Settled};
+use tidelog_consensus::entry::queues::{DEAD_LETTERS_MAX, UNFINISHED_MAX};
+use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::protocol::DEAD_LETTERS_PER_REQUEST_MAX;
+
+use super::{ASKED_AT_ONCE, channel_names, queues};
+use crate::commands::health::text::field;
+use crate::concurrently::each;
+use crate::error::{CliError, Result};
+use crate::output::{Answer, Failure, Output, printable};
+use crate::times::to_the_second;
+use crate::values::channel_name;
+
+/// Most retries in one request. A node refuses it unless the queue has space for all.
+const RETRIES_MAX: usize = 256;
+/// Most gone records that the result names.
+const NAMED_MAX: usize = 100;
+
+/// Some dead letters of one group.
+#[derive(Debug, Args)]
+pub(crate) struct Selection {
+    /// Name of the share group.
+    name: String,
+    /// Only the dead letters of this channel.
+    #[arg(long, value_name = "CHANNEL", value_parser = channel_name)]
+    channel: Option<String>,
+    /// Only those of this partition.
+    #[arg(long, value_name = "P", requires = "channel")]
+    partition: Option<u32>,
+    /// Only the record with this offset.
+    #[arg(long, value_name = "N", requires = "partition")]
+    offset: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct List {
+    #[command(flatten)]
+    selection: Selection,
+    /// Shows at most so many.
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    max: usize,
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("which").required(true).args(["all", "offset"])))]
+pub(crate) struct Discard {
+    #[command(flatten)]
+    pub(super) selection: Selection,
+    /// Discards all dead letters of the group, the channel or the partition.
+    #[arg(long)]
+    all: bool,
+}
+
+/// One queue of a selection.
+#[derive(Clone, Debug)]
+struct Queue {
+    group: String,
+    channel: String,
+    log: LogId,
+    /// The number of its dead letters, also of the unwritten ones. `None` if its leader has not answered.
+    letters: Option<u64>,
+}
+
+/// Where a record is.
+#[derive(Debug, Serialize)]
+struct Place {
+    channel: String,
+    partition: Partition,
+    offset: Offset,
+}
+
+/// A queue that the command could not finish.
+#[derive(Debug, Serialize)]
+struct Unfinished {
+    channel: String,
+    partition: Partition,
+    reason: String,
+}
+
+#[derive(Debug, Serialize)]
+struct Letter {
+    #[serde(flatten)]
+    record: Place,
+    deliveries: u32,
+    reason: String,
+    message: Option<String>,
+    exit_code: Option<i32>,
+    output: Option<String>,
+    written_at: Option<TimestampMs>,
+    /// Its place in the dead-letter channel.
+    letter: Option<Place>,
+}
+
+#[derive(Debug, Serialize)]
+struct Listed {
+    group: String,
+    /// The dead letters in all selected queues whose leaders have answered.
+    total: u64,
+    dead_letters: Vec<Letter>,
+    unfinished: Vec<Unfinished>,
+}
+
+#[derive(Debug, Default, Serialize)]
+struct Report {
+    group: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retried: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    discarded: Option<u64>,
+    gone: u64,
+    /// The first of the gone records.
+    gone_records: Vec<Place>,
+    unfinished: Vec<Unfinished>,
+    #[serde(flatten)]
+    failure: Option<Failure>,
+}
+
+impl Selection {
+    /// The selected queues that may have dead letters, by channel and partition.
+    async fn queues(&self, client: &Client) -> Result<Vec<Queue>> {
+        let Some(group) = queues::find(client, &self.name).await? else {
+            return Err(CliError::NoShareGroup { name: self.name.clone() });
+        };
+        let names = channel_names(client).await?;
+        let counted = |queue: &QueueInfo| (queue.log, Some(queue.dead.saturating_add(queue.dead_letters)));
+        let all = group.queues.iter().map(counted).chain(group.unknown.iter().map(|log| (*log, None)));
+        let named = |(log, letters): (LogId, _)| {
+            Some(Queue {
+                group: self.name.clone(),
+                channel: names.get(&log.generation)?.clone(),
+                log,
+                letters,
+            })
+        };
+        let mut all: Vec<Queue> = all.filter_map(named).collect();
+        if let Some(channel) = &self.channel {
+            all.retain(|queue| {
+                queue.channel == *channel && self.partition.is_none_or(|one| one == queue.log.partition.get())
+            });
+            if all.is_empty() {
+                let partition = self.partition.map(|one| format!(", partition {one}")).unwrap_or_default();
+                let place = format!("channel `{channel}`{partition}");
+                return Err(CliError::NoQueue { name: self.name.clone(), place });
+            }
+        }
+        all.retain(|queue| queue.letters != Some(0));
+        all.sort_unstable_by(|one, other| (&one.channel, one.log).cmp(&(&other.channel, other.log)));
+        Ok(all)
+    }
+
+    /// Fails if the selection names one record, and the command has `found` none.
+    fn check_found(&self, found: u64) -> Result<()> {
+        match self.offset.filter(|_| found == 0) {
+            Some(offset) => Err(CliError::NoDeadLetter { name: self.name.clone(), offset: Offset(offset) }),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Queue {
+    fn place(&self, offset: Offset) -> Place {
+        Place { channel: self.channel.clone(), partition: self.log.partition, offset }
+    }
+
+    fn unfinished(&self, reason: String) -> Unfinished {
+        Unfinished { channel: self.channel.clone(), partition: self.log.partition, reason }
+    }
+
+    /// Its first `max` dead letters, or `only` one.
+    async fn read(
+        &self,
+        client: &Client,
+        (only, max): (Option<Offset>, usize),
+        with_reports: bool,
+    ) -> Result<Vec<DeadLetterInfo>, ClientError> {
+        let (mut all, mut from) = (Vec::new(), only.unwrap_or_default());
+        let max = if only.is_some() { max.min(1) } else { max };
+        while all.len() < max {
+            let wanted = (from, u32::try_from(max - all.len()).unwrap_or(u32::MAX));
+            let page =
+                client.dead_letters(&self.group, (&self.channel, self.log), wanted, with_reports).await?;
+            let Some(last) = page.last() else { break };
+            from = Offset(last.offset.get().saturating_add(1));
+            all.extend(page);
+        }
+        all.retain(|letter| only.is_none_or(|offset| offset == letter.offset));
+        Ok(all)
+    }
+
+    /// Retries or discards all its dead letters, or `only` one. `settled` has the progress, also after an error.
+    async fn settle(
+        &self,
+        client: &Client,
+        (only, action): (Option<Offset>, DeadLetterAction),
+        settled: &mut Settled,
+    ) -> Result<(), ClientError> {
+        let letters = self.read(client, (only, DEAD_LETTERS_MAX + UNFINISHED_MAX), false).await?;
+        let offsets: Vec<Offset> = letters.into_iter().map(|letter| letter.offset).collect();
+        let most = if action == DeadLetterAction::Retry { RETRIES_MAX } else { DEAD_LETTERS_PER_REQUEST_MAX };
+        for offsets in offsets.chunks(most) {
+            let part =
+                client.settle_dead_letters(&self.group, (&self.channel, self.log), offsets, action).await?;
+            settled.done.extend(part.done);
+            settled.gone.extend(part.gone);
+        }
+        Ok(())
+    }
+}
+
+/// The queues whose leaders have answered, and the others.
+fn by_answer(all: Vec<Queue>) -> (Vec<Queue>, Vec<Unfinished>) {
+    let (known, unknown): (Vec<_>, Vec<_>) = all.into_iter().partition(|queue| queue.letters.is_some());
+    (known, unknown.iter().map(|queue| queue.unfinished(queues::NO_ANSWER.to_owned())).collect())
+}
+
+/// Fails if a queue is unfinished.
+fn check_finished(unfinished: &[Unfinished], outcome: Outcome) -> Result<()> {
+    let Some(first) = unfinished.first() else { return Ok(()) };
+    Err(CliError::QueuesUnfinished { queues: unfinished.len(), first: first.text(), outcome })
+}
+
+pub(super) async fn list(client: &Client, List { selection, max }: List, output: &Output) -> Result<()> {
+    let (known, unfinished) = by_answer(selection.queues(client).await?);
+    let (names, only, mut letters) = (channel_names(client).await?, selection.offset.map(Offset), Vec::new());
+    for queue in &known {
+        for info in queue.read(client, (only, max.saturating_sub(letters.len())), true).await? {
+            let DeadLetterInfo { offset, deliveries, reason, letter, written_at, report } = info;
+            let (report, text) =
+                (report.unwrap_or_default(), |text: String| (!text.is_empty()).then_some(text));
+            letters.push(Letter {
+                record: queue.place(offset),
+                deliveries,
+                reason,
+                message: text(report.message),
+                exit_code: report.exit_code,
+                output: text(report.output),
+                written_at,
+                letter: letter.and_then(|(log, offset)| {
+                    Some(Place {
+                        channel: names.get(&log.generation)?.clone(),
+                        partition: log.partition,
+                        offset,
+                    })
+                }),
+            });
+        }
+    }
+    let (result, shown) = (check_finished(&unfinished, Outcome::NotCommitted), wide(letters.len()));
+    if result.is_ok() && max > 0 {
+        selection.check_found(shown)?;
+    }
+    let total = known.iter().filter_map(|queue| queue.letters).fold(0, u64::saturating_add).max(shown);
+    output.print(&Listed { group: selection.name, total, dead_letters: letters, unfinished });
+    result
+}
+
+pub(super) async fn settle(
+    client: &Client,
+    selection: Selection,
+    action: DeadLetterAction,
+    output: &Output,
+) -> Result<()> {
+    let (known, unfinished) = by_answer(selection.queues(client).await?);
+    let only = selection.offset.map(Offset);
+    let settle = |queue: Queue| {
+        let client = client.clone();
+        async move {
+            let mut settled = Settled::default();
+            let error = queue.settle(&client, (only, action), &mut settled).await.err();
+            Ok((queue, settled, error))
+        }
+    };
+    let mut report = Report { group: selection.name.clone(), unfinished, ..Report::default() };
+    let (mut done, mut outcome) = (0, Outcome::NotCommitted);
+    for (queue, settled, error) in each(known, ASKED_AT_ONCE, settle).await? {
+        done += wide(settled.done.len());
+        report.gone += wide(settled.gone.len());
+        report.gone_records.extend(settled.gone.into_iter().map(|offset| queue.place(offset)));
+        report.gone_records.truncate(NAMED_MAX);
+        if let Some(error) = error {
+            outcome = if error.outcome() == Outcome::NotCommitted { outcome } else { Outcome::Unknown };
+            report.unfinished.push(queue.unfinished(error.to_string()));
+        }
+    }
+    let result = check_finished(&report.unfinished, outcome).and(match report.gone {
+        0 => selection.check_found(done),
+        records => Err(CliError::RecordsGone { records }),
+    });
+    match action {
+        DeadLetterAction::Retry => report.retried = Some(done),
+        DeadLetterAction::Discard => report.discarded = Some(done),
+    }
+    report.failure = result.as_ref().err().map(|error| Failure::new(error, error.outcome()));
+    output.print(&report);
+    result
+}
+
+impl Place {
+    fn text(&self) -> String {
+        printable(&format!("channel {}, partition {}, offset {}", self.channel, self.partition, self.offset))
+    }
+}
+
+impl Unfinished {
+    fn text(&self) -> String {
+        printable(&format!("channel {}, partition {}: {}", self.channel, self.partition, self.reason))
+    }
+}
+
+impl Letter {
+    fn text(&self) -> String {
+        let Self { record, deliveries, reason, message, exit_code, output, written_at, letter } = self;
+        let mut lines = vec![record.text(), field("reason", &format!("{reason} (delivery {deliveries})"))];
+        lines.extend(message.iter().map(|message| field("message", message)));
+        lines.extend(exit_code.map(|code| field("exit", &code.to_string())));
+        lines.extend(output.iter().flat_map(|output| output.lines()).map(|line| field("output", line)));
+        lines.extend(written_at.map(|time| field("written", &to_the_second(time))));
+        lines.extend(letter.iter().map(|letter| field("letter", &letter.text())));
+        lines.join("\n")
+    }
+}
+
+impl Answer for Listed {
+    fn text(&self) -> String {
+        let Self { group, total, dead_letters, unfinished } = self;
+        let least = if unfinished.is_empty() { "" } else { "at least " };
+        let last = printable(&format!(
+            "share group {group}: shown {} of {least}{total} dead letters",
+            dead_letters.len()
+        ));
+        let letters = dead_letters.iter().map(|letter| letter.text() + "\n");
+        letters.chain(unfinished.iter().map(Unfinished::text)).chain([last]).collect::<Vec<_>>().join("\n")
+    }
+}
+
+impl Answer for Report {
+    fn text(&self) -> String {
+        let Self { group, retried, discarded, gone, gone_records, unfinished, .. } = self;
+        let done = match retried {
+            Some(count) => format!("retried {count} dead letters, {gone} are gone"),
+            None => format!("discarded {} dead letters", discarded.unwrap_or(0)),
+        };
+        let lines = gone_records.iter().map(|place| format!("gone: {}", place.text()));
+        let last = printable(&format!("share group {group}: {done}"));
+        lines.chain(unfinished.iter().map(Unfinished::text)).chain([last]).collect::<Vec<_>>().join("\n")
+    }
+}
