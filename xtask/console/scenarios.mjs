@@ -151,17 +151,38 @@ async function shareGroups(cluster, page) {
   await cluster.run(["produce", "images"], { input: Array.from({ length: 40 }, (_, n) => `${n}.png\n`).join("") });
   await work(0, 2);
   await page.goto("/console/groups");
-  await page.getByRole("row", { name: /^resize images 38 0 0 0 0 .* not stuck$/ }).waitFor();
+  await page.getByRole("row", { name: /^resize images 38 0 0 0 0 .* not stuck 0$/ }).waitFor();
   await link(page, "resize");
   await cluster.json("group", "configure", "resize", "--set", "errors.deadletterqueue.topic.name=broken-images");
   await work(65, 1);
   await shows(page, "dead letters wait");
-  await level(page, "degraded");
+  await level(page, "healthy");
   await browser.inspect(page, "share-group");
   await visit(page, "/console/groups", "share-groups");
   await cluster.json("channel", "create", "broken-images");
-  await page.getByRole("row", { name: /^resize images 37 0 0 0 0 .* not stuck$/ }).waitFor();
-  await level(page, "healthy");
+  await page.getByRole("row", { name: /^resize images 37 0 0 0 0 .* not stuck 1$/ }).waitFor();
+  await deadLetters(cluster, page);
+}
+
+async function deadLetters(cluster, page) {
+  const group = () => cluster.json("group", "describe", "resize");
+  await cluster.run(["work", "images", "--group", "resize", "--max", 3, "--", "sh", "-c", 'echo "$0" >&2; exit 65', HOSTILE]);
+  await page.getByRole("row", { name: /^resize images 34 0 0 0 0 .* not stuck 4$/ }).waitFor();
+  await link(page, "resize");
+  await shows(page, "onerror");
+  await browser.inspect(page, "dead-letters");
+  for (const [verb, left, message] of [["Retry", 3, "back in their queues"], ["Discard", 2, "are discarded"]]) {
+    await page.getByRole("link", { name: new RegExp(`^${verb} images/`) }).first().click();
+    await browser.inspect(page, `${verb.toLowerCase()}-dead-letters`);
+    await press(page, `${verb} the dead letter`);
+    await shows(page, message);
+    assert.equal((await group()).dead_letters, left);
+  }
+  await link(page, "Retry all");
+  await press(page, "Retry all dead letters");
+  await shows(page, "The group has no dead letters.");
+  const { waiting, discarded } = await group();
+  assert.deepEqual([waiting, discarded], [3, 1]);
 }
 
 async function keyboard(cluster, page) {

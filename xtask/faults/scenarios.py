@@ -277,6 +277,13 @@ def dead_letter_channel_missing(cluster):
     cluster.run("work", "orders", "--group", "billing", "--max", 1, "--", "sh", "-c", "exit 65")
 
 
+@fault("dead_letters", asks="dead_letters")
+def job_rejected(cluster):
+    cluster.start(nodes=1)
+    yield
+    cluster.run("work", "orders", "--group", "billing", "--max", 1, "--", "sh", "-c", "exit 65")
+
+
 @fault("limit_near", asks="limit_near")
 def too_many_connections(cluster):
     cluster.start(nodes=1, keys="[limits]\nconnections = 40\n")

@@ -1,4 +1,4 @@
-"""What both measurements of work queues need: the load program, a cluster, and the rows of the verdict."""
+"""What the tests and measurements of work queues need: the load program, a cluster, and the rows of the verdict."""
 
 import argparse
 import contextlib
@@ -14,11 +14,12 @@ sys.path.append(str(HERE.parent / "kafka"))
 
 from cluster import Cluster
 
+TARGET = HERE.parents[1] / os.environ.get("CARGO_TARGET_DIR", "target")
 WORKERS = 16
 
 
 def parser(description):
-    """The options of both scripts."""
+    """The options of the scripts with a load program."""
     options = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("programs", type=pathlib.Path)
     options.add_argument("--load", type=pathlib.Path, help="the built program of `load/`; otherwise cargo builds it")
@@ -33,7 +34,7 @@ class Load:
 
     @staticmethod
     def build():
-        target = HERE.parents[1] / os.environ.get("CARGO_TARGET_DIR", "target") / "queue-load"
+        target = TARGET / "queue-load"
         line = ["cargo", "build", "--release", "--locked", "--manifest-path", HERE / "load/Cargo.toml"]
         subprocess.run([*line, "--target-dir", target], check=True)
         return target / "release/queue-load"

@@ -11,6 +11,9 @@ confirmation. tidelog syncs each lock and each acknowledgement on a quorum. nats
 3. These two variants run in pairs, in alternating order, the peer first. A row has the medians of the pairs.
 4. At the end, 16 producers append as many records at a time, for comparison.
 
+`--before DIR` compares this build with an older one in the same way, and `--only-before` leaves out the rest. DIR has
+`tidelog`, `tidelogd` and `queue-load` of that commit: `cargo build --release --manifest-path xtask/queues/load/Cargo.toml`.
+
 A round begins when both systems are idle. It is repeated if the other system has used the processor meanwhile.
 The exit code is 1 if a row misses its target. Measure release builds, on a machine that does nothing else.
 """
@@ -33,6 +36,8 @@ from harness import WORKERS, Load, new_nodes, parser, row
 
 # The records of a fetch, and the lowest ratio to the peer.
 TARGETS = {1: 1.0, 10: 1.5, 100: 1.5}
+# The same for the build before `Worker::accept_and_take`.
+TARGETS_BEFORE = {1: 1.3, 10: 1.0, 100: 1.0}
 CONNECTIONS = [WORKERS, 1]
 PATTERNS = [{"connections": one, "overlaps": other} for one in CONNECTIONS for other in (False, True)]
 SERVERS = 3
@@ -66,11 +71,9 @@ def wait_until(what, condition):
 
 
 class Tidelog:
-    name = "tidelog"
-
-    def __init__(self, nodes, load, backlog):
+    def __init__(self, name, nodes, load, backlog):
         self.nodes, self.load, self.backlog, self.pids = nodes, load, backlog, list(nodes.pids().values())
-        self.variants = PATTERNS
+        self.name, self.variants = name, PATTERNS
         nodes.administer("channel", "create", "backlog")
         load.run("fill", profile=nodes.profile, channel="backlog", records=backlog)
 
@@ -177,8 +180,8 @@ class Rounds:
             print(f"  trial of {system.name} with {words}: {rate:,.0f} records/s{chosen}", flush=True)
         return system.variants[rates.index(max(rates))]
 
-    def compare(self, fetch, options):
-        """Prints a row. Returns whether it meets its target."""
+    def compare(self, fetch, target, options):
+        """Prints a row. Returns whether the second system is `target` times as fast as the first one."""
         chosen = [(system, self.fastest(system, fetch, options.seconds / 2)) for system in self.systems]
         pairs = []
         for order in itertools.islice(itertools.cycle([1, -1]), options.rounds):
@@ -186,9 +189,34 @@ class Rounds:
             pairs.append(rates[::order])
         ratios = [ours / peer for peer, ours in pairs]
         peer, ours, ratio = map(statistics.median, (*zip(*pairs), ratios))
-        rates = f"tidelog {ours:,.0f} / nats-server {peer:,.0f} records/s"
+        rates = f"tidelog {ours:,.0f} / {self.systems[0].name} {peer:,.0f} records/s"
         text = f"{fetch:>3} a fetch: {rates} = {ratio:.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-        return row(text, f"at least {TARGETS[fetch]:.2f}", ratio >= TARGETS[fetch])
+        return row(text, f"at least {target:.2f}", ratio >= target)
+
+
+def nats_program():
+    program = shutil.which("nats-server") or shutil.which("/usr/sbin/nats-server")
+    if program is None:
+        sys.exit("`nats-server` is not installed; Debian's package has the same name")
+    subprocess.run([program, "--version"], check=True)
+    return program
+
+
+def compare_with_nats(ours, program, options):
+    with nats_servers(program) as servers:
+        rounds = Rounds([Nats(*servers, ours.load, options.backlog), ours], options.idle)
+        results = [rounds.compare(fetch, TARGETS[fetch], options) for fetch in options.fetch]
+        for fetch in options.fetch:
+            rate = max(rounds.run(ours, fetch, options.seconds / 2, one, appends=True) for one in CONNECTIONS)
+            print(f"{fetch:>3} an append: tidelog {rate:,.0f} records/s", flush=True)
+    return results
+
+
+def compare_with_before(ours, options):
+    with new_nodes(options.before) as nodes:
+        before = Tidelog("the older build", nodes, Load(options.before.resolve() / "queue-load"), options.backlog)
+        rounds = Rounds([before, ours], options.idle)
+        return [rounds.compare(fetch, TARGETS_BEFORE[fetch], options) for fetch in options.fetch]
 
 
 def main():
@@ -198,19 +226,18 @@ def main():
     options.add_argument("--seconds", type=float, default=2, help="longest time of a round; a trial takes half")
     options.add_argument("--backlog", type=int, default=300_000, help="records in each system")
     options.add_argument("--idle", type=float, default=IDLE, help="the share of a core below which a system is idle")
+    options.add_argument("--before", type=pathlib.Path, metavar="DIR", help="also compares with the programs there")
+    options.add_argument("--only-before", action="store_true", help="makes only that comparison, without nats-server")
     options = options.parse_args()
-    program = shutil.which("nats-server") or shutil.which("/usr/sbin/nats-server")
-    if program is None:
-        sys.exit("`nats-server` is not installed; Debian's package has the same name")
-    subprocess.run([program, "--version"], check=True)
-    load = Load(options.load)
-    with nats_servers(program) as servers, new_nodes(options.programs) as nodes:
-        peer, ours = Nats(*servers, load, options.backlog), Tidelog(nodes, load, options.backlog)
-        rounds = Rounds([peer, ours], options.idle)
-        results = [rounds.compare(fetch, options) for fetch in options.fetch]
-        for fetch in options.fetch:
-            rate = max(rounds.run(ours, fetch, options.seconds / 2, one, appends=True) for one in CONNECTIONS)
-            print(f"{fetch:>3} an append: tidelog {rate:,.0f} records/s", flush=True)
+    if options.only_before and not options.before:
+        sys.exit("--only-before needs --before DIR")
+    if options.before and not (options.before / "queue-load").exists():
+        sys.exit(f"{options.before} has no `queue-load`: --help says how to build it")
+    program, load = None if options.only_before else nats_program(), Load(options.load)
+    with new_nodes(options.programs) as nodes:
+        ours = Tidelog("tidelog", nodes, load, options.backlog)
+        results = compare_with_before(ours, options) if options.before else []
+        results += compare_with_nats(ours, program, options) if program else []
     sys.exit(0 if all(results) else 1)
 
 

@@ -67,7 +67,12 @@ pub(crate) const SCRIPTS: &[Script] = &[
     Script {
         name: "queue-speed",
         path: "xtask/queues/speed.py",
-        about: "compares a work queue with JetStream of nats-server, with 1, 10 and 100 records a fetch",
+        about: "compares a work queue with JetStream of nats-server, with 1, 10 and 100 records a fetch; --before DIR adds an older build",
+    },
+    Script {
+        name: "queue-jobs",
+        path: "xtask/queues/jobs.py",
+        about: "stops and kills workers and nodes under 20,000 jobs; exactly the failing ones must be dead letters",
     },
     Script {
         name: "queue-delays",

@@ -28,7 +28,7 @@ The drivers of clients with transactions have these commands, for `history.py`:
 | `take` | | its next records as partition, offset and value, after waiting a moment for the first one |
 | `stage` | topic, positions | adds its offsets to the transaction. A position is a partition and its next offset |
 
-The drivers of share consumers have only these commands, for `queues.py`:
+The drivers of share consumers have only these commands, for `queues.py` and `../queues/jobs.py`:
 
 | command | arguments | result |
 |---|---|---|

@@ -85,7 +85,13 @@ struct Working {
 impl Stepper for Working {
     async fn step(&mut self, records: u32) -> Result<Vec<u64>> {
         let Self { worker, jobs } = self;
-        ((), *jobs) = tokio::try_join!(worker.accept(jobs), worker.take_within(records, WAIT_MAX))?;
+        if !jobs.is_empty() {
+            let (accepted, taken) = worker.accept_and_take(jobs, records).await;
+            *jobs = accepted.and(taken)?;
+        }
+        if jobs.is_empty() {
+            *jobs = worker.take_within(records, WAIT_MAX).await?;
+        }
         jobs.iter().map(|job| rounds::number(value_of(job))).collect()
     }
 
