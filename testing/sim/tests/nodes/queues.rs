@@ -30,7 +30,7 @@ impl Cluster {
     }
 
     /// Repeats a request until it succeeds.
-    async fn retried<T, E: Debug>(&self, request: impl AsyncFn() -> Result<T, E>) -> T {
+    pub(super) async fn retried<T, E: Debug>(&self, request: impl AsyncFn() -> Result<T, E>) -> T {
         let deadline = self.now() + PATIENCE;
         loop {
             match request().await {
