@@ -21,7 +21,7 @@ use tidelog_wire::protocol::{
     AcknowledgeType, Acknowledgement, Acknowledgements, Answer, ErrorCode, FailureReport, QueueRequest,
     Request,
 };
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -84,6 +84,8 @@ struct Subscription {
     client: Client,
     channel: String,
     options: WorkerOptions,
+    /// Each take has a receiver, until the caller has its records or they are back in their queue.
+    takes: watch::Sender<()>,
 }
 
 impl Client {
@@ -96,8 +98,8 @@ impl Client {
         let info = self.active_channel(channel).await?;
         Box::pin(self.create_share_group(&options.group, &options.settings)).await?;
         self.subscribe(&options.group, channel, &[]).await?;
-        let subscription =
-            Arc::new(Subscription { client: self.clone(), channel: channel.to_owned(), options });
+        let (channel, takes) = (channel.to_owned(), watch::Sender::new(()));
+        let subscription = Arc::new(Subscription { client: self.clone(), channel, options, takes });
         let taker = Arc::new(Mutex::new(Taker::new(subscription.clone(), &info)));
         Ok(Worker { subscription, taker })
     }
@@ -157,6 +159,14 @@ impl Worker {
         let (is_accepted, taken) = taker.take_at(node, records_max, accepts).await;
         drop(taker);
         (if is_accepted { Ok(()) } else { Box::pin(self.accept(jobs)).await }, taken)
+    }
+
+    /// Waits until the records of slow or cancelled takes are back in their queues. Call it before the program ends.
+    /// Otherwise their locks expire, which counts as a failure.
+    ///
+    /// Without an answer of the nodes, this takes up to twice the client's `request_timeout`.
+    pub async fn close(&self) {
+        self.subscription.takes.closed().await;
     }
 
     /// Acknowledges jobs, with one request for each log and take. On return a quorum has the change.

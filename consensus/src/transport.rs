@@ -49,6 +49,7 @@ pub use bulk::BULK_REQUEST_BYTES_MAX;
 pub use directory::{Directory, KnownIncarnation, KnownNode, Seen};
 pub use echo::ECHO_BYTES_MAX;
 pub use error::{Remote, ServeError, TransportError};
+pub use frames::Fullness;
 pub use hello::VERSIONS;
 pub use link::{LinkFacts, judge};
 pub use network::{

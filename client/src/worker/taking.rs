@@ -22,7 +22,7 @@ use tidelog_wire::protocol::{
     AcknowledgeType, Acknowledgements, Answer, ChannelInfo, ErrorCode, QUEUE_RECORDS_PER_REQUEST_MAX,
     QueueAnswer, QueueRequest, Request, Retry, TakeRequest,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -65,6 +65,8 @@ enum Found {
 struct Unclaimed {
     subscription: Arc<Subscription>,
     jobs: Vec<Job>,
+    /// See [`Subscription::takes`].
+    take: Option<watch::Receiver<()>>,
 }
 
 impl Drop for Unclaimed {
@@ -73,9 +75,12 @@ impl Drop for Unclaimed {
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let (subscription, jobs) = (self.subscription.clone(), std::mem::take(&mut self.jobs));
-            // If this fails, the locks expire.
-            runtime
-                .spawn(async move { subscription.acknowledge(&jobs, AcknowledgeType::Return, None).await });
+            let take = self.take.take();
+            runtime.spawn(async move {
+                // If this fails, the locks expire.
+                drop(subscription.acknowledge(&jobs, AcknowledgeType::Return, None).await);
+                drop(take);
+            });
         }
     }
 }
@@ -254,6 +259,7 @@ impl Taker {
         let records_max = records_max.min(u32::try_from(QUEUE_RECORDS_PER_REQUEST_MAX).unwrap_or(u32::MAX));
         let (subscription, generation) = (self.subscription.clone(), self.generation);
         let wait = if records_max == 0 { PROBE_WAIT } else { Duration::ZERO };
+        let pending = (records_max > 0).then(|| subscription.takes.subscribe());
         async move {
             let Subscription { client, options, .. } = &*subscription;
             let (group, bytes_max) = (options.group.clone(), options.bytes_max);
@@ -271,7 +277,9 @@ impl Taker {
             let found = match frame.answer {
                 Ok(Answer::Queues(QueueAnswer::Taken(taken))) => {
                     match jobs_of(node, &take, &taken, frame.payload) {
-                        Ok(jobs) if !jobs.is_empty() => Found::Jobs(Unclaimed { subscription, jobs }),
+                        Ok(jobs) if !jobs.is_empty() => {
+                            Found::Jobs(Unclaimed { subscription, jobs, take: pending })
+                        }
                         Ok(_) if taken.has_work => Found::Work,
                         Ok(_) => Found::Nothing,
                         Err(error) => Found::Error(error),

@@ -8,6 +8,8 @@
 //! - Meanwhile clients may store only [`STATE_BYTES_MAX`] of offsets, cursors, members and new transactions. The
 //!   rest of the disk reserve is for trims, the ends of transactions, and the next start.
 //! - Dead letters for which retention waits may take [`LETTER_BYTES_MAX`], and a quarter of the space that becomes free.
+//! - Work queues go on, because finished jobs may free space. They stop while the disks are *exhausted*: three quarters of
+//!   the reserve are used up. So do letters and the state of clients.
 //! - Appends continue automatically once there is free disk space.
 //!
 //! Each node checks its own disk about every second (`super::threads::checkpointer`). While the
@@ -26,7 +28,9 @@ use tidelog_wire::ids::{NodeId, ReplicaId};
 use tidelog_wire::lengths::wide;
 
 use crate::core::{GroupStatus, Members};
+use crate::entry::queues::QueueCommand;
 use crate::entry::{Command, ConsumerCommand, LogCommand, TransactionCommand};
+use crate::transport::Fullness;
 
 /// Interval between two notices.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
@@ -50,12 +54,12 @@ pub(super) struct FullDisks {
 
 #[derive(Default)]
 struct Known {
-    /// Whether the disk of this node is full.
-    this_node: bool,
+    /// `None` unless the disk of this node is full.
+    this_node: Option<Fullness>,
     /// When this node sent its last notice.
     notified_at: Option<Duration>,
-    /// When the last notice of each other node arrived.
-    others: BTreeMap<NodeId, Duration>,
+    /// The last notice of each other node, and when it arrived.
+    others: BTreeMap<NodeId, (Fullness, Duration)>,
     /// The used part of [`STATE_BYTES_MAX`].
     state_bytes: usize,
     /// The used part of [`LETTER_BYTES_MAX`].
@@ -73,8 +77,8 @@ impl FullDisks {
     fn known(&self) -> MutexGuard<'_, Known> {
         let now = self.clock.now();
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.others.retain(|_, notified_at| now.saturating_sub(*notified_at) < NOTICE_VALID);
-        let any_full = known.this_node || !known.others.is_empty();
+        known.others.retain(|_, (_, notified_at)| now.saturating_sub(*notified_at) < NOTICE_VALID);
+        let any_full = known.this_node.is_some() || !known.others.is_empty();
         self.any_full.store(any_full, Ordering::Relaxed);
         if !any_full {
             (known.state_bytes, known.letter_bytes) = (0, 0);
@@ -82,9 +86,9 @@ impl FullDisks {
         known
     }
 
-    /// Sets whether the disk of this node is full. Returns whether that is a change.
-    pub(super) fn set_full(&self, full: bool) -> bool {
-        let changed = std::mem::replace(&mut self.known().this_node, full) != full;
+    /// Sets how full the disk of this node is. Returns whether that is a change.
+    pub(super) fn set_full(&self, fullness: Option<Fullness>) -> bool {
+        let changed = std::mem::replace(&mut self.known().this_node, fullness) != fullness;
         drop(self.known());
         changed
     }
@@ -107,40 +111,55 @@ impl FullDisks {
     }
 
     /// Records the notice of another node.
-    pub(super) fn peer_is_full(&self, node: NodeId) {
+    pub(super) fn peer_is_full(&self, node: NodeId, fullness: Fullness) {
         let now = self.clock.now();
-        self.known().others.insert(node, now);
+        self.known().others.insert(node, (fullness, now));
         drop(self.known());
     }
 
-    /// Whether this node must send a notice now. Records it as sent.
-    pub(super) fn is_notice_due(&self) -> bool {
+    /// The notice that this node must send now. Records it as sent.
+    pub(super) fn due_notice(&self) -> Option<Fullness> {
         let now = self.clock.now();
         let mut known = self.known();
-        let due =
-            known.this_node && known.notified_at.is_none_or(|at| now.saturating_sub(at) >= NOTICE_INTERVAL);
-        if due {
-            known.notified_at = Some(now);
-        }
-        due
+        let is_due = known.notified_at.is_none_or(|at| now.saturating_sub(at) >= NOTICE_INTERVAL);
+        let notice = known.this_node.filter(|_| is_due)?;
+        known.notified_at = Some(now);
+        Some(notice)
     }
 
     /// Whether the disk of `node` is full, as far as this node knows.
     pub(super) fn is_full(&self, node: NodeId) -> bool {
+        self.has_reached(node, Fullness::Full)
+    }
+
+    fn has_reached(&self, node: NodeId, fullness: Fullness) -> bool {
         if !self.any_full.load(Ordering::Relaxed) {
             return false;
         }
         let known = self.known();
-        known.others.contains_key(&node) || known.this_node && node == self.here
+        let of_other = known.others.get(&node).map(|(fullness, _)| *fullness);
+        (if node == self.here { known.this_node } else { of_other }) >= Some(fullness)
     }
 
     /// Whether this node leads the group and must refuse appends to it now.
     pub(super) fn refuses(&self, status: Option<&GroupStatus>) -> bool {
+        self.leads_at(status, Fullness::Full)
+    }
+
+    /// Whether this node leads the group and must refuse all that frees no space by itself.
+    pub(super) fn is_exhausted(&self, status: Option<&GroupStatus>) -> bool {
+        self.leads_at(status, Fullness::Exhausted)
+    }
+
+    /// Whether this node leads the group, and its disk is so full, or those of too many voters.
+    fn leads_at(&self, status: Option<&GroupStatus>, fullness: Fullness) -> bool {
         if !self.any_full.load(Ordering::Relaxed) {
             return false;
         }
         let led = status.filter(|status| status.leader == Some(self.here));
-        led.is_some_and(|status| self.is_full(self.here) || !self.has_majority(&status.members))
+        led.is_some_and(|status| {
+            self.has_reached(self.here, fullness) || !self.has_majority_below(&status.members, fullness)
+        })
     }
 
     /// Whether an entry of `bytes` with state of clients may be proposed. Counts it if the group refuses appends.
@@ -160,8 +179,13 @@ impl FullDisks {
 
     /// Whether a majority of the voters has free disk space.
     pub(super) fn has_majority(&self, members: &Members) -> bool {
-        let has_space =
-            |replica: &&ReplicaId| members.node_of(**replica).is_some_and(|node| !self.is_full(node));
+        self.has_majority_below(members, Fullness::Full)
+    }
+
+    fn has_majority_below(&self, members: &Members, fullness: Fullness) -> bool {
+        let has_space = |replica: &&ReplicaId| {
+            members.node_of(**replica).is_some_and(|node| !self.has_reached(node, fullness))
+        };
         let majority = |voters: &[ReplicaId]| {
             voters.is_empty() || voters.iter().filter(has_space).count().saturating_mul(2) > voters.len()
         };
@@ -195,6 +219,16 @@ pub(super) const fn has_client_state(command: &Command) -> bool {
             ..
         } | Command::Log { command: LogCommand::SetCursor { .. }, .. }
             | Command::Transactions(TransactionCommand::Init { .. } | TransactionCommand::Join { .. })
+    )
+}
+
+/// Whether the command is the work of a queue.
+pub(super) const fn is_queue_work(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Queues(
+            QueueCommand::Open { .. } | QueueCommand::Change { .. } | QueueCommand::Restore { .. }
+        )
     )
 }
 

@@ -37,7 +37,7 @@ use super::events::outbox::Outbox;
 use super::executor::watchdog::{Pace, Watchdog};
 use super::executor::{Executor, Job};
 use super::founding::Founding;
-use super::full_disks::{FullDisks, has_client_state};
+use super::full_disks::{FullDisks, has_client_state, is_queue_work};
 use super::snapshots::SnapshotManager;
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::combining_queue::NotTaken;
@@ -203,6 +203,7 @@ impl NodeHandle {
         let shared = Arc::clone(&self.shared);
         let begun = shared.clock.now();
         let is_of_client = has_client_state(&command);
+        let needs_space = is_of_client || *admission == Admission::FreesSpace || is_queue_work(&command);
         let too_new = versions::refuse_new(&command, || self.catalogue());
         let (context, data) = entry::encode(command);
         let bytes = data.len();
@@ -212,6 +213,9 @@ impl NodeHandle {
                 Some(leader) if leader == shared.identity.node => ProposeError::NotReady { group },
                 other => ProposeError::not_leader(group, other),
             }),
+            _ if needs_space && shared.full_disks.is_exhausted(shared.published.status(group).as_deref()) => {
+                Err(ProposeError::DiskFull { group })
+            }
             Some(_)
                 if shared.full_disks.refuses(shared.published.status(group).as_deref())
                     && !(*admission == Admission::FreesSpace && shared.full_disks.admits_letters(size)) =>

@@ -15,7 +15,7 @@
 //! |    1 | a raft message in its own encoding                   |
 //! |    2 | an echo that the receiver sends back (`super::echo`) |
 //! |    3 | an echo that came back                               |
-//! |    4 | empty: the disk of the sender is full                |
+//! |    4 | the disk of the sender is full: a [`Fullness`]       |
 //!
 //! There is no checksum, because QUIC authenticates every packet.
 
@@ -87,6 +87,28 @@ impl Kind {
     fn decode(kind: u8, group: GroupId) -> Option<Self> {
         let all = [Self::Raft(group), Self::EchoRequest, Self::EchoResponse, Self::DiskFull];
         all.into_iter().find(|known| known.encode() == (kind, group))
+    }
+}
+
+/// How full a full disk is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fullness {
+    /// It takes no appends. The message is empty.
+    Full,
+    /// Three quarters of its reserve are used up, too. The message is the byte 1.
+    Exhausted,
+}
+
+impl Fullness {
+    pub(super) const fn encode(self) -> Bytes {
+        match self {
+            Self::Full => Bytes::new(),
+            Self::Exhausted => Bytes::from_static(&[1]),
+        }
+    }
+
+    pub(super) const fn decode(message: &[u8]) -> Self {
+        if matches!(message, [1, ..]) { Self::Exhausted } else { Self::Full }
     }
 }
 

@@ -16,6 +16,7 @@ use tidelog_wire::limits::ENTRY_BYTES_MAX;
 
 use super::directory::Directory;
 use super::error::{ServeError, TransportError};
+use super::frames::Fullness;
 use super::pieces::Pieces;
 use super::settings::PeerEvents;
 use crate::core::Lane;
@@ -57,7 +58,7 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
 
     /// Tells all members that the disk of this node is full. Some may not receive it, so the caller
     /// repeats it.
-    fn report_full_disk(&self);
+    fn report_full_disk(&self, fullness: Fullness);
 
     /// Sends an RPC to a peer, member or guest, and returns the response. Waits if the limit of
     /// open RPCs to that peer is reached.

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::bulk::BulkReader;
 use super::directory::Directory;
 use super::error::TransportError;
-use super::frames::Kind;
+use super::frames::{Fullness, Kind};
 use super::network::{AskSource, BulkSource, Dropped, Later, Network, Transfer};
 use super::pairing;
 use super::pieces::Pieces;
@@ -117,9 +117,11 @@ impl Network for Transport {
         self.shared.push(to, lane, Kind::Raft(group), message)
     }
 
-    fn report_full_disk(&self) {
+    fn report_full_disk(&self, fullness: Fullness) {
         for peer in self.connected() {
-            if let Err(dropped) = self.shared.push(peer.node, Lane::Control, Kind::DiskFull, Bytes::new()) {
+            if let Err(dropped) =
+                self.shared.push(peer.node, Lane::Control, Kind::DiskFull, fullness.encode())
+            {
                 tracing::trace!(to = %peer.node, ?dropped, "dropped the report of a full disk");
             }
         }

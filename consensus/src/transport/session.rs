@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::ended_process::process_ended;
 use super::error::{Remote, TransportError};
-use super::frames::{Drain, FRAME_HEAD, Kind, broken_off, lane_of, read_frame, send_lane};
+use super::frames::{Drain, FRAME_HEAD, Fullness, Kind, broken_off, lane_of, read_frame, send_lane};
 use super::link::LinkFacts;
 use super::shared::Shared;
 use super::{bulk, echo};
@@ -118,7 +118,7 @@ async fn receive_lane(
                     Kind::EchoRequest => echo::requested(&shared, node, message),
                     Kind::EchoResponse => echo::responded(&shared, node, &message),
                     Kind::DiskFull => {
-                        shared.events.disk_full(node);
+                        shared.events.disk_full(node, Fullness::decode(&message));
                         Ok(())
                     }
                 };

@@ -15,6 +15,7 @@ use tidelog_wire::limits::{MIB, PEER_FRAME_BYTES_MAX, STREAM_WINDOW_BYTES};
 
 use super::directory::Directory;
 use super::error::TransportError;
+use super::frames::Fullness;
 use super::resolve::Resolver;
 use crate::core::Lane;
 
@@ -97,7 +98,7 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// A peer sent a message. Its certificate proves `from`; the bytes are not checked further.
     fn message(&self, from: NodeId, lane: Lane, group: GroupId, bytes: Bytes);
     /// A peer reports that its disk is full. It repeats that as long as it is true.
-    fn disk_full(&self, from: NodeId);
+    fn disk_full(&self, from: NodeId, fullness: Fullness);
     /// The connection was lost, or the peer is no longer a member. Recent messages may be lost.
     fn down(&self, node: NodeId, cause: &TransportError);
 }

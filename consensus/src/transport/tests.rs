@@ -35,7 +35,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 enum Event {
     Up(Identity),
     Message(NodeId, Lane, GroupId, Bytes),
-    DiskFull(NodeId),
+    DiskFull(NodeId, Fullness),
     Down(NodeId, String),
 }
 
@@ -57,8 +57,8 @@ impl PeerEvents for Recorder {
         self.tell(Event::Message(from, lane, group, bytes));
     }
 
-    fn disk_full(&self, from: NodeId) {
-        self.tell(Event::DiskFull(from));
+    fn disk_full(&self, from: NodeId, fullness: Fullness) {
+        self.tell(Event::DiskFull(from, fullness));
     }
 
     fn down(&self, node: NodeId, cause: &TransportError) {
@@ -97,7 +97,7 @@ impl TestNode {
     async fn up(&mut self) -> Identity {
         match self.next().await {
             Event::Up(peer) => peer,
-            other @ (Event::Message(..) | Event::DiskFull(_) | Event::Down(..)) => {
+            other @ (Event::Message(..) | Event::DiskFull(..) | Event::Down(..)) => {
                 panic!("expected Up, got {other:?}")
             }
         }
@@ -248,6 +248,16 @@ async fn messages_arrive_in_order_on_each_lane() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_peer_hears_how_full_a_disk_is() {
+    let authority = Authority::create(CLUSTER).unwrap();
+    let (zero, mut one) = pair(&authority).await;
+    for fullness in [Fullness::Exhausted, Fullness::Full] {
+        zero.transport.report_full_disk(fullness);
+        assert!(matches!(one.next().await, Event::DiskFull(NodeId(0), heard) if heard == fullness));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_echo_comes_back_and_raft_never_sees_it() {
     let authority = Authority::create(CLUSTER).unwrap();
     let (zero, mut one) = pair(&authority).await;
@@ -357,7 +367,7 @@ async fn the_connection_of_a_killed_process_is_reset_by_the_next_process() {
     let _next = quinn::Endpoint::new(endpoint, None, socket, Arc::new(quinn::TokioRuntime)).unwrap();
     match zero.next().await {
         Event::Down(NodeId(1), cause) => assert!(cause.contains("reset"), "{cause}"),
-        other @ (Event::Up(_) | Event::Message(..) | Event::DiskFull(_) | Event::Down(..)) => {
+        other @ (Event::Up(_) | Event::Message(..) | Event::DiskFull(..) | Event::Down(..)) => {
             panic!("expected Down, got {other:?}")
         }
     }

@@ -40,6 +40,8 @@ pub struct DiskSpace {
     pub reserve_held: bool,
     /// New appends must be refused. Reads, trims and deletes continue.
     pub refuses_writes: bool,
+    /// The reserve is released, and less than a quarter of it is left. Only what frees space may still be written.
+    pub is_exhausted: bool,
 }
 
 /// Releases the reserve before there is an engine. Returns whether there was one.
@@ -119,7 +121,7 @@ impl DiskReserve {
         }
         let free_bytes = self.free_bytes();
         let refuses_writes = self.reserve_bytes > 0 && free_bytes < self.reserve_bytes.saturating_mul(2);
-        DiskSpace { free_bytes, reserve_held: held, refuses_writes }
+        self.space(free_bytes, held, refuses_writes)
     }
 
     /// Queries the free space. Allocates the reserve again if there is enough.
@@ -143,7 +145,12 @@ impl DiskReserve {
         drop(changing);
         let reserve_held = self.holds();
         let refuses_writes = self.reserve_bytes > 0 && (!reserve_held || free_bytes < self.reserve_bytes / 8);
-        DiskSpace { free_bytes, reserve_held, refuses_writes }
+        self.space(free_bytes, reserve_held, refuses_writes)
+    }
+
+    const fn space(&self, free_bytes: u64, reserve_held: bool, refuses_writes: bool) -> DiskSpace {
+        let is_exhausted = !reserve_held && free_bytes < self.reserve_bytes / 4;
+        DiskSpace { free_bytes, reserve_held, refuses_writes, is_exhausted }
     }
 
     fn take(&self) -> bool {

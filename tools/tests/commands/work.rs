@@ -10,9 +10,11 @@
 use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
+use tidelog_client::{Client, ClientOptions, Profile, WorkerOptions};
 
 use super::queues::{NO_BACK_OFF, configure, worked};
 use crate::cluster::{Cluster, output};
@@ -272,6 +274,23 @@ fn a_signal_to_all_processes_fails_no_job_in_either_order() {
         }
     }
     assert_eq!(worked(&cluster, &[], "cat"), "a");
+}
+
+/// Regression: a worker ended while a slow node still had its take. The lock then expired, and that counted as a failure.
+#[test]
+fn a_worker_that_closes_returns_the_record_of_a_take_that_it_has_given_up() {
+    let cluster = cluster_with(b"a\nb\n", &[ONE_FAILURE, SHORT_LOCK]);
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let client = Client::new(Profile::load(&cluster.0).unwrap(), ClientOptions::default()).unwrap();
+        let worker = client.worker("jobs", WorkerOptions::new("jobs")).await.unwrap();
+        worker.accept(&worker.take(1).await.unwrap()).await.unwrap();
+
+        cluster.signal(0, Signal::STOP);
+        tokio::time::timeout(Duration::from_millis(500), worker.take(1)).await.unwrap_err();
+        cluster.signal(0, Signal::CONT);
+        worker.close().await;
+    });
+    assert_eq!(worked(&cluster, &[], "cat"), "b");
 }
 
 #[test]

@@ -193,9 +193,10 @@ impl Membership {
     }
 
     fn report_full_disk(&self) {
-        let due = self.transport.as_ref().filter(|_| self.node.shared.full_disks.is_notice_due());
-        if let Some(transport) = due {
-            transport.report_full_disk();
+        if let Some(transport) = &self.transport
+            && let Some(fullness) = self.node.shared.full_disks.due_notice()
+        {
+            transport.report_full_disk(fullness);
         }
     }
 

@@ -22,7 +22,7 @@ use crate::runtime::full_disks::FullDisks;
 use crate::runtime::snapshots::SnapshotManager;
 use crate::runtime::threads::deferred::Peers;
 use crate::runtime::threads::inbox::Inbox;
-use crate::transport::{Identity, Network, PeerEvents, Pieces, TransportError};
+use crate::transport::{Fullness, Identity, Network, PeerEvents, Pieces, TransportError};
 
 /// Smaller messages are decoded without a check of their fields.
 const SMALL_BYTES: usize = 256 << 10;
@@ -63,8 +63,8 @@ impl PeerEvents for FromPeers {
         }
     }
 
-    fn disk_full(&self, from: NodeId) {
-        self.full_disks.peer_is_full(from);
+    fn disk_full(&self, from: NodeId, fullness: Fullness) {
+        self.full_disks.peer_is_full(from, fullness);
     }
 
     fn down(&self, node: NodeId, cause: &TransportError) {

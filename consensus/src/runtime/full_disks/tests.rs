@@ -4,6 +4,7 @@ use tidelog_wire::ids::{GroupId, RaftIndex, TimestampMs};
 
 use super::*;
 use crate::core::{HaltReason, PeerStatus, Role};
+use crate::transport::Fullness::Full;
 
 #[derive(Debug, Default)]
 struct ManualClock(Mutex<Duration>);
@@ -55,11 +56,11 @@ fn leader_of(voters: u64) -> (FullDisks, Arc<ManualClock>, GroupStatus) {
 fn appends_are_refused_only_while_no_majority_has_free_disk_space() {
     let (disks, clock, status) = leader_of(5);
     for node in [1, 2] {
-        disks.peer_is_full(NodeId(node));
+        disks.peer_is_full(NodeId(node), Full);
         assert!(!disks.refuses(Some(&status)), "three of five are enough");
     }
     clock.pass(NOTICE_VALID / 2);
-    disks.peer_is_full(NodeId(3));
+    disks.peer_is_full(NodeId(3), Full);
     assert!(disks.refuses(Some(&status)));
     let followed = GroupStatus { leader: Some(NodeId(4)), ..status.clone() };
     assert!(!disks.refuses(Some(&followed)), "only the leader refuses appends");
@@ -73,26 +74,26 @@ fn appends_are_refused_only_while_no_majority_has_free_disk_space() {
 fn a_leader_with_a_full_disk_transfers_to_a_voter_with_free_space() {
     let (disks, _, status) = leader_of(3);
     assert_eq!(disks.transfer_target(&status), None);
-    assert!(disks.set_full(true) && !disks.set_full(true), "it is a change only once");
+    assert!(disks.set_full(Some(Full)) && !disks.set_full(Some(Full)), "it is a change only once");
     assert!(disks.refuses(Some(&status)), "the leader could not apply them");
     assert_eq!(disks.transfer_target(&status), Some(NodeId(1)));
-    disks.peer_is_full(NodeId(1));
+    disks.peer_is_full(NodeId(1), Full);
     assert_eq!(disks.transfer_target(&status), None, "only one of three has free disk space");
-    assert!(disks.set_full(false));
+    assert!(disks.set_full(None));
     assert!(!disks.refuses(Some(&status)) && disks.transfer_target(&status).is_none());
 }
 
 #[test]
 fn notices_are_repeated_while_the_disk_is_full() {
     let (disks, clock, _) = leader_of(1);
-    assert!(!disks.is_notice_due());
-    disks.set_full(true);
-    assert!(disks.is_notice_due() && !disks.is_notice_due());
+    assert!(disks.due_notice().is_none());
+    disks.set_full(Some(Full));
+    assert!(disks.due_notice() == Some(Full) && disks.due_notice().is_none());
     clock.pass(NOTICE_INTERVAL);
-    assert!(disks.is_notice_due());
+    assert!(disks.due_notice() == Some(Full));
     clock.pass(NOTICE_INTERVAL);
-    disks.set_full(false);
-    assert!(!disks.is_notice_due());
+    disks.set_full(None);
+    assert!(disks.due_notice().is_none());
 }
 
 /// Regression: the offset commits of one tenant used up the reserve of a full disk. Then no transaction ended, no trim
@@ -103,9 +104,9 @@ fn positions_of_readers_get_only_a_part_of_the_reserve() {
     let admitted = |bytes: usize| (0..100).filter(|_| disks.admits_state(Some(&status), bytes)).count();
     for _ in 0..2 {
         assert_eq!(admitted(400_000), 100);
-        disks.set_full(true);
+        disks.set_full(Some(Full));
         assert_eq!((admitted(400_000), admitted(100)), (3, 100));
-        disks.set_full(false);
+        disks.set_full(None);
     }
 }
 
@@ -113,8 +114,18 @@ fn positions_of_readers_get_only_a_part_of_the_reserve() {
 fn dead_letters_get_a_part_of_the_reserve_and_of_the_space_that_they_free() {
     let (disks, _, _) = leader_of(1);
     let admitted = || (0..100).filter(|_| disks.admits_letters(1_000_000)).count();
-    disks.set_full(true);
+    disks.set_full(Some(Full));
     assert_eq!(admitted(), 8);
     disks.set_free(12_000_000);
     assert_eq!(admitted(), 3);
+}
+
+#[test]
+fn a_leader_with_space_stops_its_queues_when_a_majority_is_exhausted() {
+    let (disks, _, status) = leader_of(3);
+    disks.peer_is_full(NodeId(1), Fullness::Exhausted);
+    disks.peer_is_full(NodeId(2), Full);
+    assert!(disks.refuses(Some(&status)) && !disks.is_exhausted(Some(&status)));
+    disks.peer_is_full(NodeId(2), Fullness::Exhausted);
+    assert!(disks.is_exhausted(Some(&status)));
 }

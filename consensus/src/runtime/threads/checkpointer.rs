@@ -39,6 +39,7 @@ use crate::runtime::executor::{NextStep, NodeThread, wait_for_input};
 use crate::runtime::fatal::Fatal;
 use crate::runtime::full_disks::FullDisks;
 use crate::runtime::snapshots::SnapshotManager;
+use crate::transport::Fullness;
 
 #[cfg(test)]
 mod tests;
@@ -254,9 +255,12 @@ impl Checkpointer {
         let open_files = self.engine.open_files().saturating_add(self.engine.writer_files());
         self.metrics.open_files.set(u64::try_from(open_files).unwrap_or(u64::MAX));
         self.full_disks.set_free(space.free_bytes.min(raft_space.free_bytes));
-        if self.full_disks.set_full(refused) {
+        let is_exhausted = space.is_exhausted || raft_space.is_exhausted;
+        let fullness = if is_exhausted { Fullness::Exhausted } else { Fullness::Full };
+        if self.full_disks.set_full(refused.then_some(fullness)) {
             tracing::warn!(
                 refused,
+                is_exhausted,
                 free = space.free_bytes,
                 free_for_raft_log = raft_space.free_bytes,
                 "free disk space has crossed the limit for appends"

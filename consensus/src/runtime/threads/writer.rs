@@ -109,7 +109,7 @@ pub(in crate::runtime) struct Writer {
     /// A batch that did not fit on the disk. It is retried until there is free space. The node keeps
     /// running meanwhile, but acknowledges nothing.
     pub(in crate::runtime) refused: Option<Batch>,
-    /// What writes frames ahead, and what syncs them.
+    /// What writes frames ahead, and what syncs them and has the disk reserve.
     pub(in crate::runtime) segments: Option<(Arc<ApplyBox>, Arc<Engine>)>,
     /// A batch that waits until no other thread applies.
     pub(in crate::runtime) delayed: Option<Batch>,
@@ -145,7 +145,7 @@ impl NodeThread for Writer {
             }
             batch.ahead.clear();
         }
-        match self.raft_log.write(&batch.writes, batch.sync) {
+        match self.with_reserve(|| self.raft_log.write(&batch.writes, batch.sync)) {
             Ok(()) => self.finish(batch, is_retry),
             Err(error @ RaftLogError::Full { .. }) => {
                 if !is_retry {
@@ -170,6 +170,12 @@ impl NodeThread for Writer {
 }
 
 impl Writer {
+    /// Runs `write`, and once more with the space of the disk reserve if it must. Trims and elections need the raft log.
+    fn with_reserve(&self, write: impl Fn() -> Result<(), RaftLogError>) -> Result<(), RaftLogError> {
+        let is_full = |error: &RaftLogError| matches!(error, RaftLogError::Full { .. });
+        self.segments.as_ref().map_or_else(&write, |(_, engine)| engine.with_raft_reserve(&write, is_full))
+    }
+
     /// Writes the votes of a batch whose entries are durable, and reports the batch.
     fn finish(&mut self, batch: Batch, is_retry: bool) -> NextStep {
         self.metrics.raft_log_writes.inc();

@@ -37,6 +37,8 @@ const REQUESTS_MAX: usize = 5;
 const DELIVERY_MICROS_MAX: u64 = 300_000_000;
 /// Least time between two requests for metadata or an id.
 const ASK_MICROS: u64 = 20_000;
+/// Longest pause between two batches. A slow producer must not sleep through the time after the faults.
+const PAUSE_MICROS_MAX: u64 = 5_000_000;
 
 /// The two ways to retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +145,7 @@ impl Client for Producer {
                 *context.next_batch = Some(NextBatch { topic, partition, leader: queue.leader, stamp });
             }
         }
-        context.chance.duration(context.settings.pause_micros)
+        context.chance.duration(context.settings.pause_micros).min(PAUSE_MICROS_MAX)
     }
 
     fn hears(&mut self, call: &Call, response: Response, context: &mut Context<'_>) -> Result<(), Violation> {

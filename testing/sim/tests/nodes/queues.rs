@@ -30,7 +30,7 @@ impl Cluster {
     }
 
     /// Repeats a request until it succeeds.
-    pub(super) async fn retried<T, E: Debug>(&self, request: impl AsyncFn() -> Result<T, E>) -> T {
+    async fn retried<T, E: Debug>(&self, request: impl AsyncFn() -> Result<T, E>) -> T {
         let deadline = self.now() + PATIENCE;
         loop {
             match request().await {
@@ -179,6 +179,41 @@ fn a_rejected_job_does_not_keep_the_disks_full() {
         cluster.wait("retention frees the disks", |cluster| full(cluster) == 0).await;
         assert!(cluster.node(0).log_start(log) > Some(Offset(0)));
         cluster.retried(async || cluster.broker(0).call(Request::Produce { log }, batch(1)).await).await;
+    });
+}
+
+/// Regression: another program took the last byte of each disk. The raft logs then waited for space, although the nodes still
+/// held their reserves. With the reserves, the locks of a worker would have used up the space that a trim needs.
+#[test]
+fn a_worker_on_disks_without_a_free_byte_goes_on_and_leaves_space_for_a_trim() {
+    let mut cluster = Cluster::for_queues();
+    cluster.settings.reserve_bytes = 256 << 10;
+    cluster.play(async |cluster| {
+        cluster.begin().await;
+        let jobs @ (group, log) = cluster.channel_with("jobs", &[]).await;
+        cluster.channel_with(LETTERS, &[]).await;
+        cluster.subscribe("jobs").await;
+        cluster.add_job(jobs, b"long", ("kind", "long")).await;
+        let (holder, job) = cluster.take_job(jobs).await;
+        let ranges =
+            vec![Acknowledgement { first: job.offset, last: job.offset, kind: AcknowledgeType::Renew }];
+        let records = Acknowledgements { log, holder, ranges };
+        let renew = QueueRequest::Acknowledge { group: GROUP.to_owned(), records, report: None };
+
+        cluster.nodes.iter().for_each(|node| node.disk.set_free_bytes(0));
+        let mut renewals = 0;
+        let refusal = loop {
+            match cluster.broker(0).call(Request::Queues(renew.clone()), Bytes::new()).await {
+                Ok(_) => renewals += 1,
+                Err(error) => break error,
+            }
+            assert!(renewals < 100_000, "the reserves never run low");
+            cluster.pause(Duration::from_millis(10)).await;
+        };
+
+        assert!(renewals > 100 && refusal.code == protocol::ErrorCode::DiskFull, "{renewals}: {refusal}");
+        let trim = Command::Log { log, command: LogCommand::SetLogStart { start: Offset(1) } };
+        cluster.done(group, trim, |outcome| *outcome == Outcome::LogStartSet { start: Offset(1) }).await;
     });
 }
 

@@ -140,6 +140,10 @@ pub(crate) async fn run(work: Work, client: &Client, output: &Output) -> Result<
         while let Some(ended) = shift.running.join_next().await {
             shift.note(ended.ok());
         }
+        tokio::select! {
+            () = supervisor.worker.close() => {}
+            () = stop.reached(Phase::Killing) => {}
+        }
     };
     let guarding = async {
         drop(guard_process.wait().await);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_consensus::core::Lane;
 use tidelog_consensus::transport::{
-    Directory, Dropped, Identity, Later, Network, Pieces, Receivers, Transfer, TransportError,
+    Directory, Dropped, Fullness, Identity, Later, Network, Pieces, Receivers, Transfer, TransportError,
     TransportMetrics,
 };
 use tidelog_wire::ids::{GroupId, NodeId};
@@ -97,11 +97,12 @@ impl Network for Link {
         })
     }
 
-    fn report_full_disk(&self) {
+    fn report_full_disk(&self, fullness: Fullness) {
         let from = self.node;
         for peer in self.connected() {
             // The node repeats the report as long as its disk is full.
-            let _sent = self.deliver(peer.node, move |_, receivers| receivers.events.disk_full(from));
+            let _sent =
+                self.deliver(peer.node, move |_, receivers| receivers.events.disk_full(from, fullness));
         }
     }
 
