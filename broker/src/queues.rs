@@ -12,12 +12,13 @@
 //! 3. It answers only after that entry is applied. Apply refuses an entry that was decided for another state. So an
 //!    acknowledgement is durable when it is confirmed, and a deposed leader delivers nothing.
 //!
-//! Only timers, sessions, members and caches are in memory.
+//! Only timers, sessions, reservations, members and caches are in memory.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `requests` | the entry for clients: permissions, and where a queue is |
 //! | `takes`, `workers` | a request for records from many logs; who holds their locks |
+//! | `reservations` | how the nodes keep a last attempt alone at a client of several of them |
 //! | `groups`, `members`, `settings` | share groups: what operators change; Kafka's heartbeats; their settings |
 //! | `subscriptions` | how queues are opened, and how a coordinator reaches their leaders |
 //! | `states` | what operators see of a queue |
@@ -42,6 +43,7 @@ pub(crate) mod members;
 mod pages;
 mod parcel;
 mod requests;
+mod reservations;
 mod settings;
 mod space;
 mod states;

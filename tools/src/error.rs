@@ -310,6 +310,11 @@ pub enum CliError {
          workers have finished the records in between, stop them and set it back with `tidelog group reset`"
     )]
     QueueAhead { partition: u32, found: Offset, expected: Offset },
+    #[error(
+        "E3422 the queue of partition {partition} is in use, and lacks {count} dead letters of the source, the first at \
+         offset {first}: unless you have retried or discarded them, stop the workers, delete the group, and repeat the command"
+    )]
+    QueueLacksLetters { partition: u32, count: usize, first: Offset },
     #[error("E3277 the backup is not complete: {why}")]
     NotBackedUp { why: String },
     #[error(

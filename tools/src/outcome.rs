@@ -178,6 +178,7 @@ impl CliError {
             | Self::OtherPartitions { .. }
             | Self::WithoutDelays { .. }
             | Self::QueueAhead { .. }
+            | Self::QueueLacksLetters { .. }
             | Self::BeyondUntil { .. }
             | Self::OneNewName { .. }
             | Self::OlderRecords { .. }

@@ -8,8 +8,7 @@ default of five attempts. So each kind gets all jobs, and none can make up for a
    start again. A Kafka worker holds jobs at that moment. Then one node is stopped or killed, and starts again.
 3. The exit code is 1 unless each group has done all good jobs, and has exactly one dead letter for each failing job.
 
-A Kafka worker treats its jobs as one bulk: if one fails, it releases all. A bulk is a whole poll. In the mode
-`batch_optimized`, Java merges the answers of several nodes, so there it is the part of a poll from one partition.
+A Kafka worker treats its jobs as one bulk: if one fails, it releases all. A bulk is a whole poll.
 """
 
 import argparse
@@ -136,7 +135,6 @@ class KafkaGroup(Group):
     def work(self, order):
         # One Java worker of each mode.
         record_limit = self.name == "java" and order == "stop"
-        merges_nodes = self.name == "java" and not record_limit
         settings = {"group": self.name, "topic": CHANNEL, "records_max": POLL_RECORDS, "record_limit": record_limit}
         while not self.is_over.is_set():
             with self.new_driver() as driver:
@@ -149,15 +147,16 @@ class KafkaGroup(Group):
                         driver.stop(worker=worker)
                         worker = driver.share(**settings)
                     elif held:
-                        driver.settle(worker=worker, types=self.run_bulks(held, merges_nodes))
+                        driver.settle(worker=worker, types=self.run_bulk(held))
 
-    def run_bulks(self, held, by_partition):
+    def run_bulk(self, held):
         """Returns the type of acknowledgement for each job."""
-        jobs = [(partition if by_partition else None, job) for partition, _, _, job in held]
-        failed = {bulk for bulk, job in jobs if job.endswith(FAILS)}
+        jobs = [job for _, _, _, job in held]
         time.sleep(JOB_SECONDS * len(jobs))
-        self.accepted.extend(job for bulk, job in jobs if bulk not in failed)
-        return ["release" if bulk in failed else "accept" for bulk, _ in jobs]
+        if any(job.endswith(FAILS) for job in jobs):
+            return ["release"] * len(jobs)
+        self.accepted.extend(jobs)
+        return ["accept"] * len(jobs)
 
 
 class NativeGroup(Group):

@@ -17,8 +17,9 @@ use tidelog_consensus::apply::{Queue, Queues, REPORT_WEIGHT};
 use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::queues::{
     CHANGED_MAX, DeadLetter, Due, Failure, Holder, Letter, NEVER, Outbox, Progress, QueueChange, REPORTS_MAX,
-    RecordState, SPANS_MAX, UNFINISHED_MAX, Unfinished,
+    RecordState, SPANS_MAX, UNFINISHED_MAX, Unfinished, goal_sum,
 };
+use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::ids::{Offset, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, DeadLetterAction, FailureReport, Settled};
 use tidelog_wire::records::EncodedRecord;
@@ -89,7 +90,7 @@ pub(super) struct Removals {
     /// The log start.
     pub(super) start: Offset,
     /// The compaction goal. Only below it can a gap have had a job.
-    pub(super) compacted_to: Offset,
+    pub(super) goal: CompactionGoal,
     /// Whether the channel has `retention.finished`.
     pub(super) removes_finished: bool,
 }
@@ -525,16 +526,16 @@ impl Draft {
 
     /// The log has no record from the offset of `source` up to `end`.
     pub(super) fn skip(&mut self, source: Source, end: Offset) {
-        let (compacted_to, progress) = (self.removals.compacted_to, &mut self.queue.progress);
+        let (goal, progress) = (self.removals.goal, &mut self.queue.progress);
         if let Source::Waiting((_, offset)) = source {
             return self.lose(offset);
         }
         let gap = end.get().saturating_sub(progress.next.get());
-        let is_compacted = compacted_to != progress.compacted_to;
+        let is_compacted = goal_sum(goal) != progress.goal_sum;
         #[cfg(feature = "defects")]
         let is_compacted = is_compacted && !plays(Defect::SkipCompactedJobs);
         let lost =
-            if is_compacted { compacted_to.get().saturating_sub(progress.next.get()).min(gap) } else { 0 };
+            if is_compacted { goal.keys.get().saturating_sub(progress.next.get()).min(gap) } else { 0 };
         (progress.removed, progress.skipped) = (progress.removed + lost, progress.skipped + gap - lost);
         progress.next = progress.next.max(end);
     }
@@ -568,7 +569,7 @@ impl Draft {
             .for_each(|offset| self.lose(offset));
         let unwritten = self.queue.dead_letters.range(new).filter(|(_, dead)| dead.letter.is_none());
         for offset in unwritten.map(|(offset, _)| *offset).collect::<Vec<_>>() {
-            self.forget(offset, |progress| &mut progress.discarded);
+            self.forget(offset);
         }
         let progress = &mut self.queue.progress;
         let (first, end) = progress.unseen;
@@ -603,17 +604,17 @@ impl Draft {
         self.queue.dead_letters.insert(offset, DeadLetter { deliveries, failure, letter, has_copy });
         self.touched_letters.insert(offset);
         if letter.is_none() && offset < self.removals.start {
-            self.forget(offset, |progress| &mut progress.discarded);
+            self.forget(offset);
         } else if let Some(&oldest) = self.queue.dead_letters.keys().next()
             && self.queue.dead_letters.len() > self.space.dead_letters_max
         {
-            self.forget(oldest, |progress| &mut progress.removed);
+            self.forget(oldest);
         }
     }
 
-    /// Forgets a dead letter, and adds it to a `count`.
-    fn forget(&mut self, offset: Offset, count: fn(&mut Progress) -> &mut u64) {
-        *count(&mut self.queue.progress) += u64::from(self.queue.dead_letters.remove(&offset).is_some());
+    /// Forgets a dead letter that no operator has settled, and counts it as removed.
+    fn forget(&mut self, offset: Offset) {
+        self.queue.progress.removed += u64::from(self.queue.dead_letters.remove(&offset).is_some());
         self.touched_letters.insert(offset);
     }
 
@@ -683,15 +684,17 @@ impl Draft {
 mod tests {
     use super::*;
 
-    /// Regression: compaction removed 99 of 101 jobs before the queue had reached them, and nothing counted them.
+    /// Regression: compaction removed 99 of 101 jobs before the queue had reached them, and nothing counted them. Nor did
+    /// anything count the tombstones that a later step removed below the same offset.
     #[test]
     fn a_gap_counts_as_removed_only_if_compaction_has_moved_since_the_queue_was_opened() {
         let now = Now { clock: Duration::ZERO, agreed: None, wall: TimestampMs::ZERO };
-        for (at_opening, removed) in [(0, 90), (90, 0)] {
+        let goal = |(keys, tombstones)| CompactionGoal { keys: Offset(keys), tombstones: Offset(tombstones) };
+        for (at_opening, removed) in [((0, 0), 90), ((90, 0), 90), ((90, 90), 0)] {
             let mut queue = Queue::at(Offset::ZERO, TimestampMs::ZERO);
-            queue.progress.compacted_to = Offset(at_opening);
+            queue.progress.goal_sum = goal_sum(goal(at_opening));
             let mut draft = Draft::of(queue, (ShareSettings::of(&BTreeMap::new()), false), now, |_| true);
-            draft.follow_log(Removals { compacted_to: Offset(90), ..Removals::default() });
+            draft.follow_log(Removals { goal: goal((90, 90)), ..Removals::default() });
             draft.skip(Source::Next(Offset::ZERO), Offset(99));
             assert!(draft.queue.progress.removed == removed && draft.queue.is_balanced());
         }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::entry::Owner;
 use tidelog_consensus::entry::events::{listed, quoted};
 use tidelog_consensus::entry::queues::ShareChange;
 use tidelog_wire::access::{Operation, ResourceKind};
@@ -37,8 +38,8 @@ impl<'a> WorkQueues<'a> {
                 let changes = reset.chain(set.into_iter().map(|(name, value)| (name, Some(value))));
                 self.configure(&group, changes.collect(), only_new).await
             }
-            QueueRequest::Subscribe { group, channel, starts } => {
-                self.subscribe(&group, &channel, starts).await
+            QueueRequest::Subscribe { group, channel, starts, tenant } => {
+                self.subscribe_for((&group, &channel), starts, tenant.map(Owner)).await
             }
             QueueRequest::Acknowledge {
                 group,
@@ -82,6 +83,11 @@ impl<'a> WorkQueues<'a> {
             QueueRequest::ReadLetters { log, offsets, with_records } => {
                 return Ok(Answer::Queues(QueueAnswer::Letters(
                     self.stored_letters(log, offsets, with_records).await?,
+                )));
+            }
+            QueueRequest::Reserve(reservation) => {
+                return Ok(Answer::Queues(QueueAnswer::Reserved(
+                    self.client.note_reservation(&reservation)?,
                 )));
             }
             QueueRequest::Take(_) => {

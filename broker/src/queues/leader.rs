@@ -336,8 +336,8 @@ impl Loaded {
 
     fn removals(&self, handle: &NodeHandle) -> Removals {
         let (log, removes_finished) = (self.task.key.log, self.removes_finished);
-        let compacted_to = handle.compaction_goal(log).unwrap_or_default().keys;
-        Removals { start: handle.log_start(log).unwrap_or_default(), compacted_to, removes_finished }
+        let goal = handle.compaction_goal(log).unwrap_or_default();
+        Removals { start: handle.log_start(log).unwrap_or_default(), goal, removes_finished }
     }
 
     /// Decides the ends of locks, and then new locks.

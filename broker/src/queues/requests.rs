@@ -14,7 +14,9 @@ use tidelog_consensus::entry::{Owner, TEXT_BYTES_MAX};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{GroupId, LogId, QueueId};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{Acknowledgement, FailureReport, QUEUE_RECORDS_PER_REQUEST_MAX};
+use tidelog_wire::protocol::{
+    AcknowledgeType, Acknowledgement, FailureReport, QUEUE_RECORDS_PER_REQUEST_MAX,
+};
 use tokio::sync::oneshot;
 
 use super::jobs::{Acknowledging, Answering, Job};
@@ -65,10 +67,10 @@ impl<'a> WorkQueues<'a> {
         PendingAcknowledgements { broker: self.client, waiting: BTreeMap::new() }
     }
 
-    /// Begins a session for a member of `group`. Its locks end when it is dropped.
-    pub fn session(self, group: &str) -> Result<Worker, BrokerError> {
+    /// Begins a session for a `member` of `group`, which has the same id on all nodes. Its locks end when it is dropped.
+    pub fn session(self, group: &str, member: &str) -> Result<Worker, BrokerError> {
         self.check_group(Operation::Read, group)?;
-        Worker::session(self.client)
+        Worker::session(self.client, group, member)
     }
 
     /// How long the locks of `group` last.
@@ -104,6 +106,9 @@ impl<'a> WorkQueues<'a> {
         ranges.sort_unstable_by_key(|one| one.first);
         match self.locate(group, log).and_then(|found| check_ranges(&ranges).map(|()| found)) {
             Ok((key, stored_by)) => {
+                if ranges.iter().any(|range| range.kind != AcknowledgeType::Renew) {
+                    worker.member().iter().for_each(|member| member.has_acknowledged(self.client));
+                }
                 let (to, answer) = oneshot::channel();
                 let job = Acknowledging { holder: worker.holder, ranges, report: None, to };
                 if let Some((_, earlier)) = pending.waiting.insert(key, (stored_by, job)) {

@@ -11,7 +11,9 @@ use futures_util::future::join_all;
 use tidelog_consensus::apply::{Catalogue, Queue};
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::entry::events::quoted;
-use tidelog_consensus::entry::queues::{Opening, Progress, QueueChange, QueueCommand, QueueKey, ShareChange};
+use tidelog_consensus::entry::queues::{
+    Opening, Progress, QueueChange, QueueCommand, QueueKey, ShareChange, goal_sum,
+};
 use tidelog_consensus::entry::{Command, LOGS_PER_ENTRY_MAX, MetaCommand, Owner};
 use tidelog_consensus::outcome::{Outcome, QueueRefusal};
 use tidelog_wire::access::{Operation, ResourceKind};
@@ -39,6 +41,19 @@ impl WorkQueues<'_> {
         channel: &str,
         starts: Vec<(LogId, Offset)>,
     ) -> Result<(), BrokerError> {
+        self.subscribe_for((group, channel), starts, None).await
+    }
+
+    /// As [`WorkQueues::subscribe`]. A new subscription gets the `restored` tenant instead of this client.
+    pub(super) async fn subscribe_for(
+        self,
+        (group, channel): (&str, &str),
+        starts: Vec<(LogId, Offset)>,
+        restored: Option<Owner>,
+    ) -> Result<(), BrokerError> {
+        if restored.is_some() {
+            self.client.check_cluster(Operation::Alter)?;
+        }
         self.coordinate(Operation::Read, group)?;
         self.client.check_channel(Operation::Read, channel)?;
         let before = self.current_catalogue().await?;
@@ -53,7 +68,8 @@ impl WorkQueues<'_> {
             self.check_no_consumers(group).await?;
         }
         let shares = (self.admit_group(&before, group)?, self.admit_subscription(&before, channel)?);
-        let tenant = self.client.limited_client().map_or_else(|| Owner::of_share_group(group), Owner::of);
+        let own = self.client.limited_client().map_or_else(|| Owner::of_share_group(group), Owner::of);
+        let tenant = restored.unwrap_or(own);
         let catalogue =
             self.change(group, ShareChange::Subscribe { channel: channel.to_owned(), tenant }).await?;
         drop(shares);
@@ -218,23 +234,18 @@ impl WorkQueues<'_> {
             }
             let not_open = || BrokerError::NotReady { what: format!("log {log}") };
             let first = handle.log_start(log).ok_or_else(not_open)?;
-            let has_retried =
-                |queue: &Queue| queue.records().range(..first).any(|(_, record)| record.copy.is_some());
-            let stored = handle.readers().queues(stored_by).ok_or_else(not_open)?;
-            if replaces
-                && stored.read(|queues| queues.all().get(&QueueKey { log, queue }).is_some_and(has_retried))
-            {
-                let reason = format!(
-                    "a reset would drop retried records that log {log} no longer has: let workers finish them"
-                );
-                return Err(BrokerError::InvalidRequest { reason });
-            }
             let unseen = match start {
                 QueueStart::Position(at) => first..broker.offset_at(log, at, true).await?,
                 QueueStart::Offset(offset) => offset.max(first)..offset.max(first),
             };
-            let compacted_to = handle.compaction_goal(log).unwrap_or_default().keys;
-            starts.push((log, Opening { unseen, compacted_to }));
+            let goal = handle.compaction_goal(log).unwrap_or_default();
+            if replaces {
+                let (key, intact_from) = (QueueKey { log, queue }, first.max(goal.keys));
+                let check = |old: &Queue| check_reset(old, log, unseen.end, intact_from);
+                let stored = handle.readers().queues(stored_by).ok_or_else(not_open)?;
+                stored.read(|queues| queues.all().get(&key).map_or(Ok(()), check))?;
+            }
+            starts.push((log, Opening { unseen, goal_sum: goal_sum(goal) }));
         }
         let command =
             Command::Queues(QueueCommand::Open { queue, starts, replaces, time: handle.append_time() });
@@ -265,7 +276,7 @@ impl WorkQueues<'_> {
                 reason: "the queue counts more records than it has reached".to_owned(),
             });
         }
-        change.progress.compacted_to = handle.compaction_goal(log).unwrap_or_default().keys;
+        change.progress.goal_sum = goal_sum(handle.compaction_goal(log).unwrap_or_default());
         change.progress.tenant = tenant_of(&catalogue, key);
         let command = Command::Queues(QueueCommand::Restore { key, change });
         match handle.submit(stored_by, command, self.client.shared.limits.request).await? {
@@ -287,6 +298,25 @@ fn over_share(what: &str) -> BrokerError {
     BrokerError::InvalidRequest {
         reason: format!("the client has its share of the {what} of the cluster: delete unused groups"),
     }
+}
+
+/// Checks that a reset to `start` forgets no job that it cannot deliver again. The log may lack records below `intact_from`.
+fn check_reset(queue: &Queue, log: LogId, start: Offset, intact_from: Offset) -> Result<(), BrokerError> {
+    let has_retried = queue.records().range(..intact_from).any(|(_, record)| record.copy.is_some());
+    let first_dead = queue.dead_letters.range(start..).next().map(|(offset, _)| *offset);
+    let reason = if has_retried {
+        format!(
+            "a reset would drop retried records that log {log} may no longer have: let workers finish them"
+        )
+    } else if first_dead.is_some_and(|offset| offset < intact_from) {
+        format!(
+            "a reset would drop dead letters below offset {intact_from}, up to which log {log} is compacted: retry or \
+             discard them first"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(BrokerError::InvalidRequest { reason })
 }
 
 /// Checks that a group with these settings can subscribe to the name `channel`.

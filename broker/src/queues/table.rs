@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, watch}
 
 use super::jobs::Job;
 use super::pages::KEPT_BYTES_MAX;
+use super::reservations::Member;
 use crate::health::Monitor;
 use crate::shares::Budget;
 
@@ -41,6 +42,8 @@ pub(super) struct Running {
 pub(crate) struct QueueTable {
     running: Mutex<BTreeMap<QueueKey, Running>>,
     sessions: Mutex<BTreeSet<Holder>>,
+    /// Those with a session here, or with a reservation of another node. By group and id.
+    members: Mutex<BTreeMap<(String, String), Arc<Member>>>,
     /// Wakes the waiting requests of a share group, by its name.
     watchers: Mutex<BTreeMap<String, watch::Sender<()>>>,
     /// The number of tasks whose queues have delayed records, and the number of these records.
@@ -68,6 +71,7 @@ impl QueueTable {
         Self {
             running: Mutex::default(),
             sessions: Mutex::default(),
+            members: Mutex::default(),
             watchers: Mutex::default(),
             delayed: Mutex::default(),
             targets: Mutex::default(),
@@ -91,6 +95,12 @@ impl QueueTable {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn member(&self, group: &str, id: &str) -> Arc<Member> {
+        let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = || Arc::new(Member::new(group, id));
+        Arc::clone(members.entry((group.to_owned(), id.to_owned())).or_insert_with(new))
+    }
+
     fn watchers(&self) -> MutexGuard<'_, BTreeMap<String, watch::Sender<()>>> {
         self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -108,8 +118,10 @@ impl QueueTable {
         self.watchers().get(group).into_iter().for_each(|watched| watched.send_replace(()));
     }
 
-    /// Forgets the groups without waiting requests, and the channels without waiting letters.
-    pub(super) fn prune(&self) {
+    /// Forgets the groups without waiting requests, the members that have left, and the channels without waiting letters.
+    pub(super) fn prune(&self, now: Duration) {
+        let is_known = |member: &Arc<Member>| Arc::strong_count(member) > 1 || member.is_reserved(now);
+        self.members.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, member| is_known(member));
         self.watchers().retain(|_, watched| watched.receiver_count() > 0);
         self.targets
             .lock()

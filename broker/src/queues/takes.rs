@@ -6,7 +6,7 @@
 //!    ended. A log that has disappointed it is asked again only after a change, or after a pause.
 //!
 //! Records that have failed come in smaller batches, from one log. A session gets a record that must be alone only while it
-//! holds no other one on this node, and then gets no other.
+//! holds no other one, and then gets no other. [Reservations](super::reservations) extend that to the other nodes.
 //!
 //! Some Kafka clients ask one node at a time, and would wait at an idle node while another has work. So their wait ends
 //! early if a replica on this node shows work elsewhere.
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tidelog_consensus::apply::{Catalogue, Queue, Queues};
-use tidelog_consensus::entry::queues::{Holder, NEVER, QueueKey, RecordState};
+use tidelog_consensus::entry::queues::{Holder, NEVER, QueueKey, RecordState, Unfinished};
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::log::LogReader;
 use tidelog_wire::access::Operation;
@@ -35,6 +35,7 @@ use super::draft::Now;
 use super::jobs::Job;
 use super::parcel::{Ask, Company, Parcel};
 use super::requests::{PendingAcknowledgements, WorkQueues, queue_of, settings_of};
+use super::reservations::Turn;
 use super::settings::ShareSettings;
 use super::space::Space;
 use super::workers::Worker;
@@ -48,6 +49,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The longest wait of a client that asks nodes in turn: if another node has work, and if this node cannot know that.
 const WORK_ELSEWHERE: Duration = Duration::from_millis(5);
 const UNKNOWN_ELSEWHERE: Duration = Duration::from_millis(50);
+/// A request that waits for a reservation looks again after the first time, and ends after the second.
+const RESERVED_PAUSE: Duration = Duration::from_millis(20);
+const RESERVED_WAIT: Duration = Duration::from_millis(500);
 /// Work at another node counts as unknown once its queue has delivered nothing for this time.
 const NEGLECTED_MS: i64 = 60_000;
 
@@ -86,6 +90,8 @@ struct Look {
     has_retries: bool,
     /// Whether a record must be alone, or is.
     has_lone_record: bool,
+    /// Whether such a record can be delivered now.
+    has_due_lone_record: bool,
     /// Whether it has delivered nothing for a while. Perhaps no member reads its channel any more.
     is_neglected: bool,
     /// When a record becomes due.
@@ -138,20 +144,25 @@ impl WorkQueues<'_> {
             let is_new =
                 |look: &&Look| asked.get(&look.place.0.log).is_none_or(|(seen, _)| *seen != look.seen);
             let mut busy: Vec<&Look> = looks.iter().filter(|look| look.work > 0).filter(is_new).collect();
-            let company = survey.company(&looks, worker.holder, &pending);
-            if company.is_none() {
-                asked
-                    .extend(busy.drain(..).map(|look| (look.place.0.log, (look.seen, effects.after(PAUSE)))));
-            }
-            let is_idle = busy.is_empty();
             if busy.len() > 1 {
                 let first = usize::try_from(broker.random_token()?).unwrap_or_default() % busy.len();
                 busy.rotate_left(first);
             }
-            if let Some(company) = company.filter(|_| !is_idle) {
-                let asking = Asking { worker, company, limits, pending: &mut pending };
-                for look in self.take_from(&busy, asking, (budget, &mut taken)).await? {
-                    asked.insert(look.place.0.log, (look.seen, effects.after(PAUSE)));
+            let company = survey.company(&looks, worker.holder, &pending);
+            let (mut is_idle, mut until) = (true, deadline);
+            match self.agree(worker, company, &mut busy).await {
+                Some((company, _turn)) if !busy.is_empty() => {
+                    is_idle = false;
+                    let asking = Asking { worker, company, limits, pending: &mut pending };
+                    for look in self.take_from(&busy, asking, (budget, &mut taken)).await? {
+                        asked.insert(look.place.0.log, (look.seen, effects.after(PAUSE)));
+                    }
+                }
+                Some(_) => {}
+                None if company.is_none() => until = effects.after(PAUSE),
+                None => {
+                    deadline = deadline.min(effects.after(RESERVED_WAIT));
+                    until = effects.after(RESERVED_PAUSE);
                 }
             }
             pending.send();
@@ -164,13 +175,32 @@ impl WorkQueues<'_> {
                 return Ok(taken);
             }
             if is_idle {
-                let until = asked.values().map(|(_, until)| *until).fold(deadline, Deadline::min);
+                let until = asked.values().map(|(_, until)| *until).fold(deadline.min(until), Deadline::min);
                 self.wait(&looks, (now, until), changed).await;
                 if broker.is_stopping() {
                     return Ok(taken);
                 }
             }
         }
+    }
+
+    /// What `worker` may get beside its `company` here and its records on other nodes. `None` if it has to wait. Puts a log
+    /// with a record that must be alone first.
+    async fn agree<'w>(
+        self,
+        worker: &'w Worker,
+        company: Option<Company>,
+        busy: &mut [&Look],
+    ) -> Option<(Company, Option<Turn<'w>>)> {
+        let company = company?;
+        let Some(member) = worker.member() else { return Some((company, None)) };
+        let Some(lone) = busy.iter().position(|look| look.has_due_lone_record) else {
+            return Some((Company::EarlierRecords, Some(member.share(self.client)?)));
+        };
+        busy.swap(0, lone);
+        // Few requests get here, so the others need no memory for it.
+        let turn = Box::pin(member.reserve(self.client, company == Company::Nothing)).await?;
+        Some((company, Some(turn)))
     }
 
     /// As [`WorkQueues::take`], for a native worker and all logs of one channel that this node leads. Returns the batches
@@ -403,6 +433,10 @@ impl Survey<'_> {
                 u64::MAX
             };
             let work = if counts.locked < self.settings.locks_max { new.saturating_add(old) } else { 0 };
+            let is_due_alone = |record: &Unfinished| {
+                record.batch_max == Some(1)
+                    && matches!(record.state, RecordState::Waiting(due) if self.now.has_reached(due))
+            };
             Look {
                 place: (key, group),
                 reader,
@@ -410,6 +444,8 @@ impl Survey<'_> {
                 work,
                 has_retries: is_always_alone || is_due && counts.retries > 0,
                 has_lone_record: is_always_alone || counts.alone > 0,
+                has_due_lone_record: is_always_alone
+                    || is_due && counts.alone > 0 && queue.records().values().any(is_due_alone),
                 is_neglected: progress.delivered_at.get().saturating_add(NEGLECTED_MS) < self.now.wall.get(),
                 wake: progress.wake,
             }

@@ -3,9 +3,10 @@
 //! | a queue that this node leads | the timer |
 //! |---|---|
 //! | has locked, dead or delayed records | starts its task, which ends locks, writes letters, and searches for the next delayed records |
-//! | has unfinished records below the log start | has its task count them |
+//! | has unfinished records, or dead letters without a letter, below the log start | has its task count them |
 //! | has new records in a channel with delays | has its task pass the delayed ones, so that they count as such |
 //! | has unfinished records or dead letters | counts its channel and that of the letters as used, so `delete.unused.ms` spares them |
+//! | belongs to a group with a dead-letter channel | counts that channel as used, because the next job may fail |
 //! | has lost its subscription | deletes it |
 
 use std::collections::BTreeSet;
@@ -20,6 +21,7 @@ use tidelog_wire::ids::{GroupId, TimestampMs};
 
 use super::jobs::Job;
 use super::leader::serving_term;
+use super::settings::DEAD_LETTERS;
 use crate::{Broker, Effects, Shared};
 
 const TICK: Duration = Duration::from_millis(500);
@@ -40,7 +42,7 @@ pub(crate) async fn run(shared: Weak<Shared>, effects: Effects) {
             &led,
             (effects.now(), broker.shared.limits.groups.session),
         );
-        broker.shared.queues.prune();
+        broker.shared.queues.prune(effects.now());
         let (catalogue, led) =
             (handle.catalogue(), led.into_iter().map(|(group, _)| group).collect::<BTreeSet<_>>());
         led.iter().for_each(|group| look_after(&broker, (handle, &catalogue), *group));
@@ -75,9 +77,12 @@ fn look_after(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), g
 
 /// Compares each queue with its log, also one that is not stored yet.
 fn follow_logs(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), led: &BTreeSet<GroupId>) {
-    let subscriptions = catalogue.share_groups().iter().flat_map(|(_, group)| &group.channels);
+    let subscriptions = catalogue.share_groups().iter().flat_map(|(_, group)| {
+        let target = group.settings.get(DEAD_LETTERS).and_then(|name| catalogue.channel(name));
+        group.channels.iter().map(move |(name, subscription)| (name, subscription, target))
+    });
     let mut used = BTreeSet::new();
-    for (name, subscription) in subscriptions.filter(|(_, subscription)| subscription.is_active) {
+    for (name, subscription, target) in subscriptions.filter(|(_, subscription, _)| subscription.is_active) {
         let Some(channel) = catalogue.channel(name) else { continue };
         for (log, group) in channel.logs().filter(|(_, group)| led.contains(group)) {
             let (Some(reader), Some(start), Some(stored)) =
@@ -85,6 +90,7 @@ fn follow_logs(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), 
             else {
                 continue;
             };
+            used.extend(target.map(|target| target.generation));
             let key = QueueKey { log, queue: subscription.queue };
             let mut look = |queue: &Queue| {
                 let has_new = reader.end() > queue.progress.next;
@@ -95,8 +101,7 @@ fn follow_logs(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), 
                 let copies = queue.records().values().filter_map(|record| record.copy);
                 used.extend(letters.chain(copies).map(|(log, _)| log.generation));
                 let (first, end) = queue.progress.unseen;
-                let is_unwritten =
-                    queue.dead_letters.range(..start).next().is_some_and(|(_, dead)| dead.letter.is_none());
+                let is_unwritten = queue.dead_letters.range(..start).any(|(_, dead)| dead.letter.is_none());
                 (
                     has_new && channel.settings.delays(),
                     queue.start() < start || first < end.min(start) || is_unwritten,

@@ -4,14 +4,14 @@
 //! state on a node, so it keeps its locks across a failover. Each of its requests gets a new token, so a late acknowledgement
 //! never ends a later lock.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Arc;
 
 use tidelog_consensus::entry::queues::{Holder, QueueKey};
 use tidelog_wire::ids::GroupId;
 
 use super::draft::SessionEnd;
 use super::jobs::Job;
+use super::reservations::Member;
 use crate::{Broker, BrokerError};
 
 /// A holder of locks. If it is a session, dropping it ends them.
@@ -24,8 +24,7 @@ pub struct Worker {
 #[derive(Debug)]
 struct Session {
     broker: Broker,
-    /// The queues in which it may hold locks.
-    asked: Mutex<BTreeMap<QueueKey, GroupId>>,
+    member: Arc<Member>,
 }
 
 impl Worker {
@@ -35,15 +34,21 @@ impl Worker {
         Self { holder: Holder::Worker(token), session: None }
     }
 
-    pub(super) fn session(broker: &Broker) -> Result<Self, BrokerError> {
+    pub(super) fn session(broker: &Broker, group: &str, member: &str) -> Result<Self, BrokerError> {
         let holder = Holder::Session(broker.random_token()?);
         broker.shared.queues.sessions().insert(holder);
-        Ok(Self { holder, session: Some(Session { broker: broker.own(), asked: Mutex::default() }) })
+        let member = broker.shared.queues.member(group, member);
+        Ok(Self { holder, session: Some(Session { broker: broker.own(), member }) })
+    }
+
+    /// The member, if it is a session.
+    pub(super) fn member(&self) -> Option<&Member> {
+        self.session.as_ref().map(|session| &*session.member)
     }
 
     pub(super) fn note(&self, key: QueueKey, group: GroupId) {
-        if let Some(session) = &self.session {
-            session.asked.lock().unwrap_or_else(PoisonError::into_inner).insert(key, group);
+        if let Some(member) = self.member() {
+            member.note(self.holder, key, group);
         }
     }
 
@@ -59,9 +64,8 @@ impl Worker {
     }
 
     fn end_as(&self, end: SessionEnd) {
-        let Some(Session { broker, asked }) = &self.session else { return };
-        let asked = std::mem::take(&mut *asked.lock().unwrap_or_else(PoisonError::into_inner));
-        for (key, group) in asked.into_iter().filter(|_| !broker.is_stopping()) {
+        let Some(Session { broker, member }) = &self.session else { return };
+        for (key, group) in member.forget(self.holder).into_iter().filter(|_| !broker.is_stopping()) {
             // A queue with locks has a task, unless this node has just become its leader again.
             if broker.shared.queues.running().contains_key(&key) {
                 broker.send_job(key, group, Job::EndSession(self.holder, end));

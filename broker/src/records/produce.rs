@@ -227,9 +227,7 @@ impl Broker {
             self.permitted(log, batch, BatchSource::Letters { exceeds_limit })?;
         let command = Command::AppendAs { log, append_time, owner: self.owner, resumes: None, batch };
         let mut progress = Progress::single();
-        // A raft log that finds no space for them would take no trim either.
-        let metrics = self.open()?.metrics();
-        if frees_space && wide(bytes) <= metrics.free_bytes.get().min(metrics.raft_log_free_bytes.get()) / 4 {
+        if frees_space {
             progress.admission = Admission::FreesSpace;
         }
         let submitted = self.submit(&mut progress, (group, command), (records, bytes));

@@ -7,6 +7,7 @@ use tidelog_wire::protocol::{
     NextStep, Request, StuckCause, SubscriptionUsage, TakeRequest, UsageAnswer, UsageRequest,
 };
 
+use super::events::NEWEST;
 use super::usage::{append_before, samples};
 use super::*;
 use crate::test_node::TIMEOUT;
@@ -109,6 +110,7 @@ async fn dead_letters_are_a_notice_and_a_metric_until_they_are_retried_or_discar
     no_finding(&broker, FindingKind::DeadLetters).await;
 }
 
+/// Regression: a queue without workers stored no removal, so no event reported it.
 #[tokio::test]
 async fn removed_jobs_are_a_notice_also_before_a_worker_comes() {
     let node = TestNode::start().await;
@@ -125,8 +127,18 @@ async fn removed_jobs_are_a_notice_also_before_a_worker_comes() {
         (found.summary.as_str(), found.level),
         ("share group `mailer` has lost 2 jobs", Level::Healthy)
     );
+    let is_removal =
+        |text: &str| text.ends_with("has lost 2 records that share group `mailer` had not finished");
+    eventually(async || {
+        broker.events(NEWEST).await.unwrap().events.into_iter().find(|event| is_removal(&event.text))
+    })
+    .await;
+    let queues = node.handle().readers().queues(GROUP).unwrap();
+    let stored = queues.read(|queues| queues.all().values().find_map(|queue| queue.progress.removed_at));
+    assert!(stored.is_some(), "the 24 hours of the notice have begun");
+
     take(&broker, log).await;
-    assert!(subscription(&broker).await.totals.unwrap().removed_at.is_some());
+    assert_eq!(subscription(&broker).await.totals.unwrap().removed_at, stored);
     assert_eq!(
         samples(&broker, "tidelog_queue_lost_records{").await,
         [r#"share_group="mailer",channel="jobs"} 2"#]
@@ -142,7 +154,7 @@ async fn an_abandoned_queue_is_stuck_until_a_worker_comes_but_the_cluster_stays_
     broker.queues().subscribe("mailer", "jobs", vec![(log, Offset::ZERO)]).await.unwrap();
     assert_eq!(subscription(&broker).await.stuck, [], "a new group has time to start its workers");
 
-    let opening = Opening { unseen: Offset::ZERO..Offset::ZERO, compacted_to: Offset::ZERO };
+    let opening = Opening { unseen: Offset::ZERO..Offset::ZERO, goal_sum: 0 };
     let (handle, starts) =
         (node.handle(), [0, 1].map(|at| (LogId { partition: Partition(at), ..log }, opening.clone())));
     let queue = handle.catalogue().share_groups().of_channel("jobs").next().unwrap();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::protocol::{
     AccessRequest, AcknowledgeType, Acknowledgement, Acknowledgements, DeadLetterAction, QueueInfo,
-    QueueRequest, QueueStep, Settled, UsageAnswer, UsageRequest,
+    QueueRequest, QueueStep, Reservation, Settled, UsageAnswer, UsageRequest,
 };
 use tidelog_wire::records::{DELIVER_AT, Record, Records};
 
@@ -231,7 +231,7 @@ async fn a_record_that_kills_its_workers_is_a_dead_letter_and_takes_no_neighbour
     jobs.append_plain(3).await;
     let mut deliveries = Vec::new();
     for _ in 0..4 {
-        let session = jobs.broker.queues().session(NAME).unwrap();
+        let session = jobs.broker.queues().session(NAME, "a").unwrap();
         let taken = jobs.take(&session, 10).await;
         if taken.iter().all(|(offset, _)| *offset != 1) {
             jobs.acknowledge(&session, (taken[0].0, taken[0].0), Accept).await.unwrap();
@@ -315,7 +315,7 @@ async fn a_back_off_survives_a_failover_and_a_session_does_not() {
         Jobs::start(&[("share.release.backoff.mode", "fixed"), ("share.release.backoff.ms", "3600000")])
             .await;
     jobs.append_plain(2).await;
-    let session = jobs.broker.queues().session(NAME).unwrap();
+    let session = jobs.broker.queues().session(NAME, "a").unwrap();
     jobs.take(&session, 2).await;
     jobs.acknowledge(&session, (0, 0), RELEASE).await.unwrap();
     jobs.fail_over();
@@ -388,7 +388,7 @@ async fn a_scan_for_delayed_records_ends_with_the_draft_that_began_it() {
 async fn a_session_that_fetches_ahead_holds_a_last_attempt_alone() {
     let jobs = Jobs::start(&[("share.delivery.count.limit", "2")]).await;
     jobs.append_plain(4).await;
-    let [crashed, busy, free] = [(); 3].map(|()| jobs.broker.queues().session(NAME).unwrap());
+    let [crashed, busy, free] = ["a", "b", "c"].map(|id| jobs.broker.queues().session(NAME, id).unwrap());
     assert_eq!(jobs.take(&crashed, 2).await, [(0, 1), (1, 1)]);
     assert_eq!(jobs.take(&busy, 1).await, [(2, 1)]);
     drop(crashed);
@@ -407,7 +407,7 @@ async fn a_session_that_fetches_ahead_holds_a_last_attempt_alone() {
 async fn batches_shrink_until_a_bad_job_fails_alone() {
     let jobs = Jobs::start(&[]).await;
     jobs.append_plain(300).await;
-    let (session, mut failed) = (jobs.broker.queues().session(NAME).unwrap(), Vec::new());
+    let (session, mut failed) = (jobs.broker.queues().session(NAME, "a").unwrap(), Vec::new());
     while jobs.until(|info| info.dead == 0).await.unfinished() > 0 {
         let taken = jobs.take(&session, 500).await;
         let is_bad = taken.iter().any(|(offset, _)| *offset == 100);
@@ -425,7 +425,7 @@ async fn batches_shrink_until_a_bad_job_fails_alone() {
 async fn a_release_and_a_take_in_one_request_keep_the_last_attempt_alone() {
     let jobs = Jobs::start(&[("share.delivery.count.limit", "2")]).await;
     jobs.append_plain(3).await;
-    let (queues, session) = (jobs.broker.queues(), jobs.broker.queues().session(NAME).unwrap());
+    let (queues, session) = (jobs.broker.queues(), jobs.broker.queues().session(NAME, "a").unwrap());
     jobs.take(&session, 2).await;
     let (mut pending, release) =
         (queues.pending(), Acknowledgement { first: Offset(0), last: Offset(0), kind: RELEASE });
@@ -451,7 +451,7 @@ async fn a_closed_session_counts_no_failure_and_a_lost_one_leaves_batches() {
     let jobs = Jobs::start(&[]).await;
     jobs.append_plain(100).await;
     for (closes, expected) in [(true, 100), (false, 100), (true, 64)] {
-        let session = jobs.broker.queues().session(NAME).unwrap();
+        let session = jobs.broker.queues().session(NAME, "a").unwrap();
         assert_eq!(jobs.take(&session, 500).await.len(), expected);
         if closes {
             session.close();
@@ -696,8 +696,14 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
     let letters = vec![(LETTERS.0.to_owned(), LETTERS.1.to_owned())];
     let queue = jobs.node.handle().catalogue().share_groups().of_channel("jobs").next().unwrap();
     let settle = |action| QueueRequest::Settle { group: group(), log, offsets: Vec::new(), action };
+    let subscribe = |tenant| QueueRequest::Subscribe {
+        group: group(),
+        channel: "jobs".to_owned(),
+        starts: Vec::new(),
+        tenant,
+    };
     let requests = [
-        QueueRequest::Subscribe { group: group(), channel: "jobs".to_owned(), starts: Vec::new() },
+        subscribe(None),
         QueueRequest::Acknowledge {
             group: group(),
             records: Acknowledgements { log, holder: 1, ranges: Vec::new() },
@@ -709,9 +715,17 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
         QueueRequest::Configure { group: group(), set: letters, reset: Vec::new(), only_new: false },
         QueueRequest::Delete { group: group(), channel: None },
         settle(DeadLetterAction::Discard),
+        subscribe(Some(9)),
         QueueRequest::Restore { group: group(), log },
         QueueRequest::WriteLetters { log, frees_space: true, exceeds_limit: true },
         QueueRequest::ReadLetters { log, offsets: Vec::new(), with_records: true },
+        QueueRequest::Reserve(Reservation {
+            group: group(),
+            member: "a".to_owned(),
+            node: NodeId(1),
+            ticket: 1,
+            is_over: false,
+        }),
         QueueRequest::Manage { queue, stored_by: GROUP, step: QueueStep::Reset(vec![(log, Offset(0))]) },
     ];
     let steps = [

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::ids::{LogId, Offset, ProducerId, QueueId, RaftIndex, TimestampMs};
 use tidelog_wire::protocol::FailureReport;
 use tidelog_wire::{encode_enum, encode_struct};
@@ -74,8 +75,14 @@ pub struct QueueKey {
 pub struct Opening {
     /// It begins at their end, and counts them if `retention.finished` removes them. Empty if somebody has chosen the offset.
     pub unseen: Range<Offset>,
-    /// See [`Progress::compacted_to`].
-    pub compacted_to: Offset,
+    /// See [`Progress::goal_sum`].
+    pub goal_sum: u64,
+}
+
+/// The sum of the two offsets of a compaction goal. Both only rise, so it changes whenever compaction may remove more.
+#[must_use]
+pub const fn goal_sum(goal: CompactionGoal) -> u64 {
+    goal.keys.get().saturating_add(goal.tombstones.get())
 }
 
 /// The difference between two states of a queue.
@@ -120,14 +127,14 @@ pub struct Progress {
     pub removed_at: Option<TimestampMs>,
     /// Number of accepted records.
     pub accepted: u64,
-    /// Number of dead letters that an operator has discarded, or that had no letter when the log removed their record.
+    /// Number of dead letters that an operator has discarded.
     pub discarded: u64,
     /// Number of offsets that never were its jobs: those before its first one, markers, aborted records and old gaps.
     pub skipped: u64,
     /// The first and the end of the offsets that the log still has from before the queue began at a later position.
     pub unseen: (Offset, Offset),
-    /// The compaction goal of the log when the queue was opened. While it stays the same, no gap has had a job.
-    pub compacted_to: Offset,
+    /// The [`goal_sum`] of the log when the queue was opened. While it stays the same, no gap has had a job.
+    pub goal_sum: u64,
     /// Whose share of the raft group it uses.
     pub tenant: Owner,
     /// Whether a worker or an operator has changed it, so that a restore must leave it alone.
@@ -240,13 +247,13 @@ pub struct Outbox {
 
 encode_struct! {
     QueueKey { log, queue }
-    Opening { unseen, compacted_to }
+    Opening { unseen, goal_sum }
     QueueChange {
         revision, progress, records: list CHANGED_MAX, spans: map 2 * SPANS_MAX, outbox,
         dead_letters: map 2 * DEAD_LETTERS_MAX, reports: map REPORTS_MAX,
     }
     Progress {
-        next, mark, wake, delivered_at, given_up, removed, removed_at, accepted, discarded, skipped, unseen, compacted_to,
+        next, mark, wake, delivered_at, given_up, removed, removed_at, accepted, discarded, skipped, unseen, goal_sum,
         tenant, is_used,
     }
     Unfinished { state, deliveries, failures, is_suspect, batch_max, copy }
@@ -272,7 +279,7 @@ impl Progress {
             discarded: 0,
             skipped: start.get(),
             unseen: (start, start),
-            compacted_to: Offset::ZERO,
+            goal_sum: 0,
             tenant: Owner::NODES,
             is_used: false,
         }

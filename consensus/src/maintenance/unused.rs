@@ -7,8 +7,8 @@
 //! 2. The leader of the meta group deletes a channel if the last recorded use is older than the limit and
 //!    an eighth of it. So a use that is not recorded yet is younger than the limit, and the channel stays.
 //!
-//! The leader of a work queue notes a use while it has unfinished records or dead letters. While a log with queues has no
-//! leader, nobody knows that, so its channel counts as used.
+//! The leader of a work queue notes a use while it has unfinished records or dead letters. It always notes one of the
+//! group's dead-letter channel. While a log with queues has no leader, nobody does that, so both channels count as used.
 //!
 //! A channel without a recorded use counts as used now. A change of the limit removes the recorded use
 //! (`crate::apply::catalogue`), so the time begins when the limit is set.

@@ -93,7 +93,7 @@ impl FullDisks {
         changed
     }
 
-    /// Notes the free space of this node.
+    /// Notes the free space of this node, with its reserve.
     pub(super) fn set_free(&self, bytes: u64) {
         let mut known = self.known();
         let freed = bytes.saturating_sub(std::mem::replace(&mut known.free_bytes, bytes));
@@ -104,10 +104,12 @@ impl FullDisks {
     pub(super) fn admits_letters(&self, bytes: usize) -> bool {
         let mut known = self.known();
         let after = known.letter_bytes.saturating_add(wide(bytes + ENTRY_BYTES));
-        if after <= LETTER_BYTES_MAX {
+        // The raft log and a segment each get them, and a trim must still find space.
+        let fits = after <= LETTER_BYTES_MAX && wide(bytes) <= known.free_bytes / 4;
+        if fits {
             known.letter_bytes = after;
         }
-        after <= LETTER_BYTES_MAX
+        fits
     }
 
     /// Records the notice of another node.

@@ -36,6 +36,8 @@ const MARK_BYTES: usize = 16;
 pub struct DiskSpace {
     /// Free bytes available to this process.
     pub free_bytes: u64,
+    /// The same, and the reserve if it is allocated.
+    pub spare_bytes: u64,
     /// Whether the reserve is allocated.
     pub reserve_held: bool,
     /// New appends must be refused. Reads, trims and deletes continue.
@@ -150,7 +152,8 @@ impl DiskReserve {
 
     const fn space(&self, free_bytes: u64, reserve_held: bool, refuses_writes: bool) -> DiskSpace {
         let is_exhausted = !reserve_held && free_bytes < self.reserve_bytes / 4;
-        DiskSpace { free_bytes, reserve_held, refuses_writes, is_exhausted }
+        let spare_bytes = free_bytes.saturating_add(if reserve_held { self.reserve_bytes } else { 0 });
+        DiskSpace { free_bytes, spare_bytes, reserve_held, refuses_writes, is_exhausted }
     }
 
     fn take(&self) -> bool {

@@ -69,7 +69,7 @@ impl ShareSessions {
         broker: &Broker,
         (group, member): (&str, &str),
     ) -> Result<Arc<ShareSession>, BrokerError> {
-        let (worker, principal) = (broker.queues().session(group)?, broker.limited_client());
+        let (worker, principal) = (broker.queues().session(group, member)?, broker.limited_client());
         let key = (principal.cloned(), group.to_owned(), member.to_owned());
         let state =
             State { epoch: Some(OPEN + 1), partitions: BTreeSet::new(), share: self.budget.share(principal) };

@@ -7,10 +7,13 @@
     reason = "jobs and tests talk through real files, and `/proc` shows processes"
 )]
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
@@ -38,6 +41,16 @@ fn cluster_with(records: &[u8], settings: &[&str]) -> Cluster {
     cluster
 }
 
+/// The command of a [`Service`].
+fn command(wrapper: &[&str], cluster: &Cluster, flags: &[&str], script: &str) -> Command {
+    let script = format!("{PRELUDE}; {script}");
+    let worker = cluster.command(&[&["work", "jobs"], flags, &["--", "sh", "-c", &script]].concat());
+    let mut command = Command::new("env");
+    command.args(wrapper).arg(worker.get_program()).args(worker.get_args());
+    command.current_dir(cluster.dir()).process_group(0).stdin(Stdio::null());
+    command
+}
+
 /// A worker in a process group of its own. Dropping it kills the group.
 struct Service<'a> {
     cluster: &'a Cluster,
@@ -51,11 +64,10 @@ impl<'a> Service<'a> {
 
     /// Starts the worker through the command `wrapper`.
     fn under(wrapper: &[&str], cluster: &'a Cluster, flags: &[&str], script: &str) -> Self {
-        let script = format!("{PRELUDE}; {script}");
-        let worker = cluster.command(&[&["work", "jobs"], flags, &["--", "sh", "-c", &script]].concat());
-        let mut command = Command::new("env");
-        command.args(wrapper).arg(worker.get_program()).args(worker.get_args());
-        command.current_dir(cluster.dir()).process_group(0).stdin(Stdio::null());
+        Self::spawn(cluster, &mut command(wrapper, cluster, flags, script))
+    }
+
+    fn spawn(cluster: &'a Cluster, command: &mut Command) -> Self {
         Self { cluster, child: command.spawn().unwrap() }
     }
 
@@ -226,6 +238,49 @@ fn the_records_of_a_killed_worker_run_side_by_side_at_its_successor() {
     assert_eq!(successor.exit_code(), Some(0));
 }
 
+/// Regression: a busy worker returned a suspect, and another worker ran it. The first one still started nothing until its
+/// longest job had ended.
+#[test]
+fn a_busy_worker_fills_its_slots_again_after_another_one_has_run_the_suspect() {
+    let cluster = cluster_with(b"a\n", &[SHORT_LOCK, "share.delivery.count.limit=2"]);
+    let killed = Service::start(&cluster, &[], "echo $$ >> pids; exec sleep 100");
+    started(&cluster, 1);
+    cluster.send_with(&["jobs"], b"long\n");
+    let _busy = Service::start(&cluster, &["--jobs", "3"], "echo $$ >> pids; await never");
+    started(&cluster, 1);
+
+    drop(killed);
+    cluster.wait_for(&["group", "describe", "jobs"], "a lock expires", |group| group["locked"] == 1);
+    assert_eq!(worked(&cluster, &["--max", "1"], "cat"), "a");
+    cluster.send_with(&["jobs"], b"b\nc\n");
+
+    assert!(started(&cluster, 2).into_iter().all(runs));
+}
+
+/// Regression: the worker printed the result of a job before it started the next one, whose record it had already locked. If
+/// the reader stalled, that lock expired, which counted as a failure.
+#[test]
+fn a_stalled_reader_of_the_output_fails_no_record() {
+    let cluster = cluster_with(b"a\nb\n", &[ONE_FAILURE, SHORT_LOCK]);
+    let (mut reader, mut full) = UnixStream::pair().unwrap();
+    full.set_nonblocking(true).unwrap();
+    while full.write_all(&[b'\n'; 1_024]).is_ok() {}
+    full.set_nonblocking(false).unwrap();
+    let flags = ["--json", "--until-empty"];
+
+    let worker = Service::spawn(
+        &cluster,
+        command(&[], &cluster, &flags, "echo $(cat) >> ran").stdout(OwnedFd::from(full)),
+    );
+
+    cluster.wait_for(&["group", "describe", "jobs"], "the worker has no lock left", |group| {
+        group["accepted"].as_u64() > Some(0) && group["locked"] == 0
+    });
+    std::thread::spawn(move || io::copy(&mut reader, &mut io::sink()));
+    assert_eq!(worker.exit_code(), Some(0));
+    assert_eq!(lines(&cluster, "ran"), ["a", "b"]);
+}
+
 #[test]
 fn records_that_come_one_at_a_time_still_run_side_by_side() {
     let cluster = cluster_with(b"1\n2\n3\n", &[ONE_FAILURE]);
@@ -307,13 +362,32 @@ fn after_the_grace_time_a_job_gets_sigterm_then_sigkill_and_has_not_failed() {
     assert_eq!(worked(&cluster, &[], "cat"), "a");
 }
 
-/// `timeout` signals the worker twice: alone, and with its process group.
+/// Regression: if `--timeout` killed a job during a stop, that counted as a failure.
+#[test]
+fn a_job_that_times_out_during_a_stop_has_not_failed() {
+    let cluster = cluster_with(b"a\n", &[ONE_FAILURE]);
+
+    let worker = Service::start(&cluster, &["--timeout", "3s", "--grace", "10m"], "kill $PPID; await never");
+
+    assert_eq!(worker.exit_code(), Some(0));
+    assert_eq!(worked(&cluster, &[], "cat"), "a");
+}
+
+/// `timeout` signals the worker twice: alone, and with its process group. Both may arrive as one, so the test adds a third.
 #[test]
 fn under_timeout_a_job_finishes_and_only_a_later_signal_kills_it() {
     let cluster = cluster_with(b"a\nb\n", &[ONE_FAILURE]);
-    let timeout = Service::under(&["timeout", "1h"], &cluster, &[], "echo $$ >> pids; await go; sleep 2");
+    let mut wrapped = command(&["timeout", "1h"], &cluster, &[], "echo $$ >> pids; await go; sleep 2");
+    let timeout =
+        Service::spawn(&cluster, wrapped.stderr(File::create(cluster.dir().join("errors")).unwrap()));
     started(&cluster, 1);
+    let (child, first) = (children(timeout.pid())[0], Instant::now());
     timeout.signal(Signal::ALARM);
+    wait_until(&cluster, "the stop begins", || lines(&cluster, "errors").concat().contains("stopping"));
+    // On a loaded machine, the second in which signals count as one may be nearly over.
+    if first.elapsed() < Duration::from_millis(400) {
+        kill_process(child, Signal::TERM).unwrap();
+    }
     create(&cluster, "go");
     assert_eq!(timeout.exit_code(), Some(124));
 

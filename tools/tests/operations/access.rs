@@ -148,22 +148,30 @@ fn a_client_of_the_dead_letter_channel_has_no_effect_on_retries() {
     let shop = client(&cluster, "shop");
     let work = |script| cluster.printed(&["work", "payments", "--until-empty", "--", "sh", "-c", script]);
     cluster.create("payments", &[]);
-    cluster.send_with(&["payments"], b"pay-17\n");
+    let id =
+        format!("topic.id={}", cluster.json(&["channel", "list"])["channels"][0]["uuid"].as_str().unwrap());
+    cluster.send_with(&["payments"], b"pay-17\npay-18\n");
     work("exit 65");
     cluster.json(&["acl", "add", "client:shop", "all", "channel:dlq.payments"]);
     shop.wait_for(&["channel", "describe", "dlq.payments"], "its permission", |channel| {
         channel["error"].is_null()
     });
     assert!(shop.refused(1, &["group", "retry", "payments"]).contains("permission"));
-    assert_eq!(cluster.json(&["group", "retry", "payments"])["retried"], 1);
+    let first = ["group", "retry", "payments", "--channel", "payments", "--partition", "0", "--offset", "0"];
+    assert_eq!(cluster.json(&first)["retried"], 1);
     assert_eq!(work("cat"), ("pay-17".to_owned(), Some(0)));
 
-    shop.printed(&["cursor", "delete", "dlq.payments", "retry.payments"]);
-    let notice = ["group=payments", "topic=payments", "partition=0", "offset=0"]
+    // It moves the cursor past the letter of the second payment, and forges a letter for the accepted one.
+    shop.json(&["cursor", "set", "dlq.payments", "retry.payments", "2"]);
+    let notice = ["group=payments", "topic=payments", id.as_str(), "partition=0", "offset=0"]
         .map(|one| format!("__dlq.errors.{one}"));
     let forged: Vec<&str> = notice.iter().flat_map(|header| ["-H", header]).chain(["dlq.payments"]).collect();
     shop.send_with(&forged, b"pay-17\n");
 
+    assert_eq!(cluster.json(&["group", "retry", "payments"])["retried"], 1);
+    assert_eq!(work("cat"), ("pay-18".to_owned(), Some(0)));
+
+    shop.json(&["cursor", "delete", "dlq.payments", "retry.payments"]);
     assert_eq!(cluster.json(&["group", "retry", "payments"])["retried"], 0);
     assert_eq!(work("cat"), (String::new(), Some(0)));
 }

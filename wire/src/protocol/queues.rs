@@ -6,7 +6,7 @@ use bincode::{Decode, Encode};
 use serde::Serialize;
 
 use super::request::OffsetSpec;
-use crate::ids::{Generation, GroupId, LogId, Offset, QueueId, TimestampMs};
+use crate::ids::{Generation, GroupId, LogId, NodeId, Offset, QueueId, TimestampMs};
 
 /// Most records that one request takes or retries, and most ranges that it acknowledges in one log.
 pub const QUEUE_RECORDS_PER_REQUEST_MAX: usize = 65_536;
@@ -27,8 +27,8 @@ pub enum QueueRequest {
     Configure { group: String, set: Vec<(String, String)>, reset: Vec<String>, only_new: bool },
     /// Gives the group a queue for each log of `channel`, now and later. Changes nothing if it has them. Without
     /// `starts`, they begin where `share.auto.offset.reset` says. With them, all other logs begin at their first record.
-    /// The group's coordinator answers.
-    Subscribe { group: String, channel: String, starts: Vec<(LogId, Offset)> },
+    /// A restore names the `tenant` of its source, which needs `alter` on the cluster. The group's coordinator answers.
+    Subscribe { group: String, channel: String, starts: Vec<(LogId, Offset)>, tenant: Option<u64> },
     /// Locks records in the logs that the answering node leads, and returns them.
     Take(TakeRequest),
     /// Acknowledges records of one log: all or none. Its leader answers once a quorum has the change. The records that
@@ -59,6 +59,23 @@ pub enum QueueRequest {
     WriteLetters { log: LogId, frees_space: bool, exceeds_limit: bool },
     /// Between nodes: reads the first of these letters, or without `with_records` only their notices.
     ReadLetters { log: LogId, offsets: Vec<Offset>, with_records: bool },
+    /// Between nodes: gives a Kafka client no records, because another node has one for it that must be alone.
+    Reserve(Reservation),
+}
+
+/// The parameters of [`QueueRequest::Reserve`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Reservation {
+    /// The share group.
+    pub group: String,
+    /// The id of the member.
+    pub member: String,
+    /// The node with the record.
+    pub node: NodeId,
+    /// Of several nodes, that with the lowest ticket is first.
+    pub ticket: u64,
+    /// Ends the reservation with this ticket.
+    pub is_over: bool,
 }
 
 /// What a worker says about the records that one take has locked in one log.
@@ -220,6 +237,8 @@ pub enum QueueAnswer {
     Restored(bool),
     /// To `ReadLetters`: a batch for each of the first offsets, or `None` if the log no longer has that letter.
     Letters(Vec<Option<Vec<u8>>>),
+    /// To `Reserve`: whether the member has no record of this node.
+    Reserved(bool),
 }
 
 /// The records that one request has locked.
@@ -354,6 +373,7 @@ impl QueueRequest {
             Self::Restore { .. } => "RestoreQueue",
             Self::WriteLetters { .. } => "WriteLetters",
             Self::ReadLetters { .. } => "ReadLetters",
+            Self::Reserve(_) => "ReserveMember",
         }
     }
 
@@ -367,6 +387,7 @@ impl QueueRequest {
                 | Self::List
                 | Self::DeadLetters { .. }
                 | Self::ReadLetters { .. }
+                | Self::Reserve(_)
                 | Self::Describe { .. }
                 | Self::Manage { step: QueueStep::Describe(_), .. }
         )

@@ -19,6 +19,12 @@ use crate::queues::DEAD_LETTERS;
 
 /// How long removed jobs are a finding.
 const REMOVAL_SHOWN_SECONDS: u64 = 24 * 3_600;
+/// The further risk of dead records in a channel with `retention.finished`.
+const HOLD: &str =
+    " `retention.finished` removes nothing behind a dead record, so the disks may fill or stay full.";
+/// The step for a letter that waits for space, while that space waits for the letter.
+const WAY_OUT: &str = " If full disks refuse the letters, enlarge the disks. Or find the jobs with `tidelog group \
+                       dead-letters NAME`, save them with `tidelog consume`, and give them up with `tidelog group discard`.";
 
 /// Why queues are a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,6 +41,8 @@ struct Troubled<'a> {
     channel: &'a Channel,
     /// The dead-letter channel of the group, if that does not exist.
     missing: Option<&'a str>,
+    /// Whether dead records wait in a channel with `retention.finished`, which therefore keeps all later ones.
+    holds_retention: bool,
     stuck: &'a StuckQueues,
 }
 
@@ -114,7 +122,8 @@ fn jobs_removed(survey: &Survey<'_>) -> Option<Finding> {
     let (subject, sum) = summed(&all);
     let next = person(
         "Produce these jobs again if you need them. Then add workers, keep the records longer, or set `retention.finished` \
-         in place of the other limits. This notice ends 24 hours after the last removal.",
+         in place of the other limits. If they were dead letters, give their group a dead-letter channel. This \
+         notice ends 24 hours after the last removal.",
     );
     let risk = "Retention, a trim or compaction has removed these records before a worker had finished them. They do not run.";
     let evidence = |Counted { group, channel, records, totals }: &Counted<'_>| {
@@ -133,6 +142,23 @@ fn jobs_removed(survey: &Survey<'_>) -> Option<Finding> {
 }
 
 fn stuck(survey: &Survey<'_>) -> Vec<Finding> {
+    troubled(survey).into_iter().map(|(trouble, all)| describe(survey, trouble, &all)).collect()
+}
+
+/// Evidence for a disk that fills: the dead records for which `retention.finished` waits.
+pub(super) fn retention_holds(survey: &Survey<'_>) -> Vec<String> {
+    let evidence = |Troubled { group, channel, .. }: Troubled<'_>| {
+        format!(
+            "dead records of share group {} stop `retention.finished` of {}: see the finding `queue_stuck`",
+            quoted(group),
+            channel.name
+        )
+    };
+    let holding = troubled(survey).into_values().flatten().filter(|one| one.holds_retention);
+    holding.take(LISTED_MAX).map(evidence).collect()
+}
+
+fn troubled<'a>(survey: &'a Survey<'_>) -> BTreeMap<Trouble, Vec<Troubled<'a>>> {
     let live = |name: &str| survey.catalogue.channel(name).filter(|channel| channel.is_live());
     let mut troubled: BTreeMap<Trouble, Vec<Troubled<'_>>> = BTreeMap::new();
     for (queue, totals) in &survey.queues {
@@ -150,25 +176,33 @@ fn stuck(survey: &Survey<'_>) -> Vec<Finding> {
                 StuckCause::Full => Trouble::Full,
                 StuckCause::AllLocked | StuckCause::NoWorker => continue,
             };
-            troubled.entry(trouble).or_default().push(Troubled { group, channel, missing, stuck });
+            let holds_retention = stuck.cause == StuckCause::DeadLetters
+                && survey.catalogue.settings(channel).removes_finished();
+            let one = Troubled { group, channel, missing, holds_retention, stuck };
+            troubled.entry(trouble).or_default().push(one);
         }
     }
-    troubled.into_iter().map(|(trouble, all)| describe(survey, trouble, &all)).collect()
+    troubled
 }
 
 fn describe(survey: &Survey<'_>, trouble: Trouble, all: &[Troubled<'_>]) -> Finding {
-    let letters_wait = "No record is lost yet. If retention removes a dead record first, its dead letter has no copy of \
-                        it. Dead records count towards the limit of their queue.";
+    let (hold, way_out) = if all.iter().any(|one| one.holds_retention) { (HOLD, WAY_OUT) } else { ("", "") };
+    let letters_wait = format!(
+        "No record is lost yet. If retention removes a dead record first, its dead letter has no copy of it. Dead records \
+         count towards the limit of their queue.{hold}"
+    );
     let records_wait = "No record is lost yet. Retention may remove records before a worker gets them.";
     let (what, risk, next) = match trouble {
-        Trouble::NoTarget => ("the dead-letter channel is missing for", letters_wait, create_targets(all)),
+        Trouble::NoTarget => {
+            ("the dead-letter channel is missing for", letters_wait.as_str(), create_targets(all))
+        }
         Trouble::Letters => (
             "dead letters cannot be written for",
-            letters_wait,
-            person(
+            letters_wait.as_str(),
+            person(format!(
                 "Remove the cause that the evidence names, or choose another dead-letter channel with `tidelog group \
-                 configure`. The queues then write their letters by themselves.",
-            ),
+                 configure`. The queues then write their letters by themselves.{way_out}"
+            )),
         ),
         Trouble::Unreadable => (
             "records cannot be read for",

@@ -9,6 +9,7 @@ use tidelog_wire::protocol::{
 };
 
 use super::draft::{NOTICE, duration, finding, person, run};
+use super::queues::retention_holds;
 use crate::health::limit_kinds::LimitKind;
 use crate::health::survey::Survey;
 
@@ -78,9 +79,12 @@ fn disk(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
          `retention.bytes`. That frees only sealed segments: `tidelog channel delete` frees all of a channel that nobody \
          needs. Delete no file in the data directory. With `raft.dir`, check that volume too.",
     );
+    let mut evidence =
+        vec![format!("{} MiB are free, and the node uses {} MiB", free >> 20, used_bytes >> 20)];
+    evidence.extend(retention_holds(survey));
     Some(Finding {
         affected: survey.affected(&refused),
-        evidence: vec![format!("{} MiB are free, and the node uses {} MiB", free >> 20, used_bytes >> 20)],
+        evidence,
         ..finding(FindingKind::DiskFilling, level, summary, risk, next)
     })
 }

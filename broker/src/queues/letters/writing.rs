@@ -26,6 +26,7 @@ use tidelog_consensus::entry::queues::{LETTERS_MAX, Letter, Outbox, QueueKey};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::batch::{HEADER_BYTES, ProducerStamp};
 use tidelog_wire::ids::{LogId, Offset, Partition, ProducerId, TimestampMs};
+use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORD_HEADERS_MAX};
 use tidelog_wire::protocol::{Answer, ErrorCode, QueueRequest, Request, Retry};
 use tidelog_wire::records::Record;
@@ -49,6 +50,20 @@ pub(in crate::queues) struct Step {
     pub(in crate::queues) finished: Vec<(Offset, Option<Letter>, bool)>,
     /// The new outbox. `None` if the group has no target.
     pub(in crate::queues) outbox: Option<Outbox>,
+}
+
+impl Step {
+    /// The target has the batch of `outbox` at `base`. The `copied` letters have their whole record.
+    fn stored(outbox: &Outbox, base: Offset, dead: &[Unwritten], copied: Vec<bool>) -> Self {
+        let finished = dead.iter().zip(copied).zip(0..).map(|(((dead, _), has_copy), number)| {
+            (dead.offset, Some((outbox.target, base.plus(number))), has_copy)
+        });
+        let sequence = outbox.sequence + i32::try_from(dead.len()).unwrap_or(0);
+        Self {
+            finished: finished.collect(),
+            outbox: Some(Outbox { sequence, offsets: Vec::new(), ..*outbox }),
+        }
+    }
 }
 
 /// The queue whose letters are written.
@@ -125,8 +140,11 @@ impl<'a> Origin<'a> {
         }
         let limit = self.broker.batch_bytes_max(&settings);
         let space = limit.min(PAYLOAD_BYTES_MAX).saturating_sub(HEADER_BYTES);
-        let alone =
-            if self.needs_copy() && may(Operation::AlterConfigs, name) { BATCH_BYTES_CAP } else { limit };
+        // The creator of a channel chooses its limit, too.
+        let may_choose_limit = may(Operation::AlterConfigs, name)
+            || may(Operation::Create, name)
+            || actor.as_ref().is_some_and(|actor| actor.may(Operation::Create, ResourceKind::Cluster, ""));
+        let alone = if self.needs_copy() && may_choose_limit { BATCH_BYTES_CAP } else { limit };
         Ok(Target { channel, space, space_alone: alone.saturating_sub(HEADER_BYTES) })
     }
 
@@ -203,20 +221,9 @@ impl<'a> Origin<'a> {
             Err(_) if is_replaced => return Ok(abandoned),
             target => target?,
         };
-        let turn = self.broker.shared.queues.letter_turn(channel.generation).await;
+        let _turn = self.broker.shared.queues.letter_turn(channel.generation).await;
         let stamp = ProducerStamp { id: producer, epoch: 0, first_sequence: sequence };
         let Some((batch, copied)) = self.batch(dead, &target, stamp).await? else { return Ok(abandoned) };
-        let stored = |base: Offset| {
-            let finished = dead.iter().zip(copied).zip(0..);
-            let finished = finished.map(|(((dead, _), has_copy), number)| {
-                (dead.offset, Some((log, base.plus(number))), has_copy)
-            });
-            let sequence = sequence + i32::try_from(dead.len()).unwrap_or(0);
-            Step {
-                finished: finished.collect(),
-                outbox: Some(Outbox { sequence, offsets: Vec::new(), ..outbox }),
-            }
-        };
         let (frees_space, exceeds_limit) =
             (self.removes_finished, target.space_alone + HEADER_BYTES == BATCH_BYTES_CAP);
         let request = Request::Queues(QueueRequest::WriteLetters { log, frees_space, exceeds_limit });
@@ -228,12 +235,15 @@ impl<'a> Origin<'a> {
                 .effects
                 .executor
                 .spawn(Box::pin(async move { drop(own.call(request, batch).await) }));
-            return Ok(stored(Offset::ZERO));
+            return Ok(Step::stored(&outbox, Offset::ZERO, dead, copied));
         }
         let sent = Box::pin(self.broker.call(request, batch)).await;
-        drop(turn);
         let error = match sent {
-            Ok(Answer::Produced { base_offset, .. }) => return Ok(stored(base_offset)),
+            Ok(Answer::Produced { base_offset, duplicate, .. }) => {
+                let copied =
+                    if duplicate { self.stored_copies((log, base_offset), copied).await? } else { copied };
+                return Ok(Step::stored(&outbox, base_offset, dead, copied));
+            }
             Ok(_) => {
                 return Err("the leader of the dead-letter channel has sent another answer: report this bug"
                     .to_owned());
@@ -252,6 +262,23 @@ impl<'a> Origin<'a> {
             return Ok(abandoned);
         }
         Err(format!("the dead-letter channel `{}` takes no letter: {error}", channel.name))
+    }
+
+    /// Which letters of an earlier attempt have a copy. The log or the settings may have changed since then, so `copied`, which
+    /// describes the repetition, counts only for letters that are gone.
+    async fn stored_copies(&self, (log, base): Letter, mut copied: Vec<bool>) -> Result<Vec<bool>, String> {
+        let mut read = 0;
+        while read < copied.len() {
+            let places: Vec<Letter> =
+                (read..copied.len()).map(|number| (log, base.plus(wide(number)))).collect();
+            let letters = Box::pin(self.broker.read_letters(&places, true)).await;
+            let letters = letters.map_err(|error| format!("cannot read a stored letter: {error}"))?;
+            for (copied, letter) in copied.iter_mut().skip(read).zip(&letters) {
+                *copied = letter.as_ref().map_or(*copied, has_copy);
+            }
+            read += letters.len();
+        }
+        Ok(copied)
     }
 
     /// The batch with one letter for each record, and which of them have a copy. `None` if they no longer fit.

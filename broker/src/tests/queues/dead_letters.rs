@@ -1,5 +1,11 @@
 //! Dead letters: their reports, their copies, and what operators do with them.
 
+use tidelog_consensus::entry::queues::{
+    Failure, Outbox, QueueChange, QueueCommand, QueueKey, RecordState, Unfinished,
+};
+use tidelog_consensus::entry::{Command, LogCommand};
+use tidelog_consensus::outcome::Outcome;
+use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::protocol::FailureReport;
 
 use super::*;
@@ -11,6 +17,22 @@ impl Jobs {
         let count = usize::try_from(last - first + 1).unwrap();
         assert_eq!(self.take(&worker(1), count).await.len(), count);
         self.acknowledge(&worker(1), (first, last), Reject).await.unwrap();
+    }
+
+    /// Puts the queue back to the moment at which the target had the first letter, and the leader did not know that yet.
+    async fn forget_first_letter(&self) {
+        let (handle, mut stored) = (self.node.handle(), self.stored());
+        let state = RecordState::Dead(Failure::Rejected);
+        let dead =
+            Unfinished { state, deliveries: 1, failures: 1, is_suspect: false, batch_max: None, copy: None };
+        stored.set(Offset(0), Some(dead));
+        let outbox = Some(Outbox { sequence: 0, offsets: vec![Offset(0)], ..stored.outbox.take().unwrap() });
+        let (revision, dead_letters) = (stored.revision, [(Offset(0), None)].into());
+        let change = Box::new(QueueChange { revision, outbox, dead_letters, ..stored.into_change() });
+        let queue = handle.catalogue().share_groups().of_channel("jobs").next().unwrap();
+        let command = QueueCommand::Change { key: QueueKey { log: self.log, queue }, change };
+        let outcome = handle.submit(GROUP, Command::Queues(command), TIMEOUT).await;
+        assert!(matches!(outcome, Ok(Outcome::QueuesChanged { .. })), "{outcome:?}");
     }
 
     async fn take_records(&self) -> Vec<Record> {
@@ -144,5 +166,83 @@ async fn a_reset_waits_for_a_retried_record_that_only_its_letter_has() {
     let reset =
         QueueRequest::Manage { queue, stored_by: GROUP, step: QueueStep::Reset(vec![(jobs.log, Offset(0))]) };
     assert!(jobs.broker.queues().answer(reset, Bytes::new()).await.is_err());
+    assert_eq!(jobs.take(&worker(2), 9).await, [(0, 1)]);
+}
+
+/// Regression: a reset forgot dead letters and retried records, in order to deliver them again from the log. But compaction
+/// had removed them there, and the queue took their offsets for old gaps.
+#[tokio::test]
+async fn a_reset_waits_for_given_up_records_that_compaction_may_remove() {
+    let jobs = Jobs::start(&[LETTERS, COPIES]).await;
+    create(&jobs.broker, "letters", &[]).await;
+    jobs.append_plain(2).await;
+    jobs.reject((0, 1)).await;
+    jobs.until(|info| info.dead_letters == 2).await;
+    let (handle, goal) = (jobs.node.handle(), CompactionGoal { keys: Offset(1), tombstones: Offset::ZERO });
+    let compact = Command::Log { log: jobs.log, command: LogCommand::Compact { goal } };
+    handle.submit(GROUP, compact, TIMEOUT).await.unwrap();
+    let queue = handle.catalogue().share_groups().of_channel("jobs").next().unwrap();
+    let reset = || {
+        let step = QueueStep::Reset(vec![(jobs.log, Offset(0))]);
+        jobs.broker.queues().answer(QueueRequest::Manage { queue, stored_by: GROUP, step }, Bytes::new())
+    };
+
+    assert!(reset().await.unwrap_err().to_string().contains("dead letters below offset 1"));
+    assert_eq!(jobs.settle(&[0], Retry).await.done, [Offset(0)]);
+    assert!(reset().await.unwrap_err().to_string().contains("retried records"));
+    assert_eq!(jobs.take(&worker(2), 9).await, [(0, 1)]);
+    jobs.acknowledge(&worker(2), (0, 0), Accept).await.unwrap();
+    reset().await.expect("the log has the record of the other dead letter");
+}
+
+/// Regression: without a dead-letter channel, a rejected job counted as discarded once its log had lost it. The notice about
+/// dead letters ended, and neither an event nor a finding said why.
+#[tokio::test]
+async fn a_dead_letter_that_ends_with_its_record_counts_as_removed() {
+    let jobs = Jobs::start(&[]).await;
+    jobs.append_plain(2).await;
+    jobs.reject((0, 0)).await;
+    jobs.until(|info| info.dead_letters == 1).await;
+    assert_eq!(jobs.take(&worker(1), 1).await, [(1, 1)]);
+
+    // The first job dies before the trim, and the second one after it.
+    jobs.broker.trim(jobs.log, Offset(2)).await.unwrap();
+    jobs.acknowledge(&worker(1), (1, 1), Reject).await.unwrap();
+    let info = jobs.until(|info| info.given_up == 2 && info.dead_letters == 0).await;
+    assert_eq!((info.removed, info.discarded, info.removed_at.is_some()), (2, 0, true));
+}
+
+/// Regression: the timer looked only at the oldest dead letter. If that had a letter, an idle queue never counted a later one.
+#[tokio::test]
+async fn an_idle_queue_counts_a_lost_dead_letter_behind_one_that_has_a_letter() {
+    let mut jobs = Jobs::start(&[LETTERS]).await;
+    create(&jobs.broker, "letters", &[]).await;
+    jobs.append_plain(2).await;
+    jobs.reject((0, 0)).await;
+    jobs.until(|info| info.dead_letters == 1).await;
+    jobs.configure(&[(LETTERS.0, "")]).await.unwrap();
+    jobs.reject((1, 1)).await;
+    jobs.until(|info| info.dead_letters == 2).await;
+
+    jobs.fail_over();
+    jobs.broker.trim(jobs.log, Offset(2)).await.unwrap();
+    assert_eq!(jobs.until(|info| info.dead_letters == 1).await.removed, 1);
+}
+
+/// Regression: a leader repeated a letter after the log had lost its record. The queue noted that this repetition had no copy, and
+/// a retry called the job gone, although the stored letter had all of it.
+#[tokio::test]
+async fn a_job_is_retried_from_its_stored_letter_although_the_repetition_had_no_copy() {
+    let jobs = Jobs::start(&[LETTERS, COPIES]).await;
+    let letters = create(&jobs.broker, "letters", &[]).await;
+    jobs.append_plain(1).await;
+    jobs.reject((0, 0)).await;
+    jobs.until(|info| info.dead_letters == 1).await;
+    jobs.broker.trim(jobs.log, Offset(1)).await.unwrap();
+
+    jobs.forget_first_letter().await;
+    jobs.until(|info| info.given_up == 2).await;
+    assert_eq!(jobs.letters(letters).await.len(), 1);
+    assert_eq!(jobs.settle(&[0], Retry).await.done, [Offset(0)]);
     assert_eq!(jobs.take(&worker(2), 9).await, [(0, 1)]);
 }

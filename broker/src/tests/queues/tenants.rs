@@ -53,6 +53,27 @@ async fn letters_wait_while_their_principal_lacks_a_permission() {
     }
 }
 
+/// Regression: a worker had created its dead-letter channel, but lacked `alter-configs` on it. So a large job stayed dead, and
+/// `retention.finished` freed no space behind it.
+#[tokio::test]
+async fn a_letter_exceeds_the_limit_of_a_channel_that_its_principal_may_create() {
+    for resource in ["channel:letters", "cluster"] {
+        let jobs = Jobs::with(LIMITS, &[("retention.finished", "true")], &[]).await;
+        create(&jobs.broker, "letters", &[("max.message.bytes", "800")]).await;
+        let eve =
+            jobs.eve(&[("all", "group:*"), ("write", "channel:letters"), ("read", "channel:jobs")]).await;
+        configure(&eve, &[LETTERS]).await.unwrap();
+        jobs.broker.produce(jobs.log, batch_of(&[&"x".repeat(5_000)])).await.unwrap();
+        jobs.reject((0, 0)).await;
+        let waiting = jobs.until(|info| info.trouble.is_some() || info.dead == 0).await;
+        assert!(waiting.trouble.unwrap().contains("does not fit"));
+
+        jobs.eve(&[("create", resource)]).await;
+        jobs.until(|info| info.dead_letters == 1).await;
+        assert!(jobs.stored().dead_letters[&Offset(0)].has_copy);
+    }
+}
+
 /// Regression: the unfinished records of one tenant filled the limit of a raft group, and no other queue there delivered.
 #[tokio::test]
 async fn a_tenant_with_its_share_of_unfinished_records_stops_only_its_own_queues() {

@@ -4,7 +4,7 @@
 //! the current state and keeps the limits.
 //!
 //! A leader lets a tenant use half of what the others leave. Its queues decide at the same time, so together they could take
-//! more. Apply refuses growth beyond three quarters.
+//! more. Apply refuses growth beyond three quarters. A restore may use all, because it may return the largest tenant last.
 //!
 //! Not here: the decisions (`tidelog-broker`), and which queues should exist ([`crate::apply::catalogue`]).
 
@@ -107,14 +107,14 @@ impl Queues {
         {
             return Err(QueueRefusal::Full);
         }
-        for (log, Opening { unseen, compacted_to }) in starts {
+        for (log, Opening { unseen, goal_sum }) in starts {
             let key = QueueKey { log, queue };
             if !replaces && self.all.contains_key(&key) {
                 continue;
             }
             let mut new = Queue::at(unseen.end, time);
             (new.revision, new.progress.is_used) = (at, replaces);
-            (new.progress.unseen, new.progress.compacted_to) = ((unseen.start, unseen.end), compacted_to);
+            (new.progress.unseen, new.progress.goal_sum) = ((unseen.start, unseen.end), goal_sum);
             if let Some(old) = self.take(key) {
                 // The queue delivers the records of later dead letters again.
                 (new.dead_letters, new.progress.tenant) = (old.dead_letters, old.progress.tenant);
@@ -138,7 +138,7 @@ impl Queues {
         let is_current = is_current || crate::defects::plays(crate::defects::Defect::IgnoreRevision);
         let end = end.filter(|_| is_current).ok_or(QueueRefusal::Stale)?;
         let after = known.unwrap_or(&new).weight_after(&change, end).ok_or(QueueRefusal::Invalid)?;
-        self.admit(known, (change.progress.tenant, after))?;
+        self.admit(known, (change.progress.tenant, after), |left| left / 4 * 3)?;
         let mut queue = self.take(key).unwrap_or(new);
         queue.change(at, change);
         self.put(key, Some(queue));
@@ -158,14 +158,20 @@ impl Queues {
         }
         let after =
             queue.weight_after(&change, end.ok_or(QueueRefusal::Stale)?).ok_or(QueueRefusal::Invalid)?;
-        self.admit(known, (change.progress.tenant, after))?;
+        self.admit(known, (change.progress.tenant, after), |left| left)?;
         queue.change(at, change);
         self.put(key, Some(queue));
         Ok(())
     }
 
-    /// Checks that a queue, which is `known` if it is stored, may have this tenant and weight.
-    fn admit(&self, known: Option<&Queue>, (tenant, after): (Owner, Weight)) -> Result<(), QueueRefusal> {
+    /// Checks that a queue, which is `known` if it is stored, may have this tenant and weight. The tenant gets its `share` of
+    /// what the others leave.
+    fn admit(
+        &self,
+        known: Option<&Queue>,
+        (tenant, after): (Owner, Weight),
+        share: fn(usize) -> usize,
+    ) -> Result<(), QueueRefusal> {
         let before = known.map_or_else(Weight::default, Queue::weight);
         let counted = if known.is_some_and(|known| known.progress.tenant == tenant) {
             before
@@ -175,7 +181,7 @@ impl Queues {
         let own = self.weight_of(tenant) - counted + after;
         let others = self.weight - before + after - own;
         let fits = |part: fn(Weight) -> usize| {
-            part(after) <= part(before) || part(own) <= QUEUE_WEIGHT_MAX.saturating_sub(part(others)) / 4 * 3
+            part(after) <= part(before) || part(own) <= share(QUEUE_WEIGHT_MAX.saturating_sub(part(others)))
         };
         let has_place = known.is_some() || self.all.len() < 2 * OPENED_MAX;
         let is_admitted = has_place && fits(|weight| weight.unfinished) && fits(|weight| weight.dead_letters);
@@ -269,7 +275,7 @@ mod tests {
     }
 
     fn at(start: u64) -> Opening {
-        Opening { unseen: Offset(start)..Offset(start), compacted_to: Offset::ZERO }
+        Opening { unseen: Offset(start)..Offset(start), goal_sum: 0 }
     }
 
     fn open(start: u64, replaces: bool) -> QueueCommand {
@@ -347,6 +353,18 @@ mod tests {
         };
         assert_eq!((0..20).filter(|number| fill(*number, 1)).count(), 13);
         assert!(fill(20, 2));
+    }
+
+    /// A tenant keeps what it has while the others grow. So a source may have more of it than a change could add.
+    #[test]
+    fn a_restore_may_fill_the_raft_group() {
+        let mut queues = Queues::default();
+        let mut restore = |number| {
+            let QueueCommand::Change { change, .. } = change(0, (0, 60_000), Some(LOCKED)) else { panic!() };
+            let key = QueueKey { queue: QueueId(number), ..KEY };
+            apply(&mut queues, 1, QueueCommand::Restore { key, change }) != QueueRefusal::Full.into()
+        };
+        assert_eq!((0..20).filter(|number| restore(*number)).count(), 17);
     }
 
     #[test]

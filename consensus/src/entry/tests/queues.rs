@@ -34,7 +34,7 @@ fn change(time: TimestampMs) -> QueueChange {
             removed_at: Some(time),
             accepted: 6,
             discarded: 7,
-            compacted_to: Offset(8),
+            goal_sum: 8,
             tenant: Owner(9),
             is_used: true,
             ..Progress::at(Offset(20), time)
@@ -65,7 +65,7 @@ pub(super) fn golden() -> Vec<Golden> {
     let (queue, time) = (QueueId(6), TimestampMs(1_000));
     let (key, change) = (QueueKey { log: log(), queue }, change(time));
     let restore = QueueCommand::Restore { key, change: Box::new(change.clone()) };
-    let opening = Opening { unseen: Offset(3)..Offset(20), compacted_to: Offset(8) };
+    let opening = Opening { unseen: Offset(3)..Offset(20), goal_sum: 8 };
     let open = QueueCommand::Open { queue, starts: vec![(log(), opening)], replaces: true, time };
     let group = |change| Command::Meta(MetaCommand::ChangeShareGroup { name: "mail".to_owned(), change });
     let changes = [("a".to_owned(), None), ("b".to_owned(), Some("c".to_owned()))].into();

@@ -115,8 +115,11 @@ fn dead_letters_get_a_part_of_the_reserve_and_of_the_space_that_they_free() {
     let (disks, _, _) = leader_of(1);
     let admitted = || (0..100).filter(|_| disks.admits_letters(1_000_000)).count();
     disks.set_full(Some(Full));
+    disks.set_free(3_000_000);
+    assert_eq!(admitted(), 0);
+    disks.set_free(4_000_000);
     assert_eq!(admitted(), 8);
-    disks.set_free(12_000_000);
+    disks.set_free(16_000_000);
     assert_eq!(admitted(), 3);
 }
 

@@ -254,7 +254,7 @@ impl Checkpointer {
         self.metrics.set_recovered(self.engine.recovery_counts());
         let open_files = self.engine.open_files().saturating_add(self.engine.writer_files());
         self.metrics.open_files.set(u64::try_from(open_files).unwrap_or(u64::MAX));
-        self.full_disks.set_free(space.free_bytes.min(raft_space.free_bytes));
+        self.full_disks.set_free(space.spare_bytes.min(raft_space.spare_bytes));
         let is_exhausted = space.is_exhausted || raft_space.is_exhausted;
         let fullness = if is_exhausted { Fullness::Exhausted } else { Fullness::Full };
         if self.full_disks.set_full(refused.then_some(fullness)) {

@@ -88,7 +88,8 @@ pub(crate) async fn dead_letters(
     Ok(DeadLetterPage { letters, next, complete })
 }
 
-/// Retries or discards `only` one dead letter of a group, or all in the channels that the visitor may see.
+/// Retries or discards `only` one dead letter of a group, or all in the channels that the visitor may see. A queue that
+/// fails stops no other one. The error is that of the first.
 pub(crate) async fn settle_dead_letters(
     visitor: &Visitor,
     group: &str,
@@ -107,16 +108,20 @@ pub(crate) async fn settle_dead_letters(
         return Ok(settled);
     }
     broker.check(Operation::Read, ResourceKind::ConsumerGroup, group)?;
-    for queue in
-        share_group(visitor, group).await?.queues.iter().filter(|queue| queue.dead_letters() != Some(0))
-    {
-        if let Err(problem) = settle_all(&broker, (group, queue.log), action, &mut settled).await {
-            let SettledLetters { done, gone } = settled;
-            let partly = Refusal::PartlySettled { done, gone, cause: problem.message.clone() };
-            return Err(if done + gone == 0 { problem } else { partly.into() });
-        }
+    let (mut queues, mut failure) = (share_group(visitor, group).await?.queues, None);
+    queues.retain(|queue| queue.dead_letters() != Some(0));
+    // Leaders that have not answered come last, because each may take seconds of the request's time.
+    queues.sort_by_key(|queue| queue.state.is_none());
+    for queue in &queues {
+        let result = settle_all(&broker, (group, queue.log), action, &mut settled).await;
+        failure = failure.or(result.err());
     }
-    Ok(settled)
+    let SettledLetters { done, gone } = settled;
+    match failure {
+        None => Ok(settled),
+        Some(problem) if done + gone == 0 => Err(problem),
+        Some(problem) => Err(Refusal::PartlySettled { done, gone, cause: problem.message }.into()),
+    }
 }
 
 /// Settles the dead letters of one queue in the order of their offsets. So it meets no record twice.

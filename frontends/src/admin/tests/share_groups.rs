@@ -58,11 +58,16 @@ impl ResponseBudget for Unlimited {
 
 /// Gives the group `mailer` two dead letters in each of the two partitions of `jobs`. Their output is [`HOSTILE`].
 async fn with_dead_letters(served: &Served) -> Vec<LogId> {
-    let (logs, queues) = (create(served, "jobs", 2).await, served.broker.queues());
     create(served, "failed", 1).await;
     let target = [("errors.deadletterqueue.topic.name".to_owned(), Some("failed".to_owned()))];
-    queues.configure("mailer", target.into(), false).await.unwrap();
-    queues.subscribe("mailer", "jobs", vec![(logs[0], Offset::ZERO)]).await.unwrap();
+    served.broker.queues().configure("mailer", target.into(), false).await.unwrap();
+    add_dead_letters(served, "jobs").await
+}
+
+/// The same for one more channel.
+async fn add_dead_letters(served: &Served, channel: &str) -> Vec<LogId> {
+    let (logs, queues) = (create(served, channel, 2).await, served.broker.queues());
+    queues.subscribe("mailer", channel, vec![(logs[0], Offset::ZERO)]).await.unwrap();
     for &log in &logs {
         served.broker.produce(log, batch_of(&["a", "b"])).await.unwrap();
         let request = TakeRequest {
@@ -165,4 +170,22 @@ async fn the_console_shows_the_output_of_dead_letters_as_text_and_discards_one_a
     let counts: Vec<_> =
         queues.iter().map(|queue| (queue.waiting, queue.discarded, queue.dead_letters)).collect();
     assert_eq!(counts, [(2, 0, 0), (1, 1, 0)]);
+}
+
+/// Regression: "retry all" stopped at the first queue that failed. So no repetition reached the dead letters behind it.
+#[tokio::test]
+async fn a_queue_that_fails_does_not_keep_the_dead_letters_of_others_from_their_retry() {
+    let node = TestNode::start().await;
+    let served = Served::local(&node);
+    let jobs = with_dead_letters(&served).await;
+    add_dead_letters(&served, "alerts").await;
+    let rules = [("describe", "channel:alerts"), ("read", "channel:jobs"), ("read", "group:mailer")];
+    served.set_user("alice", "secret", &rules).await;
+    let alice = served.client().logged_in("alice", "secret").await;
+
+    let partly = alice.json("POST", &format!("{LETTERS}/retry"), json!({ "record": null })).await;
+    assert_eq!(partly.refusal(), "504 E2265");
+    for queue in served.broker.queues().describe("mailer").await.unwrap().unwrap().queues {
+        assert_eq!(queue.waiting, if jobs.contains(&queue.log) { 2 } else { 0 }, "{queue:?}");
+    }
 }

@@ -58,7 +58,7 @@ impl Client for QueueAdmin {
                     (DEAD_LETTERS.to_owned(), Some(context.settings.segment_bytes * 4));
                 let channel = NewChannel { name, partitions: 2, replicas: None, segment_bytes };
                 let mut settings = vec![(Setting::MaxMessageBytes, LETTER_BATCH_BYTES.to_owned())];
-                // No client uses it while the run lingers. Only the dead letters of the queues keep it.
+                // No client uses it while the run lingers. Only the queues keep it.
                 settings.extend(
                     context.settings.lingers.then(|| (Setting::DeleteUnusedMs, UNUSED_MS_MIN.to_string())),
                 );

@@ -70,9 +70,9 @@ pub(super) async fn serve(
                 let is_guest = matches!(call.request, Request::GuestFetch { .. });
                 let (broker, call) = (Arc::clone(if is_guest { &guest } else { broker }), Arc::clone(&call));
                 let session = Arc::clone(&session);
-                Box::pin(async move {
-                    execute(&broker, &session, &call.request).await.unwrap_or_else(Response::Failed)
-                })
+                Box::pin(
+                    async move { execute(&broker, &session, &call).await.unwrap_or_else(Response::Failed) },
+                )
             };
             drop(to_respond.send((call, response)));
         }
@@ -128,9 +128,9 @@ async fn produce(
 async fn execute(
     broker: &Broker,
     (session, share_session): &(TransactionSession, ShareSession),
-    request: &Request,
+    call: &Call,
 ) -> Result<Response, BrokerError> {
-    match request {
+    match &call.request {
         Request::Metadata { name } => {
             let mut found = broker.metadata(Some(std::slice::from_ref(name)))?;
             broker.add_expected_leaders(&mut found);
@@ -168,7 +168,8 @@ async fn execute(
         }
         Request::Transaction(request) => return serve_transactions::execute(broker, session, request).await,
         Request::Queue(group, request) => {
-            return Box::pin(serve_queues::execute(broker, share_session, (group, request))).await;
+            return Box::pin(serve_queues::execute(broker, (share_session, call.client), (group, request)))
+                .await;
         }
         Request::Produce { .. } => unreachable!("the pipeline of the connection takes them"),
     }

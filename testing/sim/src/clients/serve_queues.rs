@@ -10,7 +10,7 @@ use tidelog_broker::{Broker, BrokerError, TakeLimits, WorkQueues, Worker};
 use tidelog_wire::ids::LogId;
 use tidelog_wire::protocol::TakeRequest;
 
-use super::protocol::{Delivery, Handed, QueueRequest, Response, ranges_of};
+use super::protocol::{ClientId, Delivery, Handed, QueueRequest, Response, ranges_of};
 use super::serve::Unlimited;
 
 /// Most dead letters of a list. An entry that retries them fits a node with little memory.
@@ -25,16 +25,21 @@ impl ShareSession {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn open(&self, queues: WorkQueues<'_>, group: &str) -> Result<Arc<Worker>, BrokerError> {
+    fn open(
+        &self,
+        queues: WorkQueues<'_>,
+        group: &str,
+        client: ClientId,
+    ) -> Result<Arc<Worker>, BrokerError> {
         let known = self.current().clone();
-        let worker = known.map_or_else(|| queues.session(group).map(Arc::new), Ok)?;
+        let worker = known.map_or_else(|| queues.session(group, &format!("{client:?}")).map(Arc::new), Ok)?;
         Ok(Arc::clone(self.current().insert(worker)))
     }
 }
 
 pub(super) async fn execute(
     broker: &Broker,
-    session: &ShareSession,
+    (session, client): (&ShareSession, ClientId),
     (group, request): (&str, &QueueRequest),
 ) -> Result<Response, BrokerError> {
     let queues = broker.queues();
@@ -49,7 +54,7 @@ pub(super) async fn execute(
         }
         QueueRequest::Take { request, logs: None } => return take_native(queues, request).await,
         QueueRequest::Take { request, logs: Some(logs) } => {
-            return take(queues, &*session.open(queues, group)?, request, logs).await;
+            return take(queues, &*session.open(queues, group, client)?, request, logs).await;
         }
         QueueRequest::Acknowledge { log, token, kinds, report } => {
             let native = token.map(|token| Arc::new(Worker::with_token(token)));

@@ -443,9 +443,14 @@ fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
         cluster.begin_settled().await;
         let broker = cluster.broker(2);
         let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
-        let is_coordinator =
-            |cluster: &Cluster| cluster.node(2).status(GroupId(2)).is_some_and(|home| home.serves);
-        cluster.wait("the preferred node leads the home of the transactions", is_coordinator).await;
+        // The leader serves before that, but a follower that has not heard of it yet may still begin an election.
+        let rests = |node: &NodeHandle| {
+            node.leader(GroupId(2)) == Some(NodeId(2))
+                && node.status(GroupId(2)).is_some_and(|home| home.hibernated)
+        };
+        cluster
+            .wait("the home of the transactions rests", |cluster| cluster.handles().iter().all(rests))
+            .await;
         commit_and_abort(&broker, cluster.broker(1)).await;
         cluster.leave_to_archive(log).await;
         // The cache gets the first large batch. Its commit is in a later segment.

@@ -2,13 +2,13 @@
 
 use std::fmt::Debug;
 
-use tidelog_broker::{Broker, Setting};
+use tidelog_broker::{Broker, Setting, TakeLimits, Worker};
 use tidelog_consensus::defects::{Defect, play};
 use tidelog_consensus::entry::LogCommand;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::protocol::{
-    self, AcknowledgeType, Acknowledgement, Acknowledgements, ChannelStart, DeadLetterAction, QueueRequest,
-    Request, TakeRequest,
+    self, AcknowledgeType, Acknowledgement, Acknowledgements, ChannelStart, DeadLetterAction, FindingKind,
+    NextStep, QueueRequest, Request, TakeRequest,
 };
 use tidelog_wire::records::{DELIVER_AT, Record, Records};
 
@@ -17,6 +17,8 @@ use super::*;
 
 const GROUP: &str = "workers";
 const LETTERS: &str = "letters";
+const TARGET: &str = "errors.deadletterqueue.topic.name";
+const UNUSED: (Setting, &str) = (Setting::DeleteUnusedMs, "300000");
 const FINISHED: (Setting, &str) = (Setting::RetentionFinished, "true");
 
 /// The only log of a channel, and its raft group.
@@ -72,7 +74,7 @@ impl Cluster {
 
     /// Subscribes the group to a channel. Its dead letters go to [`LETTERS`].
     async fn subscribe(&self, channel: &str) {
-        let set = vec![("errors.deadletterqueue.topic.name".to_owned(), LETTERS.to_owned())];
+        let set = vec![(TARGET.to_owned(), LETTERS.to_owned())];
         self.ask_queues(QueueRequest::Configure {
             group: GROUP.to_owned(),
             set,
@@ -81,7 +83,7 @@ impl Cluster {
         })
         .await;
         let (group, channel) = (GROUP.to_owned(), channel.to_owned());
-        self.ask_queues(QueueRequest::Subscribe { group, channel, starts: Vec::new() }).await;
+        self.ask_queues(QueueRequest::Subscribe { group, channel, starts: Vec::new(), tenant: None }).await;
     }
 
     /// Appends one job, and returns its record with offset 0.
@@ -136,6 +138,43 @@ impl Cluster {
         self.wait("the letter is written", |cluster| dead(cluster).is_some()).await;
         dead(self).unwrap().has_copy
     }
+
+    fn for_full_disks() -> Self {
+        let mut cluster = Self::for_queues();
+        (cluster.settings.reserve_bytes, cluster.settings.checkpoint_bytes) = (8 << 20, 50_000);
+        cluster
+    }
+
+    fn full_disks(&self) -> usize {
+        (0..NODES).filter(|node| self.node(0).is_disk_full(NodeId(*node))).count()
+    }
+
+    /// Fills the disks with accepted jobs behind a first one of `bytes`. Returns that one, which is still locked.
+    async fn fill_disks_behind_job(&self, bytes: usize) -> (Place, (u64, Record)) {
+        const LATER_JOBS: usize = 39;
+        let jobs @ (_, log) = self.channel_with("jobs", &[FINISHED]).await;
+        self.channel_with(LETTERS, &[]).await;
+        self.subscribe("jobs").await;
+        self.add_job(jobs, &vec![1; bytes], ("kind", "backlog")).await;
+        for _ in 0..LATER_JOBS {
+            self.add_job(jobs, &vec![1; 100_000], ("kind", "backlog")).await;
+        }
+        let first = self.take_job(jobs).await;
+        for _ in 0..LATER_JOBS {
+            self.acknowledge(log, &self.take_job(jobs).await, AcknowledgeType::Accept).await;
+        }
+        // The raft logs must have given back their space, so that only retention can free any.
+        self.throughout(Duration::from_secs(10), "the disks have space", |cluster| cluster.full_disks() == 0)
+            .await;
+        // A node refuses appends below an eighth of its reserve.
+        self.nodes.iter().for_each(|node| node.disk.set_free_bytes(900_000));
+        self.wait("all disks are full", |cluster| cluster.full_disks() == 3).await;
+        self.throughout(Duration::from_secs(5), "the first job holds the log", |cluster| {
+            cluster.full_disks() == 3
+        })
+        .await;
+        (jobs, first)
+    }
 }
 
 fn only_record(batch: &Bytes) -> Record {
@@ -143,42 +182,47 @@ fn only_record(batch: &Bytes) -> Record {
 }
 
 /// Regression: the letter of a rejected job waited for disk space, and `retention.finished` waited for that letter. All
-/// channels refused records until an operator acted.
+/// channels refused records until an operator acted. Later, that still happened above a quarter of the space beside the reserve.
 #[test]
 fn a_rejected_job_does_not_keep_the_disks_full() {
-    const JOBS: usize = 40;
-    let mut cluster = Cluster::for_queues();
-    (cluster.settings.reserve_bytes, cluster.settings.checkpoint_bytes) = (8 << 20, 50_000);
-    cluster.play(async |cluster| {
+    Cluster::for_full_disks().play(async |cluster| {
         cluster.begin().await;
-        let jobs @ (_, log) = cluster.channel_with("jobs", &[FINISHED]).await;
-        cluster.channel_with(LETTERS, &[]).await;
-        cluster.subscribe("jobs").await;
-        for _ in 0..JOBS {
-            cluster.add_job(jobs, &vec![1; 100_000], ("kind", "backlog")).await;
-        }
-        let first = cluster.take_job(jobs).await;
-        for _ in 1..JOBS {
-            cluster.acknowledge(log, &cluster.take_job(jobs).await, AcknowledgeType::Accept).await;
-        }
-        // The raft logs must have given back their space, so that only retention can free any.
-        let full =
-            |cluster: &Cluster| (0..NODES).filter(|node| cluster.node(0).is_disk_full(NodeId(*node))).count();
-        cluster
-            .throughout(Duration::from_secs(10), "the disks have space", |cluster| full(cluster) == 0)
-            .await;
-        // A node refuses appends below an eighth of its reserve.
-        cluster.nodes.iter().for_each(|node| node.disk.set_free_bytes(900_000));
-        cluster.wait("all disks are full", |cluster| full(cluster) == 3).await;
-        cluster
-            .throughout(Duration::from_secs(5), "the first job holds the log", |cluster| full(cluster) == 3)
-            .await;
+        let (jobs @ (_, log), first) = cluster.fill_disks_behind_job(300_000).await;
 
         cluster.acknowledge(log, &first, AcknowledgeType::Reject).await;
         assert!(cluster.wait_for_letter(jobs).await, "the letter has the whole job");
-        cluster.wait("retention frees the disks", |cluster| full(cluster) == 0).await;
+        cluster.wait("retention frees the disks", |cluster| cluster.full_disks() == 0).await;
         assert!(cluster.node(0).log_start(log) > Some(Offset(0)));
         cluster.retried(async || cluster.broker(0).call(Request::Produce { log }, batch(1)).await).await;
+    });
+}
+
+/// Regression: full disks refused the letter of a large job. No finding said that this job kept them full, and the next step was
+/// only to remove the cause.
+#[test]
+fn the_verdict_names_a_large_rejected_job_that_keeps_the_disks_full_and_its_step_frees_them() {
+    Cluster::for_full_disks().play(async |cluster| {
+        cluster.begin().await;
+        let ((_, log), first) = cluster.fill_disks_behind_job(2_500_000).await;
+        cluster.acknowledge(log, &first, AcknowledgeType::Reject).await;
+
+        let findings = cluster.retried(async || {
+            let health = cluster.broker(0).health().await.map_err(|error| error.to_string())?;
+            let of = |kind| health.findings.iter().find(|found| found.kind == kind).cloned();
+            of(FindingKind::DiskFilling)
+                .zip(of(FindingKind::QueueStuck))
+                .ok_or_else(|| format!("{:?}", health.findings))
+        });
+        let (disk, stuck) = findings.await;
+        assert!(disk.evidence.iter().any(|line| line.contains("share group `workers`")), "{disk:?}");
+        assert!(
+            matches!(&stuck.next, NextStep::Person { task } if task.contains("`tidelog group discard`")),
+            "{stuck:?}"
+        );
+
+        let (offsets, action) = (vec![Offset(0)], DeadLetterAction::Discard);
+        cluster.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
+        cluster.wait("retention frees the disks", |cluster| cluster.full_disks() == 0).await;
     });
 }
 
@@ -251,7 +295,6 @@ fn a_large_job_is_retried_from_its_letter_at_another_leader() {
 /// Regression: `delete.unused.ms` deleted a channel with a job that was not due yet.
 #[test]
 fn channels_with_a_delayed_job_or_a_dead_letter_are_not_unused() {
-    const UNUSED: (Setting, &str) = (Setting::DeleteUnusedMs, "300000");
     for defect in [None, Some(Defect::DeleteUnusedJobs)] {
         play(defect);
         Cluster::for_queues().play(async |cluster| {
@@ -269,6 +312,11 @@ fn channels_with_a_delayed_job_or_a_dead_letter_are_not_unused() {
             // It has a queue too, but no job.
             cluster.channel_with("idle", &[UNUSED]).await;
             cluster.subscribe("idle").await;
+            // From now on, only the letter keeps its channel.
+            let (group, reset) = (GROUP.to_owned(), vec![TARGET.to_owned()]);
+            cluster
+                .ask_queues(QueueRequest::Configure { group, set: Vec::new(), reset, only_new: false })
+                .await;
 
             let exists = |name: &str| cluster.node(0).catalogue().channel(name).is_some();
             cluster
@@ -282,4 +330,87 @@ fn channels_with_a_delayed_job_or_a_dead_letter_are_not_unused() {
         });
     }
     play(None);
+}
+
+/// Regression: Kafka's Java client merges the answers of all nodes into one poll. So a last attempt came with a bad job of
+/// another node, and a good job became a dead letter.
+#[test]
+fn a_last_attempt_is_alone_among_the_records_of_all_nodes() {
+    Cluster::for_queues().play(async |cluster| {
+        cluster.begin().await;
+        let places = [cluster.channel_with("one", &[]).await, cluster.channel_with("other", &[]).await];
+        let [(one, one_log), (other, other_log)] =
+            places.map(|(group, log)| (cluster.leading_broker(group).unwrap(), log));
+        assert_ne!(one.node(), other.node());
+        let (group, set) =
+            (GROUP.to_owned(), vec![("share.delivery.count.limit".to_owned(), "2".to_owned())]);
+        cluster.ask_queues(QueueRequest::Configure { group, set, reset: Vec::new(), only_new: false }).await;
+        for (name, place) in [("one", places[0]), ("other", places[1])] {
+            cluster.subscribe(name).await;
+            cluster.add_job(place, b"job", ("kind", "any")).await;
+        }
+        cluster.add_job(places[1], b"job", ("kind", "any")).await;
+        let [one, other] =
+            [(one, one_log), (other, other_log)].map(|(broker, log)| Session::open(broker, log));
+        assert_eq!((one.take().await, other.take().await), (Some(0), Some(0)));
+        one.acknowledge(0, AcknowledgeType::Release { delay_ms: None }).await;
+
+        assert_eq!(one.take().await, None, "the member holds a job of the other node");
+        // The job takes longer than a reservation lasts.
+        cluster.pause(Duration::from_secs(10)).await;
+        other.acknowledge(0, AcknowledgeType::Accept).await;
+        assert_eq!(other.take().await, None, "the last attempt would never find the member free");
+        assert_eq!(one.take().await, Some(0));
+        assert_eq!(other.take().await, None, "the member holds a last attempt");
+        one.acknowledge(0, AcknowledgeType::Accept).await;
+        assert_eq!(other.take().await, Some(1));
+    });
+}
+
+/// The session of one Kafka member at the leader of a log.
+struct Session {
+    broker: Arc<Broker>,
+    log: LogId,
+    worker: Worker,
+}
+
+impl Session {
+    fn open(broker: Arc<Broker>, log: LogId) -> Self {
+        let worker = broker.queues().session(GROUP, "member").unwrap();
+        Self { broker, log, worker }
+    }
+
+    /// The offset of the next record.
+    async fn take(&self) -> Option<u64> {
+        let (queues, wait) = (self.broker.queues(), Duration::from_secs(30));
+        let limits = TakeLimits { records_max: 1, bytes_max: 1 << 20, wait, asks_in_turn: false };
+        let taken =
+            queues.take((GROUP, &self.worker), (&[self.log], limits), queues.pending(), &mut Unlimited).await;
+        taken.unwrap().logs.pop().map(|(_, parcel)| parcel.unwrap().acquired[0].first.get())
+    }
+
+    async fn acknowledge(&self, offset: u64, kind: AcknowledgeType) {
+        let ranges = vec![Acknowledgement { first: Offset(offset), last: Offset(offset), kind }];
+        self.broker.queues().acknowledge((GROUP, &self.worker), (self.log, ranges), None).await.unwrap();
+    }
+}
+
+/// Regression: no job of a group had failed for some time, so `delete.unused.ms` deleted its dead-letter channel. The next failed
+/// job stayed dead.
+#[test]
+fn the_empty_dead_letter_channel_of_a_queue_is_not_unused() {
+    Cluster::for_queues().play(async |cluster| {
+        cluster.begin().await;
+        cluster.channel_with("jobs", &[]).await;
+        cluster.channel_with(LETTERS, &[UNUSED]).await;
+        cluster.subscribe("jobs").await;
+        cluster.channel_with("idle", &[UNUSED]).await;
+
+        let exists = |name: &str| cluster.node(0).catalogue().channel(name).is_some();
+        cluster.throughout(Duration::from_secs(295), "the limit is not reached", |_| exists("idle")).await;
+        cluster.wait("the idle channel is deleted", |_| !exists("idle")).await;
+        cluster
+            .throughout(Duration::from_secs(30), "the dead-letter channel stays", |_| exists(LETTERS))
+            .await;
+    });
 }

@@ -5,7 +5,7 @@
 //! 2. After the records, each group gets its settings, and subscribes at its first unfinished offsets. So a worker that
 //!    comes too early skips nothing. A group or a subscription that exists stays as it is.
 //! 3. Each queue gets its saved state, unless a worker or an operator has used it. So the command can be repeated. A used
-//!    queue that is ahead of its source is a failure, because it may have skipped records.
+//!    queue that is ahead of its source is a failure, because it may have skipped records. So is one that lacks dead letters.
 //! 4. Once all groups of a channel are back, it gets the `retention.finished` of its source.
 //!
 //! The checkpoints of the raft groups are of different moments. In doubt, a queue begins earlier:
@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use tidelog_client::{Client, ClientError, DEAD_LETTER_CHANNEL, QueueInfo, ShareGroupInfo};
 use tidelog_consensus::apply::{Catalogue, Positions, Queue};
+use tidelog_consensus::entry::Owner;
 use tidelog_consensus::entry::queues::QueueKey;
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition, QueueId};
@@ -79,6 +80,8 @@ struct Group {
     settings: BTreeMap<String, String>,
     /// By the names that the channels have here.
     channels: BTreeMap<String, Vec<Saved>>,
+    /// The tenants of these subscriptions.
+    tenants: BTreeMap<String, Owner>,
     /// Whether it has had subscriptions, and has none left.
     is_emptied: bool,
     /// The subscriptions that it had here before this command. `None` if it did not exist.
@@ -165,12 +168,13 @@ fn plan(saved: &BTreeMap<&QueueKey, &Queue>, letters: &Letters<'_>, scope: Scope
     let (catalogue, now) = (letters.source, times::now());
     let (all, mut groups) = (catalogue.share_groups(), BTreeMap::<String, Group>::new());
     for (name, group) in all.iter().filter(|_| scope.is_all) {
-        let is_absent = |name: &&String| catalogue.channel(name).is_none_or(|channel| !channel.is_live());
-        let channels =
-            group.channels.keys().filter(is_absent).map(|name| (name.clone(), Vec::new())).collect();
+        let is_absent = |name: &str| catalogue.channel(name).is_none_or(|channel| !channel.is_live());
+        let absent = || group.channels.iter().filter(|(name, _)| is_absent(name));
+        let channels = absent().map(|(name, _)| (name.clone(), Vec::new())).collect();
+        let tenants = absent().map(|(name, subscription)| (name.clone(), subscription.tenant)).collect();
         let (settings, is_emptied) =
             (group.settings.clone(), group.has_subscribed && group.channels.is_empty());
-        groups.insert(name.to_owned(), Group { settings, channels, is_emptied, existing: None });
+        groups.insert(name.to_owned(), Group { settings, channels, tenants, is_emptied, existing: None });
     }
     for (&log, copy) in letters.copies {
         // A log that is newer than the catalogue has no name there, but may have queues.
@@ -183,6 +187,8 @@ fn plan(saved: &BTreeMap<&QueueKey, &Queue>, letters: &Letters<'_>, scope: Scope
             let Some((name, source)) = all.owner(queue) else { continue };
             let new = || Group { settings: source.settings.clone(), ..Group::default() };
             let group = groups.entry(name.to_owned()).or_insert_with(new);
+            let subscription = source.channels.values().find(|found| found.queue == queue);
+            group.tenants.extend(subscription.map(|found| (copy.channel.clone(), found.tenant)));
             group.channels.entry(copy.channel.clone()).or_default().push(Saved {
                 log: copy.log,
                 fitted: Fitted::new(saved.get(&key(queue)).copied(), &copy.offsets, letters, now),
@@ -253,7 +259,8 @@ impl Group {
         }
         let mut used = BTreeMap::new();
         for (channel, queues) in &self.channels {
-            match Box::pin(copy_queues(client, (name, channel), queues)).await {
+            let tenant = self.tenants.get(channel).map(|tenant| tenant.0);
+            match Box::pin(copy_queues(client, (name, channel), tenant, queues)).await {
                 Ok(logs) => _ = used.insert(channel, logs),
                 Err(error) => outcome.fail((name, channel), &error.to_string()),
             }
@@ -271,7 +278,7 @@ impl Group {
             let (originals, copies): (Vec<_>, Vec<_>) = queues.iter().partition(|saved| saved.is_original);
             let (kept, replaced): (Vec<_>, Vec<_>) =
                 copies.into_iter().partition(|saved| used.contains(&saved.log));
-            outcome.check_used((name, channel), &kept, &found.queues);
+            Box::pin(outcome.check_used(client, (name, channel), &kept, &found.queues)).await;
             outcome.note_losses((name, channel), &replaced);
             if !originals.is_empty() && !self.existing.iter().flatten().any(|known| known == channel) {
                 outcome.notes.push(format!(
@@ -306,12 +313,13 @@ impl Group {
 async fn copy_queues(
     client: &Client,
     (group, channel): (&str, &str),
+    tenant: Option<u64>,
     queues: &[Saved],
 ) -> Result<BTreeSet<LogId>> {
     let mut starts: Vec<_> =
         queues.iter().take(STARTS_MAX).map(|saved| (saved.log, saved.fitted.start)).collect();
     starts.extend(starts.is_empty().then_some(NO_START));
-    repeated(|| client.subscribe(group, channel, &starts)).await?;
+    repeated(|| client.subscribe_for(group, channel, &starts, tenant)).await?;
     let restore = |place: usize| {
         let copy = queues.get(place).filter(|saved| !saved.is_original);
         let copy = copy.map(|saved| (saved.log, saved.fitted.queue.clone().into_change().to_bytes()));
@@ -326,29 +334,56 @@ async fn copy_queues(
     Ok(each(0..queues.len(), QUEUES_AT_ONCE, restore).await?.into_iter().flatten().collect())
 }
 
+/// Checks that a queue in use, which begins at `found`, delivers or lists each job that its source has not finished.
+async fn check_kept(
+    client: &Client,
+    (group, channel): (&str, &str),
+    saved: &Saved,
+    found: Offset,
+) -> Result<()> {
+    let (partition, expected) = (saved.log.partition.get(), saved.fitted.start);
+    if found > expected {
+        return Err(CliError::QueueAhead { partition, found, expected });
+    }
+    let (mut lacking, mut from) = (saved.fitted.given_up_below(found), Offset::ZERO);
+    while let Some(first) = lacking.range(from..).next().copied() {
+        let listed = client.dead_letters(group, (channel, saved.log), (first, u32::MAX), false).await?;
+        let Some(last) = listed.last() else { break };
+        from = last.offset.plus(1);
+        for dead in &listed {
+            lacking.remove(&dead.offset);
+        }
+    }
+    let count = lacking.len();
+    lacking.first().map_or(Ok(()), |&first| Err(CliError::QueueLacksLetters { partition, count, first }))
+}
+
 impl Outcome {
     fn fail(&mut self, (group, channel): (&str, &str), why: &str) {
         self.failures.push(format!("share group {group}, channel `{channel}`: {why}"));
         self.waits_in.insert(channel.to_owned());
     }
 
-    /// Reports the queues that the command has left alone. One that is ahead of its source may have skipped records.
-    fn check_used(&mut self, (group, channel): (&str, &str), kept: &[&Saved], here: &[QueueInfo]) {
+    /// Reports the queues that the command has left alone. It is a failure if one may lack jobs of its source.
+    async fn check_used(
+        &mut self,
+        client: &Client,
+        (group, channel): (&str, &str),
+        kept: &[&Saved],
+        here: &[QueueInfo],
+    ) {
         let mut partitions = Vec::new();
         for saved in kept {
-            let (partition, expected) = (saved.log.partition.get(), saved.fitted.start);
-            match here.iter().find(|queue| queue.log == saved.log).map(|queue| queue.start) {
-                Some(found) if found <= expected => partitions.push(partition.to_string()),
-                Some(found) => {
-                    self.fail(
-                        (group, channel),
-                        &CliError::QueueAhead { partition, found, expected }.to_string(),
-                    );
-                }
-                None => {
-                    let why = format!("the leader of partition {partition} has not confirmed its queue");
-                    self.fail((group, channel), &why);
-                }
+            let partition = saved.log.partition.get();
+            let Some(start) = here.iter().find(|queue| queue.log == saved.log).map(|queue| queue.start)
+            else {
+                let why = format!("the leader of partition {partition} has not confirmed its queue");
+                self.fail((group, channel), &why);
+                continue;
+            };
+            match check_kept(client, (group, channel), saved, start).await {
+                Ok(()) => partitions.push(partition.to_string()),
+                Err(error) => self.fail((group, channel), &error.to_string()),
             }
         }
         if !partitions.is_empty() {

@@ -102,6 +102,13 @@ impl Fitted {
         let removed = Some(first..copied.start).filter(|removed| !removed.is_empty());
         Self { start: queue.start().max(copied.start), queue, removed, unwritten, without_letter, gone }
     }
+
+    /// Its dead letters below `end`, and the records there that are retried from their letters.
+    pub(super) fn given_up_below(&self, end: Offset) -> BTreeSet<Offset> {
+        let retried = self.queue.records().range(..end).filter(|(_, record)| record.copy.is_some());
+        let dead = self.queue.dead_letters.range(..end).map(|(offset, _)| *offset);
+        dead.chain(retried.map(|(offset, _)| *offset)).collect()
+    }
 }
 
 #[cfg(test)]

@@ -4,13 +4,16 @@
 //! 2. Each record gets a process (`process`) and a task (`job`), which renews the lock and acknowledges the result. If the
 //!    loop is waiting for a slot, it accepts a job itself, in one request with its next take.
 //! 3. A *suspect* may have killed a worker, so [`Job::jobs_max`] limits the slots while it runs. If too many jobs run when it
-//!    arrives, the loop returns it, and keeps to its limit until it comes again. If the loop kept the lock, a crash of those
-//!    jobs would count against it.
+//!    arrives, the loop returns it, and keeps to its limit for a while (`awaited`). If the loop kept the lock, a crash of
+//!    those jobs would count against it.
 //! 4. A signal or an error ends the takes, and the running jobs get time to finish (`stop`).
+//!
+//! A slow reader of the output blocks the loop. So the loop prints only while each of its records has a task.
 //!
 //! The loop never cancels a take, because that could leave records locked. Two other processes help: `guard` kills the jobs
 //! if the worker cannot, and `init` is process 1 of a container.
 
+mod awaited;
 pub(crate) mod guard;
 pub(crate) mod init;
 mod job;
@@ -34,19 +37,18 @@ use tokio::time::{Instant, timeout};
 use crate::error::{CliError, Result};
 use crate::output::{Failure, Output, warn, with};
 use crate::values::{channel_name, positive_duration};
+use awaited::Awaited;
 use guard::Guard;
 use job::{Ended, Supervisor, Verdict};
 use process::Launcher;
 use stop::{Phase, Stop};
 
-/// Longest wait of one take. Then the loop looks at signals and finished jobs.
-const TAKE_WAIT: Duration = Duration::from_millis(250);
+/// Longest wait for records or for a slot. Then the loop looks at signals, finished jobs and its limits.
+const TURN_WAIT: Duration = Duration::from_millis(250);
 /// Pause after a failed take.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The same warning appears at most once in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
-/// Most takes for which the loop keeps to the limit of a returned suspect. Another worker may have taken it.
-const AWAITING_TAKES_MAX: u32 = 16;
 /// Longest wait for the end of the guard.
 const GUARD_WAIT: Duration = Duration::from_secs(1);
 
@@ -101,8 +103,9 @@ struct Shift<'a> {
     started: u64,
     /// The limits of the suspects that run.
     limits: Vec<u32>,
-    /// The limit of a returned suspect, and for how many more takes it holds.
-    awaited: Option<(u32, u32)>,
+    awaited: Option<Awaited>,
+    /// The jobs that have ended since the last report. `None` for a task that has panicked.
+    unreported: Vec<Option<Ended>>,
     warned: Option<(String, Instant)>,
     summary: Summary,
 }
@@ -130,6 +133,7 @@ pub(crate) async fn run(work: Work, client: &Client, output: &Output) -> Result<
         started: 0,
         limits: Vec::new(),
         awaited: None,
+        unreported: Vec::new(),
         warned: None,
         summary: Summary::default(),
     };
@@ -137,8 +141,9 @@ pub(crate) async fn run(work: Work, client: &Client, output: &Output) -> Result<
         if let Err(error) = shift.take_jobs().await {
             stop.fail(Phase::Finishing, error);
         }
+        shift.report_ended();
         while let Some(ended) = shift.running.join_next().await {
-            shift.note(ended.ok());
+            shift.report(ended.ok());
         }
         tokio::select! {
             () = supervisor.worker.close() => {}
@@ -174,6 +179,7 @@ impl Shift<'_> {
     async fn take_jobs(&mut self) -> Result<()> {
         loop {
             self.note_ended();
+            self.report_ended();
             if self.left() == 0 || self.supervisor.stop.has_begun() {
                 return Ok(());
             }
@@ -185,7 +191,7 @@ impl Shift<'_> {
                 continue;
             }
             let asked = Instant::now();
-            match self.supervisor.worker.take_within(free, TAKE_WAIT).await {
+            match self.supervisor.worker.take_within(free, TURN_WAIT).await {
                 Ok(jobs) if jobs.is_empty() => {
                     self.awaited = None;
                     if self.work.until_empty && self.running.is_empty() && self.is_empty().await? {
@@ -206,18 +212,20 @@ impl Shift<'_> {
 
     /// The number of jobs that may start now.
     fn free(&self) -> u32 {
-        let limits = self.limits.iter().copied().chain(self.awaited.map(|(limit, _)| limit));
-        let slots = limits.fold(self.work.jobs, u32::min);
+        let awaited = self.awaited.and_then(|awaited| awaited.limit(Instant::now()));
+        let slots = self.limits.iter().copied().chain(awaited).fold(self.work.jobs, u32::min);
         slots.saturating_sub(self.running.len().try_into().unwrap_or(u32::MAX)).min(self.left())
     }
 
-    /// Waits for the end of a job. Returns a job that has succeeded and leaves its accept to the loop.
+    /// Waits a moment for the end of a job. Returns a job that has succeeded and leaves its accept to the loop.
     async fn wait_for_slot(&mut self) -> Option<Job> {
         self.supervisor.offers_accept.store(true, Ordering::SeqCst);
         loop {
-            match self.running.join_next().await?.ok() {
-                Some(Ended { job, verdict: None, .. }) => return Some(job),
-                ended => self.note(ended),
+            if let Ok(joined) = timeout(TURN_WAIT, self.running.join_next()).await {
+                match joined?.ok() {
+                    Some(Ended { job, verdict: None, .. }) => return Some(job),
+                    ended => self.note(ended),
+                }
             }
             // Otherwise another job has used the offer, as the last step of its task.
             if self.supervisor.offers_accept.swap(false, Ordering::SeqCst) {
@@ -257,8 +265,8 @@ impl Shift<'_> {
             if self.supervisor.stop.has_begun() { 0 } else { slots.saturating_sub(self.running.len()) };
         let surplus = jobs.split_off(fitting.min(jobs.len()));
         self.awaited = match limit {
-            Some(limit) => (!surplus.is_empty()).then_some((limit, AWAITING_TAKES_MAX)),
-            None => self.awaited.and_then(|(limit, takes)| Some((limit, takes.checked_sub(1)?))),
+            Some(limit) => (!surplus.is_empty()).then(|| Awaited::begin(limit, self.awaited, Instant::now())),
+            None => self.awaited.and_then(Awaited::after_take),
         };
         for job in jobs {
             self.limits.extend(job.jobs_max);
@@ -336,9 +344,20 @@ impl Shift<'_> {
         }
     }
 
-    /// Counts and reports the end of a job. `None` if its task has panicked.
+    /// Notes the end of a job, and prints nothing. `None` if its task has panicked.
     fn note(&mut self, ended: Option<Ended>) {
         self.lift_limit(ended.as_ref().and_then(|ended| ended.job.jobs_max));
+        self.unreported.push(ended);
+    }
+
+    fn report_ended(&mut self) {
+        for ended in std::mem::take(&mut self.unreported) {
+            self.report(ended);
+        }
+    }
+
+    /// Counts and prints the end of a job. Blocks while the output is full.
+    fn report(&mut self, ended: Option<Ended>) {
         let Some(Ended { job, verdict: Some(verdict), reason }) = ended else {
             return self.summary.unconfirmed += 1;
         };

@@ -8,7 +8,8 @@ use tidelog_client::{
     AcknowledgeType, Client, ClientOptions, DEAD_LETTER_CHANNEL, DeadLetterAction, FailureReport, Job,
     Profile, QueueInfo, Settled, WorkerOptions,
 };
-use tidelog_wire::ids::Offset;
+use tidelog_consensus::archived::ArchivedState;
+use tidelog_wire::ids::{GroupId, Offset};
 
 use super::{incomplete, objects, records};
 use crate::cluster::Cluster;
@@ -227,6 +228,58 @@ async fn dead_letters_are_retried_from_restored_letters_and_a_restore_names_thos
     assert_eq!(Vec::from_iter(listed.into_iter().map(|dead| dead.report?.exit_code)), [Some(65); 2]);
     assert_eq!(retry(&client, "jobs").await.done, [Offset::ZERO]);
     assert_eq!(next_job(&client, "jobs", AcknowledgeType::Accept).await.record.value.unwrap(), "trimmed");
+}
+
+/// Regression: a queue that was in use at the right offset got no dead letters, and the restore called itself complete.
+#[tokio::test]
+async fn a_restore_fails_if_a_queue_in_use_lacks_the_dead_letters_of_its_source() {
+    let (old, _store, url) = backed_up_dead_letters().await;
+    drop(old);
+    let (new, night) = (Cluster::of(1), ["restore", "--from", &url, "--backup", "night"]);
+    let client = client_of(&new);
+    new.json(&night);
+    let behind_the_letters = [(client.log("jobs", 0).await.unwrap(), Offset(2))];
+
+    client.reset_queues("senders", &behind_the_letters).await.unwrap();
+    let repeated = new.json(&night);
+    assert!(has_line(&repeated, "queue_notes", &["senders keeps the queues"]), "{repeated}");
+
+    client.delete_share_group("senders", Some("jobs")).await.unwrap();
+    client.reset_queues("senders", &behind_the_letters).await.unwrap();
+    let lacking = incomplete(&new, &night[1..]);
+    assert!(has_line(&lacking, "missing", &["senders", "E3422", "2 dead letters"]), "{lacking}");
+
+    client.delete_share_group("senders", None).await.unwrap();
+    new.json(&night);
+    assert_eq!(queue(&client, "senders", "jobs").await.unwrap().dead_letters, 2);
+}
+
+/// Regression: an administrator restores, so each group became a tenant of its own. A principal with many groups then had as
+/// many shares.
+#[tokio::test]
+async fn a_restore_keeps_the_tenants_of_subscriptions() {
+    let (old, _store, url) = archived_cluster();
+    old.create("jobs", &[]);
+    old.send("jobs", &records(0..1));
+    let client = client_of(&old);
+    for (channel, tenant) in [("jobs", 7), ("not-created", 8)] {
+        client.subscribe_for("senders", channel, &[], Some(tenant)).await.unwrap();
+    }
+    old.json(&["backup", "--name", "night"]);
+    drop(old);
+    let (new, _new_store, new_url) = archived_cluster();
+    new.json(&["restore", "--from", &url, "--backup", "night"]);
+
+    // Only a checkpoint shows tenants.
+    let id: ArchiveId =
+        new.json(&["backup", "--name", "after"])["cluster"].as_str().unwrap().parse().unwrap();
+    let (archive, mut state) = (Archive::new(remote::open(&new_url).unwrap(), id), ArchivedState::default());
+    let stored = archive.checkpoints_of(&"after".parse().unwrap()).await.unwrap();
+    let meta = stored.iter().rfind(|checkpoint| checkpoint.group == GroupId::META).unwrap();
+    state.add(GroupId::META, &archive.checkpoint(meta).await.unwrap()).unwrap();
+    let catalogue = state.catalogue.unwrap();
+    let subscriptions = catalogue.share_groups().get("senders").unwrap().channels.values();
+    assert_eq!(Vec::from_iter(subscriptions.map(|found| found.tenant.0)), [7, 8]);
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! One message of each kind about work queues.
 
 use super::frames;
-use crate::ids::{Generation, GroupId, LogId, Offset, Partition, QueueId, TimestampMs};
+use crate::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, QueueId, TimestampMs};
 use crate::protocol::*;
 
 const LOG: LogId = LogId { generation: Generation(3), partition: Partition(1) };
@@ -29,7 +29,7 @@ pub(super) fn requests() -> Vec<Request> {
             reset: vec!["c".into()],
             only_new: true,
         },
-        QueueRequest::Subscribe { group: group(), channel: channel(), starts: starts() },
+        QueueRequest::Subscribe { group: group(), channel: channel(), starts: starts(), tenant: Some(9) },
         QueueRequest::Take(TakeRequest {
             group: group(),
             generation: Generation(3),
@@ -59,6 +59,13 @@ pub(super) fn requests() -> Vec<Request> {
         QueueRequest::Restore { group: group(), log: LOG },
         QueueRequest::WriteLetters { log: LOG, frees_space: true, exceeds_limit: false },
         QueueRequest::ReadLetters { log: LOG, offsets: vec![Offset(7)], with_records: true },
+        QueueRequest::Reserve(Reservation {
+            group: group(),
+            member: "m".to_owned(),
+            node: NodeId(2),
+            ticket: 9,
+            is_over: true,
+        }),
     ];
     let usage = [UsageRequest::Queues, UsageRequest::NodeQueues { with_ages: true }];
     all.map(Request::Queues).into_iter().chain(usage.map(Request::Usage)).collect()
@@ -111,6 +118,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         QueueAnswer::DeadLetters(vec![dead_letter()]),
         QueueAnswer::Restored(true),
         QueueAnswer::Letters(vec![None, Some(vec![1, 2])]),
+        QueueAnswer::Reserved(true),
     ];
     let errors = [ErrorCode::LockLost, ErrorCode::NotSubscribed]
         .map(|code| Err(ErrorReply { code, message: String::new(), retry: Retry::Never }));

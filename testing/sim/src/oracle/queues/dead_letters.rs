@@ -90,12 +90,13 @@ impl Ledger {
         let history = self.histories.entry(offset).or_default();
         let (survives, is_asked) = (history.survives_in(copy, entry), history.retries_asked > 0);
         history.was_settled = true;
+        history.unconfirmed_settlements += 1;
         let Some(after) = after else {
             let is_lost = entry.log.may_lack(offset) && !survives;
-            let is_discarded = history.is_discard_asked || is_lost && entry.group.letters == Letters::None;
-            self.counts.discarded.add(is_discarded, is_asked && is_lost);
+            let is_removed = is_lost && (is_asked || entry.group.letters == Letters::None);
+            self.counts.discarded.add(history.is_discard_asked, is_removed);
             entry.seen.add(Seen::LetterDiscarded, u64::from(history.is_discard_asked));
-            return entry.holds(NONE_LOST, is_discarded || is_asked && is_lost, offset, || {
+            return entry.holds(NONE_LOST, history.is_discard_asked || is_removed, offset, || {
                 format!("its dead letter is forgotten, with the copy {copy:?}")
             });
         };
@@ -137,11 +138,16 @@ impl Queues {
     /// A node confirms such a request.
     ///
     /// # Errors
-    /// No committed entry has its effect.
-    pub(crate) fn settled(&self, queue: (&str, LogId), settled: &Settled) -> Result<()> {
-        let is_committed =
-            |offset: &Offset| self.history(queue, *offset).is_some_and(|history| history.was_settled);
-        let are_committed = settled.done.iter().chain(&settled.gone).all(is_committed);
+    /// No committed entry has its effect, or another response has confirmed that entry.
+    pub(crate) fn settled(&mut self, queue: (&str, LogId), settled: &Settled) -> Result<()> {
+        let (mut ledger, mut are_committed) =
+            (self.ledgers.get_mut(&queue.1).and_then(|all| all.get_mut(queue.0)), true);
+        for offset in settled.done.iter().chain(&settled.gone) {
+            match ledger.as_mut().and_then(|ledger| ledger.histories.get_mut(offset)) {
+                Some(history) if history.unconfirmed_settlements > 0 => history.unconfirmed_settlements -= 1,
+                Some(_) | None => are_committed = false,
+            }
+        }
         holds("a confirmed retry is committed", are_committed, || format!("{queue:?}: {settled:?}"))
     }
 

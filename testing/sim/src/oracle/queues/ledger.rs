@@ -60,6 +60,8 @@ pub(super) struct RecordHistory {
     pub(super) is_discard_asked: bool,
     /// Whether its queue has ever forgotten or retried it.
     pub(super) was_settled: bool,
+    /// The entries that have done so, and that no response has confirmed. One entry settles a record for at most one request.
+    pub(super) unconfirmed_settlements: u32,
 }
 
 /// The circumstances of one entry.

@@ -5,7 +5,7 @@ use tidelog_consensus::entry::queues::{
 };
 use tidelog_wire::batch::{Batch, Codec};
 use tidelog_wire::ids::{LeaderEpoch, Partition};
-use tidelog_wire::protocol::{AcknowledgeType, Acquired, DeadLetterAction};
+use tidelog_wire::protocol::{AcknowledgeType, Acquired, DeadLetterAction, Settled};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT};
 
 use super::*;
@@ -207,6 +207,31 @@ fn only_an_operator_retries_a_record_and_never_an_accepted_one() {
     }
 }
 
+/// Regression: after the first retry of a record, the checker believed each later confirmation.
+#[test]
+fn each_confirmed_retry_needs_an_entry_of_its_own() {
+    let (mut scene, settled) = (Scene::given_up(), Settled { done: vec![Offset(0)], gone: Vec::new() });
+    scene.queues.asked((GROUP, LOG), &[Offset(0)], DeadLetterAction::Retry);
+    assert!(scene.queues.settled((GROUP, LOG), &settled).is_err());
+    assert_eq!(scene.retry(), None);
+    assert_eq!(scene.queues.settled((GROUP, LOG), &settled), Ok(()));
+    assert!(scene.queues.settled((GROUP, LOG), &settled).is_err());
+}
+
+/// Regression: the checker demanded that such a job counts as discarded, which no event and no finding reports.
+#[test]
+fn a_dead_letter_that_ends_with_its_record_counts_as_removed() {
+    for (counts, expected) in [([1, 0], Some(NONE_LOST)), ([0, 1], None)] {
+        let mut scene = Scene::given_up();
+        scene.queues.trimmed(LOG, Offset(1), false);
+        let forget = |change: &mut QueueChange| {
+            (change.progress.given_up, change.dead_letters) = (1, [(Offset(0), None)].into());
+            [change.progress.discarded, change.progress.removed] = counts;
+        };
+        assert_eq!(scene.change_with(200, 1, None, forget), expected, "{counts:?}");
+    }
+}
+
 #[test]
 fn a_job_that_the_log_has_lost_counts_as_removed_and_as_nothing_else() {
     let wrong =
@@ -225,7 +250,7 @@ fn a_job_that_the_log_has_lost_counts_as_removed_and_as_nothing_else() {
 fn a_queue_must_count_the_unseen_records_that_the_retention_of_finished_ones_removes() {
     let mut scene = Scene::new(false, None);
     scene.queues.groups.values_mut().for_each(|group| group.starts_at_end = true);
-    let starts = vec![(LOG, Opening { unseen: Offset(0)..Offset(3), compacted_to: Offset(0) })];
+    let starts = vec![(LOG, Opening { unseen: Offset(0)..Offset(3), goal_sum: 0 })];
     let open = QueueCommand::Open { queue: KEY.queue, starts, replaces: false, time: TimestampMs(0) };
     assert_eq!(scene.apply(0, &open), None);
     scene.queues.trimmed(LOG, Offset(3), true);

@@ -208,6 +208,9 @@ impl Supervisor {
             }
             Cause::Exit(Ok(status)) => (RELEASE, status.to_string()),
             Cause::Exit(Err(error)) => (RELEASE, format!("its exit code is unknown: {error}")),
+            Cause::Timeout if self.stop.has_begun() => {
+                returned(format!("killed after {} s, during the stop", self.timeout.as_secs()))
+            }
             Cause::Timeout => (RELEASE, format!("killed after {} s", self.timeout.as_secs())),
             Cause::Stop => returned("killed by the stop".to_owned()),
             Cause::Unrenewed => returned("killed, because its lock was not renewed in time".to_owned()),
@@ -241,7 +244,11 @@ impl Supervisor {
                 Err(ClientError::LockLost { .. }) if is_repeated && kind == RELEASE => break (verdict, None),
                 Err(error) if !is_unanswered(&error) => break (Verdict::Lost, Some(error)),
                 Err(error) if self.stop.has_begun() => break (Verdict::Unconfirmed, Some(error)),
-                Err(error) if !is_repeated => warn(&format!("{error}; the worker keeps trying")),
+                Err(error) if !is_repeated => {
+                    // A full standard error must hold up neither this record, nor the thread that renews other locks.
+                    let text = format!("{error}; the worker keeps trying");
+                    spawn_blocking(move || warn(&text));
+                }
                 Err(_) => {}
             }
             is_repeated = true;

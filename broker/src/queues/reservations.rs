@@ -1,0 +1,206 @@
+//! Keeps a last attempt alone at a Kafka client that has sessions on several nodes. Java merges their answers into one poll.
+//!
+//! 1. A node with such a record *reserves* the member: it draws a ticket, and tells all nodes. They then give it no records.
+//! 2. Each node answers whether the member is *clear* there: it holds no lock, and none is being made.
+//! 3. The node delivers once all are clear, unless it knows of a lower ticket. Until then it asks again.
+//! 4. The reservation ends when the member acknowledges the record, or when another worker has taken it.
+//!
+//! Of two nodes that deliver at once, one would have missed the other's ticket. But a node either notes a ticket before it
+//! begins to lock, or answers that it is not clear. The tickets are those of Lamport's bakery algorithm.
+//!
+//! All of this is in memory, and lapses after [`LEASE`]. A silent node counts as clear. So a fault stops no worker.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tidelog_consensus::apply::Queues;
+use tidelog_consensus::entry::queues::{Holder, QueueKey, RecordState};
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::protocol::{Answer, QueueAnswer, QueueRequest, Request, Reservation};
+
+use crate::{Broker, BrokerError};
+
+/// How long a reservation of another node holds. A fetch that it holds off must end well before.
+const LEASE: Duration = Duration::from_secs(2);
+/// The longest wait for the other nodes.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// What this node knows about one member of a share group.
+#[derive(Debug)]
+pub(super) struct Member {
+    group: String,
+    id: String,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The queues in which its sessions may hold locks.
+    asked: BTreeMap<Holder, BTreeMap<QueueKey, GroupId>>,
+    /// The number of [`Turn`]s.
+    turns: usize,
+    highest_ticket: u64,
+    own: Own,
+    others: BTreeMap<NodeId, Lease>,
+}
+
+/// The reservation of this node, with its ticket.
+#[derive(Clone, Copy, Debug, Default)]
+enum Own {
+    #[default]
+    None,
+    Waiting(u64),
+    Used(u64),
+}
+
+/// The reservation of another node.
+#[derive(Clone, Copy, Debug)]
+struct Lease {
+    ticket: u64,
+    /// `None` if the member was busy here. The time then begins with its next fetch, however long its jobs take.
+    until: Option<Duration>,
+}
+
+/// While this exists, the node may lock records for the member.
+#[derive(Debug)]
+pub(super) struct Turn<'a>(&'a Member);
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.0.state().turns -= 1;
+    }
+}
+
+impl State {
+    /// The lowest ticket of another node.
+    fn first_other(&mut self, now: Duration) -> Option<(u64, NodeId)> {
+        self.others.retain(|_, lease| now < *lease.until.get_or_insert(now + LEASE));
+        self.others.iter().map(|(node, lease)| (lease.ticket, *node)).min()
+    }
+}
+
+impl Member {
+    pub(super) fn new(group: &str, id: &str) -> Self {
+        Self { group: group.to_owned(), id: id.to_owned(), state: Mutex::default() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that a session may get locks in a queue.
+    pub(super) fn note(&self, holder: Holder, key: QueueKey, group: GroupId) {
+        self.state().asked.entry(holder).or_default().insert(key, group);
+    }
+
+    /// Forgets a session. Returns the queues in which it may hold locks.
+    pub(super) fn forget(&self, holder: Holder) -> BTreeMap<QueueKey, GroupId> {
+        self.state().asked.remove(&holder).unwrap_or_default()
+    }
+
+    /// Whether another node has reserved the member. Only for one without a session here.
+    pub(super) fn is_reserved(&self, now: Duration) -> bool {
+        self.state().first_other(now).is_some()
+    }
+
+    /// A turn for records that need not be alone. `None` while another node has reserved the member.
+    pub(super) fn share(&self, broker: &Broker) -> Option<Turn<'_>> {
+        let own = std::mem::take(&mut self.state().own);
+        if let Own::Waiting(ticket) | Own::Used(ticket) = own {
+            self.release(broker, ticket);
+        }
+        let mut state = self.state();
+        state.first_other(broker.shared.effects.now()).is_none().then(|| {
+            state.turns += 1;
+            Turn(self)
+        })
+    }
+
+    /// Reserves the member. Returns a turn if it is clear on all other nodes, and `is_clear_here`.
+    pub(super) async fn reserve(&self, broker: &Broker, is_clear_here: bool) -> Option<Turn<'_>> {
+        let (here, ticket) = (broker.node(), self.draw_ticket());
+        let answers = broker.own().call_all(self.request(here, ticket, false), ANSWER_MAX).await;
+        let is_busy = |(_, answer): &(_, Answer)| *answer == Answer::Queues(QueueAnswer::Reserved(false));
+        let mut state = self.state();
+        let is_first =
+            state.first_other(broker.shared.effects.now()).is_none_or(|other| (ticket, here) < other);
+        (is_clear_here && is_first && !answers.iter().any(is_busy)).then(|| {
+            (state.turns, state.own) = (state.turns + 1, Own::Used(ticket));
+            Turn(self)
+        })
+    }
+
+    /// Ends the reservation under which the member has got a record.
+    pub(super) fn has_acknowledged(&self, broker: &Broker) {
+        let mut state = self.state();
+        if let Own::Used(ticket) = state.own {
+            state.own = Own::None;
+            drop(state);
+            self.release(broker, ticket);
+        }
+    }
+
+    /// A ticket serves for one delivery, so the nodes take turns.
+    fn draw_ticket(&self) -> u64 {
+        let mut state = self.state();
+        if let Own::Waiting(ticket) = state.own {
+            return ticket;
+        }
+        state.highest_ticket = state.highest_ticket.saturating_add(1);
+        state.own = Own::Waiting(state.highest_ticket);
+        state.highest_ticket
+    }
+
+    fn release(&self, broker: &Broker, ticket: u64) {
+        let (own, request) = (broker.own(), self.request(broker.node(), ticket, true));
+        let telling = async move { drop(own.call_all(request, ANSWER_MAX).await) };
+        broker.shared.effects.executor.spawn(Box::pin(telling));
+    }
+
+    fn request(&self, node: NodeId, ticket: u64, is_over: bool) -> Request {
+        let (group, member) = (self.group.clone(), self.id.clone());
+        Request::Queues(QueueRequest::Reserve(Reservation { group, member, node, ticket, is_over }))
+    }
+}
+
+impl Broker {
+    /// Answers [`QueueRequest::Reserve`]. Returns whether the member is clear on this node.
+    pub(super) fn note_reservation(&self, reservation: &Reservation) -> Result<bool, BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        let &Reservation { ref group, member: ref id, node, ticket, is_over } = reservation;
+        if node == self.node() {
+            return Ok(true);
+        }
+        let (handle, member): (_, Arc<Member>) = (self.attached()?, self.shared.queues.member(group, id));
+        let mut state = member.state();
+        let known = state.others.get(&node).map(|lease| lease.ticket);
+        if is_over {
+            state.others.retain(|other, lease| (*other, lease.ticket) != (node, ticket));
+            drop(state);
+            self.shared.queues.wake(group);
+            return Ok(true);
+        }
+        let has_locks = |holder: Holder, key: &QueueKey, queues: &Queues| {
+            let mut records = queues.all().get(key).into_iter().flat_map(|queue| queue.records().values());
+            records.any(|record| record.state == RecordState::Locked(holder))
+        };
+        let holds = |(holder, asked): (&Holder, &BTreeMap<QueueKey, GroupId>)| {
+            asked.iter().any(|(key, stored_by)| {
+                let stored = handle.readers().queues(*stored_by);
+                stored.is_some_and(|stored| stored.read(|queues| has_locks(*holder, key, queues)))
+            })
+        };
+        let is_clear = state.turns == 0 && !state.asked.iter().any(holds);
+        let until = is_clear.then(|| self.shared.effects.now() + LEASE);
+        state.others.insert(node, Lease { ticket, until });
+        state.highest_ticket = state.highest_ticket.max(ticket);
+        drop(state);
+        if known != Some(ticket) {
+            // A fetch that waits here must learn that it has to end.
+            self.shared.queues.wake(group);
+        }
+        Ok(is_clear)
+    }
+}
