@@ -18,6 +18,8 @@ use tidelog_wire::kafka::{
 use tidelog_wire::protocol::{self, Answer, ConsumerRequest, FetchRequest};
 use tidelog_wire::records::TransactionEnd;
 
+use tidelog_sim::settings::NetworkSettings;
+
 use super::*;
 
 pub(crate) struct Unlimited;
@@ -439,11 +441,14 @@ async fn commit_and_abort(coordinator: &Broker, leader: Arc<Broker>) {
 /// old transactions held the memory of all consumers while the store was silent.
 #[test]
 fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
-    Cluster::with_archive().play(async |cluster| {
+    let mut cluster = Cluster::with_archive();
+    // A late message wakes a follower of the home, which then knows no leader for a moment. This producer does not retry.
+    cluster.links =
+        Links::new(Chance::new(2), NetworkSettings { late_one_in: u64::MAX, ..cluster.settings.network });
+    cluster.play(async |cluster| {
         cluster.begin_settled().await;
         let broker = cluster.broker(2);
         let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
-        // The leader serves before that, but a follower that has not heard of it yet may still begin an election.
         let rests = |node: &NodeHandle| {
             node.leader(GroupId(2)) == Some(NodeId(2))
                 && node.status(GroupId(2)).is_some_and(|home| home.hibernated)

@@ -231,7 +231,8 @@ fn the_verdict_names_a_large_rejected_job_that_keeps_the_disks_full_and_its_step
 #[test]
 fn a_worker_on_disks_without_a_free_byte_goes_on_and_leaves_space_for_a_trim() {
     let mut cluster = Cluster::for_queues();
-    cluster.settings.reserve_bytes = 256 << 10;
+    // A checkpoint would release the reserve, too.
+    (cluster.settings.reserve_bytes, cluster.settings.checkpoint_bytes) = (256 << 10, 1 << 30);
     cluster.play(async |cluster| {
         cluster.begin().await;
         let jobs @ (group, log) = cluster.channel_with("jobs", &[]).await;
@@ -244,7 +245,15 @@ fn a_worker_on_disks_without_a_free_byte_goes_on_and_leaves_space_for_a_trim() {
         let records = Acknowledgements { log, holder, ranges };
         let renew = QueueRequest::Acknowledge { group: GROUP.to_owned(), records, report: None };
 
+        cluster.pause(Duration::from_secs(10)).await;
+
         cluster.nodes.iter().for_each(|node| node.disk.set_free_bytes(0));
+        let begun = cluster.now();
+        cluster.broker(0).call(Request::Queues(renew.clone()), Bytes::new()).await.unwrap();
+        assert!(
+            cluster.now() - begun < Duration::from_millis(100),
+            "the raft log has waited, in virtual time"
+        );
         let mut renewals = 0;
         let refusal = loop {
             match cluster.broker(0).call(Request::Queues(renew.clone()), Bytes::new()).await {
@@ -336,7 +345,9 @@ fn channels_with_a_delayed_job_or_a_dead_letter_are_not_unused() {
 /// another node, and a good job became a dead letter.
 #[test]
 fn a_last_attempt_is_alone_among_the_records_of_all_nodes() {
-    Cluster::for_queues().play(async |cluster| {
+    let mut cluster = Cluster::for_queues();
+    cluster.settings.data_groups = 2;
+    cluster.play(async |cluster| {
         cluster.begin().await;
         let places = [cluster.channel_with("one", &[]).await, cluster.channel_with("other", &[]).await];
         let [(one, one_log), (other, other_log)] =
