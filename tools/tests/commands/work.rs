@@ -340,12 +340,14 @@ fn a_worker_that_closes_returns_the_record_of_a_take_that_it_has_given_up() {
         let worker = client.worker("jobs", WorkerOptions::new("jobs")).await.unwrap();
         worker.accept(&worker.take(1).await.unwrap()).await.unwrap();
 
-        cluster.signal(0, Signal::STOP);
-        tokio::time::timeout(Duration::from_millis(500), worker.take(1)).await.unwrap_err();
-        cluster.signal(0, Signal::CONT);
+        tokio::select! {
+            biased;
+            _ = worker.take(1) => panic!("a take needs an answer"),
+            () = std::future::ready(()) => {}
+        }
         worker.close().await;
     });
-    assert_eq!(worked(&cluster, &[], "cat"), "b");
+    assert_eq!(worked(&cluster, &[], "cat; echo \" $TIDELOG_DELIVERY_COUNT\""), "b 2\n");
 }
 
 #[test]

@@ -18,8 +18,6 @@ use tidelog_wire::kafka::{
 use tidelog_wire::protocol::{self, Answer, ConsumerRequest, FetchRequest};
 use tidelog_wire::records::TransactionEnd;
 
-use tidelog_sim::settings::NetworkSettings;
-
 use super::*;
 
 pub(crate) struct Unlimited;
@@ -441,11 +439,7 @@ async fn commit_and_abort(coordinator: &Broker, leader: Arc<Broker>) {
 /// old transactions held the memory of all consumers while the store was silent.
 #[test]
 fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
-    let mut cluster = Cluster::with_archive();
-    // A late message wakes a follower of the home, which then knows no leader for a moment. This producer does not retry.
-    cluster.links =
-        Links::new(Chance::new(2), NetworkSettings { late_one_in: u64::MAX, ..cluster.settings.network });
-    cluster.play(async |cluster| {
+    Cluster::with_archive().without_late_messages().play(async |cluster| {
         cluster.begin_settled().await;
         let broker = cluster.broker(2);
         let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();

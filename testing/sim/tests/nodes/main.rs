@@ -90,6 +90,12 @@ impl Cluster {
         Self { settings, processes, links, nodes, started: Handles::default(), store: None, test }
     }
 
+    /// A late message wakes a follower, which then forgets its leader or replaces it. That is too much for clients that never retry.
+    fn without_late_messages(mut self) -> Self {
+        self.settings.network.late_one_in = u64::MAX;
+        Self { links: Links::new(Chance::new(2), self.settings.network), ..self }
+    }
+
     fn now(&self) -> Duration {
         Clock::now(&self.test)
     }
