@@ -3,7 +3,8 @@
 //! 1. A node with such a record *reserves* the member: it draws a ticket, and tells all nodes. They then give it no records.
 //! 2. Each node answers whether the member is *clear* there: it holds no lock, and none is being made.
 //! 3. The node delivers once all are clear, unless it knows of a lower ticket. Until then it asks again.
-//! 4. The reservation ends when the member acknowledges the record, or when another worker has taken it.
+//! 4. The node renews the reservation while the member holds the record. It ends with the acknowledgement or the lock, when
+//!    another worker has taken the record, or when the queue fails.
 //!
 //! Of two nodes that deliver at once, one would have missed the other's ticket. But a node either notes a ticket before it
 //! begins to lock, or answers that it is not clear. The tickets are those of Lamport's bakery algorithm.
@@ -11,21 +12,25 @@
 //! All of this is in memory, and lapses after [`LEASE`]. A silent node counts as clear. So a fault stops no worker.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidelog_consensus::apply::Queues;
 use tidelog_consensus::entry::queues::{Holder, QueueKey, RecordState};
+use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::ids::{GroupId, LogId, NodeId};
 use tidelog_wire::protocol::{Answer, QueueAnswer, QueueRequest, Request, Reservation};
+use tokio::sync::watch;
 
 use crate::{Broker, BrokerError};
 
-/// How long a reservation of another node holds. A fetch that it holds off must end well before.
+/// How long a reservation of another node holds. The timers of queues renew it well before.
 const LEASE: Duration = Duration::from_secs(2);
 /// The longest wait for the other nodes.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// A queue that has failed under a reservation gets no new one for this time, so the member gets records of the others.
+const FAILURE_PAUSE: Duration = Duration::from_secs(2);
 
 /// What this node knows about one member of a share group.
 #[derive(Debug)]
@@ -33,6 +38,8 @@ pub(super) struct Member {
     group: String,
     id: String,
     state: Mutex<State>,
+    /// Wakes its fetches when a reservation of another node begins or ends.
+    pub(super) changed: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +51,8 @@ struct State {
     highest_ticket: u64,
     own: Own,
     others: BTreeMap<NodeId, Lease>,
+    /// When the [`FAILURE_PAUSE`] of a log ends.
+    paused: BTreeMap<LogId, Duration>,
 }
 
 /// The reservation of this node, with its ticket.
@@ -79,11 +88,33 @@ impl State {
         self.others.retain(|_, lease| now < *lease.until.get_or_insert(now + LEASE));
         self.others.iter().map(|(node, lease)| (lease.ticket, *node)).min()
     }
+
+    /// Whether the member holds no lock here, and gets none. It cannot end the locks of a log that this node no longer leads.
+    fn is_clear(&self, handle: &NodeHandle) -> bool {
+        let has_locks = |holder: Holder, key: &QueueKey, queues: &Queues| {
+            let mut records = queues.all().get(key).into_iter().flat_map(|queue| queue.records().values());
+            records.any(|record| record.state == RecordState::Locked(holder))
+        };
+        let holds = |(holder, asked): (&Holder, &BTreeMap<QueueKey, GroupId>)| {
+            let mut led =
+                asked.iter().filter(|(_, group)| handle.leader(**group) == Some(handle.identity().node));
+            led.any(|(key, group)| {
+                let stored = handle.readers().queues(*group);
+                stored.is_some_and(|stored| stored.read(|queues| has_locks(*holder, key, queues)))
+            })
+        };
+        self.turns == 0 && !self.asked.iter().any(holds)
+    }
 }
 
 impl Member {
     pub(super) fn new(group: &str, id: &str) -> Self {
-        Self { group: group.to_owned(), id: id.to_owned(), state: Mutex::default() }
+        Self {
+            group: group.to_owned(),
+            id: id.to_owned(),
+            state: Mutex::default(),
+            changed: watch::Sender::new(()),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -109,7 +140,7 @@ impl Member {
     pub(super) fn share(&self, broker: &Broker) -> Option<Turn<'_>> {
         let own = std::mem::take(&mut self.state().own);
         if let Own::Waiting(ticket) | Own::Used(ticket) = own {
-            self.release(broker, ticket);
+            self.announce(broker, ticket, true);
         }
         let mut state = self.state();
         state.first_other(broker.shared.effects.now()).is_none().then(|| {
@@ -121,12 +152,11 @@ impl Member {
     /// Reserves the member. Returns a turn if it is clear on all other nodes, and `is_clear_here`.
     pub(super) async fn reserve(&self, broker: &Broker, is_clear_here: bool) -> Option<Turn<'_>> {
         let (here, ticket) = (broker.node(), self.draw_ticket());
-        let answers = broker.own().call_all(self.request(here, ticket, false), ANSWER_MAX).await;
-        let is_busy = |(_, answer): &(_, Answer)| *answer == Answer::Queues(QueueAnswer::Reserved(false));
+        let is_clear_elsewhere = tell(&broker.own(), self.request(here, ticket, false)).await;
         let mut state = self.state();
         let is_first =
             state.first_other(broker.shared.effects.now()).is_none_or(|other| (ticket, here) < other);
-        (is_clear_here && is_first && !answers.iter().any(is_busy)).then(|| {
+        (is_clear_here && is_clear_elsewhere && is_first).then(|| {
             (state.turns, state.own) = (state.turns + 1, Own::Used(ticket));
             Turn(self)
         })
@@ -138,8 +168,31 @@ impl Member {
         if let Own::Used(ticket) = state.own {
             state.own = Own::None;
             drop(state);
-            self.release(broker, ticket);
+            self.announce(broker, ticket, true);
         }
+    }
+
+    /// Renews the reservation under which the member has got a record, or ends it if its lock is gone.
+    pub(super) fn renew(&self, broker: &Broker, handle: &NodeHandle) {
+        let mut state = self.state();
+        let Own::Used(ticket) = state.own else { return };
+        let is_over = state.is_clear(handle);
+        if is_over {
+            state.own = Own::None;
+        }
+        drop(state);
+        self.announce(broker, ticket, is_over);
+    }
+
+    /// Notes that a log has failed under a reservation.
+    pub(super) fn pause(&self, log: LogId, now: Duration) {
+        let mut state = self.state();
+        state.paused.retain(|_, until| now < *until);
+        state.paused.insert(log, now + FAILURE_PAUSE);
+    }
+
+    pub(super) fn is_paused(&self, log: LogId, now: Duration) -> bool {
+        self.state().paused.get(&log).is_some_and(|until| now < *until)
     }
 
     /// A ticket serves for one delivery, so the nodes take turns.
@@ -153,16 +206,27 @@ impl Member {
         state.highest_ticket
     }
 
-    fn release(&self, broker: &Broker, ticket: u64) {
-        let (own, request) = (broker.own(), self.request(broker.node(), ticket, true));
-        let telling = async move { drop(own.call_all(request, ANSWER_MAX).await) };
-        broker.shared.effects.executor.spawn(Box::pin(telling));
+    /// Tells the other nodes, and waits for no answer.
+    fn announce(&self, broker: &Broker, ticket: u64, is_over: bool) {
+        let (own, request) = (broker.own(), self.request(broker.node(), ticket, is_over));
+        broker.shared.effects.executor.spawn(Box::pin(async move { _ = tell(&own, request).await }));
     }
 
     fn request(&self, node: NodeId, ticket: u64, is_over: bool) -> Request {
         let (group, member) = (self.group.clone(), self.id.clone());
         Request::Queues(QueueRequest::Reserve(Reservation { group, member, node, ticket, is_over }))
     }
+}
+
+/// Sends a reservation to all nodes. Returns whether it was sent, and none has answered that the member is busy.
+async fn tell(own: &Broker, request: Request) -> bool {
+    let effects = &own.shared.effects;
+    let Some(_turn) = effects.by(effects.after(ANSWER_MAX), own.shared.queues.reservations.acquire()).await
+    else {
+        return false;
+    };
+    let answers = own.send_all(own.connected(), &request, effects.after(ANSWER_MAX)).await;
+    !answers.iter().any(|(_, answer)| *answer == Answer::Queues(QueueAnswer::Reserved(false)))
 }
 
 impl Broker {
@@ -173,33 +237,20 @@ impl Broker {
         if node == self.node() {
             return Ok(true);
         }
-        let (handle, member): (_, Arc<Member>) = (self.attached()?, self.shared.queues.member(group, id));
+        let (handle, member) = (self.attached()?, self.shared.queues.member(group, id));
         let mut state = member.state();
-        let known = state.others.get(&node).map(|lease| lease.ticket);
-        if is_over {
-            state.others.retain(|other, lease| (*other, lease.ticket) != (node, ticket));
-            drop(state);
-            self.shared.queues.wake(group);
-            return Ok(true);
+        let (is_known, is_clear) =
+            (state.others.get(&node).is_some_and(|lease| lease.ticket == ticket), state.is_clear(handle));
+        if !is_over {
+            let until = is_clear.then(|| self.shared.effects.now() + LEASE);
+            state.others.insert(node, Lease { ticket, until });
+            state.highest_ticket = state.highest_ticket.max(ticket);
+        } else if is_known {
+            state.others.remove(&node);
         }
-        let has_locks = |holder: Holder, key: &QueueKey, queues: &Queues| {
-            let mut records = queues.all().get(key).into_iter().flat_map(|queue| queue.records().values());
-            records.any(|record| record.state == RecordState::Locked(holder))
-        };
-        let holds = |(holder, asked): (&Holder, &BTreeMap<QueueKey, GroupId>)| {
-            asked.iter().any(|(key, stored_by)| {
-                let stored = handle.readers().queues(*stored_by);
-                stored.is_some_and(|stored| stored.read(|queues| has_locks(*holder, key, queues)))
-            })
-        };
-        let is_clear = state.turns == 0 && !state.asked.iter().any(holds);
-        let until = is_clear.then(|| self.shared.effects.now() + LEASE);
-        state.others.insert(node, Lease { ticket, until });
-        state.highest_ticket = state.highest_ticket.max(ticket);
         drop(state);
-        if known != Some(ticket) {
-            // A fetch that waits here must learn that it has to end.
-            self.shared.queues.wake(group);
+        if is_over || !is_known {
+            member.changed.send_replace(());
         }
         Ok(is_clear)
     }

@@ -23,6 +23,8 @@ use crate::shares::Budget;
 const SEARCHES_MAX: usize = 2;
 /// Batches of dead letters that are built at once.
 const LETTER_BATCHES_MAX: usize = 8;
+/// Reservations that are on their way to the other nodes at once.
+const RESERVATIONS_MAX: usize = 16;
 /// Bytes of the records from letters that wait for a worker.
 const COPIES_BYTES_MAX: usize = 128 * MIB;
 /// The part of one tenant. It has space for any record.
@@ -60,6 +62,7 @@ pub(crate) struct QueueTable {
     pub(crate) searches: Semaphore,
     pub(super) archive_searches: Semaphore,
     letters: Semaphore,
+    pub(super) reservations: Semaphore,
     pub(super) groups: Arc<Budget>,
     pub(super) subscriptions: Arc<Budget>,
 }
@@ -82,6 +85,7 @@ impl QueueTable {
             searches: Semaphore::new(SEARCHES_MAX),
             archive_searches: Semaphore::new(SEARCHES_MAX),
             letters: Semaphore::new(LETTER_BATCHES_MAX),
+            reservations: Semaphore::new(RESERVATIONS_MAX),
             groups: health.budget("share groups", wide(SHARE_GROUPS_MAX), task),
             subscriptions: health.budget("queues of share groups", wide(SUBSCRIPTIONS_MAX), task),
         }
@@ -99,6 +103,10 @@ impl QueueTable {
         let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
         let new = || Arc::new(Member::new(group, id));
         Arc::clone(members.entry((group.to_owned(), id.to_owned())).or_insert_with(new))
+    }
+
+    pub(super) fn members(&self) -> Vec<Arc<Member>> {
+        self.members.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
     fn watchers(&self) -> MutexGuard<'_, BTreeMap<String, watch::Sender<()>>> {

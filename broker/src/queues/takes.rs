@@ -49,8 +49,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The longest wait of a client that asks nodes in turn: if another node has work, and if this node cannot know that.
 const WORK_ELSEWHERE: Duration = Duration::from_millis(5);
 const UNKNOWN_ELSEWHERE: Duration = Duration::from_millis(50);
-/// A request that waits for a reservation looks again after the first time, and ends after the second.
-const RESERVED_PAUSE: Duration = Duration::from_millis(20);
+/// A request that waits for a reservation looks again after pauses that grow from the first time to the second.
+const RESERVED_PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(50));
+/// It ends after this time, so that a client which asks one node at a time moves on.
 const RESERVED_WAIT: Duration = Duration::from_millis(500);
 /// Work at another node counts as unknown once its queue has delivered nothing for this time.
 const NEGLECTED_MS: i64 = 60_000;
@@ -98,6 +99,9 @@ struct Look {
     wake: TimestampMs,
 }
 
+/// They wake a request: the queues of its group, and the reservations of its member.
+type Changes = (watch::Receiver<()>, Option<watch::Receiver<()>>);
+
 /// One pass over the logs of a request.
 struct Survey<'a> {
     handle: &'a NodeHandle,
@@ -132,9 +136,12 @@ impl WorkQueues<'_> {
         let (broker, effects) = (self.client, &self.client.shared.effects);
         let mut deadline = effects.after(limits.wait.min(broker.shared.limits.fetch_wait));
         let mut asked: BTreeMap<LogId, ((RaftIndex, Offset), Deadline)> = BTreeMap::new();
+        let mut pause = RESERVED_PAUSES.0;
         loop {
             self.check_group(Operation::Read, group)?;
-            let (handle, changed) = (broker.open()?, broker.shared.queues.watch(group));
+            let handle = broker.open()?;
+            let changes =
+                (broker.shared.queues.watch(group), worker.member().map(|one| one.changed.subscribe()));
             let (catalogue, now) = (handle.catalogue(), broker.queue_clocks(handle));
             let (settings, unfinished_max) =
                 (settings_of(&catalogue, group), broker.shared.limits.unfinished_records);
@@ -150,19 +157,24 @@ impl WorkQueues<'_> {
             }
             let company = survey.company(&looks, worker.holder, &pending);
             let (mut is_idle, mut until) = (true, deadline);
-            match self.agree(worker, company, &mut busy).await {
+            match self.agree(worker, company, &mut busy, &mut pending).await {
                 Some((company, _turn)) if !busy.is_empty() => {
                     is_idle = false;
                     let asking = Asking { worker, company, limits, pending: &mut pending };
                     for look in self.take_from(&busy, asking, (budget, &mut taken)).await? {
                         asked.insert(look.place.0.log, (look.seen, effects.after(PAUSE)));
                     }
+                    if let (Some(member), Company::Nothing, Some((log, Err(_)))) =
+                        (worker.member(), company, taken.logs.last())
+                    {
+                        member.pause(*log, effects.now());
+                    }
                 }
                 Some(_) => {}
                 None if company.is_none() => until = effects.after(PAUSE),
                 None => {
                     deadline = deadline.min(effects.after(RESERVED_WAIT));
-                    until = effects.after(RESERVED_PAUSE);
+                    (until, pause) = (effects.after(pause), RESERVED_PAUSES.1.min(pause * 2));
                 }
             }
             pending.send();
@@ -176,7 +188,7 @@ impl WorkQueues<'_> {
             }
             if is_idle {
                 let until = asked.values().map(|(_, until)| *until).fold(deadline.min(until), Deadline::min);
-                self.wait(&looks, (now, until), changed).await;
+                self.wait(&looks, (now, until), changes).await;
                 if broker.is_stopping() {
                     return Ok(taken);
                 }
@@ -191,13 +203,18 @@ impl WorkQueues<'_> {
         worker: &'w Worker,
         company: Option<Company>,
         busy: &mut [&Look],
+        pending: &mut PendingAcknowledgements<'_>,
     ) -> Option<(Company, Option<Turn<'w>>)> {
         let company = company?;
         let Some(member) = worker.member() else { return Some((company, None)) };
-        let Some(lone) = busy.iter().position(|look| look.has_due_lone_record) else {
+        let may_reserve = |look: &&Look| {
+            look.has_due_lone_record && !member.is_paused(look.place.0.log, self.client.shared.effects.now())
+        };
+        let Some(lone) = busy.iter().position(may_reserve) else {
             return Some((Company::EarlierRecords, Some(member.share(self.client)?)));
         };
         busy.swap(0, lone);
+        pending.send();
         // Few requests get here, so the others need no memory for it.
         let turn = Box::pin(member.reserve(self.client, company == Company::Nothing)).await?;
         Some((company, Some(turn)))
@@ -374,7 +391,12 @@ impl WorkQueues<'_> {
     }
 
     /// Completes once one of the queues may have work, or at the deadline.
-    async fn wait(self, looks: &[Look], (now, deadline): (Now, Deadline), mut changed: watch::Receiver<()>) {
+    async fn wait(
+        self,
+        looks: &[Look],
+        (now, deadline): (Now, Deadline),
+        (mut of_group, of_member): Changes,
+    ) {
         let (effects, appended) = (&self.client.shared.effects, Arc::new(Notify::new()));
         let subscribe = |look: &Look| {
             let appended = Arc::clone(&appended);
@@ -391,7 +413,8 @@ impl WorkQueues<'_> {
         tokio::select! {
             biased;
             () = appended.notified() => {}
-            _ = changed.changed() => {}
+            _ = of_group.changed() => {}
+            Some(_) = async { Some(of_member?.changed().await) } => {}
             () = effects.sleep_until(until) => {}
             () = self.client.stopped() => {}
         }

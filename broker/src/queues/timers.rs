@@ -8,6 +8,8 @@
 //! | has unfinished records or dead letters | counts its channel and that of the letters as used, so `delete.unused.ms` spares them |
 //! | belongs to a group with a dead-letter channel | counts that channel as used, because the next job may fail |
 //! | has lost its subscription | deletes it |
+//!
+//! It also renews the [reservations](super::reservations) of this node.
 
 use std::collections::BTreeSet;
 use std::sync::Weak;
@@ -43,6 +45,7 @@ pub(crate) async fn run(shared: Weak<Shared>, effects: Effects) {
             (effects.now(), broker.shared.limits.groups.session),
         );
         broker.shared.queues.prune(effects.now());
+        broker.shared.queues.members().iter().for_each(|member| member.renew(&broker, handle));
         let (catalogue, led) =
             (handle.catalogue(), led.into_iter().map(|(group, _)| group).collect::<BTreeSet<_>>());
         led.iter().for_each(|group| look_after(&broker, (handle, &catalogue), *group));

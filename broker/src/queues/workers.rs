@@ -37,7 +37,8 @@ impl Worker {
     pub(super) fn session(broker: &Broker, group: &str, member: &str) -> Result<Self, BrokerError> {
         let holder = Holder::Session(broker.random_token()?);
         broker.shared.queues.sessions().insert(holder);
-        let member = broker.shared.queues.member(group, member);
+        // Another principal must not stand in the way of a member by using its id.
+        let member = broker.shared.queues.member(group, &format!("{:x} {member}", broker.owner.0));
         Ok(Self { holder, session: Some(Session { broker: broker.own(), member }) })
     }
 

@@ -11,6 +11,7 @@
 //! The node's own questions, such as the confirmation of its catalogue, share the RPCs to a peer with these
 //! requests. So only a few of them are open at a time.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use tidelog_consensus::transport::TransportError;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{Answer, ErrorReply, Forwarded, QueueRequest, Request, Retry};
 
+use crate::effects::Deadline;
 use crate::transactions::peers;
 use crate::{Broker, BrokerError, Shared};
 
@@ -89,6 +91,17 @@ impl Broker {
         let turn = effects.by(deadline, self.shared.forwarding.acquire()).await;
         let mut nodes = self.connected();
         nodes.retain(|node| turn.is_some() || *node == self.node());
+        self.send_all(nodes, &request, deadline).await
+    }
+
+    /// Lets `nodes` answer, without waiting for a turn. Returns the answers that arrive in time.
+    pub(crate) async fn send_all(
+        &self,
+        nodes: BTreeSet<NodeId>,
+        request: &Request,
+        deadline: Deadline,
+    ) -> Vec<(NodeId, Answer)> {
+        let effects = &self.shared.effects;
         let ask = |node| {
             let asked = self.send(node, request.clone(), Bytes::new());
             async move { Some((node, effects.by(deadline, asked).await?.ok()?)) }

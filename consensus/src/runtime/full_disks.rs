@@ -9,7 +9,7 @@
 //!   rest of the disk reserve is for trims, the ends of transactions, and the next start.
 //! - Dead letters for which retention waits may take [`LETTER_BYTES_MAX`], and a quarter of the space that becomes free.
 //! - Work queues go on, because finished jobs may free space. They stop while the disks are *exhausted*: three quarters of
-//!   the reserve are used up. So do letters and the state of clients.
+//!   the reserve are used up. So do letters.
 //! - Appends continue automatically once there is free disk space.
 //!
 //! Each node checks its own disk about every second (`super::threads::checkpointer`). While the

@@ -203,7 +203,7 @@ impl NodeHandle {
         let shared = Arc::clone(&self.shared);
         let begun = shared.clock.now();
         let is_of_client = has_client_state(&command);
-        let needs_space = is_of_client || *admission == Admission::FreesSpace || is_queue_work(&command);
+        let needs_space = *admission == Admission::FreesSpace || is_queue_work(&command);
         let too_new = versions::refuse_new(&command, || self.catalogue());
         let (context, data) = entry::encode(command);
         let bytes = data.len();

@@ -68,7 +68,7 @@ pub enum QueueRequest {
 pub struct Reservation {
     /// The share group.
     pub group: String,
-    /// The id of the member.
+    /// The hash of the member's principal, and its id.
     pub member: String,
     /// The node with the record.
     pub node: NodeId,

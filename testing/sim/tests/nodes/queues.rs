@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use tidelog_broker::{Broker, Setting, TakeLimits, Worker};
+use tidelog_broker::{Broker, BrokerError, Setting, TakeLimits, Worker};
 use tidelog_consensus::defects::{Defect, play};
 use tidelog_consensus::entry::LogCommand;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
@@ -19,6 +19,8 @@ const GROUP: &str = "workers";
 const LETTERS: &str = "letters";
 const TARGET: &str = "errors.deadletterqueue.topic.name";
 const UNUSED: (Setting, &str) = (Setting::DeleteUnusedMs, "300000");
+const ATTEMPTS: &str = "share.delivery.count.limit";
+const RELEASE: AcknowledgeType = AcknowledgeType::Release { delay_ms: None };
 const FINISHED: (Setting, &str) = (Setting::RetentionFinished, "true");
 
 /// The only log of a channel, and its raft group.
@@ -335,40 +337,117 @@ fn channels_with_a_delayed_job_or_a_dead_letter_are_not_unused() {
     play(None);
 }
 
+impl Cluster {
+    fn with_two_leaders() -> Self {
+        let mut cluster = Self::for_queues().without_late_messages();
+        cluster.settings.data_groups = 2;
+        cluster
+    }
+
+    /// Begins with two channels of two jobs each. Returns the sessions of one member at their leaders.
+    async fn begin_two_sessions(&mut self, settings: &[(&str, &str)]) -> [Session; 2] {
+        self.begin().await;
+        let places = [self.channel_with("one", &[]).await, self.channel_with("other", &[]).await];
+        let set = settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let group = GROUP.to_owned();
+        self.ask_queues(QueueRequest::Configure { group, set, reset: Vec::new(), only_new: false }).await;
+        for (name, place) in ["one", "other"].into_iter().zip(places) {
+            self.subscribe(name).await;
+            self.add_job(place, b"first", ("kind", "any")).await;
+            self.add_job(place, b"second", ("kind", "any")).await;
+        }
+        let sessions = places.map(|(group, log)| Session::open(self.leading_broker(group).unwrap(), log));
+        assert_ne!(sessions[0].broker.node(), sessions[1].broker.node());
+        sessions
+    }
+}
+
 /// Regression: Kafka's Java client merges the answers of all nodes into one poll. So a last attempt came with a bad job of
 /// another node, and a good job became a dead letter.
 #[test]
 fn a_last_attempt_is_alone_among_the_records_of_all_nodes() {
-    let mut cluster = Cluster::for_queues().without_late_messages();
-    cluster.settings.data_groups = 2;
-    cluster.play(async |cluster| {
-        cluster.begin().await;
-        let places = [cluster.channel_with("one", &[]).await, cluster.channel_with("other", &[]).await];
-        let [(one, one_log), (other, other_log)] =
-            places.map(|(group, log)| (cluster.leading_broker(group).unwrap(), log));
-        assert_ne!(one.node(), other.node());
-        let (group, set) =
-            (GROUP.to_owned(), vec![("share.delivery.count.limit".to_owned(), "2".to_owned())]);
-        cluster.ask_queues(QueueRequest::Configure { group, set, reset: Vec::new(), only_new: false }).await;
-        for (name, place) in [("one", places[0]), ("other", places[1])] {
-            cluster.subscribe(name).await;
-            cluster.add_job(place, b"job", ("kind", "any")).await;
-        }
-        cluster.add_job(places[1], b"job", ("kind", "any")).await;
-        let [one, other] =
-            [(one, one_log), (other, other_log)].map(|(broker, log)| Session::open(broker, log));
+    Cluster::with_two_leaders().play(async |cluster| {
+        let [one, other] = cluster.begin_two_sessions(&[(ATTEMPTS, "2")]).await;
         assert_eq!((one.take().await, other.take().await), (Some(0), Some(0)));
-        one.acknowledge(0, AcknowledgeType::Release { delay_ms: None }).await;
+        one.acknowledge(0, RELEASE).await;
 
         assert_eq!(one.take().await, None, "the member holds a job of the other node");
-        // The job takes longer than a reservation lasts.
+        // Each job takes longer than a reservation lasts.
         cluster.pause(Duration::from_secs(10)).await;
         other.acknowledge(0, AcknowledgeType::Accept).await;
         assert_eq!(other.take().await, None, "the last attempt would never find the member free");
         assert_eq!(one.take().await, Some(0));
+        cluster.pause(Duration::from_secs(10)).await;
         assert_eq!(other.take().await, None, "the member holds a last attempt");
         one.acknowledge(0, AcknowledgeType::Accept).await;
         assert_eq!(other.take().await, Some(1));
+    });
+}
+
+#[test]
+fn two_nodes_with_last_attempts_for_one_member_take_turns() {
+    Cluster::with_two_leaders().play(async |cluster| {
+        let sessions = cluster.begin_two_sessions(&[(ATTEMPTS, "1")]).await;
+        let mut order = Vec::new();
+        for _ in 0..3 {
+            let (place, offset) = match tokio::join!(sessions[0].take(), sessions[1].take()) {
+                (Some(offset), None) => (0, offset),
+                (None, Some(offset)) => (1, offset),
+                both => panic!("{both:?} after {order:?}"),
+            };
+            sessions[place].acknowledge(offset, AcknowledgeType::Accept).await;
+            order.push(place);
+        }
+        assert!(order == [0, 1, 0] || order == [1, 0, 1], "{order:?}");
+    });
+}
+
+/// Regression: with an order per key, a lock outlasts a change of the leader. The old leader called its member busy meanwhile.
+#[test]
+fn a_lock_at_a_former_leader_holds_no_last_attempt_back() {
+    Cluster::with_two_leaders().play(async |cluster| {
+        let [one, other] = cluster.begin_two_sessions(&[(ATTEMPTS, "2"), ("share.order", "key")]).await;
+        assert_eq!((one.take().await, other.take().await), (Some(0), Some(0)));
+        let (from, (_, group)) = (
+            other.broker.node(),
+            cluster.node(0).catalogue().channel("other").unwrap().logs().next().unwrap(),
+        );
+        one.acknowledge(0, RELEASE).await;
+
+        cluster.node(from.get()).transfer(group, Some(one.broker.node()), PATIENCE).await.unwrap();
+
+        assert_eq!(one.take().await, Some(0));
+    });
+}
+
+/// Regression: a queue that failed again and again reserved the member for each attempt, so the member got nothing elsewhere.
+#[test]
+fn a_failing_queue_with_a_last_attempt_holds_no_other_one_back() {
+    let mut cluster = Cluster::with_two_leaders();
+    cluster.settings.reserve_bytes = 256 << 10;
+    cluster.play(async |cluster| {
+        let [one, other] = cluster.begin_two_sessions(&[(ATTEMPTS, "2")]).await;
+        assert_eq!(one.take().await, Some(0));
+        // All disks are full, so no node takes over. Only the first leader uses up its reserve.
+        cluster.nodes.iter().for_each(|node| node.disk.set_free_bytes(30_000));
+        cluster.wait("all disks are full", |cluster| cluster.full_disks() == 3).await;
+        let disk = &cluster.nodes[usize::try_from(one.broker.node().get()).unwrap()].disk;
+        disk.set_free_bytes(0);
+        one.acknowledge(0, RELEASE).await;
+        disk.set_free_bytes(30_000);
+        cluster.pause(Duration::from_secs(3)).await;
+
+        let fetching = async {
+            loop {
+                one.try_take().await.unwrap_err();
+                cluster.pause(Duration::from_micros(10)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = fetching => {}
+            taken = async { cluster.pause(Duration::from_millis(100)).await; other.take().await } => assert_eq!(taken, Some(0)),
+        }
     });
 }
 
@@ -387,11 +466,15 @@ impl Session {
 
     /// The offset of the next record.
     async fn take(&self) -> Option<u64> {
+        self.try_take().await.unwrap()
+    }
+
+    async fn try_take(&self) -> Result<Option<u64>, BrokerError> {
         let (queues, wait) = (self.broker.queues(), Duration::from_secs(30));
         let limits = TakeLimits { records_max: 1, bytes_max: 1 << 20, wait, asks_in_turn: false };
         let taken =
             queues.take((GROUP, &self.worker), (&[self.log], limits), queues.pending(), &mut Unlimited).await;
-        taken.unwrap().logs.pop().map(|(_, parcel)| parcel.unwrap().acquired[0].first.get())
+        taken?.logs.pop().map(|(_, parcel)| Ok(parcel?.acquired[0].first.get())).transpose()
     }
 
     async fn acknowledge(&self, offset: u64, kind: AcknowledgeType) {
