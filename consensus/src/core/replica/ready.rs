@@ -154,7 +154,7 @@ impl Replica {
     fn write_ahead(&self, write: &GroupWrite) -> Option<WriteAhead> {
         let bytes_min = self.raft.limits.write_ahead_bytes?;
         let mut bytes: BTreeMap<LogId, u64> = BTreeMap::new();
-        for entry in &write.entries {
+        for entry in write.entries.iter().filter(|entry| entry.get_entry_type() == EntryType::EntryNormal) {
             if let Some(log) = routed_log(&entry.context) {
                 *bytes.entry(log).or_default() += entry_bytes(entry);
             }

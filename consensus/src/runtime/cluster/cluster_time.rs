@@ -23,7 +23,7 @@ mod tests;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use raft::eraftpb::Message;
+use raft::eraftpb::{EntryType, Message};
 use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::TimestampMs;
 
@@ -55,7 +55,9 @@ impl ClusterTime {
     pub(super) fn check_stamps(&self, message: &Message) {
         let new =
             message.entries.iter().filter(|entry| entry.term == message.term && entry.index > message.commit);
-        if let Some(lowest) = new.filter_map(|entry| append_time(&entry.context)).min() {
+        // The context of a membership change has another format.
+        let commands = new.filter(|entry| entry.get_entry_type() == EntryType::EntryNormal);
+        if let Some(lowest) = commands.filter_map(|entry| append_time(&entry.context)).min() {
             let (mut state, now) = self.lock();
             state.check_stamp(lowest, now);
         }

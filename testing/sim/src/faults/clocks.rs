@@ -217,9 +217,13 @@ impl World {
     pub(crate) fn node_with_wrong_time(&self) -> Option<String> {
         let now = self.processes.wall().get() + self.clocks.ahead_ms;
         self.nodes.iter().find_map(|(node, state)| {
-            let lag_ms = state.handle()?.expired_before(0).map(|time| now - time.get());
-            let is_right = lag_ms.is_some_and(|lag_ms| (-LAG_MS_MAX..=LAG_MS_MAX).contains(&lag_ms));
-            (!is_right).then(|| format!("the time of node {node}, which lags by {lag_ms:?} ms"))
+            let handle = state.handle()?;
+            let lag_ms = |age_ms| handle.expired_before(age_ms).map(|time| now - age_ms.cast_signed() - time.get());
+            let (lag_ms, delay_ms) = (lag_ms(0), lag_ms(HOUR_MS));
+            // Right clocks need no correction that keeps older records much longer.
+            let is_right = lag_ms.is_some_and(|lag_ms| (-LAG_MS_MAX..=LAG_MS_MAX).contains(&lag_ms))
+                && (self.clocks.plan != Plan::Right || delay_ms < Some(HOUR_MS.cast_signed()));
+            (!is_right).then(|| format!("the time of node {node}, which lags by {lag_ms:?} ms, and by {delay_ms:?} ms for old records"))
         })
     }
 }

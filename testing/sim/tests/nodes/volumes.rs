@@ -289,3 +289,23 @@ fn a_leader_that_leaves_gives_its_group_to_no_node_with_a_full_disk() {
         assert_eq!(status().term.get(), before + 1);
     });
 }
+
+/// Regression: followers read the entry that adds a replica as a record from 1970. They took that for a wrong clock, and
+/// retention by age kept all existing records for 54 years.
+#[test]
+fn a_replaced_disk_does_not_delay_retention() {
+    const DAY_MS: i64 = 86_400_000;
+    Cluster::new(1).play(async |cluster| {
+        let (group, _) = cluster.begin().await;
+        cluster.settle(group).await;
+
+        cluster.reboot(2, SimDisk::new(2), Start::Join).await;
+        cluster.wait("the node has a replica again", |all| all.node(2).status(group).is_some()).await;
+        cluster.pause(LONG).await;
+
+        for node in cluster.handles() {
+            let expired = node.expired_before(DAY_MS.unsigned_abs()).unwrap();
+            assert!(cluster.processes.wall().get() - expired.get() < 2 * DAY_MS, "{expired:?}");
+        }
+    });
+}

@@ -21,6 +21,14 @@ pub(crate) struct Part {
     pub(crate) producer: ProducerEpoch,
     /// The logs with its records that are still open.
     pub(crate) logs: BTreeSet<LogId>,
+    has_offsets: bool,
+}
+
+impl Part {
+    /// Whether a reader could tell that it is not finished. A group without channels may be removed with its parts.
+    fn matters(&self) -> bool {
+        self.has_offsets || !self.logs.is_empty()
+    }
 }
 
 /// The decisions and the unfinished parts of all transactions.
@@ -41,7 +49,7 @@ impl Ledger {
 
     /// Whether all writes are finished.
     pub(crate) fn is_at_rest(&self) -> bool {
-        self.parts.is_empty()
+        !self.parts.values().any(Part::matters)
     }
 
     /// After an entry of its home, `id` has the transaction `open`. Returns the one that the entry has decided, as `end`.
@@ -61,8 +69,13 @@ impl Ledger {
     /// The group has finished the transaction.
     pub(crate) fn stored(&mut self, group: GroupId, of: &Transaction, log: Option<LogId>) -> Result<()> {
         let place = ((of.home, of.number), group);
-        let part = self.parts.entry(place).or_insert(Part { producer: of.producer, logs: BTreeSet::new() });
+        let part = self.parts.entry(place).or_insert(Part {
+            producer: of.producer,
+            logs: BTreeSet::new(),
+            has_offsets: false,
+        });
         part.logs.extend(log);
+        part.has_offsets |= log.is_none();
         holds("nothing joins a finished transaction", !self.finished.contains(&place), || {
             format!("group {group} has finished {of:?}, and then stored a write of it")
         })
@@ -98,7 +111,7 @@ impl Ledger {
     /// # Errors
     /// A participant has not finished one of them.
     pub(crate) fn returned(&self, keys: &BTreeSet<Key>) -> Result<()> {
-        let left = self.parts.iter().find(|((key, _), _)| keys.contains(key));
+        let left = self.parts.iter().find(|((key, _), part)| keys.contains(key) && part.matters());
         holds(RETURNED, left.is_none(), || format!("this part is not finished: {left:?}"))
     }
 
@@ -108,7 +121,7 @@ impl Ledger {
     /// A participant has not finished a transaction of an older epoch.
     pub(crate) fn initialized(&self, producer: ProducerEpoch) -> Result<()> {
         let is_older = |part: &Part| part.producer.id == producer.id && part.producer < producer;
-        let left = self.parts.iter().find(|(_, part)| is_older(part));
+        let left = self.parts.iter().find(|(_, part)| is_older(part) && part.matters());
         holds(RETURNED, left.is_none(), || format!("{producer:?} has begun beside this part: {left:?}"))
     }
 }
