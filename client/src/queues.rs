@@ -241,6 +241,21 @@ impl Client {
         }
     }
 
+    /// For restores: points the dead letters of a queue to the `copies` of deleted logs. Each has the deleted log, its copy,
+    /// and the end of what was copied; 1,024 always fit. Returns how many records still depend on a letter in a deleted log.
+    ///
+    /// # Errors
+    /// As [`Client::restore_queue`].
+    pub async fn relink_letters(
+        &self,
+        group: &str,
+        (channel, log): (&str, LogId),
+        copies: Vec<(LogId, (LogId, Offset))>,
+    ) -> Result<u64, ClientError> {
+        let request = Request::Queues(QueueRequest::Relink { group: group.to_owned(), log, copies });
+        ask!(self, leader_of(channel, log), request, Answer::Queues(QueueAnswer::Relinked(left)) => left)
+    }
+
     /// Deletes a group's queues for one channel, or with `None` the whole group. Succeeds if they do not exist. The
     /// dead-letter channel stays.
     ///

@@ -22,6 +22,7 @@ pub mod compaction;
 mod damage;
 pub(crate) mod error;
 mod first_use;
+mod headers;
 mod old_segments;
 pub(crate) mod opening;
 pub(crate) mod reading;

@@ -146,6 +146,19 @@ fn a_node_without_a_report_is_never_taken_for_healthy() {
     assert_eq!(world.judge().0.loss_budget, budget(Some(0), Some(1)));
 }
 
+/// Regression: one node was gone, and another one lacked records. No write was acknowledged, but the leader heard from a
+/// majority, so the verdict was only "degraded".
+#[test]
+fn a_group_whose_majority_needs_a_lagging_voter_is_unavailable() {
+    let mut world = World::new(None);
+    world.node(0).replicas[1].in_sync.retain(|node| *node != NodeId(2));
+    assert_eq!(world.found(), [(FindingKind::UnderReplicated, Level::Degraded)]);
+
+    world.reports.remove(&NodeId(1));
+    assert_eq!(world.found()[0], (FindingKind::UnderReplicated, Level::Unavailable));
+    assert_eq!(world.judge().0.loss_budget.before_unavailable, None);
+}
+
 /// Regression: while the apply of an only node hung, the verdict said that nodes refuse clients. That node keeps them.
 #[test]
 fn the_only_node_is_not_said_to_refuse_clients_while_its_apply_hangs() {

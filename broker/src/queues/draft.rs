@@ -20,7 +20,7 @@ use tidelog_consensus::entry::queues::{
     RecordState, SPANS_MAX, UNFINISHED_MAX, Unfinished, goal_sum,
 };
 use tidelog_engine::log::compaction::CompactionGoal;
-use tidelog_wire::ids::{Offset, ProducerId, RaftIndex, TimestampMs};
+use tidelog_wire::ids::{LogId, Offset, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, DeadLetterAction, FailureReport, Settled};
 use tidelog_wire::records::EncodedRecord;
 
@@ -567,10 +567,7 @@ impl Draft {
             .collect::<Vec<_>>()
             .into_iter()
             .for_each(|offset| self.lose(offset));
-        let unwritten = self.queue.dead_letters.range(new).filter(|(_, dead)| dead.letter.is_none());
-        for offset in unwritten.map(|(offset, _)| *offset).collect::<Vec<_>>() {
-            self.forget(offset);
-        }
+        self.forget_all(new, |dead| !dead.has_copy);
         let progress = &mut self.queue.progress;
         let (first, end) = progress.unseen;
         progress.unseen.0 = start.min(end).max(first);
@@ -603,7 +600,7 @@ impl Draft {
         self.queue.progress.given_up += 1;
         self.queue.dead_letters.insert(offset, DeadLetter { deliveries, failure, letter, has_copy });
         self.touched_letters.insert(offset);
-        if letter.is_none() && offset < self.removals.start {
+        if !has_copy && offset < self.removals.start {
             self.forget(offset);
         } else if let Some(&oldest) = self.queue.dead_letters.keys().next()
             && self.queue.dead_letters.len() > self.space.dead_letters_max
@@ -616,6 +613,36 @@ impl Draft {
     fn forget(&mut self, offset: Offset) {
         self.queue.progress.removed += u64::from(self.queue.dead_letters.remove(&offset).is_some());
         self.touched_letters.insert(offset);
+    }
+
+    fn forget_all(&mut self, among: Range<Offset>, is_lost: impl Fn(&DeadLetter) -> bool) {
+        let lost = self.queue.dead_letters.range(among).filter(|(_, dead)| is_lost(dead));
+        for offset in lost.map(|(offset, _)| *offset).collect::<Vec<_>>() {
+            self.forget(offset);
+        }
+    }
+
+    /// The log `target` has no letter below `start`. Forgets the dead letters that have lost their records, too.
+    pub(super) fn follow_letters(&mut self, (target, start): Letter) {
+        self.forget_all(Offset::ZERO..self.removals.start, |dead| {
+            dead.letter.is_some_and(|(log, offset)| log == target && offset < start)
+        });
+    }
+
+    /// Points its letters to the `copies` of their logs. Behind the end of a copy, other letters get the offsets.
+    pub(super) fn relink(&mut self, copies: &BTreeMap<LogId, Letter>) {
+        let moved =
+            |(log, at): Letter| copies.get(&log).filter(|(_, end)| at < *end).map(|(copy, _)| (*copy, at));
+        for (offset, dead) in &mut self.queue.dead_letters {
+            let Some(letter) = dead.letter.and_then(moved) else { continue };
+            dead.letter = Some(letter);
+            self.touched_letters.insert(*offset);
+        }
+        for (offset, record) in self.queue.records().clone() {
+            let Some(letter) = record.copy.and_then(moved) else { continue };
+            self.queue.set(offset, Some(Unfinished { copy: Some(letter), ..record }));
+            self.touched.insert(offset);
+        }
     }
 
     pub(super) fn set_outbox(&mut self, outbox: Outbox) {

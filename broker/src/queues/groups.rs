@@ -15,7 +15,7 @@ use tidelog_wire::ids::{Generation, LogId, Offset};
 use tidelog_wire::kafka::ListedGroup;
 use tidelog_wire::protocol::{
     Acknowledgements, Answer, ConsumerMemberInfo, EventKind, QueueAnswer, QueueInfo, QueueRequest, QueueStep,
-    SettingInfo, ShareGroupInfo, ShareGroupSummary,
+    Request, SettingInfo, ShareGroupInfo, ShareGroupSummary,
 };
 
 use super::requests::{WorkQueues, queue_of, settings_of};
@@ -73,6 +73,9 @@ impl<'a> WorkQueues<'a> {
                     self.restore((&group, log), &payload).await?,
                 )));
             }
+            QueueRequest::Relink { group, log, copies } => {
+                return Ok(Answer::Queues(QueueAnswer::Relinked(self.relink((&group, log), copies).await?)));
+            }
             QueueRequest::WriteLetters { log, frees_space, exceeds_limit } => {
                 return self
                     .client
@@ -117,6 +120,7 @@ impl<'a> WorkQueues<'a> {
         after.retain(|name, _| !changes.contains_key(name));
         after.extend(changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
         let mut settings = ShareSettings::of(&after);
+        Box::pin(self.check_old_target(&catalogue, group, settings.dead_letters.as_deref())).await?;
         let mut channels =
             catalogue.share_groups().get(group).into_iter().flat_map(|found| found.channels.keys());
         let had_target = settings_of(&catalogue, group).dead_letters.is_some();
@@ -130,6 +134,38 @@ impl<'a> WorkQueues<'a> {
         // A channel with delays may be newer than the order. That must not stand in the way of other changes.
         settings.orders_by_key &= changes.contains_key("share.order");
         channels.try_for_each(|channel| check_channel(&catalogue, &settings, channel))
+    }
+
+    /// `retention.finished` spares a channel only while it is a dead-letter channel. So it must stay one while it may have
+    /// the only copy of a job.
+    async fn check_old_target(
+        self,
+        catalogue: &Catalogue,
+        group: &str,
+        new: Option<&str>,
+    ) -> Result<(), BrokerError> {
+        let old = settings_of(catalogue, group).dead_letters.filter(|old| new != Some(old.as_str()));
+        let old = old.and_then(|old| catalogue.channel(&old));
+        let Some(old) = old.filter(|old| old.is_live() && catalogue.settings(old).removes_finished()) else {
+            return Ok(());
+        };
+        let names: Vec<String> = catalogue
+            .share_groups()
+            .get(group)
+            .iter()
+            .flat_map(|found| found.channels.keys().cloned())
+            .collect();
+        let (queues, unknown) = self.states(catalogue, group, logs_of(catalogue, &names)).await;
+        if unknown.is_empty() && queues.iter().all(|queue| queue.dead_letters == 0) {
+            return Ok(());
+        }
+        Err(BrokerError::InvalidRequest {
+            reason: format!(
+                "channel `{}` may have dead letters of the group, and `retention.finished` could remove them after this change: \
+                 retry or discard them first, or set `retention.finished=false` on that channel",
+                old.name
+            ),
+        })
     }
 
     /// Sets settings of a group, or with `None` resets them. With `only_new`, an existing group stays as it is, and then the
@@ -270,13 +306,13 @@ impl<'a> WorkQueues<'a> {
         (queues, logs.into_iter().collect())
     }
 
-    /// Fails if the group has members, or locked or dead records in `logs`.
+    /// Fails if the group has members, or locked or dead records in `logs`. Returns its queues there.
     async fn check_unused(
         self,
         catalogue: &Catalogue,
         group: &str,
         logs: BTreeSet<LogId>,
-    ) -> Result<(), BrokerError> {
+    ) -> Result<Vec<QueueInfo>, BrokerError> {
         let has_members = catalogue.share_groups().has_subscribed(group) && !self.members(group)?.is_empty();
         let (queues, mut unknown) = self.states(catalogue, group, logs).await;
         if has_members || queues.iter().any(|queue| queue.locked + queue.dead > 0) {
@@ -287,11 +323,27 @@ impl<'a> WorkQueues<'a> {
         });
         unknown
             .first()
-            .map_or(Ok(()), |log| Err(BrokerError::NotReady { what: format!("the queue of log {log}") }))
+            .map_or(Ok(queues), |log| Err(BrokerError::NotReady { what: format!("the queue of log {log}") }))
+    }
+
+    /// Whether a reset to `start` would forget a dead letter.
+    async fn forgets_dead_letters(self, group: &str, log: LogId, start: Offset) -> Result<bool, BrokerError> {
+        let request = QueueRequest::DeadLetters {
+            group: group.to_owned(),
+            log,
+            from: start,
+            count: 1,
+            with_reports: false,
+        };
+        let own = self.client.own();
+        let answer = Box::pin(own.call(Request::Queues(request), Bytes::new()))
+            .await
+            .map_err(BrokerError::Forwarded)?;
+        Ok(!matches!(answer, Answer::Queues(QueueAnswer::DeadLetters(found)) if found.is_empty()))
     }
 
     /// Lets queues begin again at these offsets, or at the nearest ones in their logs. Subscribes the group where necessary.
-    /// After an error, some queues may be reset.
+    /// To forget dead letters, the client needs `delete` on the group. After an error, some queues may be reset.
     pub async fn reset(self, group: &str, starts: Vec<(LogId, Offset)>) -> Result<(), BrokerError> {
         self.coordinate(Operation::Read, group)?;
         let (catalogue, starts) = (self.current_catalogue().await?, BTreeMap::from_iter(starts));
@@ -303,7 +355,16 @@ impl<'a> WorkQueues<'a> {
                 .or_default()
                 .push((place::group_of(&catalogue, log)?, (log, start)));
         }
-        self.check_unused(&catalogue, group, starts.keys().copied().collect()).await?;
+        let mut forgetting = BTreeSet::new();
+        for QueueInfo { log, dead_letters, .. } in
+            self.check_unused(&catalogue, group, starts.keys().copied().collect()).await?
+        {
+            let start = starts.get(&log).copied().unwrap_or_default();
+            if dead_letters > 0 && self.forgets_dead_letters(group, log, start).await? {
+                self.check_group(Operation::Delete, group)?;
+                forgetting.insert(log.generation);
+            }
+        }
         for (generation, starts) in by_channel {
             let (name, Some((_, (first, _)))) =
                 (catalogue.name_of(generation).unwrap_or_default(), starts.first())
@@ -317,7 +378,15 @@ impl<'a> WorkQueues<'a> {
             );
             let answers = self.at_leaders(queue, starts.into_iter(), QueueStep::Reset).await;
             answers.into_iter().try_for_each(|answer| answer.map(drop))?;
-            self.client.note_event(EventKind::Group, format!("reset share group {}: {moves}", quoted(group)));
+            let forgotten = if forgetting.contains(&generation) {
+                "; it forgot its dead letters from there on"
+            } else {
+                ""
+            };
+            self.client.note_event(
+                EventKind::Group,
+                format!("reset share group {}: {moves}{forgotten}", quoted(group)),
+            );
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::entry::queues::Holder;
+use tidelog_consensus::entry::queues::{Holder, Letter};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::{Acknowledgement, DeadLetterAction, FailureReport, Settled};
 use tokio::sync::oneshot;
@@ -28,8 +28,12 @@ pub(super) enum Job {
     AcknowledgeAndTake(Acknowledging, Ask, Answering<Parcel>),
     /// Retries or discards dead letters.
     Settle(Settling, Answering<Settled>),
+    /// Points letters to the copies of their logs. Each copy comes with its end.
+    Relink(BTreeMap<LogId, Letter>, Answering<()>),
     /// Ends the locks of a session.
     EndSession(Holder, SessionEnd),
+    /// A log with letters has none before this one.
+    LettersStart(Letter),
     /// Only begins a round. With `passes_delayed`, the queue moves on to its next record that is not delayed.
     Look { passes_delayed: bool },
     /// A search of the draft with this number has ended.
@@ -67,12 +71,15 @@ impl Job {
     pub(super) fn fail(self, error: &BrokerError) {
         match self {
             Self::Take(_, to) => drop(to.send(Err(error.clone()))),
-            Self::Acknowledge(Acknowledging { to, .. }) => drop(to.send(Err(error.clone()))),
+            Self::Acknowledge(Acknowledging { to, .. }) | Self::Relink(_, to) => {
+                drop(to.send(Err(error.clone())));
+            }
             Self::AcknowledgeAndTake(first, _, to) => {
                 drop((first.to.send(Err(error.clone())), to.send(Err(error.clone()))));
             }
             Self::Settle(_, to) => drop(to.send(Err(error.clone()))),
             Self::EndSession(..)
+            | Self::LettersStart(_)
             | Self::Look { .. }
             | Self::Searched(..)
             | Self::ReadAhead(..)

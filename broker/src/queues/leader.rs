@@ -370,6 +370,11 @@ impl Loaded {
             }
             Job::Acknowledge(job) => answers.done.push((self.acknowledge(&job, now).await, job.to)),
             Job::Settle(job, to) => answers.settled.push((self.settle(job), to)),
+            Job::LettersStart(first) => self.draft.follow_letters(first),
+            Job::Relink(copies, to) => {
+                self.draft.relink(&copies);
+                answers.done.push((Ok(()), to));
+            }
             Job::EndSession(holder, end) => self.draft.end_session(holder, end, now),
             Job::Look { passes_delayed: true } if self.passed_to != Some(self.draft.queue.progress.next) => {
                 let probe = Ask {

@@ -8,15 +8,12 @@ use std::time::Duration;
 
 use tidelog_consensus::apply::catalogue::channel::check_name;
 use tidelog_consensus::entry::TEXT_BYTES_MAX;
+pub(crate) use tidelog_consensus::entry::queues::{COPIES, DEAD_LETTERS};
 use tidelog_wire::access::Principal;
 use tidelog_wire::protocol::SettingInfo;
 
 use crate::{BrokerError, Isolation};
 
-/// The setting that names the channel for dead letters.
-pub(crate) const DEAD_LETTERS: &str = "errors.deadletterqueue.topic.name";
-/// The setting that copies records into their letters.
-pub(super) const COPIES: &str = "errors.deadletterqueue.copy.record.enable";
 /// The setting that names the principal for whom the nodes write the letters.
 pub(super) const PRINCIPAL: &str = "errors.deadletterqueue.principal";
 /// The largest batch after one failure. Each further failure leaves a quarter.

@@ -24,6 +24,8 @@ pub(crate) struct QueueState {
     pub(crate) held_back: u64,
     /// Most locks that its group allows.
     pub(crate) locks_max: u64,
+    /// Whether `retention.finished` waits for one of its dead letters.
+    pub(crate) holds_retention: bool,
 }
 
 impl Broker {
@@ -74,7 +76,9 @@ impl Broker {
                 trouble,
             };
             let held_back = end.get().saturating_sub(visible_end.get()).min(info.ready);
-            QueueState { info, cause, next: progress.next, held_back, locks_max: wide(settings.locks_max) }
+            let holds_retention = catalogue.first_without_copy(key, &queue.dead_letters, log_start).is_some();
+            let (next, locks_max) = (progress.next, wide(settings.locks_max));
+            QueueState { info, cause, next, held_back, locks_max, holds_retention }
         };
         let first = || catalogue.first_ever(key.log).unwrap_or_default();
         Some(handle.readers().queues(group)?.read(|queues| match queues.all().get(&key) {

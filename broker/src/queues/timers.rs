@@ -3,7 +3,8 @@
 //! | a queue that this node leads | the timer |
 //! |---|---|
 //! | has locked, dead or delayed records | starts its task, which ends locks, writes letters, and searches for the next delayed records |
-//! | has unfinished records, or dead letters without a letter, below the log start | has its task count them |
+//! | has unfinished records, or dead letters without a copy, below the log start | has its task count them |
+//! | has other dead letters there | searches for those whose letters are [gone](super::letters::lost) too |
 //! | has new records in a channel with delays | has its task pass the delayed ones, so that they count as such |
 //! | has unfinished records or dead letters | counts its channel and that of the letters as used, so `delete.unused.ms` spares them |
 //! | belongs to a group with a dead-letter channel | counts that channel as used, because the next job may fail |
@@ -12,7 +13,7 @@
 //! It also renews the [reservations](super::reservations) of this node.
 
 use std::collections::BTreeSet;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tidelog_consensus::apply::{Catalogue, Queue};
@@ -20,9 +21,11 @@ use tidelog_consensus::entry::queues::{QueueCommand, QueueKey};
 use tidelog_consensus::entry::{Command, LOGS_PER_ENTRY_MAX};
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::ids::{GroupId, TimestampMs};
+use tokio::sync::Semaphore;
 
 use super::jobs::Job;
 use super::leader::serving_term;
+use super::letters::lost;
 use super::settings::DEAD_LETTERS;
 use crate::{Broker, Effects, Shared};
 
@@ -30,6 +33,7 @@ const TICK: Duration = Duration::from_millis(500);
 
 /// Runs until the broker stops or is dropped.
 pub(crate) async fn run(shared: Weak<Shared>, effects: Effects) {
+    let turn = Arc::new(Semaphore::new(1));
     loop {
         effects.sleep(TICK).await;
         let Some(broker) = shared.upgrade().map(Broker::of).filter(|broker| !broker.is_stopping()) else {
@@ -50,6 +54,7 @@ pub(crate) async fn run(shared: Weak<Shared>, effects: Effects) {
             (handle.catalogue(), led.into_iter().map(|(group, _)| group).collect::<BTreeSet<_>>());
         led.iter().for_each(|group| look_after(&broker, (handle, &catalogue), *group));
         follow_logs(&broker, (handle, &catalogue), &led);
+        lost::search(&broker, handle, &led, &turn);
     }
 }
 
@@ -104,10 +109,10 @@ fn follow_logs(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), 
                 let copies = queue.records().values().filter_map(|record| record.copy);
                 used.extend(letters.chain(copies).map(|(log, _)| log.generation));
                 let (first, end) = queue.progress.unseen;
-                let is_unwritten = queue.dead_letters.range(..start).any(|(_, dead)| dead.letter.is_none());
+                let lacks_copy = queue.dead_letters.range(..start).any(|(_, dead)| !dead.has_copy);
                 (
                     has_new && channel.settings.delays(),
-                    queue.start() < start || first < end.min(start) || is_unwritten,
+                    queue.start() < start || first < end.min(start) || lacks_copy,
                 )
             };
             let (passes_delayed, has_lost) = stored.read(|queues| match queues.all().get(&key) {

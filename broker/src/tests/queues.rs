@@ -275,7 +275,8 @@ async fn dead_records_wait_for_their_channel_and_outlast_the_log() {
     );
 
     let settled = jobs.settle(&[0, 2, 9], DeadLetterAction::Retry).await;
-    assert_eq!(settled, Settled { done: vec![Offset(2)], gone: vec![Offset(0)] });
+    assert_eq!(settled, Settled { done: vec![Offset(2)], gone: Vec::new() });
+    assert_eq!(jobs.stored().progress.removed, 1, "the first job has neither a record nor a copy");
     assert_eq!(jobs.take(&worker(2), 10).await, [(2, 1)]);
 }
 
@@ -717,6 +718,7 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
         settle(DeadLetterAction::Discard),
         subscribe(Some(9)),
         QueueRequest::Restore { group: group(), log },
+        QueueRequest::Relink { group: group(), log, copies: Vec::new() },
         QueueRequest::WriteLetters { log, frees_space: true, exceeds_limit: true },
         QueueRequest::ReadLetters { log, offsets: Vec::new(), with_records: true },
         QueueRequest::Reserve(Reservation {

@@ -128,6 +128,7 @@ impl Measured {
             delayed: info.delayed,
             dead: info.dead,
             dead_letters: info.dead_letters,
+            holding_retention: self.state.holds_retention.into(),
             given_up: info.given_up,
             removed: info.removed,
             removed_at: info.removed_at,
@@ -157,6 +158,7 @@ fn add(all: &mut NodeQueues, (queue, part): (QueueId, QueueTotals)) {
         (&mut sum.delayed, part.delayed),
         (&mut sum.dead, part.dead),
         (&mut sum.dead_letters, part.dead_letters),
+        (&mut sum.holding_retention, part.holding_retention),
         (&mut sum.given_up, part.given_up),
         (&mut sum.removed, part.removed),
     ] {
@@ -387,7 +389,14 @@ mod tests {
             due: None,
             trouble: None,
         };
-        let state = QueueState { info, cause: None, next: Offset::ZERO, held_back: 0, locks_max: 100 };
+        let state = QueueState {
+            info,
+            cause: None,
+            next: Offset::ZERO,
+            held_back: 0,
+            locks_max: 100,
+            holds_retention: false,
+        };
         let key = QueueKey { log, queue: QueueId(1) };
         let mut queue = Measured { key, state, end: Offset(5), oldest: Some(HOUR), first_ready: Some(HOUR) };
         change(&mut queue);

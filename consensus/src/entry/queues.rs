@@ -24,6 +24,10 @@ pub const DEAD_LETTERS_MAX: usize = 1 << 18;
 pub const REPORTS_MAX: usize = 2_048;
 /// Most settings of a share group.
 pub const SHARE_SETTINGS_MAX: usize = 32;
+/// The setting of a share group that names the channel for dead letters.
+pub const DEAD_LETTERS: &str = "errors.deadletterqueue.topic.name";
+/// The setting of a share group that copies records into their letters.
+pub const COPIES: &str = "errors.deadletterqueue.copy.record.enable";
 /// A time that never comes.
 pub const NEVER: TimestampMs = TimestampMs(i64::MAX);
 

@@ -12,7 +12,8 @@
 //! 2. If anything does not match, recovery examines the segment, with the same table and the same
 //!    code. It rewrites a missing footer from the frames, moves a segment of another log to
 //!    quarantine, and marks damage as a range. The findings are added to the recovery report. One
-//!    thread at a time repairs. Users of other segments do not wait.
+//!    thread at a time repairs. Users of other segments do not wait. A replica then repairs a damaged
+//!    header (`super::headers`).
 //! 3. A segment may be unusable now: the disk returns read errors, or another cluster or a newer
 //!    release wrote it. The read fails, nothing is changed, and the next use checks the segment
 //!    again.
@@ -113,11 +114,7 @@ impl LogShared {
     fn glance(&self, segment: &Segment, near: Neighbours) -> io::Result<Option<SegmentFacts>> {
         let open = self.open_at(segment.base)?;
         let file = open.file.as_ref();
-        let ours = |header: &SegmentHeader| {
-            header.cluster == self.core.identity.cluster
-                && header.log == self.id
-                && header.base == segment.base
-        };
+        let ours = |header: &SegmentHeader| self.is_header_of(segment, header);
         let Some(header) = segment::read_header(file)?.filter(ours) else { return Ok(None) };
         let Ok((footer, index)) = load_sealed(file, self.tag)? else { return Ok(None) };
         let begin = Expected { offset: header.base, chain: header.chain_start };
@@ -189,8 +186,12 @@ impl LogShared {
             Err(_) => known.inspection = Inspection::Refused,
         }
         drop(known);
+        let has_bad_header = report.findings.iter().any(|finding| finding.seen == Seen::BrokenHeader);
         if taken.is_ok() || first {
             self.core.reporter.found_late(report);
+        }
+        if has_bad_header {
+            self.mend_header(segment);
         }
         taken.map_err(unusable)
     }
@@ -251,7 +252,7 @@ impl LogShared {
         Ok(())
     }
 
-    fn footer_of(&self, base: Offset) -> Option<Footer> {
+    pub(super) fn footer_of(&self, base: Offset) -> Option<Footer> {
         let open = self.open_at(base).ok()?;
         load_sealed(open.file.as_ref(), self.tag).ok()?.ok().map(|(footer, _)| footer)
     }
@@ -283,12 +284,13 @@ impl Session for LogShared {
         };
         let Some(segment) = segment else { return Ok(false) };
         if self.file_damage().iter().any(|range| range.start < next && base < range.end) {
-            return Ok(false);
+            return Ok(self.check_header(&segment));
         }
         {
             let mut facts = segment.facts();
             if facts.state != SegmentState::Sealed || facts.unsynced.is_some() || facts.replaced.is_some() {
-                return Ok(false);
+                drop(facts);
+                return Ok(self.check_header(&segment));
             }
             facts.inspection = Inspection::Due;
         }

@@ -35,8 +35,8 @@ pub(crate) trait Session: fmt::Debug + Send + Sync {
     fn inspect_all(&self) -> Result<(), ReadError>;
 
     /// Checks again a segment that its writer could not seal because some frames could not be read.
-    /// Skips segments that are unsynced or known to be damaged. Returns whether the segment was
-    /// checked.
+    /// If a segment is active, unsynced or known to be damaged, checks only its header. Returns whether
+    /// the segment was checked completely, or its header was rewritten.
     fn inspect_again(&self, base: Offset) -> Result<bool, ReadError>;
 
     /// Opens the sealed segment that contains `at` for a merge on another replica.

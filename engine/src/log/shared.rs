@@ -82,6 +82,7 @@ pub(crate) struct LogShared {
     pub(crate) refusals: Refusals,
     view: Mutex<View>,
     damage: Mutex<Damage>,
+    bad_headers: Mutex<Damage>,
     fenced: AtomicBool,
     /// The first broken invariant of this session.
     broken: OnceLock<BrokenLog>,
@@ -121,6 +122,7 @@ impl LogShared {
             refusals: Refusals::default(),
             view: Mutex::new(view),
             damage: Mutex::new(damage),
+            bad_headers: Mutex::default(),
             fenced: AtomicBool::new(false),
             broken: OnceLock::new(),
             removed: AtomicBool::new(false),
@@ -300,18 +302,31 @@ impl LogShared {
         damage.ranges()
     }
 
-    /// The damaged ranges of all segments, also those before the log start.
+    /// The first offset of each segment whose header needs a copy (`super::headers`). Their records are readable.
+    pub(super) fn bad_headers(&self) -> MutexGuard<'_, Damage> {
+        self.bad_headers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The damaged ranges of all segments, also those before the log start, and [`LogShared::bad_headers`].
     pub(crate) fn file_damage(&self) -> Vec<Range<Offset>> {
-        self.damage.lock().unwrap_or_else(PoisonError::into_inner).ranges()
+        let mut damage = self.damage.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let headers = self.bad_headers().ranges();
+        for first in headers {
+            damage.mark(first);
+        }
+        damage.ranges()
     }
 
     /// Forgets the damage in offsets that have a new file, and returns it.
     pub(crate) fn forget_damage(&self, offsets: &Range<Offset>) -> Vec<Range<Offset>> {
-        self.damage.lock().unwrap_or_else(PoisonError::into_inner).forget(offsets)
+        let headers = self.bad_headers().forget(offsets);
+        let records = self.damage.lock().unwrap_or_else(PoisonError::into_inner).forget(offsets);
+        if records.is_empty() { headers } else { records }
     }
 
     pub(crate) fn forget_damage_of_removed_segments(&self) {
         let first = self.view().first_kept();
         self.damage.lock().unwrap_or_else(PoisonError::into_inner).forget_below(first);
+        self.bad_headers().forget_below(first);
     }
 }

@@ -115,7 +115,8 @@ impl Engine {
     }
 
     /// Examines a sealed segment again, as on its first use, if the log is open. Recovery then writes a
-    /// damaged header, index or footer from the frames. Returns whether the segment was examined.
+    /// damaged header, index or footer again, or marks the damage. Of the active segment, only the header is
+    /// examined. Returns whether the file may have been repaired.
     #[must_use]
     pub fn inspect_again(&self, log: LogId, base: Offset) -> bool {
         let open = self.core.sessions.latest(log);

@@ -19,6 +19,7 @@ use crate::world::{
     Content, LOG, data, engine, formatted, log_files, make_checkpoint, open, segment_path, verify_segment,
 };
 
+mod headers;
 mod merges;
 mod transactions;
 

@@ -103,7 +103,10 @@ fn a_damaged_log_is_not_served() {
     let files = engine.segment_files(LOG, &state).unwrap();
     verify_segment(&engine, &path, &files[0]).unwrap();
     assert_eq!(log_files(&disk)[0], (path.clone(), whole));
-    disk.flip_bit(&path, Position(20), 0).unwrap();
+    // Nothing proves what this header was, because the first frame is damaged too.
+    for position in [56, 57, 90] {
+        disk.flip_bit(&path, Position(position), 0).unwrap();
+    }
     assert!(matches!(engine.segment_files(LOG, &state), Err(LogError::CannotServe { .. })));
 }
 

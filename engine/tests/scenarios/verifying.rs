@@ -7,7 +7,7 @@ use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation, SimD
 use tidelog_wire::ids::Offset;
 
 use crate::world::{
-    GROUP, append, engine, formatted, log_files, make_checkpoint, open, read_file, segment_path,
+    GROUP, LOG, append, engine, formatted, log_files, make_checkpoint, open, read_file, segment_path,
 };
 
 /// Verifies the log in small pieces. Returns the bad ranges and the number of pieces.
@@ -107,6 +107,32 @@ fn a_damaged_footer_is_written_again_while_the_log_is_used() {
     disk.flip_bit(&segment_path(0), Position(last), 1).unwrap();
     assert_eq!(verify(&writer.reader(), 1 << 20).0, []);
     assert!(read_file(&disk, &segment_path(0)) == whole, "the same bytes as before");
+}
+
+/// Regression: a verification neither reported nor repaired a damaged header, of a sealed segment or of the
+/// active one. The replica could then export no snapshot.
+#[test]
+fn a_header_that_follows_from_the_frames_is_written_again() {
+    let disk = formatted(6);
+    let engine = engine(&disk);
+    let (mut writer, _) = open(&engine, None);
+    append(&mut writer, 1..=40);
+    make_checkpoint(&engine, 40, &writer);
+    let whole = log_files(&disk);
+    let damage_all = |positions: std::ops::Range<u64>| {
+        for (path, _) in &whole {
+            positions.clone().for_each(|position| disk.flip_bit(path, Position(position), 1).unwrap());
+        }
+    };
+    for positions in [25..26, 0..80] {
+        damage_all(positions.clone());
+        assert_eq!(verify(&writer.reader(), 500).0, []);
+        assert_eq!(log_files(&disk), whole, "after a verification");
+
+        damage_all(positions);
+        assert!(bases(&disk).into_iter().all(|base| engine.inspect_again(LOG, Offset(base))));
+        assert_eq!(log_files(&disk), whole, "after a failed export");
+    }
 }
 
 /// A disk has lost all writes to one segment, and confirmed them. As long as the page cache has the bytes,

@@ -25,7 +25,7 @@ use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
 use serde_json::json;
 use tidelog_archive::{ArchiveId, BackupName};
-use tidelog_client::{BackupProgress, BackupStep, Client, ClientError};
+use tidelog_client::{BackupProgress, BackupStep, Client, ClientError, DEAD_LETTER_CHANNEL};
 use tidelog_wire::ids::{GroupId, LogId, Partition, RaftIndex, Term};
 use tokio::time::{Duration, Instant};
 
@@ -84,7 +84,8 @@ struct Take {
     /// Name of the backup: up to 40 lower-case letters, digits, `-` and `.`. Default: the time in UTC.
     #[arg(long, value_name = "NAME")]
     name: Option<BackupName>,
-    /// Only this channel, with its cursors and offsets. Can be repeated. Default: the whole cluster.
+    /// Only this channel, with its cursors, offsets, share groups and their dead-letter channels. Can be repeated.
+    /// Default: the whole cluster.
     #[arg(long = "channel", value_name = "NAME", value_parser = channel_name)]
     channels: Vec<String>,
     /// The cluster deletes the backup at this age, such as 12h or 30d. Until then the archive keeps its records,
@@ -146,6 +147,7 @@ async fn take(
     for channel in &channels {
         client.channel(channel).await?;
     }
+    let channels = with_dead_letters(client, channels).await?;
     let token = fastrand::u64(..);
     let name = name.map_or_else(|| default_name(token), |name| name.to_string());
     let (group, saved) = (GroupId::META, Vec::new());
@@ -174,6 +176,32 @@ async fn take(
     let json = json!({ "name": name, "cluster": cluster, "read_back": !quick, "partitions": partitions });
     output.show(&format!("{table}\ncluster {cluster}\nbackup {name} is complete, and {checked}"), &json);
     Ok(())
+}
+
+/// Adds the dead-letter channels of the share groups of `channels`. A letter may be the only copy of its job.
+async fn with_dead_letters(client: &Client, mut channels: Vec<String>) -> Result<Vec<String>> {
+    // Nodes of release 0.1 know no share groups.
+    if channels.is_empty() || !cut::is_needed(client).await? {
+        return Ok(channels);
+    }
+    let mut groups = client.share_groups().await?;
+    while let Some(place) =
+        groups.iter().position(|group| group.channels.iter().any(|name| channels.contains(name)))
+    {
+        let found = client.share_group(&groups.swap_remove(place).name).await?;
+        let target =
+            found.into_iter().flat_map(|group| group.settings).find(|own| own.name == DEAD_LETTER_CHANNEL);
+        let Some(target) = target.filter(|own| !own.value.is_empty() && !channels.contains(&own.value))
+        else {
+            continue;
+        };
+        match client.channel(&target.value).await {
+            Ok(_) => channels.push(target.value),
+            Err(ClientError::UnknownChannel { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(channels)
 }
 
 /// Saves all data groups in the state of one cut. Returns the step that completes the backup.

@@ -13,6 +13,7 @@
 mod access;
 mod changes;
 mod channel;
+mod letters;
 mod positions;
 mod queues;
 mod saved_queue;

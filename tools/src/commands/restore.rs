@@ -127,7 +127,10 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     }
     let logs: Copies = restored.partitions.iter().map(report::RestoredLog::position).collect();
     let (catalogue, positions) = (source.state.catalogue.as_ref(), &source.state.positions);
-    restored.set_positions(copying::set_positions(client, catalogue, positions, (&logs, scope)).await?);
+    let backed_up = source.backup.as_ref().map(|backup| backup.logs.as_slice()).unwrap_or_default();
+    restored.set_positions(
+        copying::set_positions(client, catalogue, positions, (&logs, backed_up, scope)).await?,
+    );
     if let Some(quotas) = quotas {
         restored.set_quotas(copying::restore_quotas((client, removals), quotas).await?);
     }

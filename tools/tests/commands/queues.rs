@@ -127,10 +127,11 @@ fn a_retry_delivers_the_records_that_retention_has_removed_from_their_letters() 
 fn a_retry_fails_once_for_a_record_that_is_gone_and_the_verdict_shows_the_loss() {
     let cluster = Cluster::of(1);
     cluster.create("jobs", &[]);
-    cluster.send_with(&["jobs"], b"gone\ncopied\n");
+    cluster.send_with(&["jobs"], b"gone\nkept\n");
     worked(&cluster, &[], "exit 65");
-    cluster.json(&["channel", "trim", "jobs", "--to", "2"]);
-    cluster.json(&["channel", "trim", "dlq.jobs", "--to", "1"]);
+    // After a trim of the letters, the queue could count the loss before the retry.
+    cluster.delete("dlq.jobs");
+    cluster.json(&["channel", "trim", "jobs", "--to", "1"]);
 
     let (json, exit_code) = cluster.printed(&["group", "retry", "jobs", "--json"]);
     let report: Value = serde_json::from_str(&json).unwrap();
@@ -139,7 +140,7 @@ fn a_retry_fails_once_for_a_record_that_is_gone_and_the_verdict_shows_the_loss()
         ["/retried", "/gone", "/gone_records/0/offset"].map(|count| number(&report, count)),
         [1, 1, 0]
     );
-    assert_eq!(worked(&cluster, &[], "cat"), "copied");
+    assert_eq!(worked(&cluster, &[], "cat"), "kept");
     assert_eq!(number(&cluster.json(&["group", "retry", "jobs"]), "/gone"), 0);
     let summary = "share group `jobs` has lost 1 job";
     cluster.wait_for(&["health"], "a notice", |health| health["findings"][0]["summary"] == summary);

@@ -61,6 +61,9 @@ pub enum QueueRequest {
     ReadLetters { log: LogId, offsets: Vec<Offset>, with_records: bool },
     /// Between nodes: gives a Kafka client no records, because another node has one for it that must be alone.
     Reserve(Reservation),
+    /// Points the dead letters of one queue to the `copies` of deleted logs: each has the deleted log, its copy, and the end
+    /// of what was copied. Needs `alter` on the cluster. The log's leader answers.
+    Relink { group: String, log: LogId, copies: Vec<(LogId, (LogId, Offset))> },
 }
 
 /// The parameters of [`QueueRequest::Reserve`].
@@ -239,6 +242,8 @@ pub enum QueueAnswer {
     Letters(Vec<Option<Vec<u8>>>),
     /// To `Reserve`: whether the member has no record of this node.
     Reserved(bool),
+    /// To `Relink`: the number of records that still depend on a letter in a deleted log.
+    Relinked(u64),
 }
 
 /// The records that one request has locked.
@@ -374,6 +379,7 @@ impl QueueRequest {
             Self::WriteLetters { .. } => "WriteLetters",
             Self::ReadLetters { .. } => "ReadLetters",
             Self::Reserve(_) => "ReserveMember",
+            Self::Relink { .. } => "RelinkLetters",
         }
     }
 

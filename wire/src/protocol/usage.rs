@@ -345,6 +345,9 @@ pub struct QueueTotals {
     pub delayed: u64,
     pub dead: u64,
     pub dead_letters: u64,
+    /// So many of the queues stop `retention.finished` with a dead letter that lacks its copy.
+    #[serde(skip)]
+    pub holding_retention: u64,
     pub given_up: u64,
     pub removed: u64,
     pub removed_at: Option<TimestampMs>,

@@ -123,7 +123,7 @@ fn jobs_removed(survey: &Survey<'_>) -> Option<Finding> {
     let (subject, sum) = summed(&all);
     let next = person(
         "Produce these jobs again if you need them. Then add workers, keep the records longer, or set `retention.finished` \
-         in place of the other limits. If they were dead letters, give their group a dead-letter channel. This \
+         in place of the other limits. If they were dead letters, keep their copies in a dead-letter channel. This \
          notice ends 24 hours after the last removal.",
     );
     let risk = "Retention, a trim or compaction has removed these records before a worker had finished them. They do not run.";
@@ -146,7 +146,7 @@ fn stuck(survey: &Survey<'_>) -> Vec<Finding> {
     troubled(survey).into_iter().map(|(trouble, all)| describe(survey, trouble, &all)).collect()
 }
 
-/// Evidence for a disk that fills: the dead records for which `retention.finished` waits.
+/// Evidence for a disk that fills: the dead records and dead letters for which `retention.finished` waits.
 pub(super) fn retention_holds(survey: &Survey<'_>) -> Vec<String> {
     let evidence = |Troubled { group, channel, .. }: Troubled<'_>| {
         format!(
@@ -156,7 +156,15 @@ pub(super) fn retention_holds(survey: &Survey<'_>) -> Vec<String> {
         )
     };
     let holding = troubled(survey).into_values().flatten().filter(|one| one.holds_retention);
-    holding.take(LISTED_MAX).map(evidence).collect()
+    let without_copy = having(survey, |totals| totals.holding_retention).into_iter().map(|one| {
+        format!(
+            "dead letters of share group {} lack a copy of their record, and stop `retention.finished` of {}: retry or discard \
+             them, see the finding `dead_letters`",
+            quoted(one.group),
+            one.channel
+        )
+    });
+    holding.map(evidence).chain(without_copy).take(LISTED_MAX).collect()
 }
 
 fn troubled<'a>(survey: &'a Survey<'_>) -> BTreeMap<Trouble, Vec<Troubled<'a>>> {

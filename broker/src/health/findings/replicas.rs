@@ -14,9 +14,14 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let with = |state| survey.groups.iter().filter(move |group| group.state == state);
     let (meta, data): (Vec<_>, Vec<_>) =
         with(GroupState::Offline).partition(|one| one.group == GroupId::META);
-    let under_replicated: Vec<_> = with(GroupState::UnderReplicated).collect();
-    let found =
-        [no_majority(survey, &meta), offline(survey, &data), too_few_copies(survey, &under_replicated)];
+    let (stalled, under_replicated): (Vec<_>, Vec<_>) =
+        with(GroupState::UnderReplicated).partition(|one| needs_lagging_voter(survey, one));
+    let found = [
+        no_majority(survey, &meta),
+        offline(survey, &data),
+        no_majority_in_sync(survey, &stalled),
+        too_few_copies(survey, &under_replicated),
+    ];
     found.into_iter().flatten().chain(survey.reports.values().filter_map(|one| halted(survey, one))).collect()
 }
 
@@ -39,6 +44,24 @@ fn offline(survey: &Survey<'_>, groups: &[&GroupHealth]) -> Option<Finding> {
         finding(kind, Level::Unavailable, String::new(), risk, way_back(survey, groups)),
     )?;
     Some(Finding { summary: format!("{} without a leader", subject(&found, groups)), ..found })
+}
+
+/// Whether a group commits nothing until a voter has caught up. A voter whose apply hangs still stores entries.
+fn needs_lagging_voter(survey: &Survey<'_>, group: &GroupHealth) -> bool {
+    let reasons = missing(survey, group);
+    let count = |reason: Missing| reasons.iter().filter(|(_, why)| *why == reason).count();
+    let storing = group.in_sync.len() + count(Missing::ApplyHangs);
+    count(Missing::Behind) > 0 && storing * 2 <= group.voters.len()
+}
+
+fn no_majority_in_sync(survey: &Survey<'_>, groups: &[&GroupHealth]) -> Option<Finding> {
+    let risk = "No write is acknowledged until a majority has caught up. Waiting loses no record.";
+    let next = wait(
+        "the missing nodes run, or the others have caught up; `tidelog cluster status` shows the progress",
+    );
+    let draft = finding(FindingKind::UnderReplicated, Level::Unavailable, String::new(), risk, next);
+    let found = about(survey, groups, draft)?;
+    Some(Finding { summary: format!("{} without a majority in sync", subject(&found, groups)), ..found })
 }
 
 fn too_few_copies(survey: &Survey<'_>, groups: &[&GroupHealth]) -> Option<Finding> {

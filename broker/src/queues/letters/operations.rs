@@ -15,7 +15,7 @@ use tidelog_consensus::entry::queues::{DeadLetter, Letter, QueueKey, RecordState
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{GroupId, LogId, Offset};
-use tidelog_wire::lengths::narrow;
+use tidelog_wire::lengths::{narrow, wide};
 use tidelog_wire::protocol::{
     Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, EventKind, OffsetSpec,
     QueueAnswer, QueueRequest, Request, Settled,
@@ -124,6 +124,24 @@ impl WorkQueues<'_> {
             );
         }
         Ok(settled)
+    }
+
+    /// Answers [`QueueRequest::Relink`]. The client vouches that the `copies` are true, so it must be an administrator.
+    pub(in crate::queues) async fn relink(
+        self,
+        (group, log): (&str, LogId),
+        copies: Vec<(LogId, Letter)>,
+    ) -> Result<u64, BrokerError> {
+        self.client.check_cluster(Operation::Alter)?;
+        let (handle, catalogue) = (self.client.open()?, self.current_catalogue().await?);
+        let place = self.locate_current(group, log).await?;
+        let copies = copies.into_iter().filter(|(from, _)| is_deleted(&catalogue, *from)).collect();
+        self.ask(place, |to| Job::Relink(copies, to)).await?;
+        let compacted_to = handle.compaction_goal(log).unwrap_or_default().keys;
+        let intact_from = handle.log_start(log).unwrap_or_default().max(compacted_to);
+        let is_lost =
+            |(offset, (of, _)): &(Offset, Letter)| *offset < intact_from && is_deleted(&catalogue, *of);
+        self.read_queue(place, |queue| wide(queue.copies().filter(is_lost).count()))
     }
 
     /// Finds a queue that this node leads, and waits until it has all earlier changes.

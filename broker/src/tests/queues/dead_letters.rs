@@ -118,7 +118,7 @@ async fn a_large_job_is_retried_from_its_letter_after_its_log_has_lost_it() {
 }
 
 #[tokio::test]
-async fn a_retry_says_so_if_both_the_record_and_its_letter_are_gone() {
+async fn a_retry_leaves_out_a_job_whose_record_and_letter_are_gone() {
     let jobs = Jobs::start(&[LETTERS, COPIES]).await;
     let letters = create(&jobs.broker, "letters", &[]).await;
     jobs.append_plain(2).await;
@@ -126,7 +126,7 @@ async fn a_retry_says_so_if_both_the_record_and_its_letter_are_gone() {
     jobs.until(|info| info.dead_letters == 2).await;
     jobs.broker.trim(jobs.log, Offset(2)).await.unwrap();
     jobs.broker.trim(letters, Offset(1)).await.unwrap();
-    assert_eq!(jobs.settle(&[0, 1], Retry).await, Settled { done: vec![Offset(1)], gone: vec![Offset(0)] });
+    assert_eq!(jobs.settle(&[0, 1], Retry).await.done, [Offset(1)]);
     assert_eq!(jobs.until(|_| true).await.removed, 1);
 }
 
@@ -215,7 +215,7 @@ async fn a_dead_letter_that_ends_with_its_record_counts_as_removed() {
 /// Regression: the timer looked only at the oldest dead letter. If that had a letter, an idle queue never counted a later one.
 #[tokio::test]
 async fn an_idle_queue_counts_a_lost_dead_letter_behind_one_that_has_a_letter() {
-    let mut jobs = Jobs::start(&[LETTERS]).await;
+    let mut jobs = Jobs::start(&[LETTERS, COPIES]).await;
     create(&jobs.broker, "letters", &[]).await;
     jobs.append_plain(2).await;
     jobs.reject((0, 0)).await;
@@ -245,4 +245,17 @@ async fn a_job_is_retried_from_its_stored_letter_although_the_repetition_had_no_
     assert_eq!(jobs.letters(letters).await.len(), 1);
     assert_eq!(jobs.settle(&[0], Retry).await.done, [Offset(0)]);
     assert_eq!(jobs.take(&worker(2), 9).await, [(0, 1)]);
+}
+
+/// Regression: a group copied no records, and its log lost a dead job. That counted as removed only at a retry.
+#[tokio::test]
+async fn a_dead_letter_without_a_copy_counts_as_removed_with_its_record() {
+    let jobs = Jobs::start(&[LETTERS]).await;
+    create(&jobs.broker, "letters", &[]).await;
+    jobs.append_plain(1).await;
+    jobs.reject((0, 0)).await;
+    jobs.until(|info| info.dead_letters == 1).await;
+    jobs.broker.trim(jobs.log, Offset(1)).await.unwrap();
+    let info = jobs.until(|info| info.dead_letters == 0).await;
+    assert_eq!((info.removed, info.removed_at.is_some()), (1, true));
 }

@@ -112,3 +112,28 @@ async fn a_tenant_with_its_share_of_unfinished_records_stops_only_its_own_queues
     assert_eq!(taken.unwrap().logs, []);
     assert_eq!(jobs.take(&worker(2), 1_000).await.len(), 1_000);
 }
+
+/// Regression: a client that may not discard dead letters wiped them with a reset to the first record, and one back to the end.
+#[tokio::test]
+async fn a_reset_that_forgets_dead_letters_needs_the_permission_to_discard_them() {
+    let jobs = Jobs::start(&[]).await;
+    let eve = jobs.eve(&[("read", "group:*"), ("read", "channel:jobs")]).await;
+    jobs.append_plain(1).await;
+    jobs.reject((0, 0)).await;
+    jobs.until(|info| info.dead_letters == 1).await;
+    let reset = async |to: u64| loop {
+        match eve.queues().reset(NAME, vec![(jobs.log, Offset(to))]).await {
+            Err(BrokerError::NotReady { .. }) => {
+                jobs.broker.shared.effects.sleep(Duration::from_millis(50)).await;
+            }
+            result => break result,
+        }
+    };
+
+    assert!(matches!(reset(0).await, Err(BrokerError::Denied { .. })));
+    reset(1).await.expect("this one keeps the dead letter");
+    assert_eq!(jobs.stored().dead_letters.len(), 1);
+    jobs.eve(&[("delete", "group:*")]).await;
+    reset(0).await.unwrap();
+    assert_eq!(jobs.take(&worker(2), 9).await, [(0, 1)]);
+}

@@ -15,12 +15,12 @@ use std::sync::Arc;
 use rpds::RedBlackTreeMapSync as PersistentMap;
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
-use tidelog_wire::ids::QueueId;
+use tidelog_wire::ids::{Offset, QueueId};
 
 use super::Catalogue;
-use super::channel::check_name;
+use super::channel::{Channel, check_name};
 use crate::entry::Owner;
-use crate::entry::queues::{SHARE_SETTINGS_MAX, ShareChange};
+use crate::entry::queues::{COPIES, DEAD_LETTERS, DeadLetter, QueueKey, SHARE_SETTINGS_MAX, ShareChange};
 use crate::outcome::{Outcome, QueueRefusal, Refusal};
 
 /// Most share groups in a cluster.
@@ -33,12 +33,19 @@ pub const GROUP_SUBSCRIPTIONS_MAX: usize = 4096;
 /// One share group. Before its first subscription, its name is still free for a consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShareGroup {
-    /// The settings that somebody has set. Only the broker knows their meaning.
+    /// The settings that somebody has set. The broker checks them.
     pub settings: BTreeMap<String, String>,
     /// Its subscriptions, by channel name.
     pub channels: BTreeMap<String, Subscription>,
     /// Whether it has ever had a subscription. It then exists until it is deleted.
     pub has_subscribed: bool,
+}
+
+impl ShareGroup {
+    /// The name of its dead-letter channel.
+    fn target(&self) -> Option<&String> {
+        self.settings.get(DEAD_LETTERS).filter(|name| !name.is_empty())
+    }
 }
 
 /// The subscription of a share group to a channel name.
@@ -65,6 +72,8 @@ pub struct ShareGroups {
     owners: PersistentMap<QueueId, String>,
     /// The subscriptions to each channel name. Derived from `groups`.
     by_channel: PersistentMap<(String, QueueId), ()>,
+    /// Each dead-letter channel with each of its groups. Derived from `groups`.
+    by_target: PersistentMap<(String, String), ()>,
 }
 
 impl ShareGroups {
@@ -105,6 +114,13 @@ impl ShareGroups {
         self.by_channel.range(range).map(|((_, queue), ())| *queue)
     }
 
+    /// One of the groups that have this dead-letter channel.
+    #[must_use]
+    pub fn with_target(&self, channel: &str) -> Option<&str> {
+        let ((target, group), ()) = self.by_target.range((channel.to_owned(), String::new())..).next()?;
+        (target == channel).then_some(group.as_str())
+    }
+
     /// The number of all subscriptions.
     #[must_use]
     pub fn subscriptions(&self) -> usize {
@@ -125,6 +141,12 @@ impl ShareGroups {
         {
             self.owners.insert_mut(new.queue, name.to_owned());
             self.by_channel.insert_mut((channel.clone(), new.queue), ());
+        }
+        if let Some(old) = before.target() {
+            self.by_target.remove_mut(&(old.clone(), name.to_owned()));
+        }
+        if let Some(new) = group.target() {
+            self.by_target.insert_mut((new.clone(), name.to_owned()), ());
         }
         if group == ShareGroup::default() {
             self.groups.remove_mut(name);
@@ -169,6 +191,28 @@ impl Catalogue {
     #[must_use]
     pub fn has_deleted(&self, queue: QueueId) -> bool {
         queue.get() < self.next_producer.get().unsigned_abs() && self.share_groups.owner(queue).is_none()
+    }
+
+    /// The first of a queue's `dead_letters` from `log_start` on whose record `retention.finished` must keep. Its group copies
+    /// records, but no letter has this one.
+    #[must_use]
+    pub fn first_without_copy(
+        &self,
+        key: QueueKey,
+        dead_letters: &BTreeMap<Offset, DeadLetter>,
+        log_start: Offset,
+    ) -> Option<Offset> {
+        let ((_, group), channel) =
+            self.share_groups.owner(key.queue).zip(self.channel_of(key.log.generation))?;
+        let copies = group.settings.get(COPIES).is_none_or(|text| text.trim().eq_ignore_ascii_case("true"));
+        if !copies || group.target().is_none() || !self.settings(channel).removes_finished() {
+            return None;
+        }
+        let has_copy = |dead: &DeadLetter| {
+            let target = dead.letter.and_then(|(log, _)| self.channel_of(log.generation));
+            dead.has_copy && target.is_some_and(Channel::is_live)
+        };
+        dead_letters.range(log_start..).find(|(_, dead)| !has_copy(dead)).map(|(offset, _)| *offset)
     }
 
     pub(super) fn change_share_group(&mut self, name: &str, change: ShareChange) -> Result<Outcome, Refusal> {

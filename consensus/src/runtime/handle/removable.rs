@@ -11,6 +11,8 @@
 //! | a trim | | | | yes | |
 //! | removal from the archive | | | | yes | yes |
 //!
+//! A queue holds its unfinished records, its dead letters that lack their copy, and all of its dead-letter channel.
+//!
 //! On the nodes, a running backup holds the log start during its cut, for at most 5 s. After that it holds only records
 //! that it has yet to upload, and none while the store fails or the disks are full. It notices if it has lost a record
 //! in this way, and begins again.
@@ -201,14 +203,23 @@ impl NodeHandle {
         self.leases(|leases, now| leases.needed_until(group, log, now))?
     }
 
-    /// The first offset that a queue of the log has not finished, and its share group. A queue that is not stored has
-    /// finished nothing.
+    /// The first offset of the log that a queue needs, and its share group. A queue that is not stored has finished nothing.
     fn slowest_queue(&self, log: LogId) -> Option<(Offset, Option<String>)> {
         let catalogue = self.catalogue();
         let (channel, groups) = (catalogue.channel_of(log.generation)?, catalogue.share_groups());
+        // Any letter may be the only copy of a job, and the readers of letters must have no effect on a retry.
+        if let Some(group) = groups.with_target(&channel.name) {
+            return Some((Offset::ZERO, Some(group.to_owned())));
+        }
+        let log_start = self.log_start(log).unwrap_or_default();
+        let needed = |key: QueueKey, queue: &Queue| {
+            let dead = catalogue.first_without_copy(key, &queue.dead_letters, log_start);
+            dead.into_iter().fold(queue.start(), Offset::min)
+        };
         let (start, queue) = self.readers().queues(channel.group(log.partition)?)?.read(|queues| {
-            let start = |queue| queues.all().get(&QueueKey { log, queue }).map_or(Offset::ZERO, Queue::start);
-            groups.of_channel(&channel.name).map(|queue| (start(queue), queue)).min()
+            let start =
+                |key: QueueKey| queues.all().get(&key).map_or(Offset::ZERO, |queue| needed(key, queue));
+            groups.of_channel(&channel.name).map(|queue| (start(QueueKey { log, queue }), queue)).min()
         })?;
         Some((start, groups.owner(queue).map(|(name, _)| name.to_owned())))
     }

@@ -160,7 +160,8 @@ impl LogReader {
     }
 
     /// As [`LogReader::damage`], with the ranges before the log start that the oldest segment still has. Nobody
-    /// reads their records. But snapshots, the archive and compaction take only whole segments.
+    /// reads their records. But snapshots, the archive and compaction take only whole segments. For the same reason
+    /// it has the first offset of each segment whose damaged header this replica cannot rewrite.
     #[must_use]
     pub fn file_damage(&self) -> Vec<std::ops::Range<Offset>> {
         self.shared.file_damage()

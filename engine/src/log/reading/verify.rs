@@ -3,9 +3,11 @@
 //!
 //! 1. Every batch is read and verified as in [`LogReader::read`]. Batches that do not verify are
 //!    marked as damaged.
-//! 2. After the last batch of a sealed segment, its header, index and footer are verified too. If
-//!    they are invalid, the segment is examined as on its first use: recovery rewrites them from
-//!    the frames (`crate::log::first_use`).
+//! 2. After the first batch of each segment, its header is verified. A replica rewrites a damaged one,
+//!    or marks it (`crate::log::headers`).
+//! 3. After the last batch of a sealed segment, its index and footer are verified too. If they are
+//!    invalid, the segment is examined as on its first use: recovery rewrites them from the frames
+//!    (`crate::log::first_use`).
 //!
 //! The caller decides how much to read at a time and may pause between two pieces. No lock is held
 //! during reads, so the writer and other readers continue.
@@ -125,7 +127,13 @@ impl LogReader {
                     }
                 }
             }
-            piece.bad.extend(self.verify_ends(at, piece.next));
+            // One read passes all segments in which compaction has left no batch.
+            let mut passed = at;
+            while passed < piece.next {
+                piece.bad.extend(self.verify_ends(passed, piece.next));
+                let next = self.segment_end(passed);
+                passed = if next > passed { next } else { piece.next };
+            }
         }
         let within = |known: Range<Offset>| known.start.max(from)..known.end.min(piece.next);
         let damaged = self.file_damage().into_iter().map(within).filter(|range| range.start < range.end);
@@ -144,13 +152,16 @@ impl LogReader {
         self.shared.view().next_base(at)
     }
 
-    /// Verifies header, index and footer of the segment that contains `from`, if `to` is beyond its
-    /// end. If they are damaged, they are rewritten from the frames.
+    /// Verifies the header of the segment that contains `from`, if it or the log begins there. Verifies its
+    /// index and footer, if `to` is beyond its end. Damaged ones are rewritten if possible.
     fn verify_ends(&self, from: Offset, to: Offset) -> Option<BadRange> {
         let (segment, end) = {
             let mut view = self.shared.view();
             (view.segment_for(from)?, view.next_base(from))
         };
+        if from == segment.base || from == self.start() {
+            self.shared.check_header(&segment);
+        }
         if to < end || segment.facts().state != SegmentState::Sealed {
             return None;
         }

@@ -22,8 +22,6 @@ use crate::oracle::Violation;
 use crate::settings::{Focus, OperatorKind};
 use crate::world::{Event, World};
 
-/// A segment begins with a header of at most this size.
-const HEADER_BYTES: u64 = 128;
 /// The bit that changes in a damaged byte.
 const FLIPPED_BIT: u8 = 3;
 
@@ -222,7 +220,7 @@ impl World {
                 Some(_) | None => return,
             }
         }
-        let position = self.chance.between(HEADER_BYTES.min(last), last);
+        let position = self.chance.between(0, last);
         if state.disk.flip_bit(path, Position(position), FLIPPED_BIT).is_err() {
             return;
         }

@@ -12,6 +12,7 @@ mod clocks;
 mod events;
 mod forwarding;
 mod founding;
+mod headers;
 mod health;
 mod isolation;
 mod lost_replicas;

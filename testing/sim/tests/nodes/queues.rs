@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use tidelog_broker::{Broker, BrokerError, Setting, TakeLimits, Worker};
+use tidelog_broker::{Broker, BrokerError, Setting, SettingChange, TakeLimits, Worker};
 use tidelog_consensus::defects::{Defect, play};
 use tidelog_consensus::entry::LogCommand;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
@@ -297,6 +297,108 @@ fn a_large_job_is_retried_from_its_letter_at_another_leader() {
     });
 }
 
+impl Cluster {
+    /// Begins with a channel of jobs and one for their letters. The first two jobs are dead letters, and the third one is
+    /// accepted. Each has a segment of its own.
+    async fn begin_with_dead_letters(&mut self, settings: &[(Setting, &str)]) -> [Place; 2] {
+        self.begin().await;
+        let places @ [jobs, _] =
+            [self.channel_with("jobs", settings).await, self.channel_with(LETTERS, settings).await];
+        self.subscribe("jobs").await;
+        for (kind, letters) in
+            [(AcknowledgeType::Reject, 1), (AcknowledgeType::Reject, 2), (AcknowledgeType::Accept, 2)]
+        {
+            self.add_job(jobs, &vec![1; 300_000], ("kind", "any")).await;
+            self.acknowledge(jobs.1, &self.take_job(jobs).await, kind).await;
+            self.wait("the letters are written", |cluster| cluster.counts_of(jobs).0 == letters).await;
+        }
+        places
+    }
+
+    /// The dead letters of the only queue of a log, and its removed jobs.
+    fn counts_of(&self, (group, log): Place) -> (usize, u64) {
+        self.node(0).readers().queues(group).unwrap().read(|queues| {
+            let found = queues.all().iter().find(|(key, _)| key.log == log);
+            found.map_or((0, 0), |(_, queue)| (queue.dead_letters.len(), queue.progress.removed))
+        })
+    }
+
+    async fn discard_both(&self, log: LogId) {
+        let (offsets, action) = (vec![Offset(0), Offset(1)], DeadLetterAction::Discard);
+        self.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
+    }
+}
+
+/// Regression: jobs died, and their letters had no copy. Then somebody set `retention.finished`, which removed the records.
+#[test]
+fn retention_of_finished_records_keeps_dead_letters_without_a_copy_and_the_verdict_says_so() {
+    Cluster::for_full_disks().play(async |cluster| {
+        let [(_, log), _] = cluster.begin_with_dead_letters(&[]).await;
+        let change = [(FINISHED.0.name().to_owned(), SettingChange::Set("true".to_owned()))].into();
+        cluster.retried(async || cluster.broker(0).change_settings("jobs", &change, false).await).await;
+        let is_whole = |cluster: &Cluster| cluster.node(0).log_start(log) == Some(Offset(0));
+        cluster.throughout(Duration::from_secs(30), "the log keeps the only copies", is_whole).await;
+
+        cluster.nodes.iter().for_each(|node| node.disk.set_free_bytes(900_000));
+        let named = cluster.retried(async || {
+            let health = cluster.broker(0).health().await.map_err(|error| error.to_string())?;
+            let disks = health.findings.iter().filter(|found| found.kind == FindingKind::DiskFilling);
+            let is_named =
+                disks.flat_map(|found| &found.evidence).any(|line| line.contains("`workers` lack a copy"));
+            is_named.then_some(()).ok_or_else(|| format!("{:?}", health.findings))
+        });
+        named.await;
+        cluster.discard_both(log).await;
+        cluster.wait("retention goes on", |cluster| !is_whole(cluster)).await;
+    });
+}
+
+/// Regression: the dead-letter channel had `retention.finished`, and another group accepted its letters. That removed the only
+/// copies of dead jobs.
+#[test]
+fn retention_of_finished_records_spares_a_dead_letter_channel() {
+    Cluster::for_queues().play(async |cluster| {
+        let [(_, log), (_, letters)] = cluster.begin_with_dead_letters(&[FINISHED]).await;
+        let (group, channel, starts) = ("alerts".to_owned(), LETTERS.to_owned(), vec![(letters, Offset(2))]);
+        cluster.ask_queues(QueueRequest::Subscribe { group, channel, starts, tenant: None }).await;
+        let is_whole = |cluster: &Cluster| cluster.node(0).log_start(letters) == Some(Offset(0));
+        cluster.throughout(Duration::from_secs(30), "the letters stay", is_whole).await;
+
+        let (group, reset) = (GROUP.to_owned(), vec![TARGET.to_owned()]);
+        let leave = QueueRequest::Configure { group, set: Vec::new(), reset, only_new: false };
+        let refusal = cluster.broker(0).call(Request::Queues(leave.clone()), Bytes::new()).await.unwrap_err();
+        assert!(refusal.to_string().contains("retry or discard them first"), "{refusal}");
+        cluster.discard_both(log).await;
+        cluster.ask_queues(leave).await;
+        cluster.wait("retention goes on", |cluster| !is_whole(cluster)).await;
+    });
+}
+
+/// Regression: a trim of the dead-letter channel removed the only copy of a job. It stayed a dead letter until a retry.
+#[test]
+fn a_dead_letter_counts_as_removed_once_its_letter_is_trimmed_but_not_with_a_deleted_channel() {
+    Cluster::with_two_leaders().play(async |cluster| {
+        let [jobs, (group, log)] = cluster.begin_with_dead_letters(&[FINISHED]).await;
+        cluster
+            .wait("only the letters have the jobs", |cluster| {
+                cluster.node(0).log_start(jobs.1) >= Some(Offset(2))
+            })
+            .await;
+
+        let trim = Command::Log { log, command: LogCommand::SetLogStart { start: Offset(1) } };
+        cluster.done(group, trim, |outcome| *outcome == Outcome::LogStartSet { start: Offset(1) }).await;
+        cluster.wait("the first job counts", |cluster| cluster.counts_of(jobs) == (1, 1)).await;
+
+        let delete = Command::Meta(MetaCommand::DeleteChannels(vec![log.generation]));
+        cluster.done(GroupId::META, delete, |outcome| matches!(outcome, Outcome::ChannelsDeleted(_))).await;
+        cluster
+            .throughout(Duration::from_secs(30), "a restore may return the letter", |cluster| {
+                cluster.counts_of(jobs) == (1, 1)
+            })
+            .await;
+    });
+}
+
 /// Regression: `delete.unused.ms` deleted a channel with a job that was not due yet.
 #[test]
 fn channels_with_a_delayed_job_or_a_dead_letter_are_not_unused() {
@@ -408,10 +510,7 @@ fn a_lock_at_a_former_leader_holds_no_last_attempt_back() {
     Cluster::with_two_leaders().play(async |cluster| {
         let [one, other] = cluster.begin_two_sessions(&[(ATTEMPTS, "2"), ("share.order", "key")]).await;
         assert_eq!((one.take().await, other.take().await), (Some(0), Some(0)));
-        let (from, (_, group)) = (
-            other.broker.node(),
-            cluster.node(0).catalogue().channel("other").unwrap().logs().next().unwrap(),
-        );
+        let (from, group) = (other.broker.node(), other.group(cluster));
         one.acknowledge(0, RELEASE).await;
 
         cluster.node(from.get()).transfer(group, Some(one.broker.node()), PATIENCE).await.unwrap();
@@ -427,10 +526,17 @@ fn a_failing_queue_with_a_last_attempt_holds_no_other_one_back() {
     cluster.settings.reserve_bytes = 256 << 10;
     cluster.play(async |cluster| {
         let [one, other] = cluster.begin_two_sessions(&[(ATTEMPTS, "2")]).await;
-        assert_eq!(one.take().await, Some(0));
         // All disks are full, so no node takes over. Only the first leader uses up its reserve.
         cluster.nodes.iter().for_each(|node| node.disk.set_free_bytes(30_000));
         cluster.wait("all disks are full", |cluster| cluster.full_disks() == 3).await;
+        for session in [&one, &other] {
+            let (here, group) = (session.broker.node(), session.group(cluster));
+            cluster.retried(async || match cluster.node(0).leader(group).ok_or(None)? {
+                leader if leader == here => Ok(()),
+                leader => Err(cluster.node(leader.get()).transfer(group, Some(here), PATIENCE).await.err()),
+            }).await;
+        }
+        assert_eq!(cluster.retried(async || one.try_take().await).await, Some(0));
         let disk = &cluster.nodes[usize::try_from(one.broker.node().get()).unwrap()].disk;
         disk.set_free_bytes(0);
         one.acknowledge(0, RELEASE).await;
@@ -462,6 +568,10 @@ impl Session {
     fn open(broker: Arc<Broker>, log: LogId) -> Self {
         let worker = broker.queues().session(GROUP, "member").unwrap();
         Self { broker, log, worker }
+    }
+
+    fn group(&self, cluster: &Cluster) -> GroupId {
+        cluster.node(0).catalogue().channel_of(self.log.generation).unwrap().groups[0]
     }
 
     /// The offset of the next record.

@@ -296,7 +296,10 @@ fn a_leader_that_leaves_gives_its_group_to_no_node_with_a_full_disk() {
 fn a_replaced_disk_does_not_delay_retention() {
     const DAY_MS: i64 = 86_400_000;
     Cluster::new(1).play(async |cluster| {
-        let (group, _) = cluster.begin().await;
+        for number in 0..NODES {
+            cluster.start(number).await;
+        }
+        let (group, _) = cluster.create_channel().await;
         cluster.settle(group).await;
 
         cluster.reboot(2, SimDisk::new(2), Start::Join).await;

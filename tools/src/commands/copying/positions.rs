@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use tidelog_archive::BackupLog;
 use tidelog_client::Client;
 use tidelog_consensus::apply::catalogue::CommittedLog;
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup, Marks, Positions};
@@ -35,12 +36,12 @@ impl Positioned {
 
 /// Sets the cursors and the commits of consumer groups of all copied logs, at most to their ends. Leaves each one
 /// alone that exists already, because clients may have moved it. So a repeated call sets those that are missing.
-/// Then it copies the share groups. `catalogue` is that of the source.
+/// Then it copies the share groups. `catalogue` is that of the source, and `backed_up` has its logs if it is a backup.
 pub(in crate::commands) async fn set_positions(
     client: &Client,
     catalogue: Option<&Catalogue>,
     positions: &[Positions],
-    (logs, scope): (&Copies, Scope),
+    (logs, backed_up, scope): (&Copies, &[BackupLog], Scope),
 ) -> Result<Positioned> {
     let mut set = Positioned::default();
     for positions in positions {
@@ -67,7 +68,8 @@ pub(in crate::commands) async fn set_positions(
             }
         }
     }
-    set.queues = set_queues(client, (catalogue, positions), (logs, scope), &mut set.failed_groups).await?;
+    set.queues =
+        set_queues(client, (catalogue, positions), (logs, backed_up, scope), &mut set.failed_groups).await?;
     Ok(set)
 }
 

@@ -6,7 +6,8 @@
 //!    comes too early skips nothing. A group or a subscription that exists stays as it is.
 //! 3. Each queue gets its saved state, unless a worker or an operator has used it. So the command can be repeated. A used
 //!    queue that is ahead of its source is a failure, because it may have skipped records. So is one that lacks dead letters.
-//! 4. Once all groups of a channel are back, it gets the `retention.finished` of its source.
+//! 4. The queues that were here before get the places of their letters in the copied dead-letter channels.
+//! 5. Once all groups of a channel are back, it gets the `retention.finished` of its source.
 //!
 //! The checkpoints of the raft groups are of different moments. In doubt, a queue begins earlier:
 //!
@@ -22,7 +23,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use tidelog_client::{Client, ClientError, DEAD_LETTER_CHANNEL, QueueInfo, ShareGroupInfo};
+use tidelog_archive::BackupLog;
+use tidelog_client::{ChannelState, Client, ClientError, DEAD_LETTER_CHANNEL, QueueInfo, ShareGroupInfo};
 use tidelog_consensus::apply::{Catalogue, Positions, Queue};
 use tidelog_consensus::entry::Owner;
 use tidelog_consensus::entry::queues::QueueKey;
@@ -31,6 +33,7 @@ use tidelog_wire::ids::{Generation, LogId, Offset, Partition, QueueId};
 
 use super::changes::{configure, repeated};
 use super::channel::{HELD, Template, holds_retention};
+use super::letters::{copies_by_group, relink, with_earlier_copies};
 use super::saved_queue::{Fitted, Letters};
 use super::target::Copies;
 use crate::concurrently::each;
@@ -112,7 +115,7 @@ struct Outcome {
 pub(super) async fn set_queues(
     client: &Client,
     (catalogue, positions): (Option<&Catalogue>, &[Positions]),
-    (copies, scope): (&Copies, Scope),
+    (copies, backed_up, scope): (&Copies, &[BackupLog], Scope),
     failures: &mut Vec<String>,
 ) -> Result<CopiedQueues> {
     let saved: BTreeMap<&QueueKey, &Queue> =
@@ -126,14 +129,20 @@ pub(super) async fn set_queues(
         format!("a share group of channel `{name}` that the saved list of share groups does not have")
     }));
     let Some(catalogue) = catalogue else { return Ok(CopiedQueues::default()) };
-    let here = if scope.is_own { client.metadata(None).await?.channels } else { Vec::new() };
+    let mut here = if scope.is_own { client.metadata(None).await?.channels } else { Vec::new() };
+    here.retain(|channel| channel.state == ChannelState::Active);
     let originals = here.iter().map(|channel| channel.generation).collect();
-    let mut groups = plan(&saved, &Letters { source: catalogue, copies, originals }, scope);
-    // A cluster of an older release knows no share groups, and may get a source without any.
-    for found in if groups.is_empty() { Vec::new() } else { client.share_groups().await? } {
-        groups.entry(found.name).and_modify(|group| group.existing = Some(found.channels));
-    }
+    let all_copies = with_earlier_copies(client, &saved, (copies, backed_up)).await;
+    let letters = Letters { source: catalogue, copies: &all_copies, originals };
+    let mut groups = plan(&saved, (copies, &letters), scope);
     let mut copied = CopiedQueues::of(&groups, catalogue, copies);
+    let (mut with_letters, mut to_relink) = (copies_by_group(&saved, &letters, &here), Vec::new());
+    // A cluster of an older release knows no share groups, and may get a source without any.
+    let is_empty = groups.is_empty() && with_letters.is_empty();
+    for found in if is_empty { Vec::new() } else { client.share_groups().await? } {
+        to_relink.extend(with_letters.remove_entry(&found.name));
+        groups.entry(found.name).and_modify(|group| group.set_existing(found.channels));
+    }
     let copy = |(name, group): (String, Group)| {
         let client = client.clone();
         async move { Ok::<_, CliError>(group.copy(&client, &name, scope).await) }
@@ -143,6 +152,12 @@ pub(super) async fn set_queues(
         copied.queue_notes.extend(outcome.notes);
         failures.extend(outcome.failures);
         waiting.extend(outcome.waits_in);
+    }
+    for (name, copies) in to_relink {
+        let failed = Box::pin(relink(client, &name, &copies)).await;
+        failures.extend(
+            failed.unwrap_or_else(|error| vec![format!("the letters of share group {name}: {error}")]),
+        );
     }
     let held = copies.iter().filter(|(from, copy)| {
         holds_retention(catalogue, from.generation) && !(scope.is_own && **from == copy.log)
@@ -164,7 +179,11 @@ pub(super) async fn set_queues(
 }
 
 /// The groups to copy, by name.
-fn plan(saved: &BTreeMap<&QueueKey, &Queue>, letters: &Letters<'_>, scope: Scope) -> BTreeMap<String, Group> {
+fn plan(
+    saved: &BTreeMap<&QueueKey, &Queue>,
+    (copies, letters): (&Copies, &Letters<'_>),
+    scope: Scope,
+) -> BTreeMap<String, Group> {
     let (catalogue, now) = (letters.source, times::now());
     let (all, mut groups) = (catalogue.share_groups(), BTreeMap::<String, Group>::new());
     for (name, group) in all.iter().filter(|_| scope.is_all) {
@@ -176,7 +195,7 @@ fn plan(saved: &BTreeMap<&QueueKey, &Queue>, letters: &Letters<'_>, scope: Scope
             (group.settings.clone(), group.has_subscribed && group.channels.is_empty());
         groups.insert(name.to_owned(), Group { settings, channels, tenants, is_emptied, existing: None });
     }
-    for (&log, copy) in letters.copies {
+    for (&log, copy) in copies {
         // A log that is newer than the catalogue has no name there, but may have queues.
         let key = |queue| QueueKey { log, queue };
         let channel = catalogue.channel_of(log.generation);
@@ -198,6 +217,17 @@ fn plan(saved: &BTreeMap<&QueueKey, &Queue>, letters: &Letters<'_>, scope: Scope
         }
     }
     groups
+}
+
+impl Saved {
+    /// Whether `queue` is a later state of this one. A queue that was deleted or reset has begun to count again.
+    fn is_continued_by(&self, queue: &QueueInfo) -> bool {
+        let progress = &self.fitted.queue.progress;
+        self.is_original
+            && queue.log == self.log
+            && queue.accepted >= progress.accepted
+            && queue.given_up >= progress.given_up
+    }
 }
 
 impl CopiedQueues {
@@ -228,6 +258,16 @@ impl CopiedQueues {
 }
 
 impl Group {
+    /// Notes its subscriptions here. They keep their queues in original logs, unless the source has finished jobs there.
+    fn set_existing(&mut self, channels: Vec<String>) {
+        for (_, queues) in self.channels.iter_mut().filter(|(name, _)| channels.contains(name)) {
+            queues.retain(|Saved { fitted, is_original, .. }| {
+                !is_original || fitted.queue.progress.accepted > 0 || fitted.queue.progress.given_up > 0
+            });
+        }
+        self.existing = Some(channels);
+    }
+
     fn has_target(&self) -> bool {
         self.settings.get(DEAD_LETTER_CHANNEL).is_some_and(|name| !name.is_empty())
     }
@@ -275,17 +315,11 @@ impl Group {
         self.compare_settings((name, &found), scope, outcome);
         for (channel, queues) in &self.channels {
             let Some(used) = used.get(channel) else { continue };
-            let (originals, copies): (Vec<_>, Vec<_>) = queues.iter().partition(|saved| saved.is_original);
-            let (kept, replaced): (Vec<_>, Vec<_>) =
-                copies.into_iter().partition(|saved| used.contains(&saved.log));
+            let (mut kept, replaced): (Vec<_>, Vec<_>) =
+                queues.iter().partition(|saved| used.contains(&saved.log));
+            kept.retain(|saved| !found.queues.iter().any(|queue| saved.is_continued_by(queue)));
             Box::pin(outcome.check_used(client, (name, channel), &kept, &found.queues)).await;
             outcome.note_losses((name, channel), &replaced);
-            if !originals.is_empty() && !self.existing.iter().flatten().any(|known| known == channel) {
-                outcome.notes.push(format!(
-                    "share group {name} begins again at its first unfinished jobs of channel `{channel}`, because that is \
-                     the original: only a copy gets whole queues"
-                ));
-            }
         }
         Ok(())
     }
@@ -321,7 +355,7 @@ async fn copy_queues(
     starts.extend(starts.is_empty().then_some(NO_START));
     repeated(|| client.subscribe_for(group, channel, &starts, tenant)).await?;
     let restore = |place: usize| {
-        let copy = queues.get(place).filter(|saved| !saved.is_original);
+        let copy = queues.get(place);
         let copy = copy.map(|saved| (saved.log, saved.fitted.queue.clone().into_change().to_bytes()));
         let (client, group, channel) = (client.clone(), group.to_owned(), channel.to_owned());
         async move {
@@ -395,7 +429,7 @@ impl Outcome {
         }
     }
 
-    /// Notes what the `replaced` queues lack of their sources.
+    /// Notes what the `replaced` queues lack of their sources. It is a failure if the source could retry that.
     fn note_losses(&mut self, (group, channel): (&str, &str), replaced: &[&Saved]) {
         for Saved { log, fitted, .. } in replaced {
             self.notes.extend(fitted.removed.iter().map(|removed| {
@@ -422,6 +456,14 @@ impl Outcome {
         ];
         let note = |(count, what)| format!("share group {group}, channel `{channel}`: {count} {what}");
         self.notes.extend(counted.into_iter().filter(|(count, _)| *count > 0).map(note));
+        let dropped = sum(|fitted| fitted.dropped.len());
+        if dropped > 0 {
+            let why = format!(
+                "{dropped} dead letters need their letters, which are not restored: repeat the command with their \
+                 dead-letter channel before a worker starts"
+            );
+            self.fail((group, channel), &why);
+        }
         // Retention would remove the only records of those dead letters.
         if replaced.iter().any(|saved| saved.removes_finished && saved.fitted.without_letter > 0) {
             self.waits_in.insert(channel.to_owned());

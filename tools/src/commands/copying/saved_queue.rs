@@ -44,6 +44,8 @@ pub(super) struct Fitted {
     pub(super) without_letter: usize,
     /// So many dead letters have neither.
     pub(super) gone: usize,
+    /// The dead letters and retried records that the source can deliver from their letters, and the copy cannot.
+    pub(super) dropped: BTreeSet<Offset>,
 }
 
 impl Letters<'_> {
@@ -74,6 +76,9 @@ impl Fitted {
         let mut queue = saved.cloned().unwrap_or_else(|| Queue::at(copied.start, now));
         queue.truncate(copied.end);
         let unwritten = queue.counts().dead;
+        let lacking =
+            queue.copies().filter(|(_, letter)| !letters.has(*letter) && !letters.was_deleted(*letter));
+        let dropped = lacking.map(|(offset, _)| offset).filter(|offset| *offset < copied.start).collect();
         for (offset, record) in queue.records().clone() {
             let mut record = Unfinished { copy: record.copy.filter(|letter| letters.has(*letter)), ..record };
             if matches!(record.state, RecordState::Dead(_)) {
@@ -100,14 +105,22 @@ impl Fitted {
         let firsts = in_log.map(|(offset, _)| offset).into_iter().chain(queue.spans.keys().next());
         let first = firsts.copied().fold(queue.progress.next, Offset::min);
         let removed = Some(first..copied.start).filter(|removed| !removed.is_empty());
-        Self { start: queue.start().max(copied.start), queue, removed, unwritten, without_letter, gone }
+        Self {
+            start: queue.start().max(copied.start),
+            queue,
+            removed,
+            unwritten,
+            without_letter,
+            gone,
+            dropped,
+        }
     }
 
-    /// Its dead letters below `end`, and the records there that are retried from their letters.
+    /// Its dead letters below `end`, and the records there that are retried from their letters. Includes the dropped ones.
     pub(super) fn given_up_below(&self, end: Offset) -> BTreeSet<Offset> {
         let retried = self.queue.records().range(..end).filter(|(_, record)| record.copy.is_some());
         let dead = self.queue.dead_letters.range(..end).map(|(offset, _)| *offset);
-        dead.chain(retried.map(|(offset, _)| *offset)).collect()
+        dead.chain(retried.map(|(offset, _)| *offset)).chain(self.dropped.iter().copied()).collect()
     }
 }
 

@@ -144,7 +144,7 @@ pub(super) async fn import(
         client,
         source.catalogue.as_ref(),
         &source.positions,
-        (&logs, Scope::default()),
+        (&logs, &[], Scope::default()),
     )
     .await?;
     let Contents { skipped, aborted } = all;

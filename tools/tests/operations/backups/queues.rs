@@ -207,6 +207,13 @@ async fn backed_up_dead_letters() -> (Cluster, tempfile::TempDir, String) {
     (cluster, store, url)
 }
 
+/// Retries job 0 of [`backed_up_dead_letters`], and checks that a worker gets it.
+async fn run_from_letter(client: &Client) {
+    assert_eq!(retry(client, "jobs").await.done, [Offset::ZERO]);
+    assert_eq!(next_job(client, "jobs", AcknowledgeType::Accept).await.record.value.unwrap(), "trimmed");
+}
+
+/// Regression: a restore without the dead-letter channel dropped dead letters, and called itself complete.
 #[tokio::test]
 async fn dead_letters_are_retried_from_restored_letters_and_a_restore_names_those_without() {
     let (old, _store, url) = backed_up_dead_letters().await;
@@ -214,7 +221,8 @@ async fn dead_letters_are_retried_from_restored_letters_and_a_restore_names_thos
     let (new, jobs) = (Cluster::of(1), ["restore", "--from", &url, "--backup", "night", "--channel", "jobs"]);
     let client = client_of(&new);
 
-    let alone = new.json(&jobs);
+    let alone = incomplete(&new, &jobs[1..]);
+    assert!(has_line(&alone, "missing", &["senders", "1 dead letters need their letters"]), "{alone}");
     assert!(has_line(&alone, "queue_notes", &["1 dead letters are without their letters"]), "{alone}");
     assert!(has_line(&alone, "queue_notes", &["1 dead letters count as removed"]), "{alone}");
     let found = queue(&client, "senders", "jobs").await.unwrap();
@@ -226,8 +234,52 @@ async fn dead_letters_are_retried_from_restored_letters_and_a_restore_names_thos
     let place = ("jobs", client.log("jobs", 0).await.unwrap());
     let listed = client.dead_letters("senders", place, (Offset::ZERO, 10), true).await.unwrap();
     assert_eq!(Vec::from_iter(listed.into_iter().map(|dead| dead.report?.exit_code)), [Some(65); 2]);
-    assert_eq!(retry(&client, "jobs").await.done, [Offset::ZERO]);
-    assert_eq!(next_job(&client, "jobs", AcknowledgeType::Accept).await.record.value.unwrap(), "trimmed");
+    run_from_letter(&client).await;
+}
+
+/// Regression: the queue still named the deleted log. The restore printed "verified", and the retry dropped the jobs.
+#[tokio::test]
+async fn a_queue_finds_its_letters_in_the_restored_dead_letter_channel() {
+    let (cluster, _store, _) = backed_up_dead_letters().await;
+    let letters = ["restore", "--backup", "night", "--channel", "dlq.senders"];
+    cluster.delete("dlq.senders");
+
+    let beside = incomplete(&cluster, &[&letters[1..], &["--as", "to-look-at"]].concat());
+    assert!(has_line(&beside, "missing", &["senders", "depend on a deleted channel"]), "{beside}");
+
+    cluster.json(&letters);
+    cluster.delete("to-look-at");
+    run_from_letter(&client_of(&cluster)).await;
+}
+
+/// Regression: a deleted group returned to its original channel without its dead letters, and the restore printed "verified".
+#[tokio::test]
+async fn a_deleted_group_returns_to_its_original_channel_with_its_dead_letters() {
+    let (cluster, _store, _) = backed_up_dead_letters().await;
+    let (client, jobs) = (client_of(&cluster), ["restore", "--backup", "night", "--channel", "jobs"]);
+
+    client.delete_share_group("senders", Some("jobs")).await.unwrap();
+    client.reset_queues("senders", &[(client.log("jobs", 0).await.unwrap(), Offset(2))]).await.unwrap();
+    let used = incomplete(&cluster, &jobs[1..]);
+    assert!(has_line(&used, "missing", &["senders", "E3422"]), "{used}");
+
+    client.delete_share_group("senders", None).await.unwrap();
+    cluster.json(&jobs);
+    run_from_letter(&client).await;
+}
+
+/// Regression: the backup of a channel lacked the only copies of its dead letters. And a queue did not find the letters that an
+/// earlier command had restored.
+#[tokio::test]
+async fn the_backup_of_a_channel_has_its_letters_and_a_restore_may_take_two_steps() {
+    let (old, _store, url) = backed_up_dead_letters().await;
+    old.json(&["backup", "--name", "jobs", "--channel", "jobs"]);
+    drop(old);
+    let new = Cluster::of(1);
+    for channel in ["dlq.senders", "jobs"] {
+        new.json(&["restore", "--from", &url, "--backup", "jobs", "--channel", channel]);
+    }
+    run_from_letter(&client_of(&new)).await;
 }
 
 /// Regression: a queue that was in use at the right offset got no dead letters, and the restore called itself complete.

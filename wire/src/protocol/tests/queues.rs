@@ -66,6 +66,7 @@ pub(super) fn requests() -> Vec<Request> {
             ticket: 9,
             is_over: true,
         }),
+        QueueRequest::Relink { group: group(), log: LOG, copies: vec![(LOG, (LOG, Offset(7)))] },
     ];
     let usage = [UsageRequest::Queues, UsageRequest::NodeQueues { with_ages: true }];
     all.map(Request::Queues).into_iter().chain(usage.map(Request::Usage)).collect()
@@ -119,6 +120,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         QueueAnswer::Restored(true),
         QueueAnswer::Letters(vec![None, Some(vec![1, 2])]),
         QueueAnswer::Reserved(true),
+        QueueAnswer::Relinked(5),
     ];
     let errors = [ErrorCode::LockLost, ErrorCode::NotSubscribed]
         .map(|code| Err(ErrorReply { code, message: String::new(), retry: Retry::Never }));
@@ -147,6 +149,7 @@ fn usage() -> [UsageAnswer; 2] {
         delayed: 5,
         dead: 6,
         dead_letters: 12,
+        holding_retention: 14,
         given_up: 7,
         removed_at: Some(TimestampMs(13)),
         removed: 8,

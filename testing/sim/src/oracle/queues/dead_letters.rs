@@ -93,7 +93,10 @@ impl Ledger {
         history.unconfirmed_settlements += 1;
         let Some(after) = after else {
             let is_lost = entry.log.may_lack(offset) && !survives;
-            let is_removed = is_lost && (is_asked || entry.group.letters == Letters::None);
+            // A copy in a deleted channel may come back, so only a retry gives it up.
+            let has_letter = history.deaths.last().is_some_and(|death| !death.channels.is_empty());
+            let ends_with_record = entry.group.letters == Letters::None || has_letter && copy.is_none();
+            let is_removed = is_lost && (is_asked || ends_with_record);
             self.counts.discarded.add(history.is_discard_asked, is_removed);
             entry.seen.add(Seen::LetterDiscarded, u64::from(history.is_discard_asked));
             return entry.holds(NONE_LOST, history.is_discard_asked || is_removed, offset, || {

@@ -258,6 +258,19 @@ impl Queues {
                     format!("group {group}, log {log}: {:?}", ledger.counts),
                 ));
             }
+            let start = self.logs.get(log)?.start;
+            let mut dead = self
+                .ledgers
+                .get(log)
+                .into_iter()
+                .flat_map(BTreeMap::values)
+                .flat_map(|ledger| ledger.dead_letters.range(..start));
+            if let Some(lost) = dead.find(|(_, dead)| !dead.has_copy) {
+                return Some(Violation::of(
+                    NONE_LOST,
+                    format!("log {log} starts at {start}, and keeps {lost:?}"),
+                ));
+            }
             let (group, offset) =
                 self.firsts(*log, others).into_iter().find_map(|(group, first)| Some((group, first?)))?;
             let state = self.ledger(group, *log).and_then(|ledger| ledger.unfinished.get(&offset));

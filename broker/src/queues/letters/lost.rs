@@ -1,0 +1,90 @@
+//! Finds the dead letters that have lost both their record and their letter.
+//!
+//! 1. The timer looks for dead letters below the start of their log. Only their letters have these jobs.
+//! 2. It asks the leader of each log with such letters for its start, one after the other, and then pauses.
+//! 3. The task of a queue counts the dead letters before that start as removed.
+//!
+//! A log start only rises, so an old answer is safe. Without an answer nothing counts. Nor does anything count for a deleted
+//! channel, because an operator may restore it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_consensus::apply::catalogue::channel::Channel;
+use tidelog_consensus::entry::queues::QueueKey;
+use tidelog_consensus::runtime::NodeHandle;
+use tidelog_wire::ids::{GroupId, LogId, Offset};
+use tidelog_wire::protocol::{Answer, OffsetSpec, Request};
+use tokio::sync::Semaphore;
+
+use crate::Broker;
+use crate::queues::jobs::Job;
+
+/// The pause between two searches of a node.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// For each log with letters: the queues with only copies there, and the first such letter of each.
+type OnlyCopies = BTreeMap<LogId, BTreeMap<(QueueKey, GroupId), Offset>>;
+
+/// Begins a search for the queues of the `led` groups, unless the last one still has the `turn`.
+pub(in crate::queues) fn search(
+    broker: &Broker,
+    handle: &NodeHandle,
+    led: &BTreeSet<GroupId>,
+    turn: &Arc<Semaphore>,
+) {
+    let Ok(turn) = Arc::clone(turn).try_acquire_owned() else { return };
+    let all = only_copies(handle, led);
+    if all.is_empty() {
+        return;
+    }
+    let (own, effects) = (broker.own(), broker.shared.effects.clone());
+    broker.shared.effects.executor.spawn(Box::pin(async move {
+        tell_queues(own, all).await;
+        effects.sleep(PAUSE).await;
+        drop(turn);
+    }));
+}
+
+fn only_copies(handle: &NodeHandle, led: &BTreeSet<GroupId>) -> OnlyCopies {
+    let (catalogue, mut all) = (handle.catalogue(), OnlyCopies::new());
+    for &group in led {
+        let Some(stored) = handle.readers().queues(group) else { continue };
+        let keys: Vec<QueueKey> = stored.read(|queues| {
+            queues
+                .all()
+                .iter()
+                .filter(|(_, queue)| !queue.dead_letters.is_empty())
+                .map(|(key, _)| *key)
+                .collect()
+        });
+        for key in keys {
+            let start = handle.log_start(key.log).unwrap_or_default();
+            stored.read(|queues| {
+                let below =
+                    queues.all().get(&key).into_iter().flat_map(|queue| queue.dead_letters.range(..start));
+                for (log, offset) in below.filter_map(|(_, dead)| dead.letter) {
+                    let first = all.entry(log).or_default().entry((key, group)).or_insert(offset);
+                    *first = offset.min(*first);
+                }
+            });
+        }
+    }
+    all.retain(|log, _| catalogue.channel_of(log.generation).is_some_and(Channel::is_live));
+    all
+}
+
+async fn tell_queues(broker: Broker, all: OnlyCopies) {
+    for (log, queues) in all {
+        let request = Request::OffsetAt { log, at: OffsetSpec::Earliest, any_replica: false };
+        let answer = Box::pin(broker.call(request, Bytes::new())).await;
+        let Ok(Answer::Offset { offset: start }) = answer else { continue };
+        for ((key, group), first) in queues {
+            if first < start {
+                broker.send_job(key, group, Job::LettersStart((log, start)));
+            }
+        }
+    }
+}

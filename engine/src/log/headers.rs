@@ -1,0 +1,202 @@
+//! Repairs the damaged header of a segment of a replica.
+//!
+//! Reads need no header, because frames verify by themselves. But snapshots, the archive and compaction do.
+//! A replica with a damaged header cannot even list its files for another one, so it repairs the header alone
+//! if it can:
+//!
+//! | damage | source of the header | proof |
+//! |---|---|---|
+//! | one byte | the damaged header | only one change of one byte makes its checksum valid |
+//! | more bytes, and no frame is damaged or compacted | the frames | the chain of the first frame |
+//! | any other, or a valid header of another file | another replica | as for damaged records |
+//!
+//! In the first two cases only the 80 bytes of the header are written, after a copy to quarantine. A crash
+//! leaves a header that is right or still damaged. In the last case the first offset of the segment counts
+//! as damage of the file, and all records stay readable.
+//!
+//! Not here: index and footer (`super::first_use`), and embedded logs (`crate::offline`).
+
+use std::io;
+
+use tidelog_wire::ids::{Chain, Offset, TimestampMs};
+
+use super::recovery::report::LogRecovery;
+use super::segments::{Inspection, Segment};
+use super::shared::LogShared;
+use crate::classifier::table::Mode;
+use crate::segment::frame::APPENDED;
+use crate::segment::header::{FIRST_FRAME, SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::segment::state::SegmentState;
+use crate::segment::walk::{Depth, Expected, Step, Walk};
+use crate::segment::{LogTag, read_header};
+use crate::storage::salvage::Salvage;
+use crate::storage::{File, OpenMode, Position};
+
+type HeaderBytes = [u8; SEGMENT_HEADER_BYTES];
+
+/// A segment file with a damaged header.
+struct DamagedFile {
+    file: Salvage,
+    tag: LogTag,
+    base: Offset,
+    /// The offset and the position after its last frame.
+    end: Offset,
+    end_position: Position,
+    stored: HeaderBytes,
+}
+
+impl LogShared {
+    /// Whether `header` names this segment.
+    pub(super) fn is_header_of(&self, segment: &Segment, header: &SegmentHeader) -> bool {
+        (header.cluster, header.log, header.base) == (self.core.identity.cluster, self.id, segment.base)
+    }
+
+    /// Verifies the header of a segment, also of the active one, and repairs it or marks it as damaged.
+    /// Returns whether it was rewritten. If the file cannot be read, reads of its frames report that.
+    pub(super) fn check_header(&self, segment: &Segment) -> bool {
+        let Ok(open) = self.open_segment(segment) else { return false };
+        let Ok(header) = read_header(open.file.as_ref()) else { return false };
+        if header.is_some_and(|header| self.is_header_of(segment, &header)) {
+            return false;
+        }
+        let _mending = self.mending();
+        self.mend_header(segment)
+    }
+
+    /// As [`LogShared::check_header`]. The caller holds [`LogShared::mending`], so compaction does not
+    /// replace the file meanwhile.
+    pub(super) fn mend_header(&self, segment: &Segment) -> bool {
+        let Some(damaged) = self.open_damaged(segment) else { return false };
+        let (log, path) = (self.id, segment.path());
+        let first = segment.base..segment.base.plus(1);
+        let written = self.original_header(segment, &damaged).and_then(|header| {
+            header.map(|header| self.write_header(segment, &damaged.file, &header)).transpose()
+        });
+        if matches!(written, Ok(Some(()))) {
+            tracing::warn!(%log, file = %path.display(), "rewrote a damaged segment header");
+            self.bad_headers().forget(&first);
+            return true;
+        }
+        let is_new = self.bad_headers().mark(first);
+        if is_new {
+            let error = written.err().map(|error| error.to_string());
+            tracing::error!(%log, file = %path.display(), error, "a damaged segment header needs a copy of the segment");
+        }
+        false
+    }
+
+    /// Opens the file of a segment if its header is readable and wrong.
+    fn open_damaged(&self, segment: &Segment) -> Option<DamagedFile> {
+        let (end, end_position) = {
+            let facts = segment.facts();
+            let is_current = facts.inspection == Inspection::Done && facts.replaced.is_none();
+            // The writer writes the header together with the first frame.
+            let is_written = facts.end > segment.base && facts.state != SegmentState::Fenced;
+            (is_current && is_written).then_some((facts.end, facts.end_position))?
+        };
+        if self.core.mode != Mode::Consensus || !self.keeps(segment.base) {
+            return None;
+        }
+        let file = self.core.storage.open(&segment.path(), OpenMode::ReadWrite).ok()?;
+        let mut stored = [0; SEGMENT_HEADER_BYTES];
+        file.read_at(Position::ZERO, &mut stored).ok()?;
+        if SegmentHeader::decode(&stored).is_ok_and(|header| self.is_header_of(segment, &header)) {
+            return None;
+        }
+        let (file, tag, base) = (Salvage::new(file), self.tag, segment.base);
+        Some(DamagedFile { file, tag, base, end, end_position, stored })
+    }
+
+    /// The header as it was written. `None` if this replica cannot prove it.
+    fn original_header(&self, segment: &Segment, damaged: &DamagedFile) -> io::Result<Option<SegmentHeader>> {
+        // Such a header belongs to another file or to a newer release.
+        if checksum_holds(&damaged.stored) {
+            return Ok(None);
+        }
+        if let Some(header) = with_one_byte_corrected(damaged.stored)
+            && self.is_header_of(segment, &header)
+            && damaged.allows(&header)?
+        {
+            return Ok(Some(header));
+        }
+        let (cluster, log, base) = (self.core.identity.cluster, self.id, segment.base);
+        let before = self.view().segments.base_before(base);
+        let before = before.and_then(|before| self.footer_of(before)).map(|footer| footer.chain_end);
+        let stored = damaged.stored.get(48..).and_then(|rest| rest.first_chunk::<8>());
+        let stored = stored.map(|bytes| Chain(u64::from_le_bytes(*bytes)));
+        for chain_start in [before, stored, Some(Chain::ZERO)].into_iter().flatten() {
+            if let Some(append_time) = damaged.first_append_if_whole(chain_start)? {
+                return Ok(Some(SegmentHeader {
+                    cluster,
+                    log,
+                    base,
+                    chain_start,
+                    append_time,
+                    digest: None,
+                }));
+            }
+        }
+        Ok(None)
+    }
+
+    fn write_header(&self, segment: &Segment, file: &dyn File, header: &SegmentHeader) -> io::Result<()> {
+        let why = "a segment header that does not verify";
+        let copy = self.core.quarantine_range(&segment.path(), Position::ZERO, FIRST_FRAME, why);
+        let mut late = LogRecovery::new(self.id);
+        late.add_quarantined(copy.map_err(io::Error::other)?);
+        self.core.reporter.found_late(late);
+        file.write_at(Position::ZERO, &[&header.encode()])?;
+        // Only the writer syncs any other segment, because only it may learn that frames were lost.
+        let is_sealed = segment.facts().state == SegmentState::Sealed;
+        if is_sealed { file.sync() } else { Ok(()) }
+    }
+}
+
+impl DamagedFile {
+    fn walk(&self, chain_start: Option<Chain>) -> Walk<'_> {
+        let expected = chain_start.map(|chain| Expected { offset: self.base, chain });
+        Walk::new(&self.file, self.tag, Depth::Full, FIRST_FRAME, self.end_position.get(), expected)
+    }
+
+    /// Whether the first frame agrees with `header`, or is damaged itself.
+    fn allows(&self, header: &SegmentHeader) -> io::Result<bool> {
+        let Step::Frame(first) = self.walk(None).step()? else { return Ok(true) };
+        // A gap has the append time of its last batch.
+        let time = first.header.append_time;
+        let is_on_time = header.append_time == time || first.is_gap() && header.append_time < time;
+        Ok(is_on_time && matches!(self.walk(Some(header.chain_start)).step()?, Step::Frame(_)))
+    }
+
+    /// The append time of the first frame, if all frames are as they were appended and continue
+    /// `chain_start`. Such a file has no digest.
+    fn first_append_if_whole(&self, chain_start: Chain) -> io::Result<Option<TimestampMs>> {
+        let (mut walk, mut first) = (self.walk(Some(chain_start)), None);
+        while let Step::Frame(walked) = walk.step()?
+            && walked.batch.is_some()
+            && walked.header.kind == APPENDED
+        {
+            first = first.or(Some(walked.header.append_time));
+            if walked.ends() == self.end {
+                return Ok(first);
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn checksum_holds(bytes: &HeaderBytes) -> bool {
+    let parts = bytes.split_last_chunk::<4>();
+    parts.is_some_and(|(covered, crc)| crc32c::crc32c(covered) == u32::from_le_bytes(*crc))
+}
+
+/// The valid header that differs from `stored` in one byte. There is at most one, because each of the
+/// 20,400 possible changes has another effect on the checksum.
+fn with_one_byte_corrected(stored: HeaderBytes) -> Option<SegmentHeader> {
+    let changes = (0..SEGMENT_HEADER_BYTES).flat_map(|at| (1..=u8::MAX).map(move |bits| (at, bits)));
+    let mut changed = changes.filter_map(|(at, bits)| {
+        let mut bytes = stored;
+        *bytes.get_mut(at)? ^= bits;
+        Some(bytes)
+    });
+    SegmentHeader::decode(&changed.find(checksum_holds)?).ok()
+}

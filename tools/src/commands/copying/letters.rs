@@ -1,0 +1,120 @@
+//! Joins queues and their dead-letter channels if one command copies only one of them.
+//!
+//! A queue names each letter by log and offset, and a copy is another log. Only a chain proves that a log is a copy. Headers
+//! prove nothing, because each writer of the channel can set them.
+//!
+//! Not here: the letters of a queue that the command copies (`super::saved_queue`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_archive::BackupLog;
+use tidelog_client::{ChannelInfo, Client, ClientError, DEAD_LETTER_CHANNEL};
+use tidelog_consensus::apply::Queue;
+use tidelog_consensus::entry::queues::{Letter, QueueKey};
+use tidelog_wire::ids::LogId;
+use tidelog_wire::protocol::OffsetSpec;
+
+use super::History;
+use super::changes::repeated;
+use super::saved_queue::Letters;
+use super::target::{Copied, Copies, Target};
+
+/// Copies that fit into one request. Letters in further ones are reported as missing.
+const COPIES_MAX: usize = 1_024;
+
+/// The `copies`, and the logs with letters of their `saved` queues that an earlier command has copied.
+pub(super) async fn with_earlier_copies(
+    client: &Client,
+    saved: &BTreeMap<&QueueKey, &Queue>,
+    (copies, backed_up): (&Copies, &[BackupLog]),
+) -> Copies {
+    let copied = saved.iter().filter(|(key, _)| copies.contains_key(&key.log));
+    let needed: BTreeSet<LogId> =
+        copied.flat_map(|(_, queue)| queue.copies()).map(|(_, (log, _))| log).collect();
+    let mut all = copies.clone();
+    for source in backed_up {
+        if needed.contains(&source.log) && !copies.contains_key(&source.log) {
+            all.extend(Box::pin(earlier_copy(client, source)).await.map(|copy| (source.log, copy)));
+        }
+    }
+    all
+}
+
+/// The partition with the name and number of `source`, if it has all its records.
+async fn earlier_copy(client: &Client, source: &BackupLog) -> Option<Copied> {
+    let BackupLog { start, end, chain, .. } = *source;
+    let log = client.log(&source.channel, source.log.partition.get()).await.ok()?;
+    let target = Target { client: client.clone(), channel: source.channel.clone(), log, is_restore: true };
+    target.check_prefix(History { end, chain }).await.ok()?;
+    let first = client.offset_at(&source.channel, log, OffsetSpec::Earliest).await.ok()?;
+    (first <= start).then_some(Copied { channel: target.channel, log, offsets: start..end })
+}
+
+/// The share groups that may have letters in a copied log whose original is not here. Each has the copies for [`relink`].
+///
+/// `here` is empty unless the source is this cluster. A copy under another name may be deleted soon. So it serves only if
+/// the name of its source is taken.
+pub(super) fn copies_by_group(
+    saved: &BTreeMap<&QueueKey, &Queue>,
+    Letters { source, copies, originals }: &Letters<'_>,
+    here: &[ChannelInfo],
+) -> BTreeMap<String, Vec<(LogId, Letter)>> {
+    let is_replaced = |log: &LogId| copies.contains_key(log) && !originals.contains(&log.generation);
+    let mut by_name: BTreeMap<Option<&str>, BTreeSet<LogId>> = BTreeMap::new();
+    for log in copies.keys().copied().filter(is_replaced) {
+        by_name.entry(source.name_of(log.generation)).or_default().insert(log);
+    }
+    let mut by_group: BTreeMap<String, BTreeSet<LogId>> = BTreeMap::new();
+    for (name, group) in source.share_groups().iter() {
+        let logs =
+            group.settings.get(DEAD_LETTER_CHANNEL).and_then(|target| by_name.get(&Some(target.as_str())));
+        by_group.extend(logs.map(|logs| (name.to_owned(), logs.clone())));
+    }
+    // A group may have had another dead-letter channel before.
+    for (key, queue) in saved {
+        let Some((name, _)) = source.share_groups().owner(key.queue) else { continue };
+        for log in queue.copies().map(|(_, (log, _))| log).filter(is_replaced) {
+            by_group.entry(name.to_owned()).or_default().insert(log);
+        }
+    }
+    let taken: BTreeSet<&str> = here.iter().map(|channel| channel.name.as_str()).collect();
+    let serving = |log: LogId| {
+        let copy = copies.get(&log)?;
+        taken.contains(source.name_of(log.generation)?).then_some((log, (copy.log, copy.offsets.end)))
+    };
+    let copies_of = |logs: BTreeSet<LogId>| logs.into_iter().filter_map(serving).take(COPIES_MAX).collect();
+    by_group.into_iter().map(|(name, logs)| (name, copies_of(logs))).collect()
+}
+
+/// Points the letters of all queues of `group` to the `copies`. Returns the failures.
+pub(super) async fn relink(
+    client: &Client,
+    group: &str,
+    copies: &[(LogId, Letter)],
+) -> Result<Vec<String>, ClientError> {
+    let Some(found) = client.share_group(group).await? else { return Ok(Vec::new()) };
+    let mut failures = Vec::new();
+    for channel in client.metadata(None).await?.channels {
+        let place = |log: LogId| {
+            format!("share group {group}, channel `{}`, partition {}", channel.name, log.partition)
+        };
+        let unknown = found.unknown.iter().filter(|log| log.generation == channel.generation);
+        failures
+            .extend(unknown.map(|log| format!("{}: the leader has not confirmed its queue", place(*log))));
+        for queue in found.queues.iter().filter(|queue| queue.log.generation == channel.generation) {
+            if queue.dead_letters == 0 && queue.unfinished() == queue.ready {
+                continue;
+            }
+            let left = repeated(|| client.relink_letters(group, (&channel.name, queue.log), copies.to_vec()))
+                .await?;
+            failures.extend((left > 0).then(|| {
+                format!(
+                    "{}: {left} dead letters still depend on a deleted channel, and a retry would drop them. Restore that \
+                     under its own name and up to its end, or restore their channel with --as and retry them there",
+                    place(queue.log)
+                )
+            }));
+        }
+    }
+    Ok(failures)
+}
