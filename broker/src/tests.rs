@@ -375,6 +375,40 @@ async fn a_fetch_that_waits_on_a_log_that_ends_is_told_at_once() {
     assert!(matches!(error, BrokerError::UnknownLog { .. }), "{error}");
 }
 
+/// Regression: a busy node removed the log before the waiting fetch ran again. The fetch then said "not ready" about a deleted
+/// channel.
+#[tokio::test]
+async fn a_fetch_that_wakes_after_the_removal_of_its_log_is_told_of_the_deletion() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let (log, other) = (channel(&broker, "orders").await, channel(&broker, "other").await);
+    let reader = node.handle().reader(log).unwrap();
+    let mut fetching = Box::pin(fetched(&broker, FetchRequest { max_wait_ms: 30_000, ..fetch(log, 0) }));
+    assert!(futures_util::FutureExt::now_or_never(fetching.as_mut()).is_none());
+
+    broker.delete_channel("orders", None).await.unwrap();
+    let deadline = broker.shared.effects.after(crate::test_node::TIMEOUT);
+    while !matches!(reader.read(Offset(0), 1), Err(tidelog_engine::log::ReadError::Removed { .. })) {
+        assert!(!broker.shared.effects.has_passed(deadline), "checkpoints remove the log");
+        broker.produce(other, batch_of(&["x"])).await.unwrap();
+        node.handle().request_checkpoints();
+    }
+    let error = fetching.await.unwrap_err();
+    assert!(matches!(error, BrokerError::UnknownLog { .. }), "{error}");
+}
+
+/// Regression: a log closed during a lookup of its start, and the answer left out the archived records. A queue then forgot the
+/// dead letters whose letters only the archive had.
+#[tokio::test]
+async fn a_log_that_closes_during_a_lookup_has_no_start() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let (reader, _) = broker.reader(channel(&broker, "orders").await, false).await.unwrap();
+    assert_eq!(broker.start_of(&reader), Ok(Offset(0)));
+    broker.delete_channel("orders", None).await.unwrap();
+    assert!(matches!(broker.start_of(&reader), Err(BrokerError::NotReady { .. })));
+}
+
 /// Regression: a fetch that waited for more bytes dropped the batches that it had read when the
 /// channel was deleted.
 #[tokio::test]

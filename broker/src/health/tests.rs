@@ -147,7 +147,7 @@ fn a_node_without_a_report_is_never_taken_for_healthy() {
 }
 
 /// Regression: one node was gone, and another one lacked records. No write was acknowledged, but the leader heard from a
-/// majority, so the verdict was only "degraded".
+/// majority, so the verdict was only "degraded". Later it was "unavailable" although the first node only reported late.
 #[test]
 fn a_group_whose_majority_needs_a_lagging_voter_is_unavailable() {
     let mut world = World::new(None);
@@ -155,6 +155,11 @@ fn a_group_whose_majority_needs_a_lagging_voter_is_unavailable() {
     assert_eq!(world.found(), [(FindingKind::UnderReplicated, Level::Degraded)]);
 
     world.reports.remove(&NodeId(1));
+    assert_eq!(world.judge().0.level, Level::Degraded, "the leader has the silent node in sync");
+
+    for number in [0, 2] {
+        world.node(number).connected.retain(|node| *node != NodeId(1));
+    }
     assert_eq!(world.found()[0], (FindingKind::UnderReplicated, Level::Unavailable));
     assert_eq!(world.judge().0.loss_budget.before_unavailable, None);
 }
@@ -412,6 +417,39 @@ fn removed_jobs_are_a_notice_for_a_day_and_no_name_of_a_group_gets_into_a_comman
     assert_eq!(health.level, Level::Healthy);
     assert!(matches!(&health.findings[0].next, NextStep::Person { task } if !task.contains("reboot")));
     assert_eq!(judge(24).findings, health.findings[..1]);
+}
+
+/// Regression: a group without any queue stopped `retention.finished` of its dead-letter channel. And no evidence named the group.
+#[test]
+fn only_a_group_with_queues_holds_its_dead_letter_channel_and_a_full_disk_names_it() {
+    use tidelog_consensus::entry::queues::{DEAD_LETTERS, ShareChange};
+    use tidelog_consensus::entry::{Owner as Tenant, Setting};
+    let mut world = World::new(None);
+    world.node(0).disk.is_full = true;
+    let finished = Setting::RetentionFinished;
+    let set = [(finished, finished.parse("true").unwrap())].into_iter().collect();
+    world.catalogue.apply(MetaCommand::ChangeDefaults {
+        prefix: "orders".to_owned(),
+        set,
+        reset: Vec::new(),
+    });
+    let change = |world: &mut World, group: &str, change| {
+        world.catalogue.apply(MetaCommand::ChangeShareGroup { name: group.to_owned(), change });
+    };
+    let is_named = |world: &World| {
+        let mut evidence = world.judge().0.findings.into_iter().flat_map(|found| found.evidence);
+        evidence.any(|line| line.starts_with("orders is the dead-letter channel of share group `mail`"))
+    };
+    for (group, channel) in [("shop", "orders"), ("mail", "jobs")] {
+        change(&mut world, group, ShareChange::Subscribe { channel: channel.to_owned(), tenant: Tenant(1) });
+    }
+    let changes = [(DEAD_LETTERS.to_owned(), Some("orders".to_owned()))].into();
+    change(&mut world, "mail", ShareChange::Configure { changes, only_new: false });
+    assert!(!is_named(&world));
+
+    let queue = world.catalogue.share_groups().of_channel("jobs").next().unwrap();
+    change(&mut world, "mail", ShareChange::Activate { channel: "jobs".to_owned(), queue });
+    assert!(is_named(&world));
 }
 
 #[test]

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::entry::Owner;
 use tidelog_consensus::entry::events::{listed, quoted};
 use tidelog_consensus::entry::queues::ShareChange;
+use tidelog_consensus::entry::{Owner, Settings};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{Generation, LogId, Offset};
 use tidelog_wire::kafka::ListedGroup;
@@ -123,17 +123,35 @@ impl<'a> WorkQueues<'a> {
         Box::pin(self.check_old_target(&catalogue, group, settings.dead_letters.as_deref())).await?;
         let mut channels =
             catalogue.share_groups().get(group).into_iter().flat_map(|found| found.channels.keys());
-        let had_target = settings_of(&catalogue, group).dead_letters.is_some();
-        if moves_letters(changes) && (had_target || settings.dead_letters.is_some()) {
+        let old_target = settings_of(&catalogue, group).dead_letters;
+        if moves_letters(changes) && (old_target.is_some() || settings.dead_letters.is_some()) {
             settings
                 .dead_letters
                 .iter()
                 .try_for_each(|target| self.client.check_channel(Operation::Write, target))?;
             channels.clone().try_for_each(|channel| self.client.check_channel(Operation::Read, channel))?;
         }
+        let new_target = settings.dead_letters.as_ref().filter(|new| old_target.as_ref() != Some(*new));
+        new_target.into_iter().try_for_each(|target| self.check_new_target(&catalogue, target))?;
         // A channel with delays may be newer than the order. That must not stand in the way of other changes.
         settings.orders_by_key &= changes.contains_key("share.order");
         channels.try_for_each(|channel| check_channel(&catalogue, &settings, channel))
+    }
+
+    /// A dead-letter channel keeps its finished records. So only a client that could cause that in another way may choose one
+    /// with `retention.finished`. A missing channel would get the defaults for its name.
+    fn check_new_target(self, catalogue: &Catalogue, target: &str) -> Result<(), BrokerError> {
+        let none = Settings::default();
+        let own =
+            catalogue.channel(target).filter(|found| found.is_live()).map_or(&none, |found| &found.settings);
+        let may = |operation| self.client.may(operation, ResourceKind::Channel, target);
+        let may_choose_settings = may(Operation::AlterConfigs)
+            || may(Operation::Create)
+            || self.client.may(Operation::Create, ResourceKind::Cluster, "");
+        if may_choose_settings || !catalogue.settings_with(target, own).removes_finished() {
+            return Ok(());
+        }
+        self.client.check_channel(Operation::Read, target)
     }
 
     /// `retention.finished` spares a channel only while it is a dead-letter channel. So it must stay one while it may have
@@ -156,13 +174,17 @@ impl<'a> WorkQueues<'a> {
             .flat_map(|found| found.channels.keys().cloned())
             .collect();
         let (queues, unknown) = self.states(catalogue, group, logs_of(catalogue, &names)).await;
-        if unknown.is_empty() && queues.iter().all(|queue| queue.dead_letters == 0) {
+        // A retried record may be read from its letter, and the letter of a dead one may be on its way.
+        let may_need_letters =
+            |queue: &QueueInfo| [queue.dead_letters, queue.locked, queue.waiting, queue.dead] != [0; 4];
+        if unknown.is_empty() && !queues.iter().any(may_need_letters) {
             return Ok(());
         }
         Err(BrokerError::InvalidRequest {
             reason: format!(
-                "channel `{}` may have dead letters of the group, and `retention.finished` could remove them after this change: \
-                 retry or discard them first, or set `retention.finished=false` on that channel",
+                "channel `{}` may have the only copies of jobs, and `retention.finished` could remove them after this change: \
+                 set `retention.finished=false` on that channel, or repeat this when the group has no dead letters and no \
+                 locked, waiting or dead records",
                 old.name
             ),
         })

@@ -64,15 +64,16 @@ impl Broker {
         handle.back_up_for(step, keep_ms, self.actor()).await.ok_or_else(BrokerError::no_archive)
     }
 
-    /// The oldest offset that clients can read.
-    pub(super) fn start_of(&self, reader: &LogReader) -> Offset {
-        let start = self.attached().ok().and_then(|handle| handle.log_start(reader.log()));
-        start.map_or(reader.start(), |start| start.min(reader.start()))
+    /// The oldest offset that clients can read. Fails if the log was closed, because the reader alone does not know the archive.
+    pub(crate) fn start_of(&self, reader: &LogReader) -> Result<Offset, BrokerError> {
+        let log = reader.log();
+        let start = self.attached()?.log_start(log);
+        Ok(start.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?.min(reader.start()))
     }
 
     /// The offsets of a log that only the archive has.
-    pub(super) fn only_archived(&self, reader: &LogReader) -> Range<Offset> {
-        self.start_of(reader)..reader.start()
+    pub(super) fn only_archived(&self, reader: &LogReader) -> Result<Range<Offset>, BrokerError> {
+        Ok(self.start_of(reader)?..reader.start())
     }
 
     /// Asks the archive for offset and time of the first record in `offsets` at or after `time`. Without a `time`,

@@ -47,7 +47,7 @@ impl Broker {
         T: Send + 'static,
         F: Future<Output = Result<T, ArchiveError>> + Send,
     {
-        let (log, start, effects) = (reader.log(), self.start_of(reader), &self.shared.effects);
+        let (log, start, effects) = (reader.log(), self.start_of(reader)?, &self.shared.effects);
         let not_ready =
             |what: &str| BrokerError::NotReady { what: format!("the archive of log {log}{what}") };
         let archive = self.attached()?.archive_reader().cloned().ok_or_else(|| not_ready(""))?;
@@ -75,7 +75,7 @@ impl Broker {
         if matches!(answer, Err(BrokerError::NotArchived { .. })) {
             let confirmed = effects.timeout_at(until, self.catch_up(log)).await;
             confirmed.map_err(|_| not_ready(", whose start no quorum has confirmed,"))??;
-            if self.start_of(reader) > start {
+            if self.start_of(reader)? > start {
                 return Err(not_ready(", whose start has moved,"));
             }
         }

@@ -173,7 +173,16 @@ impl Broker {
         for request in requests {
             parts.push(self.part(request, &mut checks).await);
         }
-        self.gather(parts, limits, budget).await
+        let mut fetched = self.gather(parts, limits, budget).await;
+        for (&LogFetch { log, .. }, result) in requests.iter().zip(&mut fetched) {
+            // The deletion of its channel may have closed or removed the log before this task saw the catalogue.
+            if matches!(result, Err(BrokerError::NotReady { .. }))
+                && let Err(gone) = place::group_of(&handle.catalogue(), log)
+            {
+                *result = self.check_log(Operation::Read, log).and(Err(gone));
+            }
+        }
+        fetched
     }
 
     /// Checks the permission and the leader of a log, unless an earlier log of the request has shown them.

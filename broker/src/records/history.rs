@@ -39,10 +39,10 @@ impl Broker {
         self.check_log(Operation::Describe, log)?;
         for _ in 0..SEARCHES_MAX {
             let (reader, _) = self.reader(log, any_replica).await?;
-            let offsets = self.only_archived(&reader);
+            let offsets = self.only_archived(&reader)?;
             let archived = match self.find_archived(&reader, offsets.clone(), time).await {
                 // Retention or a trim has removed what the search needed.
-                Err(_) if self.only_archived(&reader) != offsets => continue,
+                Err(_) if self.only_archived(&reader)? != offsets => continue,
                 Ok(Some(found)) if time.is_some() => return Ok(Some(found)),
                 archived => archived?,
             };
@@ -52,7 +52,7 @@ impl Broker {
             };
             let here = self.look_up(log, any_replica, search).await?;
             // Neither search has seen records that left this node between them.
-            let now = self.only_archived(&self.reader(log, any_replica).await?.0);
+            let now = self.only_archived(&self.reader(log, any_replica).await?.0)?;
             if now.is_empty() || now.end == offsets.end {
                 let is_here = archived.zip(here).is_none_or(|((_, archived), (_, here))| here > archived);
                 return Ok(if is_here { here.or(archived) } else { archived });

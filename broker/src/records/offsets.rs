@@ -76,7 +76,7 @@ impl Broker {
             found.filter(|(offset, _)| is_visible(*offset)).map(|(offset, time)| (offset, Some(time)))
         };
         Ok(match query {
-            OffsetQuery::Earliest => Some((self.start_of(&reader), None)),
+            OffsetQuery::Earliest => Some((self.start_of(&reader)?, None)),
             OffsetQuery::EarliestLocal => Some((reader.start(), None)),
             OffsetQuery::Latest => Some((reader.seeing(isolation.visible()).end(), None)),
             OffsetQuery::Time(time) => with_time(self.record_at_time(log, true, time).await?),
@@ -100,7 +100,7 @@ impl Broker {
         match at {
             OffsetSpec::Earliest => {
                 let (reader, _) = self.reader(log, any_replica).await?;
-                Ok(self.start_of(&reader))
+                self.start_of(&reader)
             }
             OffsetSpec::Latest | OffsetSpec::Stable => {
                 if !any_replica {

@@ -186,31 +186,13 @@ impl Broker {
             (Some(permit), resumes) => {
                 Command::AppendInTransaction { log, append_time, owner, permit, resumes, batch }
             }
-            (None, resumes) if self.names_owner(handle, group, &batch) => {
+            (None, resumes) if has_owner(handle, group, &batch) => {
                 Command::AppendAs { log, append_time, owner, resumes, batch }
             }
             (None, Some(inherited)) => Command::Resume { log, append_time, inherited, batch },
             (None, None) => Command::Append { log, append_time, batch },
         };
         self.submit(progress, (group, command), (records, bytes))
-    }
-
-    /// Whether the entry of a batch names its owner: it has an idempotent producer, and all nodes know owners. If the group
-    /// has not followed the meta group yet, this raises its version first.
-    fn names_owner(&self, handle: &NodeHandle, group: GroupId, batch: &[u8]) -> bool {
-        let knows_owners = |group| handle.readers().apply_version(group) >= OWNERS_VERSION;
-        if !BatchHeader::parse(batch).is_ok_and(|header| header.producer_id >= 0) {
-            return false;
-        } else if knows_owners(group) {
-            return true;
-        }
-        let is_behind = knows_owners(GroupId::META);
-        if is_behind {
-            // If this fails, apply refuses the batch, and its producer retries.
-            let raise = Command::RaiseApplyVersion { version: OWNERS_VERSION };
-            drop(handle.submit(group, raise, self.shared.limits.request));
-        }
-        is_behind
     }
 
     fn submit(
@@ -263,6 +245,12 @@ impl Broker {
         let command = Command::Copy { log, append_time, base, chain, after, batch };
         self.submit(&mut Progress::single(), (group, command), (records, bytes))
     }
+}
+
+/// Whether the entry of a batch names its owner: it has an idempotent producer, and its group knows owners.
+fn has_owner(handle: &NodeHandle, group: GroupId, batch: &[u8]) -> bool {
+    BatchHeader::parse(batch).is_ok_and(|header| header.producer_id >= 0)
+        && handle.readers().apply_version(group) >= OWNERS_VERSION
 }
 
 /// Records and bytes of a batch, and the outcome to come.

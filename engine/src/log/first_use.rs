@@ -284,7 +284,9 @@ impl Session for LogShared {
         };
         let Some(segment) = segment else { return Ok(false) };
         if self.file_damage().iter().any(|range| range.start < next && base < range.end) {
-            return Ok(self.check_header(&segment));
+            // Exports fail several times a second, and trims wait for each attempt. So only scrubs retry.
+            let is_marked = self.bad_headers().at(base).is_some();
+            return Ok(!is_marked && self.check_header(&segment));
         }
         {
             let mut facts = segment.facts();

@@ -144,6 +144,7 @@ impl LogShared {
         let copy = self.core.quarantine_range(&segment.path(), Position::ZERO, FIRST_FRAME, why);
         let mut late = LogRecovery::new(self.id);
         late.add_quarantined(copy.map_err(io::Error::other)?);
+        late.sealed_bytes = FIRST_FRAME.get();
         self.core.reporter.found_late(late);
         file.write_at(Position::ZERO, &[&header.encode()])?;
         // Only the writer syncs any other segment, because only it may learn that frames were lost.

@@ -35,8 +35,9 @@ pub(crate) trait Session: fmt::Debug + Send + Sync {
     fn inspect_all(&self) -> Result<(), ReadError>;
 
     /// Checks again a segment that its writer could not seal because some frames could not be read.
-    /// If a segment is active, unsynced or known to be damaged, checks only its header. Returns whether
-    /// the segment was checked completely, or its header was rewritten.
+    /// If a segment is active, unsynced or known to be damaged, checks only its header, unless that is
+    /// already marked as damaged. Returns whether the segment was checked completely, or its header was
+    /// rewritten.
     fn inspect_again(&self, base: Offset) -> Result<bool, ReadError>;
 
     /// Opens the sealed segment that contains `at` for a merge on another replica.

@@ -279,8 +279,8 @@ fn embedded_log(orderly: bool) -> SimDisk {
 }
 
 proptest! {
-    /// Whatever happened to the files: the bytes before plus rewritten indexes and footers equal
-    /// the bytes after plus cut zeros plus quarantined bytes. Opening again changes nothing more.
+    /// Whatever happened to the files: the bytes before plus rewritten headers, indexes and footers
+    /// equal the bytes after plus cut zeros plus quarantined bytes. Opening again changes nothing more.
     ///
     /// Regression: recovery cut off bytes after the zeroed part of an embedded log and moved them to
     /// quarantine, but did not report it.
@@ -301,6 +301,15 @@ proptest! {
         nothing_is_unaccounted_for(&disk, embedded, &state);
         prop_assert_eq!(bases(&disk), files);
     }
+}
+
+/// Regression: the report counted the old header in the quarantine, but not the new one in the file.
+#[test]
+fn a_rewritten_header_is_accounted_for() {
+    let (disk, state) = crashed(13, 60);
+    disk.flip_bit(&segment_path(0), Position::ZERO, 0).unwrap();
+    assert!(nothing_is_unaccounted_for(&disk, false, &state));
+    assert_eq!(piece_bytes(&disk), 80);
 }
 
 /// Regression: a copy of a segment had the name of an offset inside a batch of another one. A

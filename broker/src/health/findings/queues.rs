@@ -146,7 +146,7 @@ fn stuck(survey: &Survey<'_>) -> Vec<Finding> {
     troubled(survey).into_iter().map(|(trouble, all)| describe(survey, trouble, &all)).collect()
 }
 
-/// Evidence for a disk that fills: the dead records and dead letters for which `retention.finished` waits.
+/// Evidence for a disk that fills: the dead records, dead letters and dead-letter channels that stop `retention.finished`.
 pub(super) fn retention_holds(survey: &Survey<'_>) -> Vec<String> {
     let evidence = |Troubled { group, channel, .. }: Troubled<'_>| {
         format!(
@@ -164,7 +164,23 @@ pub(super) fn retention_holds(survey: &Survey<'_>) -> Vec<String> {
             one.channel
         )
     });
-    holding.map(evidence).chain(without_copy).take(LISTED_MAX).collect()
+    let (catalogue, groups) = (survey.catalogue, survey.catalogue.share_groups());
+    // Without a queue, the setting would remove nothing anyway.
+    let removing = catalogue.channels().filter(|channel| {
+        channel.is_live()
+            && catalogue.settings(channel).removes_finished()
+            && groups.of_channel(&channel.name).next().is_some()
+    });
+    let targets =
+        removing.flat_map(|channel| groups.with_target(&channel.name).map(move |group| (channel, group)));
+    let targets = targets.map(|(channel, group)| {
+        format!(
+            "{} is the dead-letter channel of share group {}, so `retention.finished` removes nothing from it",
+            channel.name,
+            quoted(group)
+        )
+    });
+    holding.map(evidence).chain(without_copy).chain(targets).take(LISTED_MAX).collect()
 }
 
 fn troubled<'a>(survey: &'a Survey<'_>) -> BTreeMap<Trouble, Vec<Troubled<'a>>> {

@@ -46,11 +46,15 @@ fn offline(survey: &Survey<'_>, groups: &[&GroupHealth]) -> Option<Finding> {
     Some(Finding { summary: format!("{} without a leader", subject(&found, groups)), ..found })
 }
 
-/// Whether a group commits nothing until a voter has caught up. A voter whose apply hangs still stores entries.
+/// Whether a group commits nothing until a voter has caught up. A voter whose apply hangs still stores entries. So does one
+/// whose report is only late, if its leader has it in sync.
 fn needs_lagging_voter(survey: &Survey<'_>, group: &GroupHealth) -> bool {
     let reasons = missing(survey, group);
     let count = |reason: Missing| reasons.iter().filter(|(_, why)| *why == reason).count();
-    let storing = group.in_sync.len() + count(Missing::ApplyHangs);
+    let leader = survey.replicas(group.group).find(|(node, _)| Some(*node) == group.leader);
+    let confirmed = leader.into_iter().flat_map(|(_, replica)| &replica.in_sync);
+    let silent = confirmed.filter(|node| survey.presence(**node) == Presence::Silent).count();
+    let storing = group.in_sync.len() + count(Missing::ApplyHangs) + silent;
     count(Missing::Behind) > 0 && storing * 2 <= group.voters.len()
 }
 

@@ -32,6 +32,26 @@ async fn only_a_reader_of_the_records_decides_where_their_letters_go() {
     }
 }
 
+/// Regression: a client that could only write to a channel made it its dead-letter channel. That stopped `retention.finished` there.
+#[tokio::test]
+async fn a_mere_writer_cannot_stop_the_retention_of_a_channel_with_its_letters() {
+    let jobs = Jobs::start(&[]).await;
+    create(&jobs.broker, "letters", &[("retention.finished", "true")]).await;
+    let eve = jobs.eve(&[("all", "group:*"), ("write", "channel:letters"), ("read", "channel:jobs")]).await;
+    assert!(matches!(configure(&eve, &[LETTERS]).await, Err(BrokerError::Denied { .. })));
+
+    let own = "channel:letters";
+    for rule @ (operation, resource) in
+        [("read", own), ("alter-configs", own), ("create", own), ("create", "cluster")]
+    {
+        jobs.configure(&[(LETTERS.0, "")]).await.unwrap();
+        jobs.eve(&[rule]).await;
+        configure(&eve, &[LETTERS]).await.expect(operation);
+        change_access(&jobs.broker, AccessRequest::Withdraw(acl("user:eve", operation, resource))).await;
+    }
+    configure(&eve, &[COPIES]).await.expect("the target stays");
+}
+
 /// Regression: a client lost its permission to write to a channel, and went on writing there through dead letters.
 #[tokio::test]
 async fn letters_wait_while_their_principal_lacks_a_permission() {

@@ -46,6 +46,10 @@ impl ShareGroup {
     fn target(&self) -> Option<&String> {
         self.settings.get(DEAD_LETTERS).filter(|name| !name.is_empty())
     }
+
+    fn has_queues(&self) -> bool {
+        self.channels.values().any(|subscription| subscription.is_active)
+    }
 }
 
 /// The subscription of a share group to a channel name.
@@ -114,11 +118,11 @@ impl ShareGroups {
         self.by_channel.range(range).map(|((_, queue), ())| *queue)
     }
 
-    /// One of the groups that have this dead-letter channel.
-    #[must_use]
-    pub fn with_target(&self, channel: &str) -> Option<&str> {
-        let ((target, group), ()) = self.by_target.range((channel.to_owned(), String::new())..).next()?;
-        (target == channel).then_some(group.as_str())
+    /// The groups that have this dead-letter channel and an active subscription. No other group can have dead letters.
+    pub fn with_target(&self, channel: &str) -> impl Iterator<Item = &str> {
+        let all = self.by_target.range((channel.to_owned(), String::new())..);
+        let names = all.map_while(move |((target, group), ())| (target == channel).then_some(group.as_str()));
+        names.filter(move |name| self.get(name).is_some_and(|group| group.has_queues()))
     }
 
     /// The number of all subscriptions.

@@ -208,7 +208,7 @@ impl NodeHandle {
         let catalogue = self.catalogue();
         let (channel, groups) = (catalogue.channel_of(log.generation)?, catalogue.share_groups());
         // Any letter may be the only copy of a job, and the readers of letters must have no effect on a retry.
-        if let Some(group) = groups.with_target(&channel.name) {
+        if let Some(group) = groups.with_target(&channel.name).next() {
             return Some((Offset::ZERO, Some(group.to_owned())));
         }
         let log_start = self.log_start(log).unwrap_or_default();

@@ -39,7 +39,7 @@ use crate::log::reading::reader::LogReader;
 use crate::log::shared::LogShared;
 use crate::segment;
 use crate::segment::frame::APPENDED;
-use crate::segment::header::FIRST_FRAME;
+use crate::segment::header::{FIRST_FRAME, SegmentHeader};
 use crate::segment::walk::{Depth, Expected, Walk, Walked, verify_batch};
 use crate::storage::{File, Position};
 
@@ -143,7 +143,7 @@ impl Merge {
         let old = open_own(shared, header.base)?;
         let own_file = old.as_ref().map(|(segment, open)| (open.file.as_ref(), segment.facts().end_position));
         let own_header =
-            own_file.map(|(file, _)| segment::read_header(file)).transpose().map_err(failed)?.flatten();
+            old.as_ref().map(|old| header_of(shared, old)).transpose().map_err(failed)?.flatten();
         if own_header.is_some_and(|own| own.chain_start != header.chain_start) {
             return Ok(None);
         }
@@ -152,6 +152,7 @@ impl Merge {
             own: own_file.map(|(file, end)| Source::new(shared, file, end)).transpose().map_err(failed)?,
             other: Source::new(shared, copy.file(), other.file_end).map_err(failed)?,
             choice: Choice::new(goal, (self.reader.compacted(), other.keys), is_same, self.compacted_to),
+            equals_other: true,
         };
         let (keys, mut output) = (Keys::new(0, 0), Output::new(shared, &header));
         let rules = Rules { keys: &keys, tombstones: self.reader.compacted().tombstones };
@@ -179,9 +180,9 @@ impl Merge {
         if at.offset != offsets.end || !helps {
             return Ok(None);
         }
-        // Neither replica has compacted the segment. It may still have gaps, if the log is a copy of a compacted one.
-        let is_original =
-            header.digest.is_none() && (is_same || old.is_none() && rules.tombstones <= offsets.start);
+        let is_plain_copy = own_header.is_none() && sources.equals_other && rules.tombstones <= offsets.start;
+        // No compaction has changed these frames. They may still have gaps, if the log is a copy of a compacted one.
+        let is_original = header.digest.is_none() && (is_same || is_plain_copy);
         output.finish_as(&header, is_original)?;
         Ok(Some(MergedSegment { offsets, compacted_to, old, output }))
     }
@@ -217,6 +218,12 @@ fn open_own(shared: &LogShared, base: Offset) -> Result<Option<Old>, ReadError> 
         Err(ReadError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// The header of an own file. `None` if it is damaged, or that of another segment.
+fn header_of(shared: &LogShared, (segment, open): &Old) -> io::Result<Option<SegmentHeader>> {
+    let header = segment::read_header(open.file.as_ref())?;
+    Ok(header.filter(|header| shared.is_header_of(segment, header)))
 }
 
 /// The first two rules of the table above.
@@ -260,16 +267,21 @@ struct Sources<'a> {
     own: Option<Source<'a>>,
     other: Source<'a>,
     choice: Choice,
+    /// Whether the other file has each frame that was taken so far.
+    equals_other: bool,
 }
 
 impl Sources<'_> {
     /// The frame that continues the new file, and its batch. `None` if neither file has a usable one.
     fn frame(&mut self, at: Expected) -> io::Result<Option<(Walked, Bytes)>> {
-        let other = self.other.frame(at)?.filter(|(frame, _)| self.choice.allows(at.offset, frame));
+        let other = self.other.frame(at)?;
+        let offered = other.as_ref().map(|(frame, _)| frame.header);
+        let other = other.filter(|(frame, _)| self.choice.allows(at.offset, frame));
         let (frame, keys) = match (other, &mut self.own) {
             (None, Some(own)) => (own.frame(at)?, self.choice.own_keys),
             (other, _) => (other, self.choice.other_keys),
         };
+        self.equals_other &= frame.as_ref().map(|(frame, _)| frame.header) == offered;
         if frame.as_ref().is_some_and(|(frame, _)| !frame.is_gap()) {
             self.choice.compacted_to = self.choice.compacted_to.min(keys);
         }

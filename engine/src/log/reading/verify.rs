@@ -197,10 +197,15 @@ impl LogReader {
 
 impl LogWriter {
     /// Marks the ranges that a checkpoint lists as damaged, except for those that can be read now.
-    /// They may have been repaired meanwhile.
+    /// They may have been repaired meanwhile. Also marks a header again that is still damaged.
     pub fn restore_damage(&self, ranges: &[Range<Offset>]) {
         let reader = LogReader { shared: Arc::clone(&self.shared), visible: Visible::Appended };
         for range in ranges {
+            // The reads below check the headers of sealed segments, but not that of the active one.
+            let last = self.shared.view().segment_for(Offset(range.end.get().saturating_sub(1)));
+            if let Some(segment) = last.filter(|segment| range.contains(&segment.base)) {
+                self.shared.check_header(&segment);
+            }
             let mut at = range.start.max(self.shared.view().first_kept());
             while at < range.end {
                 let next = match reader.read_kept(at, READ_BYTES) {

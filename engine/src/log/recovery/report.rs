@@ -114,7 +114,7 @@ pub struct LogRecovery {
     pub quarantined_bytes: u64,
     /// Segments whose index and footer were rewritten.
     pub sealed_again: u64,
-    /// Size of the rewritten indexes and footers.
+    /// Size of the rewritten headers, indexes and footers.
     pub sealed_bytes: u64,
     /// Segments below the log start that were released.
     pub trimmed: u64,

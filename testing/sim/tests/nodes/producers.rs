@@ -7,7 +7,7 @@ use tidelog_broker::{
 use tidelog_consensus::apply::OWNERS_VERSION;
 use tidelog_wire::access::{Acl, Operation};
 use tidelog_wire::batch::{Batch, ProducerStamp};
-use tidelog_wire::ids::{ProducerEpoch, ProducerId};
+use tidelog_wire::ids::ProducerEpoch;
 use tidelog_wire::protocol::{self, AccessRequest, Answer, Request};
 use tidelog_wire::records::TransactionEnd;
 
@@ -213,33 +213,5 @@ fn a_batch_is_a_duplicate_only_of_one_of_its_own_principal_through_any_node() {
             let Ok(Answer::Produced { base_offset, duplicate, .. }) = answer else { panic!("{answer:?}") };
             assert_eq!((base_offset.get(), duplicate), expected, "{user}");
         }
-    });
-}
-
-/// Regression: the data groups of a new cluster get their apply version a moment after the meta group. Batches had no owner
-/// meanwhile, so that of one principal made that of another count as a duplicate.
-#[test]
-fn the_first_batches_of_a_new_cluster_have_owners() {
-    Cluster::new(1).play(async |cluster| {
-        for number in 0..NODES {
-            cluster.start(number).await;
-        }
-        let (group, log) = cluster.create_channel().await;
-        let knows_owners = |node: &NodeHandle, group| node.readers().apply_version(group) >= OWNERS_VERSION;
-        let is_ready = |node: &NodeHandle| {
-            let serves = node.status(group).is_some_and(|status| status.serves);
-            serves && node.reader(log).is_some() && knows_owners(node, GroupId::META)
-        };
-        while !cluster.handles().iter().any(is_ready) {
-            cluster.pause(Duration::from_micros(200)).await;
-        }
-        let leader = cluster.handles().into_iter().find(is_ready).unwrap();
-        assert!(!knows_owners(&leader, group), "the scenario needs a group that is behind");
-
-        let batch = batch_of(ProducerEpoch { id: ProducerId(7), epoch: 0 }, 0).into_bytes();
-        let broker = cluster.broker(usize::try_from(leader.identity().node.get()).unwrap());
-        broker.produce(log, batch).await.unwrap();
-
-        assert!(knows_owners(&leader, group));
     });
 }

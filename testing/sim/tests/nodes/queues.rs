@@ -354,11 +354,11 @@ fn retention_of_finished_records_keeps_dead_letters_without_a_copy_and_the_verdi
 }
 
 /// Regression: the dead-letter channel had `retention.finished`, and another group accepted its letters. That removed the only
-/// copies of dead jobs.
+/// copies of dead jobs. So did a change of the dead-letter channel while retried jobs still needed their letters.
 #[test]
 fn retention_of_finished_records_spares_a_dead_letter_channel() {
     Cluster::for_queues().play(async |cluster| {
-        let [(_, log), (_, letters)] = cluster.begin_with_dead_letters(&[FINISHED]).await;
+        let [jobs @ (_, log), (_, letters)] = cluster.begin_with_dead_letters(&[FINISHED]).await;
         let (group, channel, starts) = ("alerts".to_owned(), LETTERS.to_owned(), vec![(letters, Offset(2))]);
         cluster.ask_queues(QueueRequest::Subscribe { group, channel, starts, tenant: None }).await;
         let is_whole = |cluster: &Cluster| cluster.node(0).log_start(letters) == Some(Offset(0));
@@ -366,9 +366,20 @@ fn retention_of_finished_records_spares_a_dead_letter_channel() {
 
         let (group, reset) = (GROUP.to_owned(), vec![TARGET.to_owned()]);
         let leave = QueueRequest::Configure { group, set: Vec::new(), reset, only_new: false };
-        let refusal = cluster.broker(0).call(Request::Queues(leave.clone()), Bytes::new()).await.unwrap_err();
-        assert!(refusal.to_string().contains("retry or discard them first"), "{refusal}");
-        cluster.discard_both(log).await;
+        let check_refused = async || {
+            let refusal =
+                cluster.broker(0).call(Request::Queues(leave.clone()), Bytes::new()).await.unwrap_err();
+            assert!(refusal.to_string().contains("may have the only copies"), "{refusal}");
+        };
+        check_refused().await;
+        let (offsets, action) = (vec![Offset(0), Offset(1)], DeadLetterAction::Retry);
+        cluster.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
+        for _ in 0..2 {
+            check_refused().await;
+            let job = cluster.take_job(jobs).await;
+            check_refused().await;
+            cluster.acknowledge(log, &job, AcknowledgeType::Accept).await;
+        }
         cluster.ask_queues(leave).await;
         cluster.wait("retention goes on", |cluster| !is_whole(cluster)).await;
     });

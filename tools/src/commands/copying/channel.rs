@@ -234,6 +234,9 @@ pub(in crate::commands) async fn create(
 
 /// Whether the copy of this channel is created with [`HELD`].
 pub(super) fn holds_retention(catalogue: &Catalogue, generation: Generation) -> bool {
-    let channel = catalogue.channel_of(generation);
-    channel.is_some_and(|channel| catalogue.share_groups().of_channel(&channel.name).next().is_some())
+    let Some(channel) = catalogue.channel_of(generation) else { return false };
+    let groups = catalogue.share_groups();
+    let has_letters = groups.with_target(&channel.name).next().is_some();
+    groups.of_channel(&channel.name).next().is_some()
+        || has_letters && catalogue.settings(channel).removes_finished()
 }

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_archive::BackupLog;
 use tidelog_client::{ChannelInfo, Client, ClientError, DEAD_LETTER_CHANNEL};
-use tidelog_consensus::apply::Queue;
+use tidelog_consensus::apply::{Catalogue, Queue};
 use tidelog_consensus::entry::queues::{Letter, QueueKey};
-use tidelog_wire::ids::LogId;
+use tidelog_wire::ids::{Generation, LogId};
 use tidelog_wire::protocol::OffsetSpec;
 
 use super::History;
@@ -84,6 +84,46 @@ pub(super) fn copies_by_group(
     };
     let copies_of = |logs: BTreeSet<LogId>| logs.into_iter().filter_map(serving).take(COPIES_MAX).collect();
     by_group.into_iter().map(|(name, logs)| (name, copies_of(logs))).collect()
+}
+
+/// Those of the `held` copies whose letters `retention.finished` could remove. The nodes spare only a channel that a group with
+/// queues names, and a copy may have another name or come before its group. In doubt, a copy is among them.
+pub(super) async fn unprotected(
+    client: &Client,
+    (source, saved): (&Catalogue, &BTreeMap<&QueueKey, &Queue>),
+    held: &BTreeMap<&String, Generation>,
+) -> BTreeSet<String> {
+    let (groups, mut owners) = (source.share_groups(), BTreeMap::<Generation, BTreeSet<&str>>::new());
+    for (key, queue) in saved {
+        let Some((group, _)) = groups.owner(key.queue) else { continue };
+        for (_, (log, _)) in queue.copies() {
+            owners.entry(log.generation).or_default().insert(group);
+        }
+    }
+    let mut found = BTreeSet::new();
+    for (&name, &generation) in held {
+        let channel = source.channel_of(generation);
+        let Some(channel) = channel.filter(|channel| source.settings(channel).removes_finished()) else {
+            continue;
+        };
+        let mut owners = owners.remove(&generation).unwrap_or_default();
+        owners.extend(groups.with_target(&channel.name));
+        let mut is_safe = owners.is_empty();
+        for group in owners {
+            is_safe = is_safe || protects(client, group, name).await;
+        }
+        if !is_safe {
+            found.insert(name.clone());
+        }
+    }
+    found
+}
+
+/// Whether `group` certainly has queues here, and this dead-letter channel.
+async fn protects(client: &Client, group: &str, channel: &str) -> bool {
+    let Ok(Some(found)) = client.share_group(group).await else { return false };
+    let is_target = found.settings.iter().any(|own| own.name == DEAD_LETTER_CHANNEL && own.value == channel);
+    is_target && !(found.queues.is_empty() && found.unknown.is_empty())
 }
 
 /// Points the letters of all queues of `group` to the `copies`. Returns the failures.

@@ -7,7 +7,8 @@
 //! 3. Each queue gets its saved state, unless a worker or an operator has used it. So the command can be repeated. A used
 //!    queue that is ahead of its source is a failure, because it may have skipped records. So is one that lacks dead letters.
 //! 4. The queues that were here before get the places of their letters in the copied dead-letter channels.
-//! 5. Once all groups of a channel are back, it gets the `retention.finished` of its source.
+//! 5. Once all groups of a channel are back, it gets the `retention.finished` of its source. A channel with letters also
+//!    waits for a group that has it as its dead-letter channel.
 //!
 //! The checkpoints of the raft groups are of different moments. In doubt, a queue begins earlier:
 //!
@@ -33,7 +34,7 @@ use tidelog_wire::ids::{Generation, LogId, Offset, Partition, QueueId};
 
 use super::changes::{configure, repeated};
 use super::channel::{HELD, Template, holds_retention};
-use super::letters::{copies_by_group, relink, with_earlier_copies};
+use super::letters::{copies_by_group, relink, unprotected, with_earlier_copies};
 use super::saved_queue::{Fitted, Letters};
 use super::target::Copies;
 use crate::concurrently::each;
@@ -163,9 +164,14 @@ pub(super) async fn set_queues(
         holds_retention(catalogue, from.generation) && !(scope.is_own && **from == copy.log)
     });
     let held: BTreeMap<_, _> = held.map(|(from, copy)| (&copy.channel, from.generation)).collect();
+    let exposed = Box::pin(unprotected(client, (catalogue, &saved), &held)).await;
     for (name, generation) in held {
-        let is_waiting = waiting.contains(name);
+        let is_waiting = waiting.contains(name) || exposed.contains(name);
         match resume_retention(client, name, (catalogue, generation), is_waiting).await {
+            Ok(true) if exposed.contains(name) => copied.queue_notes.push(format!(
+                "channel `{name}` has `retention.finished` off, because it may have the only copies of jobs and is not the \
+                 dead-letter channel of their group: set it once it is, or once these jobs are finished or discarded"
+            )),
             Ok(true) if is_waiting => copied.queue_notes.push(format!(
                 "channel `{name}` has `retention.finished` off until a repetition finds all its share groups and their letters"
             )),

@@ -282,6 +282,26 @@ async fn the_backup_of_a_channel_has_its_letters_and_a_restore_may_take_two_step
     run_from_letter(&client_of(&new)).await;
 }
 
+/// Regression: a restore switched `retention.finished` on in a copy that no group had as its dead-letter channel. A group that read
+/// the letters then removed the only copies of jobs.
+#[tokio::test]
+async fn restored_letters_have_no_retention_of_finished_records_until_their_group_names_their_channel() {
+    let (old, _store, url) = backed_up_dead_letters().await;
+    old.json(&["channel", "configure", "dlq.senders", "--set", "retention.finished=true"]);
+    old.json(&["backup", "--name", "later"]);
+    let letters = ["restore", "--from", &url, "--backup", "later", "--channel", "dlq.senders"];
+    let beside = old.json(&[&letters[..], &["--as", "copy"]].concat());
+    assert!(!removes_finished(&client_of(&old), "copy").await, "{beside}");
+    drop(old);
+
+    let new = Cluster::of(1);
+    let (client, first) = (client_of(&new), new.json(&letters));
+    assert!(has_line(&first, "queue_notes", &["`dlq.senders`", "only copies"]), "{first}");
+    assert!(!removes_finished(&client, "dlq.senders").await, "{first}");
+    let both = new.json(&[&letters[..], &["--channel", "jobs"]].concat());
+    assert!(removes_finished(&client, "dlq.senders").await, "{both}");
+}
+
 /// Regression: a queue that was in use at the right offset got no dead letters, and the restore called itself complete.
 #[tokio::test]
 async fn a_restore_fails_if_a_queue_in_use_lacks_the_dead_letters_of_its_source() {
