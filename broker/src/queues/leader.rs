@@ -49,6 +49,8 @@ use crate::{Broker, BrokerError, place};
 const JOBS_MAX: usize = 4096;
 /// Longest time between two rounds. It is also the pause after a failed search or dead letter.
 const TICK: Duration = Duration::from_secs(1);
+/// The longest wait of a round for more requests.
+const GATHER_MAX: Duration = Duration::from_millis(5);
 /// The pause after a round that failed, unless a job arrives.
 const PAUSE: Duration = Duration::from_millis(100);
 /// A task without a job and without a timer ends after this time.
@@ -85,6 +87,13 @@ pub(super) fn serving_term(handle: &NodeHandle, group: GroupId) -> Result<Term, 
         Some(_) => Err(ProposeError::NotReady { group }.into()),
         None => Err(ProposeError::not_leader(group, handle.leader(group)).into()),
     }
+}
+
+/// The requests for which the next round waits, at most as long as the last one took. Workers that have accepted and taken at
+/// once soon return. Otherwise they would form two groups, and each would wait for the commit of the other.
+struct Awaited {
+    jobs: usize,
+    until: Deadline,
 }
 
 #[derive(Clone)]
@@ -130,6 +139,7 @@ impl Task {
         let (effects, mut stopped) = (&self.broker.shared.effects, self.broker.stopped());
         let (mut loaded, mut loads, mut jobs) = (None::<Loaded>, 0, Vec::new());
         let (mut next, mut idle_at) = (effects.after(TICK), effects.after(IDLE_MAX));
+        let mut awaited = Awaited { jobs: 0, until: next };
         loop {
             tokio::select! {
                 biased;
@@ -137,6 +147,11 @@ impl Task {
                 _ = inbox.recv_many(&mut jobs, JOBS_MAX) => idle_at = effects.after(IDLE_MAX),
                 () = effects.sleep_until(next) => {}
             }
+            while jobs.len() < awaited.jobs && !effects.has_passed(awaited.until) {
+                effects.by(awaited.until, inbox.recv_many(&mut jobs, JOBS_MAX)).await;
+            }
+            let (begun, looping) =
+                (effects.now(), jobs.iter().filter(|job| matches!(job, Job::AcknowledgeAndTake(..))).count());
             loads += 1;
             let (result, is_needed) = match self.load(loaded.take(), loads).await {
                 Ok(mut current) => {
@@ -150,6 +165,8 @@ impl Task {
                     (Err(error), false)
                 }
             };
+            let took = effects.now().saturating_sub(begun);
+            awaited = Awaited { jobs: looping + inbox.len(), until: effects.after(took.min(GATHER_MAX)) };
             let expiry = loaded.as_ref().and_then(|loaded| loaded.draft.next_expiry()).map(Deadline);
             next = expiry
                 .into_iter()
