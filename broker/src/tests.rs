@@ -387,7 +387,7 @@ async fn a_fetch_that_wakes_after_the_removal_of_its_log_is_told_of_the_deletion
     assert!(futures_util::FutureExt::now_or_never(fetching.as_mut()).is_none());
 
     broker.delete_channel("orders", None).await.unwrap();
-    let deadline = broker.shared.effects.after(crate::test_node::TIMEOUT);
+    let deadline = broker.shared.effects.after(test_node::TIMEOUT);
     while !matches!(reader.read(Offset(0), 1), Err(tidelog_engine::log::ReadError::Removed { .. })) {
         assert!(!broker.shared.effects.has_passed(deadline), "checkpoints remove the log");
         broker.produce(other, batch_of(&["x"])).await.unwrap();

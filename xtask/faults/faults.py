@@ -27,7 +27,7 @@ PROGRAMS = {"prometheus": "prometheus", "faketime": "faketime", "nft": "nftables
 NAMESPACES = ["unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child"]
 EXIT_CODES = {"healthy": 0, "unknown": 3, "degraded": 4, "unavailable": 5, "data_lost": 6}
 COMMANDS_MAX = 8
-PERSONS_MAX = 9
+PERSONS_MAX = 10
 
 
 def doctor(cluster):
