@@ -18,7 +18,7 @@
 //! |---|---|
 //! | `requests` | the entry for clients: permissions, and where a queue is |
 //! | `takes`, `workers` | a request for records from many logs; who holds their locks |
-//! | `reservations` | how the nodes keep a last attempt alone at a client of several of them |
+//! | `workers::reservations` | how the nodes keep a last attempt alone at a client of several of them |
 //! | `groups`, `members`, `settings` | share groups: what operators change; Kafka's heartbeats; their settings |
 //! | `subscriptions` | how queues are opened, and how a coordinator reaches their leaders |
 //! | `states` | what operators see of a queue |
@@ -43,7 +43,6 @@ pub(crate) mod members;
 mod pages;
 mod parcel;
 mod requests;
-mod reservations;
 mod settings;
 mod space;
 mod states;

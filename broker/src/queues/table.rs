@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, watch}
 
 use super::jobs::Job;
 use super::pages::KEPT_BYTES_MAX;
-use super::reservations::Member;
+use super::workers::reservations::Member;
 use crate::health::Monitor;
 use crate::shares::Budget;
 

@@ -6,7 +6,7 @@
 //!    ended. A log that has disappointed it is asked again only after a change, or after a pause.
 //!
 //! Records that have failed come in smaller batches, from one log. A session gets a record that must be alone only while it
-//! holds no other one, and then gets no other. [Reservations](super::reservations) extend that to the other nodes.
+//! holds no other one, and then gets no other. [Reservations](super::workers::reservations) extend that to the other nodes.
 //!
 //! Some Kafka clients ask one node at a time, and would wait at an idle node while another has work. So their wait ends
 //! early if a replica on this node shows work elsewhere.
@@ -35,10 +35,10 @@ use super::draft::Now;
 use super::jobs::Job;
 use super::parcel::{Ask, Company, Parcel};
 use super::requests::{PendingAcknowledgements, WorkQueues, queue_of, settings_of};
-use super::reservations::Turn;
 use super::settings::ShareSettings;
 use super::space::Space;
 use super::workers::Worker;
+use super::workers::reservations::Turn;
 use crate::effects::Deadline;
 use crate::{BrokerError, RESPONSE_BYTES_OWN, ResponseBudget, place};
 

@@ -10,7 +10,7 @@
 //! | belongs to a group with a dead-letter channel | counts that channel as used, because the next job may fail |
 //! | has lost its subscription | deletes it |
 //!
-//! It also renews the [reservations](super::reservations) of this node.
+//! It also renews the [reservations](super::workers::reservations) of this node.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};

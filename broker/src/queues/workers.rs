@@ -4,14 +4,16 @@
 //! state on a node, so it keeps its locks across a failover. Each of its requests gets a new token, so a late acknowledgement
 //! never ends a later lock.
 
+pub(super) mod reservations;
+
 use std::sync::Arc;
 
 use tidelog_consensus::entry::queues::{Holder, QueueKey};
 use tidelog_wire::ids::GroupId;
 
+use self::reservations::Member;
 use super::draft::SessionEnd;
 use super::jobs::Job;
-use super::reservations::Member;
 use crate::{Broker, BrokerError};
 
 /// A holder of locks. If it is a session, dropping it ends them.

@@ -34,12 +34,12 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(2);
 
 /// What this node knows about one member of a share group.
 #[derive(Debug)]
-pub(super) struct Member {
+pub(in crate::queues) struct Member {
     group: String,
     id: String,
     state: Mutex<State>,
     /// Wakes its fetches when a reservation of another node begins or ends.
-    pub(super) changed: watch::Sender<()>,
+    pub(in crate::queues) changed: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -74,7 +74,7 @@ struct Lease {
 
 /// While this exists, the node may lock records for the member.
 #[derive(Debug)]
-pub(super) struct Turn<'a>(&'a Member);
+pub(in crate::queues) struct Turn<'a>(&'a Member);
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
@@ -108,7 +108,7 @@ impl State {
 }
 
 impl Member {
-    pub(super) fn new(group: &str, id: &str) -> Self {
+    pub(in crate::queues) fn new(group: &str, id: &str) -> Self {
         Self {
             group: group.to_owned(),
             id: id.to_owned(),
@@ -122,22 +122,22 @@ impl Member {
     }
 
     /// Notes that a session may get locks in a queue.
-    pub(super) fn note(&self, holder: Holder, key: QueueKey, group: GroupId) {
+    pub(in crate::queues) fn note(&self, holder: Holder, key: QueueKey, group: GroupId) {
         self.state().asked.entry(holder).or_default().insert(key, group);
     }
 
     /// Forgets a session. Returns the queues in which it may hold locks.
-    pub(super) fn forget(&self, holder: Holder) -> BTreeMap<QueueKey, GroupId> {
+    pub(in crate::queues) fn forget(&self, holder: Holder) -> BTreeMap<QueueKey, GroupId> {
         self.state().asked.remove(&holder).unwrap_or_default()
     }
 
     /// Whether another node has reserved the member. Only for one without a session here.
-    pub(super) fn is_reserved(&self, now: Duration) -> bool {
+    pub(in crate::queues) fn is_reserved(&self, now: Duration) -> bool {
         self.state().first_other(now).is_some()
     }
 
     /// A turn for records that need not be alone. `None` while another node has reserved the member.
-    pub(super) fn share(&self, broker: &Broker) -> Option<Turn<'_>> {
+    pub(in crate::queues) fn share(&self, broker: &Broker) -> Option<Turn<'_>> {
         let own = std::mem::take(&mut self.state().own);
         if let Own::Waiting(ticket) | Own::Used(ticket) = own {
             self.announce(broker, ticket, true);
@@ -150,7 +150,7 @@ impl Member {
     }
 
     /// Reserves the member. Returns a turn if it is clear on all other nodes, and `is_clear_here`.
-    pub(super) async fn reserve(&self, broker: &Broker, is_clear_here: bool) -> Option<Turn<'_>> {
+    pub(in crate::queues) async fn reserve(&self, broker: &Broker, is_clear_here: bool) -> Option<Turn<'_>> {
         let (here, ticket) = (broker.node(), self.draw_ticket());
         let is_clear_elsewhere = tell(&broker.own(), self.request(here, ticket, false)).await;
         let mut state = self.state();
@@ -163,7 +163,7 @@ impl Member {
     }
 
     /// Ends the reservation under which the member has got a record.
-    pub(super) fn has_acknowledged(&self, broker: &Broker) {
+    pub(in crate::queues) fn has_acknowledged(&self, broker: &Broker) {
         let mut state = self.state();
         if let Own::Used(ticket) = state.own {
             state.own = Own::None;
@@ -173,7 +173,7 @@ impl Member {
     }
 
     /// Renews the reservation under which the member has got a record, or ends it if its lock is gone.
-    pub(super) fn renew(&self, broker: &Broker, handle: &NodeHandle) {
+    pub(in crate::queues) fn renew(&self, broker: &Broker, handle: &NodeHandle) {
         let mut state = self.state();
         let Own::Used(ticket) = state.own else { return };
         let is_over = state.is_clear(handle);
@@ -185,13 +185,13 @@ impl Member {
     }
 
     /// Notes that a log has failed under a reservation.
-    pub(super) fn pause(&self, log: LogId, now: Duration) {
+    pub(in crate::queues) fn pause(&self, log: LogId, now: Duration) {
         let mut state = self.state();
         state.paused.retain(|_, until| now < *until);
         state.paused.insert(log, now + FAILURE_PAUSE);
     }
 
-    pub(super) fn is_paused(&self, log: LogId, now: Duration) -> bool {
+    pub(in crate::queues) fn is_paused(&self, log: LogId, now: Duration) -> bool {
         self.state().paused.get(&log).is_some_and(|until| now < *until)
     }
 
@@ -231,7 +231,7 @@ async fn tell(own: &Broker, request: Request) -> bool {
 
 impl Broker {
     /// Answers [`QueueRequest::Reserve`]. Returns whether the member is clear on this node.
-    pub(super) fn note_reservation(&self, reservation: &Reservation) -> Result<bool, BrokerError> {
+    pub(in crate::queues) fn note_reservation(&self, reservation: &Reservation) -> Result<bool, BrokerError> {
         self.check_cluster(Operation::Alter)?;
         let &Reservation { ref group, member: ref id, node, ticket, is_over } = reservation;
         if node == self.node() {
