@@ -290,7 +290,7 @@ async fn restored_letters_have_no_retention_of_finished_records_until_their_grou
     old.json(&["channel", "configure", "dlq.senders", "--set", "retention.finished=true"]);
     old.json(&["backup", "--name", "later"]);
     let letters = ["restore", "--from", &url, "--backup", "later", "--channel", "dlq.senders"];
-    let beside = old.json(&[&letters[..], &["--as", "copy"]].concat());
+    let beside = old.json(&["restore", "--backup", "later", "--channel", "dlq.senders", "--as", "copy"]);
     assert!(!removes_finished(&client_of(&old), "copy").await, "{beside}");
     drop(old);
 
