@@ -7,8 +7,10 @@
 //! 4. starts the work that may take long: a search for delayed records, a read ahead of them, dead letters, and reads
 //!    of their copies. Their results are jobs again.
 //!
-//! One entry at a time is enough, because the jobs that arrive meanwhile share the next one. A round with an
-//! acknowledgement always writes, also if it refuses it: only a commit proves that the draft was current.
+//! One entry at a time is enough, because the jobs that arrive meanwhile share the next one. The next round also waits
+//! briefly for the workers that this one has answered.
+//!
+//! A round with an acknowledgement always writes, also if it refuses it: only a commit proves that the draft was current.
 //!
 //! The task ends when its queue needs no timer and has had no job for a while, or when this node no longer leads.
 

@@ -6,8 +6,8 @@
 //! 4. The node renews the reservation while the member holds the record. It ends with the acknowledgement or the lock, when
 //!    another worker has taken the record, or when the queue fails.
 //!
-//! Of two nodes that deliver at once, one would have missed the other's ticket. But a node either notes a ticket before it
-//! begins to lock, or answers that it is not clear. The tickets are those of Lamport's bakery algorithm.
+//! Two nodes never deliver at once. A node that hears of a ticket before it locks a record obeys the lower ticket. A node that
+//! hears of it later answers that the member is not clear. The tickets are those of Lamport's bakery algorithm.
 //!
 //! All of this is in memory, and lapses after [`LEASE`]. A silent node counts as clear. So a fault stops no worker.
 
