@@ -75,7 +75,7 @@ pub use genesis::{genesis_checkpoint, group_genesis};
 pub use readers::LogReaders;
 pub(crate) use salvaged::{continue_queues, fence_transactional_ids, follow_producers, follow_transactions};
 pub use table_sizes::{HOME_BYTES_MAX, OWNED_PRODUCERS_MAX, SimulatedSizes, TableSizes};
-pub use versions::{APPLY_VERSION, OWNERS_VERSION};
+pub use versions::{APPLY_VERSION, OWNERS_VERSION, expects_owners};
 
 use crate::core::{ApplyTask, CheckpointFacts, Committed, Token, WriteAhead};
 use crate::entry::{self, Command, Ends, LogCommand};
@@ -465,7 +465,8 @@ impl Machines {
     /// bring the groups closer to the catalogue's intent. See [`reconcile`](mod@reconcile).
     #[must_use]
     pub fn reconcile(&self, leading: &BTreeSet<GroupId>) -> Vec<(GroupId, Command)> {
-        let mut commands = reconcile::reconcile(&self.catalogue, self, leading);
+        // The versions come first, so that a new log takes no record by the old rules.
+        let mut commands = Vec::new();
         for group in leading {
             let version = self.in_force(*group);
             // The meta group is upgraded first. Every node has a replica of it, so from then on no
@@ -478,6 +479,7 @@ impl Machines {
                 commands.push((*group, Command::RaiseApplyVersion { version: known }));
             }
         }
+        commands.extend(reconcile::reconcile(&self.catalogue, self, leading));
         commands
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::apply::OWNERS_VERSION;
+use tidelog_consensus::apply::{OWNERS_VERSION, expects_owners};
 use tidelog_consensus::core::{GroupStatus, ProposeError};
 use tidelog_consensus::entry::{Command, Permit};
 use tidelog_consensus::outcome::Outcome;
@@ -186,7 +186,7 @@ impl Broker {
             (Some(permit), resumes) => {
                 Command::AppendInTransaction { log, append_time, owner, permit, resumes, batch }
             }
-            (None, resumes) if has_owner(handle, group, &batch) => {
+            (None, resumes) if has_owner(handle, group, &batch)? => {
                 Command::AppendAs { log, append_time, owner, resumes, batch }
             }
             (None, Some(inherited)) => Command::Resume { log, append_time, inherited, batch },
@@ -248,9 +248,17 @@ impl Broker {
 }
 
 /// Whether the entry of a batch names its owner: it has an idempotent producer, and its group knows owners.
-fn has_owner(handle: &NodeHandle, group: GroupId, batch: &[u8]) -> bool {
-    BatchHeader::parse(batch).is_ok_and(|header| header.producer_id >= 0)
-        && handle.readers().apply_version(group) >= OWNERS_VERSION
+///
+/// Fails if the group is about to know them. Without an owner, the batch of one principal could count as that of another.
+fn has_owner(handle: &NodeHandle, group: GroupId, batch: &[u8]) -> Result<bool, ProposeError> {
+    if !BatchHeader::parse(batch).is_ok_and(|header| header.producer_id >= 0) {
+        return Ok(false);
+    }
+    let knows_owners = handle.readers().apply_version(group) >= OWNERS_VERSION;
+    if !knows_owners && expects_owners(&handle.catalogue(), group) {
+        return Err(ProposeError::NotReady { group });
+    }
+    Ok(knows_owners)
 }
 
 /// Records and bytes of a batch, and the outcome to come.

@@ -7,8 +7,7 @@
 //! It expects nothing. The checkers of the other clients must hold all the same.
 
 use tidelog_broker::{BrokerError, Produced};
-use tidelog_consensus::apply::{OWNERS_VERSION, TableSizes};
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_consensus::apply::TableSizes;
 use tidelog_wire::access::{Acl, Operation, Principal, Resource, ResourceKind};
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{NodeId, ProducerId};
@@ -48,11 +47,6 @@ pub(crate) fn table_sizes(seed: u64) -> TableSizes {
 
 pub(super) fn principal() -> Principal {
     Principal::User(NAME.to_owned())
-}
-
-/// Whether each replica of the node keeps the producers of principals apart. A new cluster begins with the rules of release 0.1.
-pub(super) fn knows_owners(node: &NodeHandle) -> bool {
-    node.groups().into_iter().all(|group| node.readers().apply_version(group) >= OWNERS_VERSION)
 }
 
 /// Whether a node serves this call with the permissions of the intruder.

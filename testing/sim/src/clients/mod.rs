@@ -237,9 +237,6 @@ impl World {
     ) -> Result<Option<T>, Violation> {
         let nodes = self.node_ids();
         let may_request_one_replica = id == Clients::ADMIN && self.may_request_one_replica();
-        if id == INTRUDER && !nodes.iter().filter_map(|node| self.handle(*node)).all(intruder::knows_owners) {
-            self.clients.next_batch = None;
-        }
         let Some((client, chance)) = self.clients.all.get_mut(&id) else { return Ok(None) };
         let mut context = Context {
             id,

@@ -4,7 +4,8 @@ use tidelog_broker::{
     Broker, BrokerError, ChannelRef, PartitionBatch, Principal, ProducePipeline, Protocol,
     TransactionRefusal, TransactionSession,
 };
-use tidelog_consensus::apply::OWNERS_VERSION;
+use tidelog_consensus::apply::{GENESIS_VERSION, OWNERS_VERSION, expects_owners};
+use tidelog_consensus::core::ProposeError;
 use tidelog_wire::access::{Acl, Operation};
 use tidelog_wire::batch::{Batch, ProducerStamp};
 use tidelog_wire::ids::ProducerEpoch;
@@ -195,14 +196,7 @@ fn each_replica_describes_the_producers_of_its_log() {
 fn a_batch_is_a_duplicate_only_of_one_of_its_own_principal_through_any_node() {
     Cluster::new(1).play(async |cluster| {
         let (group, log) = cluster.begin_upgraded().await;
-        let (principal, resource) = ("user:*".parse().unwrap(), "channel:orders".parse().unwrap());
-        let acl = Acl { principal, resource, operations: [Operation::Write].into_iter().collect() };
-        cluster.broker(0).access(AccessRequest::Allow(acl)).await.unwrap();
-        cluster
-            .wait("all know the rule", |all| {
-                all.handles().iter().all(|node| node.catalogue().rules().count() > 0)
-            })
-            .await;
+        cluster.let_all_users_write().await;
         cluster.settle(group).await;
         let producer = ProducerEpoch { id: cluster.broker(0).init_producer().await.unwrap(), epoch: 0 };
         for (user, node, expected) in
@@ -213,5 +207,75 @@ fn a_batch_is_a_duplicate_only_of_one_of_its_own_principal_through_any_node() {
             let Ok(Answer::Produced { base_offset, duplicate, .. }) = answer else { panic!("{answer:?}") };
             assert_eq!((base_offset.get(), duplicate), expected, "{user}");
         }
+    });
+}
+
+/// Lets two users send the first batch of one producer, each until it is acknowledged. Says whether the second is a duplicate.
+async fn is_forgeable(cluster: &Cluster, log: LogId, producer: ProducerEpoch) -> bool {
+    let (deadline, mut is_duplicate) = (cluster.now() + PATIENCE, false);
+    for user in ["eve", "bob"] {
+        let broker = cluster.broker(0).serve_as(Principal::User(user.to_owned()));
+        is_duplicate = loop {
+            match broker.call(Request::Produce { log }, batch_of(producer, 0).into_bytes()).await {
+                Ok(Answer::Produced { duplicate, .. }) => break duplicate,
+                refused => assert!(cluster.now() < deadline, "{refused:?}"),
+            }
+            cluster.pause(Duration::from_millis(5)).await;
+        };
+    }
+    is_duplicate
+}
+
+impl Cluster {
+    async fn let_all_users_write(&self) {
+        let (principal, resource) = ("user:*".parse().unwrap(), "channel:orders".parse().unwrap());
+        let acl = Acl { principal, resource, operations: [Operation::Write].into_iter().collect() };
+        self.broker(0).access(AccessRequest::Allow(acl)).await.unwrap();
+        self.wait("all know the rule", |all| {
+            all.handles().iter().all(|node| node.catalogue().rules().count() > 0)
+        })
+        .await;
+    }
+}
+
+/// Regression: a new cluster kept the rules of release 0.1 until its last founder had registered. Until then, the batch of one
+/// user could count as a duplicate of another's.
+#[test]
+fn a_new_cluster_keeps_principals_apart_while_a_founder_is_missing() {
+    Cluster::new(1).without_late_messages().play(async |cluster| {
+        cluster.start(0).await;
+        cluster.start(1).await;
+        let (_, log) = cluster.create_channel().await;
+        cluster.let_all_users_write().await;
+        let producer = ProducerEpoch { id: cluster.broker(0).init_producer().await.unwrap(), epoch: 0 };
+        assert!(!is_forgeable(cluster, log, producer).await);
+    });
+}
+
+/// Regression: a leader proposed batches without their owners until it had applied the new apply version. Seed 50993 delayed that.
+#[test]
+fn a_leader_takes_no_batch_without_its_owner_once_all_nodes_are_upgraded() {
+    Cluster::new(1).without_late_messages().play(async |cluster| {
+        for node in &mut cluster.nodes {
+            node.apply_version_max = GENESIS_VERSION;
+        }
+        let (group, log) = cluster.begin().await;
+        cluster.let_all_users_write().await;
+        let producer = ProducerEpoch { id: cluster.broker(0).init_producer().await.unwrap(), epoch: 0 };
+        assert!(is_forgeable(cluster, log, producer).await, "a cluster of release 0.1 takes such batches");
+
+        for node in [0, 1, 2] {
+            cluster.settle(group).await;
+            cluster.kill(node);
+            cluster.nodes[usize::try_from(node).unwrap()].apply_version_max = OWNERS_VERSION;
+            cluster.start(node).await;
+        }
+        let leader = cluster.node(1);
+        let mut catalogue = leader.watch_catalogue();
+        catalogue.wait_for(|catalogue| expects_owners(catalogue, group)).await.unwrap();
+        assert!(leader.readers().apply_version(group) < OWNERS_VERSION, "the test comes too late");
+        let early = cluster.broker(1).produce(log, batch_of(producer, 1).into_bytes()).await;
+        assert_eq!(early, Err(ProposeError::NotReady { group }.into()));
+        assert!(!is_forgeable(cluster, log, ProducerEpoch { epoch: 1, ..producer }).await);
     });
 }
