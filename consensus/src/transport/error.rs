@@ -143,8 +143,8 @@ pub enum TransportError {
     #[error("E1329 cannot connect to node {node} at any of its addresses: {}", listed(tried))]
     Nowhere { node: NodeId, tried: Vec<TransportError> },
     /// The two nodes already have a connection.
-    #[error("E1313 node {node} is already connected; the other connection is kept")]
-    Duplicate { node: NodeId },
+    #[error("E1313 {peer} is already connected; the other connection is kept")]
+    Duplicate { peer: Remote },
     /// A newer connection replaced this one.
     #[error("E1314 a newer connection with boot epoch {boot_epoch} replaced the one to node {node}")]
     Replaced { node: NodeId, boot_epoch: BootEpoch },
@@ -272,8 +272,8 @@ impl TransportError {
             if told(CloseCode::Refused) || told(CloseCode::Protocol) {
                 return Self::Refused { peer, reason: reason() };
             }
-            if let (true, Remote::Node(node) | Remote::NodeAt(node, _)) = (told(CloseCode::Duplicate), peer) {
-                return Self::Duplicate { node };
+            if told(CloseCode::Duplicate) {
+                return Self::Duplicate { peer };
             }
         }
         match refusal(&source) {

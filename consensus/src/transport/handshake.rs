@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::error::{Remote, TransportError};
 use super::frames::broken_off;
 use super::hello::{HELLO_LEN, HelloFrame, VERSIONS, common_version};
-use super::link::LinkFacts;
+use super::link::{LinkFacts, gives_up};
 use super::peer::close;
 use super::resolve::DialTarget;
 use super::shared::Shared;
@@ -27,7 +27,7 @@ use super::shared::Shared;
 const ACTION: &str = "complete the handshake";
 
 /// Dials a peer at all its addresses and keeps the first connection that succeeds. Then exchanges
-/// hellos. The caller decides whether to use the connection.
+/// hellos, unless this node [`gives_up`]. The caller decides whether to use the connection.
 pub(super) async fn dial(
     shared: &Arc<Shared>,
     node: NodeId,
@@ -106,6 +106,10 @@ async fn exchange(
     let peer = Remote::Node(node);
     let lost = |source| TransportError::from_closed(peer, source);
     shared.check_certificate(connection)?;
+    let has_member = shared.peer(node).is_some_and(|known| known.is_connected_member());
+    if gives_up(shared.hello.node, node, has_member) {
+        return Err(TransportError::Duplicate { peer });
+    }
     let (mut send, mut receive) = connection.open_bi().await.map_err(lost)?;
     let ours = shared.introduction(VERSIONS);
     let malformed = || TransportError::Malformed { node, what: "hello" };

@@ -13,12 +13,17 @@
 //! 3. With equal boot epochs, the connection dialled by the lower node id wins.
 //! 4. Of two connections dialled by the same node the later one wins, because the node has given up
 //!    the first.
+//!
+//! **Late dials** ([`gives_up`]). A dial that began while the peer was down may succeed long after
+//! the peer has connected. By rule 3 it would break a connection in use, with all its calls. So the
+//! node with the lower id closes such a dial before its hello, and the peer has nothing to choose.
+//! The other node never gives up. Its late dial loses by rule 3.
 
 use tidelog_engine::directory::identity::Identity;
 use tidelog_wire::ids::{Incarnation, NodeId, RaftIndex};
 
 use super::directory::{Directory, KnownIncarnation, Seen};
-use super::error::TransportError;
+use super::error::{Remote, TransportError};
 use super::hello::HelloFrame;
 
 /// The facts about a connection that the rules need.
@@ -117,7 +122,13 @@ pub(super) fn admit(
     }
     not_older(candidate, &current.seen())?;
     if current.peer.boot_epoch == candidate.peer.boot_epoch && current.dialler < candidate.dialler {
-        return Err(TransportError::Duplicate { node: candidate.peer.node });
+        return Err(TransportError::Duplicate { peer: Remote::Node(candidate.peer.node) });
     }
     Ok(())
+}
+
+/// Whether `dialler` closes its new connection to `peer` instead of sending a hello. `has_member`
+/// tells whether it has an open connection on which that peer is a member.
+pub(super) fn gives_up(dialler: NodeId, peer: NodeId, has_member: bool) -> bool {
+    has_member && dialler < peer
 }

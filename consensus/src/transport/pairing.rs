@@ -266,10 +266,7 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>) {
             if met {
                 return Some(Ok(()));
             }
-            Some(match dial(&shared, node, &targets).await {
-                Ok((connection, facts)) => use_dialled(&shared, &peer, connection, facts).await,
-                Err(error) => Err(error),
-            })
+            Some(dial_and_use(&shared, &peer, &targets).await)
         };
         let outcome = tokio::select! {
             outcome = dialled => outcome,
@@ -300,6 +297,19 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>) {
             }
             None => return,
         }
+    }
+}
+
+/// Dials once. A duplicate of the connection in use is a success, so no pause delays the next dial.
+async fn dial_and_use(
+    shared: &Arc<Shared>,
+    peer: &Arc<Peer>,
+    targets: &[Arc<DialTarget>],
+) -> Result<(), TransportError> {
+    match dial(shared, peer.node, targets).await {
+        Ok((connection, facts)) => use_dialled(shared, peer, connection, facts).await,
+        Err(TransportError::Duplicate { .. }) if peer.is_connected() => Ok(()),
+        Err(error) => Err(error),
     }
 }
 

@@ -122,6 +122,12 @@ impl Peer {
         *self.connected.borrow()
     }
 
+    /// Whether the peer is a member, on a connection that is not closed.
+    pub(super) fn is_connected_member(&self) -> bool {
+        let state = self.state();
+        state.link.as_ref().is_some_and(|link| link.is_member() && link.connection.close_reason().is_none())
+    }
+
     pub(super) fn state(&self) -> MutexGuard<'_, PeerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -22,6 +22,7 @@ mod share;
 mod transactions;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tidelog_broker::{Broker, ClientInfo, Later, PARTITIONS_MAX};
@@ -92,8 +93,11 @@ pub(super) async fn begin(
             admitted.settle_produce();
         }
         let is_silent = request.acks == produce::ACKS_NONE;
-        let forwards = is_silent && !matches!(admission, Admission::Free);
-        let answer = produce::begin(&client, version, request, forwards).await;
+        if is_silent && !matches!(admission, Admission::Free) {
+            client.is_held.store(true, Ordering::Relaxed);
+        }
+        let is_held = is_silent && client.is_held.load(Ordering::Relaxed);
+        let answer = produce::begin(&client, version, request, is_held).await;
         let later = Box::pin(async move {
             let mut response = answer.await;
             if !is_silent {
@@ -101,8 +105,12 @@ pub(super) async fn begin(
                 return reply(&header, &Response::Produce(response), None);
             }
             // A closed connection is the only way to report a failed batch.
-            let error = produce::first_error(&response);
-            error.map_or(Reply::Nothing, |error| Reply::Close(Broken::Unacknowledged(error)))
+            match produce::first_error(&response).map(Broken::Unacknowledged) {
+                None => Reply::Nothing,
+                // A full close would drop the requests that wait behind this one.
+                Some(broken) if is_held && client.broker.may_write() => Reply::CloseSending(broken),
+                Some(broken) => Reply::Close(broken),
+            }
         });
         return Ok((api, later));
     }

@@ -23,6 +23,8 @@
 //! | has a produce request that waits for its quota long after its timeout | closes the connection, and counts it as broken |
 //! | has sent requests with `acks=0`, and closes its socket | reads and appends all that arrive |
 //! | has such requests under a quota, and the node stops or no longer leads | closes its sending side, and appends or forwards all that arrive |
+//! | has such requests under a quota, and a batch fails | does the same, and counts the connection as broken once |
+//! | has a batch with `acks=0` that fails, and has had no quota or may write to no channel | closes the connection, and counts it as broken |
 //! | holds a part of that memory without progress | closes the connection, and counts it as broken |
 
 use std::future::pending;
@@ -81,6 +83,8 @@ pub(super) struct Client {
     pub(super) has_closed: watch::Sender<bool>,
     /// Whether the node has forwarded one of its batches to the leader.
     pub(super) is_misdirected: AtomicBool,
+    /// Whether it has sent a request with `acks=0` under a quota. Others may wait behind that, also after the quota is removed.
+    pub(super) is_held: AtomicBool,
     /// Which replicas serve its fetches, if it names its zone.
     pub(super) zone_reads: Mutex<ZoneReads>,
     /// Its quotas.
@@ -112,6 +116,8 @@ pub(super) enum Reply {
     Nothing,
     /// Closes the connection.
     Close(Broken),
+    /// Closes only the sending side, and goes on with the requests that arrive.
+    CloseSending(Broken),
 }
 
 /// Why the node closes a connection.
@@ -229,18 +235,20 @@ pub(super) async fn serve(mut stream: TcpStream, arrival: Arrival) {
         Err(End::Broken(Broken::CutOff)) => {
             shared.broker.counts().kafka_connections_refused.inc();
         }
-        Err(End::Broken(error)) => {
-            shared.broker.counts().kafka_connections_broken.inc();
-            if let Some(hidden) = shared.lines.next() {
-                tracing::info!(%from, %error, hidden, "the connection of a Kafka client is closed");
-            }
-        }
+        Err(End::Broken(error)) => report_broken(&shared, from, &error),
         Err(End::Denied(reason)) => {
             shared.broker.counts().kafka_logins_failed.inc();
             if let Some(hidden) = shared.denials.next() {
                 tracing::warn!(%from, %reason, hidden, "a Kafka client could not log in");
             }
         }
+    }
+}
+
+fn report_broken(shared: &Shared, from: SocketAddr, error: &Broken) {
+    shared.broker.counts().kafka_connections_broken.inc();
+    if let Some(hidden) = shared.lines.next() {
+        tracing::info!(%from, %error, hidden, "the connection of a Kafka client is closed");
     }
 }
 
@@ -336,6 +344,7 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
         share_session: std::sync::Mutex::default(),
         has_closed: watch::Sender::new(false),
         is_misdirected: AtomicBool::new(false),
+        is_held: AtomicBool::new(false),
         zone_reads: Mutex::default(),
         transactions: TransactionSession::default(),
         shared,
@@ -436,10 +445,11 @@ async fn read_requests<R: Socket>(
 
 /// Writes the answers in the order of the requests.
 async fn write_answers<W: AsyncWrite + Unpin>(
-    Client { broker, pipeline, shared, is_misdirected, .. }: &Client,
+    Client { broker, pipeline, shared, from, is_misdirected, .. }: &Client,
     mut out: Outbox<W>,
     mut pending: mpsc::Receiver<Outgoing>,
 ) -> Result<(), End> {
+    let mut is_reported = false;
     loop {
         let next = match pending.try_recv() {
             Ok(next) => next,
@@ -472,6 +482,12 @@ async fn write_answers<W: AsyncWrite + Unpin>(
             }
             Reply::Nothing if must_leave() => out.close().await?,
             Reply::Nothing => {}
+            Reply::CloseSending(broken) => {
+                if !std::mem::replace(&mut is_reported, true) {
+                    report_broken(shared, *from, &broken);
+                }
+                out.close().await?;
+            }
             Reply::Close(broken) => {
                 out.flush().await?;
                 return Err(broken.into());

@@ -127,6 +127,31 @@ async fn the_waiting_request_of_a_closed_socket_is_appended_unless_its_client_ha
     assert_eq!(stored.await, 401);
 }
 
+/// The first number of a shipper's records. Those of [`batch`] are lower.
+const SHIPPED_FROM: u32 = 1000;
+
+/// A request with `acks=0` and 100 records, which follow those of the previous `number`.
+fn shipment(number: u32) -> Request {
+    let first = SHIPPED_FROM + number * 100;
+    Request::Produce(produce(0, numbered(first..first + 100), 0))
+}
+
+/// Waits for the end of the first `count` shipments, and checks that the log has each record once and in order.
+/// The node at `from` names the current leader.
+async fn assert_shipped(from: SocketAddr, count: u32) {
+    let expected: Vec<u32> = (SHIPPED_FROM..SHIPPED_FROM + count * 100).collect();
+    let stored = until("the last record of the shipper", || async {
+        let mut client = Client::over(TcpStream::connect(leaders(from, TOPIC).await[0]).await.ok()?);
+        let read = ask!(client, 11, Fetch, fetch(&[(0, 0, 1 << 20)], 1, 1000));
+        let found = read.responses.first()?.partitions.first()?;
+        let all = records(found.records.0.concat().into());
+        let numbers = all.iter().map(|(_, value)| String::from_utf8_lossy(value).parse::<u32>().unwrap());
+        let stored: Vec<u32> = numbers.filter(|number| *number >= SHIPPED_FROM).collect();
+        (found.error_code == ErrorCode::NONE && stored.contains(expected.last()?)).then_some(stored)
+    });
+    assert_eq!(stored.await, expected);
+}
+
 /// Regression: requests with `acks=0` waited for their quota until the node no longer led, or stopped. It dropped them.
 #[tokio::test(flavor = "multi_thread")]
 async fn held_requests_without_acknowledgement_reach_the_leader_and_survive_a_stop() {
@@ -134,21 +159,40 @@ async fn held_requests_without_acknowledgement_reach_the_leader_and_survive_a_st
     let leader = throttled_leader(&addresses).await;
     let follower = (0..3).find(|node| cluster.kafka(*node) != leader).unwrap();
     set_rates(cluster.kafka(follower), Some(1.0)).await;
-    let end =
-        produced(Client::connect(leader).await.ask(9, Request::Produce(batch())).await).base_offset + 1000;
+    // Whatever its outcome, this request makes a debt at the leader. Forwarded batches must not wait for that.
+    ask!(Client::connect(leader).await, 9, Produce, batch());
 
     // The first request makes the debt for which the others wait.
     let mut shipper = Client::connect(cluster.kafka(follower)).await;
     for number in 0..5 {
-        shipper.send(9, &Request::Produce(produce(0, numbered(number * 100..number * 100 + 100), 0))).await;
+        shipper.send(9, &shipment(number)).await;
     }
     assert!(shipper.receive(ApiKey::Produce, 9).await.is_none(), "the client must look for the leader");
     drop(shipper);
     assert!(cluster.nodes.get_mut(&follower).unwrap().terminate().await.success());
 
     set_rates(leader, None).await;
-    let read = ask!(Client::connect(leader).await, 11, Fetch, fetch(&[(0, end, 1 << 20)], 1, 1000));
-    let stored = records(read.responses[0].partitions[0].records.0.concat().into());
-    assert_eq!(stored.len(), 500);
-    assert!(stored.iter().enumerate().all(|(number, (_, value))| value == number.to_string().as_bytes()));
+    assert_shipped(leader, 5).await;
+}
+
+/// Regression: a failed batch with `acks=0` ended its connection, with all requests that the quota had held behind it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_batch_without_acknowledgement_does_not_drop_the_held_requests_behind_it() {
+    let (cluster, addresses) = start().await;
+    let leader = throttled_leader(&addresses).await;
+    let invalid = || Request::Produce(produce(0, Bytes::from_static(b"no batch"), 0));
+
+    // The first request fails while the others wait for its debt. The second one fails after the removal of the quota.
+    let mut shipper = Client::connect(leader).await;
+    for request in [invalid(), invalid(), shipment(0), shipment(1), shipment(2)] {
+        shipper.send(9, &request).await;
+    }
+    assert!(shipper.receive(ApiKey::Produce, 9).await.is_none(), "the client must learn of the failure");
+    drop(shipper);
+    set_rates(leader, None).await;
+    assert_shipped(leader, 3).await;
+
+    let node = (0..3).find(|node| cluster.kafka(*node) == leader).unwrap();
+    let (_, metrics) = get(cluster.nodes[&node].admin, "/metrics").await.unwrap();
+    assert!(metrics.contains("\ntidelog_kafka_connections_broken_total 1\n"), "{metrics}");
 }

@@ -6,8 +6,10 @@ use std::sync::Mutex;
 
 use tidelog_wire::address::{Address, HostName};
 use tidelog_wire::ids::TimestampMs;
+use tokio::sync::watch;
 
 use super::super::resolve::DialTarget;
+use super::super::shared::HANDSHAKES_MAX;
 use super::*;
 use crate::metrics::Counter;
 
@@ -33,6 +35,20 @@ impl Resolver for Script {
                 Some(answer) => answer,
                 None => std::future::pending().await,
             }
+        })
+    }
+}
+
+/// Lookups wait until the test has set the address.
+#[derive(Debug, Default)]
+struct Held(watch::Sender<Option<SocketAddr>>);
+
+impl Resolver for Held {
+    fn lookup(&self, _: &HostName, _: u16) -> Lookup {
+        let mut address = self.0.subscribe();
+        Box::pin(async move {
+            let found = *address.wait_for(Option::is_some).await.map_err(io::Error::other)?;
+            Ok(found.into_iter().collect())
         })
     }
 }
@@ -97,6 +113,45 @@ async fn a_hanging_resolver_does_not_block_a_peers_other_address() {
     let mut zero = start_at(&authority, 0, zero_at, peers, Script::of([]));
     zero.transport.know(remembers(1, "node-1.tidelog:7411".parse().unwrap()));
     let _one = start_at(&authority, 1, one_at, BTreeMap::new(), Arc::new(SystemResolver));
+    assert_eq!(zero.up().await, hello(1, 1));
+}
+
+/// Regression: node 0 began to dial a node that was down. That node started and connected. Then the old dial
+/// succeeded, replaced the connection, and broke all calls in flight.
+// With one thread, the test never sees a task between two of its steps.
+#[tokio::test]
+async fn a_late_dial_leaves_the_connection_in_use_and_does_not_delay_the_next_dial() {
+    let authority = Authority::create(CLUSTER).unwrap();
+    let [zero_at, one_at] = free_addresses::<2>();
+    let name = Arc::new(Held::default());
+    let slow = TransportConfig {
+        resolver: name.clone(),
+        peers: BTreeMap::from([(NodeId(1), "node-1.tidelog:7411".parse().unwrap())]),
+        tuning: TransportTuning { redial: (TIMEOUT * 2, TIMEOUT * 2), ..patient() },
+        ..config(credentials(&authority, 0), hello(0, 1), zero_at)
+    };
+    let mut zero = start_config(slow, Arc::new(NoBulk));
+    until("node 0 dials", || name.0.receiver_count() > 0).await;
+    let mut one = start_at(&authority, 1, one_at, BTreeMap::new(), Arc::new(SystemResolver));
+    one.transport.know(remembers(0, zero_at.into()));
+    assert_eq!((zero.up().await, one.up().await), (hello(1, 1), hello(0, 1)));
+
+    name.0.send_replace(Some(one_at));
+    let acceptor = &one.transport.shared;
+    let has_ended = || {
+        acceptor.endpoint.stats().accepted_handshakes > 0
+            && acceptor.handshake_slots.available_permits() == HANDSHAKES_MAX
+    };
+    until("the late dial has ended", has_ended).await;
+    for metrics in [zero.transport.metrics(), one.transport.metrics()] {
+        assert_eq!((metrics.replaced.get(), metrics.handshakes_failed.get()), (0, 0));
+    }
+    zero.transport.echo(NodeId(1), &[7], TIMEOUT).await.unwrap();
+
+    // Node 1 forgets the address and disconnects. A pause of node 0 would outlast the test.
+    one.transport.know(Directory::default());
+    one.transport.introduce_anew();
+    assert!(matches!(zero.next().await, Event::Down(NodeId(1), _)));
     assert_eq!(zero.up().await, hello(1, 1));
 }
 
