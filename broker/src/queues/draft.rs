@@ -17,7 +17,7 @@ use tidelog_consensus::apply::{Queue, Queues, REPORT_WEIGHT};
 use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::queues::{
     CHANGED_MAX, DeadLetter, Due, Failure, Holder, Letter, NEVER, Outbox, Progress, QueueChange, REPORTS_MAX,
-    RecordState, SPANS_MAX, UNFINISHED_MAX, Unfinished, goal_sum,
+    RecordState, SPANS_MAX, UNFINISHED_MAX, Unfinished,
 };
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::ids::{LogId, Offset, ProducerId, RaftIndex, TimestampMs};
@@ -89,7 +89,7 @@ pub(super) enum SessionEnd {
 pub(super) struct Removals {
     /// The log start.
     pub(super) start: Offset,
-    /// The compaction goal. Only below it can a gap have had a job.
+    /// The compaction goal. See [`Progress::lost_to`].
     pub(super) goal: CompactionGoal,
     /// Whether the channel has `retention.finished`.
     pub(super) removes_finished: bool,
@@ -531,11 +531,9 @@ impl Draft {
             return self.lose(offset);
         }
         let gap = end.get().saturating_sub(progress.next.get());
-        let is_compacted = goal_sum(goal) != progress.goal_sum;
+        let lost = progress.lost_to(goal).get().saturating_sub(progress.next.get()).min(gap);
         #[cfg(feature = "defects")]
-        let is_compacted = is_compacted && !plays(Defect::SkipCompactedJobs);
-        let lost =
-            if is_compacted { goal.keys.get().saturating_sub(progress.next.get()).min(gap) } else { 0 };
+        let lost = if plays(Defect::SkipCompactedJobs) { 0 } else { lost };
         (progress.removed, progress.skipped) = (progress.removed + lost, progress.skipped + gap - lost);
         progress.next = progress.next.max(end);
     }
@@ -629,6 +627,15 @@ impl Draft {
         });
     }
 
+    /// Forgets the dead letters that are `lost`, unless they have changed since.
+    pub(super) fn forget_lost(&mut self, lost: &[(Offset, DeadLetter)]) {
+        for (offset, dead) in lost {
+            if self.queue.dead_letters.get(offset) == Some(dead) {
+                self.forget(*offset);
+            }
+        }
+    }
+
     /// Points its letters to the `copies` of their logs. Behind the end of a copy, other letters get the offsets.
     pub(super) fn relink(&mut self, copies: &BTreeMap<LogId, Letter>) {
         let moved =
@@ -709,6 +716,8 @@ impl Draft {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_consensus::entry::queues::goal_sum;
+
     use super::*;
 
     /// Regression: compaction removed 99 of 101 jobs before the queue had reached them, and nothing counted them. Nor did

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::entry::queues::{Holder, Letter};
+use tidelog_consensus::entry::queues::{DeadLetter, Holder, Letter};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::{Acknowledgement, DeadLetterAction, FailureReport, Settled};
 use tokio::sync::oneshot;
@@ -34,6 +34,8 @@ pub(super) enum Job {
     EndSession(Holder, SessionEnd),
     /// A log with letters has none before this one.
     LettersStart(Letter),
+    /// Neither the log nor a letter has the records of these dead letters.
+    Lost(Vec<(Offset, DeadLetter)>),
     /// Only begins a round. With `passes_delayed`, the queue moves on to its next record that is not delayed.
     Look { passes_delayed: bool },
     /// A search of the draft with this number has ended.
@@ -80,6 +82,7 @@ impl Job {
             Self::Settle(_, to) => drop(to.send(Err(error.clone()))),
             Self::EndSession(..)
             | Self::LettersStart(_)
+            | Self::Lost(_)
             | Self::Look { .. }
             | Self::Searched(..)
             | Self::ReadAhead(..)

@@ -45,9 +45,9 @@ use super::settings::ShareSettings;
 use super::space::Space;
 use super::table::Running;
 use crate::effects::Deadline;
-use crate::{Broker, BrokerError, place};
+use crate::{Broker, BrokerError, Effects, place};
 
-/// Most jobs that wait for one queue.
+/// Most jobs that wait for one queue, and most jobs of one round.
 const JOBS_MAX: usize = 4096;
 /// Longest time between two rounds. It is also the pause after a failed search or dead letter.
 const TICK: Duration = Duration::from_secs(1);
@@ -96,6 +96,22 @@ pub(super) fn serving_term(handle: &NodeHandle, group: GroupId) -> Result<Term, 
 struct Awaited {
     jobs: usize,
     until: Deadline,
+}
+
+impl Awaited {
+    /// Call it at the end of the round that started at `begun`.
+    fn after_round(effects: &Effects, begun: Duration, jobs: usize) -> Self {
+        let took = effects.now().saturating_sub(begun);
+        Self { jobs, until: effects.after(took.min(GATHER_MAX)) }
+    }
+
+    /// Adds to `jobs` until there are enough, or the time is over.
+    async fn gather(&self, effects: &Effects, inbox: &mut mpsc::Receiver<Job>, jobs: &mut Vec<Job>) {
+        while jobs.len() < self.jobs.min(JOBS_MAX) && !effects.has_passed(self.until) {
+            let space = JOBS_MAX - jobs.len();
+            effects.by(self.until, inbox.recv_many(jobs, space)).await;
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -149,9 +165,7 @@ impl Task {
                 _ = inbox.recv_many(&mut jobs, JOBS_MAX) => idle_at = effects.after(IDLE_MAX),
                 () = effects.sleep_until(next) => {}
             }
-            while jobs.len() < awaited.jobs && !effects.has_passed(awaited.until) {
-                effects.by(awaited.until, inbox.recv_many(&mut jobs, JOBS_MAX)).await;
-            }
+            awaited.gather(effects, &mut inbox, &mut jobs).await;
             let (begun, looping) =
                 (effects.now(), jobs.iter().filter(|job| matches!(job, Job::AcknowledgeAndTake(..))).count());
             loads += 1;
@@ -167,8 +181,7 @@ impl Task {
                     (Err(error), false)
                 }
             };
-            let took = effects.now().saturating_sub(begun);
-            awaited = Awaited { jobs: looping + inbox.len(), until: effects.after(took.min(GATHER_MAX)) };
+            awaited = Awaited::after_round(effects, begun, looping + inbox.len());
             let expiry = loaded.as_ref().and_then(|loaded| loaded.draft.next_expiry()).map(Deadline);
             next = expiry
                 .into_iter()
@@ -324,6 +337,12 @@ impl Loaded {
         self.draft.delays.capacity =
             table.share_cache(broker.shared.limits.delayed_cached, before, delayed).max(CACHED_MIN);
         let was_searching = self.draft.delays.is_searching();
+        // No step for letters could be stored then. So name the trouble here, which also allows a discard.
+        let is_exhausted = handle.is_exhausted(self.task.group);
+        if is_exhausted {
+            let has_dead = self.draft.queue.counts().dead > 0;
+            self.letter_trouble = has_dead.then(|| "the disks are too full for any dead letter".to_owned());
+        }
         Box::pin(self.decide_all(jobs, (handle, now), &mut answers)).await;
         self.pages.end_round(&table.pages);
         if now.clock >= self.asked_at.saturating_add(TICK) {
@@ -345,7 +364,9 @@ impl Loaded {
         }
         self.begin_search(now);
         self.begin_read_ahead(now);
-        self.begin_letters();
+        if !is_exhausted {
+            self.begin_letters();
+        }
         self.begin_copies(now);
         let of_letters = self.letter_trouble.clone().map(|text| (StuckCause::DeadLetters, text));
         let trouble = of_letters.or_else(|| Some((StuckCause::Unreadable, self.read_trouble.clone()?)));
@@ -390,6 +411,7 @@ impl Loaded {
             Job::Acknowledge(job) => answers.done.push((self.acknowledge(&job, now).await, job.to)),
             Job::Settle(job, to) => answers.settled.push((self.settle(job), to)),
             Job::LettersStart(first) => self.draft.follow_letters(first),
+            Job::Lost(lost) => self.draft.forget_lost(&lost),
             Job::Relink(copies, to) => {
                 self.draft.relink(&copies);
                 answers.done.push((Ok(()), to));
@@ -713,3 +735,6 @@ fn answer_early(answers: &mut Answers) {
     }
     early.send(&Ok(()));
 }
+
+#[cfg(test)]
+mod tests;

@@ -5,8 +5,9 @@
 //! | `writing`, `notices` | how a queue writes letters; what they contain |
 //! | `operations` | how operators list, retry and discard them |
 //! | `copies` | how a retried record comes from its letter |
-//! | `lost` | how a queue learns that the only copy of a job is gone |
+//! | `lost`, `compacted` | how a queue learns that the only copy of a job is gone: below a log start; in a gap |
 
+mod compacted;
 pub(super) mod copies;
 pub(super) mod lost;
 pub(super) mod notices;

@@ -16,6 +16,8 @@ use tidelog_consensus::entry::queues::{
 };
 use tidelog_consensus::entry::{Command, LOGS_PER_ENTRY_MAX, MetaCommand, Owner};
 use tidelog_consensus::outcome::{Outcome, QueueRefusal};
+use tidelog_engine::log::LogReader;
+use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{GroupId, LogId, Offset, QueueId, TimestampMs};
@@ -245,7 +247,8 @@ impl WorkQueues<'_> {
                 let stored = handle.readers().queues(stored_by).ok_or_else(not_open)?;
                 stored.read(|queues| queues.all().get(&key).map_or(Ok(()), check))?;
             }
-            starts.push((log, Opening { unseen, goal_sum: goal_sum(goal) }));
+            let reached = reached(&handle.reader(log).ok_or_else(not_open)?, goal);
+            starts.push((log, Opening { unseen, goal_sum: goal_sum(reached) }));
         }
         let command =
             Command::Queues(QueueCommand::Open { queue, starts, replaces, time: handle.append_time() });
@@ -276,7 +279,6 @@ impl WorkQueues<'_> {
                 reason: "the queue counts more records than it has reached".to_owned(),
             });
         }
-        change.progress.goal_sum = goal_sum(handle.compaction_goal(log).unwrap_or_default());
         change.progress.tenant = tenant_of(&catalogue, key);
         let command = Command::Queues(QueueCommand::Restore { key, change });
         match handle.submit(stored_by, command, self.client.shared.limits.request).await? {
@@ -300,8 +302,18 @@ fn over_share(what: &str) -> BrokerError {
     }
 }
 
+/// The part of `goal` that this replica has carried out. The rest may still remove records that a new queue could deliver.
+fn reached(reader: &LogReader, goal: CompactionGoal) -> CompactionGoal {
+    let (done, start) = (reader.compacted(), reader.start());
+    CompactionGoal {
+        keys: goal.keys.min(done.keys.max(start)),
+        tombstones: goal.tombstones.min(done.tombstones.max(start)),
+    }
+}
+
 /// Checks that a reset to `start` forgets no job that it cannot deliver again. The log may lack records below `intact_from`.
 fn check_reset(queue: &Queue, log: LogId, start: Offset, intact_from: Offset) -> Result<(), BrokerError> {
+    let intact_from = intact_from.max(queue.progress.source_lost_to);
     let has_retried = queue.records().range(..intact_from).any(|(_, record)| record.copy.is_some());
     let first_dead = queue.dead_letters.range(start..).next().map(|(offset, _)| *offset);
     let reason = if has_retried {

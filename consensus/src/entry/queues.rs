@@ -137,8 +137,10 @@ pub struct Progress {
     pub skipped: u64,
     /// The first and the end of the offsets that the log still has from before the queue began at a later position.
     pub unseen: (Offset, Offset),
-    /// The [`goal_sum`] of the log when the queue was opened. While it stays the same, no gap has had a job.
+    /// The [`goal_sum`] that the leader had reached when the queue was opened. 0 in the copy of a log.
     pub goal_sum: u64,
+    /// In the copy of a log: the source, or its archive, may have lost jobs below this offset.
+    pub source_lost_to: Offset,
     /// Whose share of the raft group it uses.
     pub tenant: Owner,
     /// Whether a worker or an operator has changed it, so that a restore must leave it alone.
@@ -258,7 +260,7 @@ encode_struct! {
     }
     Progress {
         next, mark, wake, delivered_at, given_up, removed, removed_at, accepted, discarded, skipped, unseen, goal_sum,
-        tenant, is_used,
+        source_lost_to, tenant, is_used,
     }
     Unfinished { state, deliveries, failures, is_suspect, batch_max, copy }
     DeadLetter { deliveries, failure, letter, has_copy }
@@ -284,8 +286,16 @@ impl Progress {
             skipped: start.get(),
             unseen: (start, start),
             goal_sum: 0,
+            source_lost_to: Offset::ZERO,
             tenant: Owner::NODES,
             is_used: false,
         }
+    }
+
+    /// Only below this offset can a gap have had a job of the queue, if its log has this compaction `goal`.
+    #[must_use]
+    pub fn lost_to(&self, goal: CompactionGoal) -> Offset {
+        let compacted_to = if goal_sum(goal) == self.goal_sum { Offset::ZERO } else { goal.keys };
+        compacted_to.max(self.source_lost_to)
     }
 }

@@ -172,6 +172,9 @@ pub struct NodeTuning {
     pub compaction_keys_max: usize,
     /// Bytes of the disk reserve, which a full disk needs for its recovery.
     pub reserve_bytes: u64,
+    /// The node refuses appends while its data disk has less free space. That space takes the appends that are under way,
+    /// and the dead letter of the largest job, for which retention may wait.
+    pub free_bytes_min: u64,
     /// Threads that open and sync several logs at once.
     pub open_threads: usize,
 }
@@ -207,6 +210,7 @@ impl Default for NodeTuning {
             scrub_pace: ScrubPace::default(),
             compaction_keys_max: KEYS_MAX,
             reserve_bytes: RESERVE_BYTES_DEFAULT,
+            free_bytes_min: 2 * RESERVE_BYTES_DEFAULT,
             open_threads: OPEN_THREADS_DEFAULT,
         }
     }

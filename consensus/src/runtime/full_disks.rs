@@ -7,9 +7,9 @@
 //!   its groups to voters with free disk space.
 //! - Meanwhile clients may store only [`STATE_BYTES_MAX`] of offsets, cursors, members and new transactions. The
 //!   rest of the disk reserve is for trims, the ends of transactions, and the next start.
-//! - Dead letters for which retention waits may take [`LETTER_BYTES_MAX`], and a quarter of the space that becomes free.
+//! - Dead letters for which retention waits go on while they fit. Each node with a full disk says how many bytes do.
 //! - Work queues go on, because finished jobs may free space. They stop while the disks are *exhausted*: three quarters of
-//!   the reserve are used up. So do letters.
+//!   the reserve are used up. So do letters. Operators can still discard dead letters, up to [`SETTLING_BYTES_MAX`].
 //! - Appends continue automatically once there is free disk space.
 //!
 //! Each node checks its own disk about every second (`super::threads::checkpointer`). While the
@@ -38,8 +38,10 @@ const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 const NOTICE_VALID: Duration = Duration::from_secs(5);
 /// What one leader accepts of the state of clients, until no disk is full any more.
 const STATE_BYTES_MAX: usize = 4 << 20;
-/// What one leader accepts of such dead letters. The raft log and the segments each have a copy.
-const LETTER_BYTES_MAX: u64 = 8 << 20;
+/// What one leader accepts of the changes of dead letters on exhausted disks, until no disk is full any more.
+const SETTLING_BYTES_MAX: usize = 1 << 20;
+/// After this time, the measurements and notices show the space that a letter has taken.
+const LETTERS_MEASURED: Duration = Duration::from_secs(5);
 /// About what the raft log adds to each entry.
 const ENTRY_BYTES: usize = 64;
 
@@ -50,6 +52,8 @@ pub(super) struct FullDisks {
     /// Whether any disk is full. Read for every append, without the lock.
     any_full: AtomicBool,
     known: Mutex<Known>,
+    /// The bytes of letters that the measurements may not show yet, and until when. Locked before `known`.
+    recent_letters: Mutex<(u64, Duration)>,
 }
 
 #[derive(Default)]
@@ -62,15 +66,19 @@ struct Known {
     others: BTreeMap<NodeId, (Fullness, Duration)>,
     /// The used part of [`STATE_BYTES_MAX`].
     state_bytes: usize,
-    /// The used part of [`LETTER_BYTES_MAX`].
-    letter_bytes: u64,
-    /// The free space of this node at its last measurement.
-    free_bytes: u64,
+    /// The used part of [`SETTLING_BYTES_MAX`].
+    settling_bytes: usize,
 }
 
 impl FullDisks {
     pub(super) fn new(here: NodeId, clock: Arc<dyn Clock>) -> Self {
-        Self { here, clock, any_full: AtomicBool::new(false), known: Mutex::default() }
+        Self {
+            here,
+            clock,
+            any_full: AtomicBool::new(false),
+            known: Mutex::default(),
+            recent_letters: Mutex::default(),
+        }
     }
 
     /// Locks the state, without expired notices.
@@ -81,33 +89,40 @@ impl FullDisks {
         let any_full = known.this_node.is_some() || !known.others.is_empty();
         self.any_full.store(any_full, Ordering::Relaxed);
         if !any_full {
-            (known.state_bytes, known.letter_bytes) = (0, 0);
+            (known.state_bytes, known.settling_bytes) = (0, 0);
         }
         known
     }
 
-    /// Sets how full the disk of this node is. Returns whether that is a change.
+    /// Sets how full the disk of this node is. Returns whether that is a change, apart from the space for letters.
     pub(super) fn set_full(&self, fullness: Option<Fullness>) -> bool {
-        let changed = std::mem::replace(&mut self.known().this_node, fullness) != fullness;
+        let before = std::mem::replace(&mut self.known().this_node, fullness);
         drop(self.known());
-        changed
-    }
-
-    /// Notes the free space of this node, with its reserve.
-    pub(super) fn set_free(&self, bytes: u64) {
-        let mut known = self.known();
-        let freed = bytes.saturating_sub(std::mem::replace(&mut known.free_bytes, bytes));
-        known.letter_bytes = known.letter_bytes.saturating_sub(freed / 4);
+        before.map(Fullness::is_exhausted) != fullness.map(Fullness::is_exhausted)
     }
 
     /// Whether a group that refuses appends takes `bytes` of dead letters for which retention waits. Counts them.
-    pub(super) fn admits_letters(&self, bytes: usize) -> bool {
-        let mut known = self.known();
-        let after = known.letter_bytes.saturating_add(wide(bytes + ENTRY_BYTES));
-        // The raft log and a segment each get them, and a trim must still find space.
-        let fits = after <= LETTER_BYTES_MAX && wide(bytes) <= known.free_bytes / 4;
+    pub(super) fn admits_letters(&self, status: Option<&GroupStatus>, bytes: usize) -> bool {
+        let now = self.clock.now();
+        let mut recent = self.recent_letters.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = if now < recent.1 { recent.0 } else { 0 };
+        let after = before.saturating_add(wide(bytes.saturating_add(ENTRY_BYTES)));
+        // One batch may take all the space. Several leave most of it to the other leaders, which write to the same disks.
+        let needed = if before == 0 { after } else { after.saturating_mul(4) };
+        let fits = !self.leads_at(status, |fullness| fullness.letter_bytes() < needed);
         if fits {
-            known.letter_bytes = after;
+            *recent = (after, now.saturating_add(LETTERS_MEASURED));
+        }
+        fits
+    }
+
+    /// Whether exhausted disks take an entry of `bytes` that [settles dead letters](is_settling). Counts it.
+    pub(super) fn admits_settling(&self, bytes: usize) -> bool {
+        let mut known = self.known();
+        let after = known.settling_bytes.saturating_add(bytes).saturating_add(ENTRY_BYTES);
+        let fits = after <= SETTLING_BYTES_MAX;
+        if fits {
+            known.settling_bytes = after;
         }
         fits
     }
@@ -131,37 +146,36 @@ impl FullDisks {
 
     /// Whether the disk of `node` is full, as far as this node knows.
     pub(super) fn is_full(&self, node: NodeId) -> bool {
-        self.has_reached(node, Fullness::Full)
+        self.fullness(node).is_some()
     }
 
-    fn has_reached(&self, node: NodeId, fullness: Fullness) -> bool {
+    fn fullness(&self, node: NodeId) -> Option<Fullness> {
         if !self.any_full.load(Ordering::Relaxed) {
-            return false;
+            return None;
         }
         let known = self.known();
         let of_other = known.others.get(&node).map(|(fullness, _)| *fullness);
-        (if node == self.here { known.this_node } else { of_other }) >= Some(fullness)
+        if node == self.here { known.this_node } else { of_other }
     }
 
     /// Whether this node leads the group and must refuse appends to it now.
     pub(super) fn refuses(&self, status: Option<&GroupStatus>) -> bool {
-        self.leads_at(status, Fullness::Full)
+        self.leads_at(status, |_| true)
     }
 
     /// Whether this node leads the group and must refuse all that frees no space by itself.
     pub(super) fn is_exhausted(&self, status: Option<&GroupStatus>) -> bool {
-        self.leads_at(status, Fullness::Exhausted)
+        self.leads_at(status, Fullness::is_exhausted)
     }
 
-    /// Whether this node leads the group, and its disk is so full, or those of too many voters.
-    fn leads_at(&self, status: Option<&GroupStatus>, fullness: Fullness) -> bool {
+    /// Whether this node leads the group, and its disk is too full, or those of too many voters.
+    fn leads_at(&self, status: Option<&GroupStatus>, is_too_full: impl Fn(Fullness) -> bool) -> bool {
         if !self.any_full.load(Ordering::Relaxed) {
             return false;
         }
+        let has_space = |node: NodeId| !self.fullness(node).is_some_and(&is_too_full);
         let led = status.filter(|status| status.leader == Some(self.here));
-        led.is_some_and(|status| {
-            self.has_reached(self.here, fullness) || !self.has_majority_below(&status.members, fullness)
-        })
+        led.is_some_and(|status| !has_space(self.here) || !is_majority(&status.members, has_space))
     }
 
     /// Whether an entry of `bytes` with state of clients may be proposed. Counts it if the group refuses appends.
@@ -181,17 +195,7 @@ impl FullDisks {
 
     /// Whether a majority of the voters has free disk space.
     pub(super) fn has_majority(&self, members: &Members) -> bool {
-        self.has_majority_below(members, Fullness::Full)
-    }
-
-    fn has_majority_below(&self, members: &Members, fullness: Fullness) -> bool {
-        let has_space = |replica: &&ReplicaId| {
-            members.node_of(**replica).is_some_and(|node| !self.has_reached(node, fullness))
-        };
-        let majority = |voters: &[ReplicaId]| {
-            voters.is_empty() || voters.iter().filter(has_space).count().saturating_mul(2) > voters.len()
-        };
-        majority(&members.voters) && majority(&members.outgoing)
+        is_majority(members, |node| !self.is_full(node))
     }
 
     /// Whether a leader on `node` gives its group away. Without a majority with space, that would gain nothing.
@@ -208,6 +212,15 @@ impl FullDisks {
         let mut able = status.peers.iter().filter(|peer| peer.active && peer.caught_up && !peer.learner);
         able.find(|peer| peer.node != self.here && !self.is_full(peer.node)).map(|peer| peer.node)
     }
+}
+
+/// Whether a majority of the voters is on nodes with space.
+fn is_majority(members: &Members, has_space: impl Fn(NodeId) -> bool) -> bool {
+    let counts = |replica: &&ReplicaId| members.node_of(**replica).is_some_and(&has_space);
+    let majority = |voters: &[ReplicaId]| {
+        voters.is_empty() || voters.iter().filter(counts).count().saturating_mul(2) > voters.len()
+    };
+    majority(&members.voters) && majority(&members.outgoing)
 }
 
 /// Whether the command stores state of a client, and helps to free no space.
@@ -232,6 +245,11 @@ pub(super) const fn is_queue_work(command: &Command) -> bool {
             QueueCommand::Open { .. } | QueueCommand::Change { .. } | QueueCommand::Restore { .. }
         )
     )
+}
+
+/// Whether the command changes the dead letters of a queue, as a discard does. Retention may wait for that.
+pub(super) fn is_settling(command: &Command) -> bool {
+    matches!(command, Command::Queues(QueueCommand::Change { change, .. }) if !change.dead_letters.is_empty())
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ use super::events::outbox::Outbox;
 use super::executor::watchdog::{Pace, Watchdog};
 use super::executor::{Executor, Job};
 use super::founding::Founding;
-use super::full_disks::{FullDisks, has_client_state, is_queue_work};
+use super::full_disks::{FullDisks, has_client_state, is_queue_work, is_settling};
 use super::snapshots::SnapshotManager;
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::combining_queue::NotTaken;
@@ -73,7 +73,7 @@ pub enum Admission {
     Open,
     /// It has taken one.
     Admitted,
-    /// They are dead letters for which retention waits. So even full disks take a few.
+    /// They are dead letters for which retention waits. So even full disks take them if they fit.
     FreesSpace,
 }
 
@@ -202,30 +202,27 @@ impl NodeHandle {
         }
         let shared = Arc::clone(&self.shared);
         let begun = shared.clock.now();
-        let is_of_client = has_client_state(&command);
-        let needs_space = *admission == Admission::FreesSpace || is_queue_work(&command);
+        let (is_of_client, settles) = (has_client_state(&command), is_settling(&command));
+        let are_letters = *admission == Admission::FreesSpace;
+        let needs_space = are_letters || is_queue_work(&command);
         let too_new = versions::refuse_new(&command, || self.catalogue());
         let (context, data) = entry::encode(command);
         let bytes = data.len();
         let size = bytes.saturating_add(context.len());
+        let disks = &shared.full_disks;
         let admitted = match appends_to {
             _ if group != GroupId::META && self.may_be_retired() => Err(match self.leader(group) {
                 Some(leader) if leader == shared.identity.node => ProposeError::NotReady { group },
                 other => ProposeError::not_leader(group, other),
             }),
-            _ if needs_space && shared.full_disks.is_exhausted(shared.published.status(group).as_deref()) => {
+            _ if needs_space && self.is_exhausted(group) && !(settles && disks.admits_settling(size)) => {
                 Err(ProposeError::DiskFull { group })
             }
-            Some(_)
-                if shared.full_disks.refuses(shared.published.status(group).as_deref())
-                    && !(*admission == Admission::FreesSpace && shared.full_disks.admits_letters(size)) =>
-            {
-                Err(ProposeError::DiskFull { group })
-            }
+            Some(_) if !self.fits_on_disks(group, size, are_letters) => Err(ProposeError::DiskFull { group }),
             Some(_) if *admission == Admission::Open => {
                 shared.waiters.admit(group, begun).map(|()| *admission = Admission::Admitted)
             }
-            None if is_of_client && !shared.full_disks.admits_state(self.status(group).as_deref(), size) => {
+            None if is_of_client && !disks.admits_state(self.status(group).as_deref(), size) => {
                 Err(ProposeError::DiskFull { group })
             }
             Some(_) | None => Ok(()),
@@ -266,6 +263,12 @@ impl NodeHandle {
             }
             result
         }
+    }
+
+    /// Whether the disks of `group` take a batch of `bytes`. Full ones take only letters for which retention waits.
+    fn fits_on_disks(&self, group: GroupId, bytes: usize, are_letters: bool) -> bool {
+        let (disks, status) = (&self.shared.full_disks, self.shared.published.status(group));
+        !disks.refuses(status.as_deref()) || are_letters && disks.admits_letters(status.as_deref(), bytes)
     }
 
     /// Waits until the raft core has taken or refused all commands that were submitted before. The future of a refused

@@ -292,6 +292,7 @@ fn start_threads(
         engine: Arc::clone(&engine),
         snapshots: Arc::clone(snapshots),
         full_disks: Arc::clone(&wiring.full_disks),
+        free_bytes_min: config.tuning.free_bytes_min,
         metrics: Arc::clone(&config.metrics),
         clock: Arc::clone(&config.clock),
         fatal: config.fatal.clone(),

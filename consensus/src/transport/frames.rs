@@ -91,24 +91,44 @@ impl Kind {
 }
 
 /// How full a full disk is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fullness {
-    /// It takes no appends. The message is empty.
-    Full,
+    /// It takes no appends. The message is the byte 0, and then the number in 8 bytes. A shorter one stands for 0.
+    Full {
+        /// It still has space for so many bytes of dead letters.
+        letter_bytes: u64,
+    },
     /// Three quarters of its reserve are used up, too. The message is the byte 1.
     Exhausted,
 }
 
 impl Fullness {
-    pub(super) const fn encode(self) -> Bytes {
+    pub(crate) const fn is_exhausted(self) -> bool {
+        matches!(self, Self::Exhausted)
+    }
+
+    pub(crate) const fn letter_bytes(self) -> u64 {
         match self {
-            Self::Full => Bytes::new(),
+            Self::Full { letter_bytes } => letter_bytes,
+            Self::Exhausted => 0,
+        }
+    }
+
+    pub(super) fn encode(self) -> Bytes {
+        match self {
+            Self::Full { letter_bytes } => std::iter::once(0).chain(letter_bytes.to_le_bytes()).collect(),
             Self::Exhausted => Bytes::from_static(&[1]),
         }
     }
 
-    pub(super) const fn decode(message: &[u8]) -> Self {
-        if matches!(message, [1, ..]) { Self::Exhausted } else { Self::Full }
+    pub(super) fn decode(message: &[u8]) -> Self {
+        match message {
+            [1, ..] => Self::Exhausted,
+            [_, rest @ ..] => {
+                Self::Full { letter_bytes: rest.first_chunk().copied().map_or(0, u64::from_le_bytes) }
+            }
+            [] => Self::Full { letter_bytes: 0 },
+        }
     }
 }
 

@@ -251,7 +251,7 @@ async fn messages_arrive_in_order_on_each_lane() {
 async fn a_peer_hears_how_full_a_disk_is() {
     let authority = Authority::create(CLUSTER).unwrap();
     let (zero, mut one) = pair(&authority).await;
-    for fullness in [Fullness::Exhausted, Fullness::Full] {
+    for fullness in [Fullness::Exhausted, Fullness::Full { letter_bytes: 5_000_001 }] {
         zero.transport.report_full_disk(fullness);
         assert!(matches!(one.next().await, Event::DiskFull(NodeId(0), heard) if heard == fullness));
     }

@@ -36,7 +36,8 @@ const MARK_BYTES: usize = 16;
 pub struct DiskSpace {
     /// Free bytes available to this process.
     pub free_bytes: u64,
-    /// The same, and the reserve if it is allocated.
+    /// Bytes that can be written, also into the space of the reserve, until three eighths of that space are left. The disk
+    /// is not exhausted then.
     pub spare_bytes: u64,
     /// Whether the reserve is allocated.
     pub reserve_held: bool,
@@ -152,7 +153,8 @@ impl DiskReserve {
 
     const fn space(&self, free_bytes: u64, reserve_held: bool, refuses_writes: bool) -> DiskSpace {
         let is_exhausted = !reserve_held && free_bytes < self.reserve_bytes / 4;
-        let spare_bytes = free_bytes.saturating_add(if reserve_held { self.reserve_bytes } else { 0 });
+        let with_reserve = free_bytes.saturating_add(if reserve_held { self.reserve_bytes } else { 0 });
+        let spare_bytes = with_reserve.saturating_sub(self.reserve_bytes / 8 * 3);
         DiskSpace { free_bytes, spare_bytes, reserve_held, refuses_writes, is_exhausted }
     }
 

@@ -364,6 +364,7 @@ impl SimNode {
             compaction_keys_max: if self.sessions.is_multiple_of(4) { KEYS_MAX } else { usize::MAX },
             scrub_interval: Duration::from_micros(settings.scrub_micros),
             reserve_bytes: settings.reserve_bytes,
+            free_bytes_min: settings.free_bytes_min,
             // So that a seed always gives the same run.
             open_threads: 1,
             apply_version_max: self.apply_version_max,

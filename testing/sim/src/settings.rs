@@ -124,6 +124,8 @@ pub struct Settings {
     pub network: NetworkSettings,
     /// Disk space that a node keeps for the time when its disk is full.
     pub reserve_bytes: u64,
+    /// A node refuses appends with less free space. 0 in random runs, so that their writes reach the last byte.
+    pub free_bytes_min: u64,
     /// Usual duration of a sync of the raft log.
     pub disk_micros: u64,
     /// A group is checkpointed after this many bytes of applied entries.
@@ -362,6 +364,7 @@ impl Settings {
             admin_micros: if chance.one_in(3) { 0 } else { chance.between(200_000, 2_000_000) },
             network: NetworkSettings::draw(&mut chance),
             reserve_bytes: 0,
+            free_bytes_min: 0,
             disk_micros: chance.between(50, 3_000),
             checkpoint_bytes: if chance.one_in(3) {
                 chance.between(10_000, 50_000)

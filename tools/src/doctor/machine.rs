@@ -135,7 +135,7 @@ pub(super) fn check_disk(dir: &Path, report: &mut Report) {
             .add(found.because([format!("{} is on a file system that is mounted read-only", dir.display())]));
     }
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    // A node that has released its reserve takes records again when twice as much is free.
+    // A node takes no records with less than twice its reserve.
     let needed = 2 * RESERVE_BYTES_DEFAULT;
     let has_no_inodes = disk.f_files > 0 && disk.f_favail == 0;
     if free < needed || has_no_inodes {

@@ -3,6 +3,7 @@
 //! 1. The timer looks for dead letters below the start of their log. Only their letters have these jobs.
 //! 2. It asks the leader of each log with such letters for its start, one after the other, and then pauses.
 //! 3. The task of a queue counts the dead letters before that start as removed.
+//! 4. No start shows what [compaction](super::compacted) has removed. So that needs reads, and lengthens the pause.
 //!
 //! A log start only rises, so an old answer is safe. Without an answer nothing counts. Nor does anything count for a deleted
 //! channel, because an operator may restore it.
@@ -19,11 +20,14 @@ use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tidelog_wire::protocol::{Answer, OffsetSpec, Request};
 use tokio::sync::Semaphore;
 
+use super::compacted;
 use crate::Broker;
 use crate::queues::jobs::Job;
 
-/// The pause between two searches of a node.
-const PAUSE: Duration = Duration::from_secs(10);
+/// The shortest and the longest pause between two searches of a node.
+const PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(600));
+/// Between these, the pause is so many times as long as the reads.
+const REST: u32 = 50;
 
 /// For each log with letters: the queues with only copies there, and the first such letter of each.
 type OnlyCopies = BTreeMap<LogId, BTreeMap<(QueueKey, GroupId), Offset>>;
@@ -36,14 +40,17 @@ pub(in crate::queues) fn search(
     turn: &Arc<Semaphore>,
 ) {
     let Ok(turn) = Arc::clone(turn).try_acquire_owned() else { return };
-    let all = only_copies(handle, led);
-    if all.is_empty() {
+    let (all, exposed) = (only_copies(handle, led), compacted::exposed_queues(handle, led));
+    if all.is_empty() && exposed.is_empty() {
         return;
     }
     let (own, effects) = (broker.own(), broker.shared.effects.clone());
     broker.shared.effects.executor.spawn(Box::pin(async move {
-        tell_queues(own, all).await;
-        effects.sleep(PAUSE).await;
+        tell_queues(&own, all).await;
+        let begun = effects.now();
+        Box::pin(compacted::tell_queues(own, exposed)).await;
+        let took = effects.now().saturating_sub(begun);
+        effects.sleep(took.saturating_mul(REST).clamp(PAUSES.0, PAUSES.1)).await;
         drop(turn);
     }));
 }
@@ -76,7 +83,7 @@ fn only_copies(handle: &NodeHandle, led: &BTreeSet<GroupId>) -> OnlyCopies {
     all
 }
 
-async fn tell_queues(broker: Broker, all: OnlyCopies) {
+async fn tell_queues(broker: &Broker, all: OnlyCopies) {
     for (log, queues) in all {
         let request = Request::OffsetAt { log, at: OffsetSpec::Earliest, any_replica: false };
         let answer = Box::pin(broker.call(request, Bytes::new())).await;

@@ -35,6 +35,7 @@ fn change(time: TimestampMs) -> QueueChange {
             accepted: 6,
             discarded: 7,
             goal_sum: 8,
+            source_lost_to: Offset(30),
             tenant: Owner(9),
             is_used: true,
             ..Progress::at(Offset(20), time)

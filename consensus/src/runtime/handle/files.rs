@@ -123,6 +123,12 @@ impl NodeHandle {
         self.shared.full_disks.has_majority(members)
     }
 
+    /// Whether this node leads the group, and the disks are too full even for the work of its queues.
+    #[must_use]
+    pub fn is_exhausted(&self, group: GroupId) -> bool {
+        self.shared.full_disks.is_exhausted(self.shared.published.status(group).as_deref())
+    }
+
     /// Whether full disks make the group refuse appends.
     pub(crate) fn is_out_of_space(&self, group: GroupId) -> bool {
         self.shared.full_disks.refuses(self.status(group).as_deref())

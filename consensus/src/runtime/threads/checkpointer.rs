@@ -86,6 +86,8 @@ pub(in crate::runtime) struct Checkpointer {
     pub(in crate::runtime) raft_log: Arc<dyn RaftLog>,
     pub(in crate::runtime) engine: Arc<Engine>,
     pub(in crate::runtime) full_disks: Arc<FullDisks>,
+    /// With less free space, the data disk counts as full.
+    pub(in crate::runtime) free_bytes_min: u64,
     pub(in crate::runtime) snapshots: Arc<SnapshotManager>,
     pub(in crate::runtime) metrics: Arc<NodeMetrics>,
     pub(in crate::runtime) clock: Arc<dyn Clock>,
@@ -239,7 +241,8 @@ impl Checkpointer {
     fn measure(&mut self) {
         let space = self.engine.disk_space();
         let raft_space = self.engine.raft_volume().map_or(space, RaftVolume::space);
-        let refused = space.refuses_writes || raft_space.refuses_writes;
+        let is_low = space.free_bytes < self.free_bytes_min;
+        let refused = is_low || space.refuses_writes || raft_space.refuses_writes;
         self.metrics.raft_log_free_bytes.set(raft_space.free_bytes);
         self.metrics.raft_log_bytes.set(self.raft_log.disk_bytes());
         self.metrics.free_bytes.set(space.free_bytes);
@@ -254,9 +257,10 @@ impl Checkpointer {
         self.metrics.set_recovered(self.engine.recovery_counts());
         let open_files = self.engine.open_files().saturating_add(self.engine.writer_files());
         self.metrics.open_files.set(u64::try_from(open_files).unwrap_or(u64::MAX));
-        self.full_disks.set_free(space.spare_bytes.min(raft_space.spare_bytes));
+        // The raft log and a segment each get a letter.
+        let letter_bytes = space.spare_bytes.min(raft_space.spare_bytes) / 2;
         let is_exhausted = space.is_exhausted || raft_space.is_exhausted;
-        let fullness = if is_exhausted { Fullness::Exhausted } else { Fullness::Full };
+        let fullness = if is_exhausted { Fullness::Exhausted } else { Fullness::Full { letter_bytes } };
         if self.full_disks.set_full(refused.then_some(fullness)) {
             tracing::warn!(
                 refused,

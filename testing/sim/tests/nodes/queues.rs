@@ -1,5 +1,9 @@
 //! Work queues beside full disks, large jobs, and the deletion of unused channels.
 
+mod compaction;
+mod full_disks;
+mod rounds;
+
 use std::fmt::Debug;
 
 use tidelog_broker::{Broker, BrokerError, Setting, SettingChange, TakeLimits, Worker};
@@ -45,8 +49,8 @@ impl Cluster {
         }
     }
 
-    /// Creates a channel with one log, and waits for its preferred leader.
-    async fn channel_with(&self, name: &str, settings: &[(Setting, &str)]) -> Place {
+    /// Creates a channel with one log.
+    async fn create_with(&self, name: &str, settings: &[(Setting, &str)]) {
         let (broker, segment_bytes) = (self.broker(0), Some(1 << 18));
         let new =
             protocol::NewChannel { name: name.to_owned(), partitions: 1, replicas: None, segment_bytes };
@@ -56,6 +60,11 @@ impl Cluster {
             broker.create_channels(vec![new.clone()], ChannelStart::Continue, &settings).await?.remove(0)
         })
         .await;
+    }
+
+    /// The same, and waits for its preferred leader.
+    async fn channel_with(&self, name: &str, settings: &[(Setting, &str)]) -> Place {
+        self.create_with(name, settings).await;
         let (log, group) = self.node(0).catalogue().channel(name).unwrap().logs().next().unwrap();
         self.wait("the preferred node leads", |cluster| {
             let preferred =
@@ -90,7 +99,7 @@ impl Cluster {
 
     /// Appends one job, and returns its record with offset 0.
     async fn add_job(&self, (group, log): Place, value: &[u8], header: (&str, &str)) -> Record {
-        let limits = BuilderLimits { batch_bytes_max: 6_000_000, ..BuilderLimits::default() };
+        let limits = BuilderLimits { batch_bytes_max: 16 << 20, ..BuilderLimits::default() };
         let (mut builder, append_time) = (BatchBuilder::new(Codec::None, limits), self.node(0).append_time());
         let headers = [(header.0.as_bytes(), Some(header.1.as_bytes()))];
         assert_eq!(builder.push(TimestampMs(7), Some(b"key"), Some(value), &headers), Ok(Pushed::Taken));
@@ -168,8 +177,9 @@ impl Cluster {
         // The raft logs must have given back their space, so that only retention can free any.
         self.throughout(Duration::from_secs(10), "the disks have space", |cluster| cluster.full_disks() == 0)
             .await;
-        // A node refuses appends below an eighth of its reserve.
-        self.nodes.iter().for_each(|node| node.disk.set_free_bytes(900_000));
+        // A node also refuses appends below an eighth of its reserve.
+        let limit = self.settings.free_bytes_min.max(self.settings.reserve_bytes / 8);
+        self.nodes.iter().for_each(|node| node.disk.set_free_bytes(limit - (limit / 4).min(150_000)));
         self.wait("all disks are full", |cluster| cluster.full_disks() == 3).await;
         self.throughout(Duration::from_secs(5), "the first job holds the log", |cluster| {
             cluster.full_disks() == 3
@@ -205,7 +215,7 @@ fn a_rejected_job_does_not_keep_the_disks_full() {
 fn the_verdict_names_a_large_rejected_job_that_keeps_the_disks_full_and_its_step_frees_them() {
     Cluster::for_full_disks().play(async |cluster| {
         cluster.begin().await;
-        let ((_, log), first) = cluster.fill_disks_behind_job(2_500_000).await;
+        let ((_, log), first) = cluster.fill_disks_behind_job(3_500_000).await;
         cluster.acknowledge(log, &first, AcknowledgeType::Reject).await;
 
         let findings = cluster.retried(async || {

@@ -11,7 +11,7 @@ use tidelog_archive::BackupLog;
 use tidelog_client::{ChannelInfo, Client, ClientError, DEAD_LETTER_CHANNEL};
 use tidelog_consensus::apply::{Catalogue, Queue};
 use tidelog_consensus::entry::queues::{Letter, QueueKey};
-use tidelog_wire::ids::{Generation, LogId};
+use tidelog_wire::ids::{Generation, LogId, Offset};
 use tidelog_wire::protocol::OffsetSpec;
 
 use super::History;
@@ -47,7 +47,12 @@ async fn earlier_copy(client: &Client, source: &BackupLog) -> Option<Copied> {
     let target = Target { client: client.clone(), channel: source.channel.clone(), log, is_restore: true };
     target.check_prefix(History { end, chain }).await.ok()?;
     let first = client.offset_at(&source.channel, log, OffsetSpec::Earliest).await.ok()?;
-    (first <= start).then_some(Copied { channel: target.channel, log, offsets: start..end })
+    (first <= start).then_some(Copied {
+        channel: target.channel,
+        log,
+        offsets: start..end,
+        lost_to: Offset::ZERO,
+    })
 }
 
 /// The share groups that may have letters in a copied log whose original is not here. Each has the copies for [`relink`].

@@ -48,7 +48,7 @@ pub(in crate::commands) async fn set_positions(
         for (log, Marks { cursors, .. }) in
             positions.marks.iter().filter(|(_, marks)| !marks.cursors.is_empty())
         {
-            let Some(Copied { channel, log: here, offsets }) = logs.get(log) else { continue };
+            let Some(Copied { channel, log: here, offsets, .. }) = logs.get(log) else { continue };
             let known = client.cursors(channel, *here).await?;
             for (name, offset) in
                 cursors.iter().filter(|(name, _)| !known.iter().any(|known| known.name == **name))

@@ -135,7 +135,7 @@ pub(super) async fn set_queues(
     let originals = here.iter().map(|channel| channel.generation).collect();
     let all_copies = with_earlier_copies(client, &saved, (copies, backed_up)).await;
     let letters = Letters { source: catalogue, copies: &all_copies, originals };
-    let mut groups = plan(&saved, (copies, &letters), scope);
+    let mut groups = plan((&saved, positions), (copies, &letters), scope);
     let mut copied = CopiedQueues::of(&groups, catalogue, copies);
     let (mut with_letters, mut to_relink) = (copies_by_group(&saved, &letters, &here), Vec::new());
     // A cluster of an older release knows no share groups, and may get a source without any.
@@ -186,7 +186,7 @@ pub(super) async fn set_queues(
 
 /// The groups to copy, by name.
 fn plan(
-    saved: &BTreeMap<&QueueKey, &Queue>,
+    (saved, positions): (&BTreeMap<&QueueKey, &Queue>, &[Positions]),
     (copies, letters): (&Copies, &Letters<'_>),
     scope: Scope,
 ) -> BTreeMap<String, Group> {
@@ -206,6 +206,9 @@ fn plan(
         let key = |queue| QueueKey { log, queue };
         let channel = catalogue.channel_of(log.generation);
         let removes_finished = channel.is_some_and(|channel| catalogue.settings(channel).removes_finished());
+        let marks = positions.iter().find_map(|positions| positions.marks.get(&log));
+        let goal = marks.map(|marks| marks.goal).unwrap_or_default();
+        let is_original = scope.is_own && log == copy.log;
         let stored = saved.range::<QueueKey, _>(key(QueueId::ZERO)..=key(QueueId(u64::MAX)));
         let named = catalogue.name_of(log.generation).into_iter().flat_map(|name| all.of_channel(name));
         for queue in named.chain(stored.map(|(key, _)| key.queue)).collect::<BTreeSet<_>>() {
@@ -214,12 +217,12 @@ fn plan(
             let group = groups.entry(name.to_owned()).or_insert_with(new);
             let subscription = source.channels.values().find(|found| found.queue == queue);
             group.tenants.extend(subscription.map(|found| (copy.channel.clone(), found.tenant)));
-            group.channels.entry(copy.channel.clone()).or_default().push(Saved {
-                log: copy.log,
-                fitted: Fitted::new(saved.get(&key(queue)).copied(), &copy.offsets, letters, now),
-                is_original: scope.is_own && log == copy.log,
-                removes_finished,
-            });
+            let mut fitted = Fitted::new(saved.get(&key(queue)).copied(), &copy.offsets, letters, now);
+            if !is_original {
+                fitted.note_gaps(goal, copy);
+            }
+            let queues = group.channels.entry(copy.channel.clone()).or_default();
+            queues.push(Saved { log: copy.log, fitted, is_original, removes_finished });
         }
     }
     groups

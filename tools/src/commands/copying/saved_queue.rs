@@ -4,6 +4,7 @@
 //! |---|---|
 //! | offsets behind the end of the copied log | none of them, because new records get these offsets |
 //! | unfinished records before its start | the same. The node counts them as removed |
+//! | gaps ahead of it that may have had its jobs | the same, and those of lost records. The node counts them when it gets there |
 //! | a record that waits for its letter | a waiting record |
 //! | a dead letter whose letter is not here | one without a letter. It counts as removed if the log lacks the record, too |
 //!
@@ -17,10 +18,11 @@ use std::ops::Range;
 
 use tidelog_consensus::apply::{Catalogue, Queue};
 use tidelog_consensus::entry::queues::{Letter, RecordState, Unfinished};
+use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::ids::{Generation, LogId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 
-use super::target::Copies;
+use super::target::{Copied, Copies};
 
 /// Where the letters of the source are in this cluster.
 pub(super) struct Letters<'a> {
@@ -116,6 +118,14 @@ impl Fitted {
         }
     }
 
+    /// Notes which gaps of the `copy` may have had jobs. The source had this compaction `goal`, and the copy began without
+    /// one. So each compaction of the copy counts, also if it comes before the queue is back.
+    pub(super) fn note_gaps(&mut self, goal: CompactionGoal, copy: &Copied) {
+        let progress = &mut self.queue.progress;
+        progress.source_lost_to = progress.lost_to(goal).max(copy.lost_to).min(copy.offsets.end);
+        progress.goal_sum = 0;
+    }
+
     /// Its dead letters below `end`, and the records there that are retried from their letters. Includes the dropped ones.
     pub(super) fn given_up_below(&self, end: Offset) -> BTreeSet<Offset> {
         let retried = self.queue.records().range(..end).filter(|(_, record)| record.copy.is_some());
@@ -129,7 +139,6 @@ mod tests {
     use tidelog_consensus::entry::queues::{DeadLetter, Failure};
     use tidelog_wire::ids::{GroupId, NodeId, Partition};
 
-    use super::super::target::Copied;
     use super::*;
 
     const NOW: TimestampMs = TimestampMs(1_000);
@@ -138,9 +147,13 @@ mod tests {
         LogId { generation: Generation(generation), partition: Partition(0) }
     }
 
+    fn copy(offsets: Range<Offset>, lost_to: Offset) -> Copied {
+        Copied { channel: "copy".to_owned(), log: log(81), offsets, lost_to }
+    }
+
     /// The copy has the offsets 10..20. Log 71 is copied up to offset 5, as log 81. Log 72 still exists, and 73 does not.
     fn fitted(queue: &Queue) -> Fitted {
-        let copy = Copied { channel: "letters".to_owned(), log: log(81), offsets: Offset(0)..Offset(5) };
+        let copy = copy(Offset(0)..Offset(5), Offset::ZERO);
         let letters = Letters {
             source: &Catalogue::genesis(&[GroupId(1)], &[NodeId(0)]),
             copies: &[(log(71), copy)].into(),
@@ -172,6 +185,21 @@ mod tests {
         );
         assert_eq!((without_letter, gone, queue.progress.removed), (2, 2, 2));
         assert!(queue.progress.removed_at == Some(NOW) && queue.is_balanced());
+    }
+
+    /// Regression: a restored queue passed the offsets of compacted and of lost jobs, and counted none.
+    #[test]
+    fn gaps_of_a_copy_count_unless_they_are_older_than_the_queue() {
+        let goal = |keys| CompactionGoal { keys: Offset(keys), tombstones: Offset::ZERO };
+        let mut queue = Queue::at(Offset(10), NOW);
+        queue.progress.goal_sum = 15;
+        for (compacted_to, lost_to, counted_to) in [(15, 0, 0), (15, 12, 12), (18, 12, 18), (25, 0, 20)] {
+            let mut fitted = fitted(&queue);
+            fitted.note_gaps(goal(compacted_to), &copy(Offset(10)..Offset(20), Offset(lost_to)));
+            let progress = fitted.queue.progress;
+            assert_eq!(progress.lost_to(goal(0)), Offset(counted_to));
+            assert!(progress.lost_to(goal(15)) >= Offset(15), "a compaction of the copy");
+        }
     }
 
     #[test]

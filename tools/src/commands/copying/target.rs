@@ -33,6 +33,8 @@ pub(in crate::commands) struct Copied {
     pub(in crate::commands) channel: String,
     pub(in crate::commands) log: LogId,
     pub(in crate::commands) offsets: Range<Offset>,
+    /// The end of its last gap that stands for records which the source could not deliver. 0 without one.
+    pub(in crate::commands) lost_to: Offset,
 }
 
 /// The copies, by the log of their source.

@@ -126,7 +126,9 @@ pub(super) async fn import(
         let compared = target.prove(copied.end, copied.chain, Of::All).await?;
         let start = start.min(copied.end);
         client.trim(&channel, log, start).await?;
-        logs.insert(from, Copied { channel: channel.clone(), log, offsets: start..copied.end });
+        let lost = contents.skipped.iter().filter_map(|skipped| skipped.offsets);
+        let lost_to = lost.map(|[_, end]| Offset(end)).max().unwrap_or_default();
+        logs.insert(from, Copied { channel: channel.clone(), log, offsets: start..copied.end, lost_to });
         all.skipped.extend(contents.skipped);
         all.aborted += contents.aborted;
         partitions.push(ImportedLog {

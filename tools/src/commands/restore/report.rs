@@ -73,7 +73,8 @@ impl RestoredLog {
     /// Where the cursors and commits of its source go.
     pub(super) fn position(&self) -> (LogId, Copied) {
         let [start, end] = self.offsets;
-        (self.from, Copied { channel: self.channel.clone(), log: self.log, offsets: start..end })
+        let (channel, lost_to) = (self.channel.clone(), self.lost.last_end_up_to(end));
+        (self.from, Copied { channel, log: self.log, offsets: start..end, lost_to })
     }
 }
 

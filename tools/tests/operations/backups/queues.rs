@@ -12,7 +12,7 @@ use tidelog_consensus::archived::ArchivedState;
 use tidelog_wire::ids::{GroupId, Offset};
 
 use super::{incomplete, objects, records};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, flights};
 use crate::operations::restored_clients::archived_cluster;
 
 const PRINCIPAL: &str = "errors.deadletterqueue.principal";
@@ -512,4 +512,32 @@ async fn a_restore_names_the_jobs_that_were_removed_after_the_checkpoint_of_thei
     assert!(has_line(&restored, "queue_notes", &["senders", "jobs 2..10"]), "{restored}");
     assert!(restored["may_lack_results"].is_string(), "{restored}");
     assert_eq!(queue(&client_of(&new), "senders", "jobs").await.unwrap().removed, 8);
+}
+
+/// Regression: compaction removed jobs that their queue had not reached. The restored log had their gaps but no compaction
+/// goal, so the queue passed them without a count.
+#[tokio::test]
+async fn a_restored_queue_counts_the_jobs_that_its_source_had_compacted() {
+    let (old, flights) = (Cluster::of(1), flights());
+    old.create("jobs", &["--compact", "--segment-bytes", "64KiB"]);
+    subscribe(&client_of(&old), "senders", "jobs", 0).await;
+    old.send("jobs", &flights);
+    old.wait_until("jobs are compacted", |_| old.consume(&["jobs", "--until-end"]).len() < flights.len());
+    // So the copy gets no goal of its own.
+    old.json(&["channel", "configure", "jobs", "--set", "cleanup.policy=delete"]);
+    // An earlier archive would have all records.
+    let store = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", store.path().display());
+    old.down();
+    old.configure(&format!("[archive]\nurl = \"{url}\"\n"));
+    old.up();
+    old.json(&["backup", "--name", "night"]);
+    drop(old);
+
+    let new = Cluster::of(1);
+    new.json(&["restore", "--from", &url, "--backup", "night"]);
+    let client = client_of(&new);
+    let first = accept(&client, "senders", "jobs", 1).await[0];
+    let found = queue(&client, "senders", "jobs").await.unwrap();
+    assert!(first > 0 && found.removed == first && found.removed_at.is_some(), "{first}: {found:?}");
 }

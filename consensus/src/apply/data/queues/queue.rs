@@ -180,6 +180,7 @@ impl Queue {
 
     /// Forgets the offsets from `end` on, because its log has lost them. Its counts become estimates then.
     pub fn truncate(&mut self, end: Offset) {
+        self.progress.source_lost_to = self.progress.source_lost_to.min(end);
         let end = end.min(self.progress.next);
         let lost: Vec<Offset> = self.records.range(end..).map(|(offset, _)| *offset).collect();
         lost.into_iter().for_each(|offset| _ = self.set(offset, None));

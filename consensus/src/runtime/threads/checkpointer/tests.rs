@@ -41,6 +41,7 @@ fn fatal_messages(disk: &SimDisk, engine: Arc<Engine>, inputs: Vec<CheckpointerI
         raft_log: Arc::clone(&raft_log),
         engine: Arc::clone(&engine),
         full_disks: Arc::new(FullDisks::new(NodeId(0), Arc::new(SystemClock::default()))),
+        free_bytes_min: 0,
         snapshots: SnapshotManager::new(engine, raft_log, wiring),
         metrics: Arc::new(NodeMetrics::default()),
         clock: Arc::new(SystemClock::default()),
