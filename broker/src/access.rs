@@ -39,10 +39,9 @@ use std::sync::{Arc, PoisonError};
 
 use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::core::ProposeError;
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::Owner;
 use tidelog_consensus::runtime::Confirmation;
+use tidelog_engine::seeded;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::access::{Operation, Resource, ResourceKind};
 use tidelog_wire::ids::{ClusterId, GroupId, LogId};
@@ -285,8 +284,7 @@ impl Broker {
     /// The catalogue, for decisions about access. Fails while this node is cut off.
     fn access_catalogue(&self) -> Result<Arc<Catalogue>, BrokerError> {
         let handle = self.attached()?;
-        #[cfg(feature = "defects")]
-        if plays(Defect::ServeWhileCutOff) {
+        if seeded!(ServeWhileCutOff) {
             return Ok(handle.catalogue());
         }
         if self.is_cut_off() { Err(unconfirmed()) } else { Ok(handle.catalogue()) }

@@ -48,6 +48,7 @@ use std::sync::Arc;
 
 use tidelog_engine::log::{LogReader, SpaceAhead};
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, Members};
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, RaftIndex};
 
 pub use catalogue::group_placement::{GENESIS_VERSION, TRANSACTIONS_VERSION};
@@ -221,9 +222,10 @@ impl Machines {
         })
     }
 
-    fn restore(&mut self, checkpoint: Checkpoint) -> Result<GroupMachine, ApplyError> {
-        #[cfg(feature = "defects")]
-        let checkpoint = defective(checkpoint);
+    fn restore(&mut self, mut checkpoint: Checkpoint) -> Result<GroupMachine, ApplyError> {
+        if seeded!(ApplyTwice) && checkpoint.applied.index > RaftIndex(1) {
+            checkpoint.applied.index = RaftIndex(checkpoint.applied.index.get().saturating_sub(1));
+        }
         let (group, applied, found) = (checkpoint.group, checkpoint.applied, checkpoint.apply_version);
         if found > self.known {
             return Err(ApplyError::UnknownApplyVersion { group, found, known: self.known });
@@ -487,16 +489,6 @@ impl Machines {
     fn in_force(&self, group: GroupId) -> u16 {
         self.groups.get(&group).map_or(self.known, |state| state.apply_version)
     }
-}
-
-/// A checkpoint with lost state, for the seeded defects.
-#[cfg(feature = "defects")]
-fn defective(mut checkpoint: Checkpoint) -> Checkpoint {
-    use crate::defects::{Defect, plays};
-    if plays(Defect::ApplyTwice) && checkpoint.applied.index > RaftIndex(1) {
-        checkpoint.applied.index = RaftIndex(checkpoint.applied.index.get().saturating_sub(1));
-    }
-    checkpoint
 }
 
 impl GroupProgress for Machines {

@@ -28,6 +28,7 @@ mod transactions;
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
+use tidelog_engine::seeded;
 use tidelog_tls::scram::ScramHash;
 use tidelog_wire::access::Principal;
 use tidelog_wire::fields::{FieldReader, FieldWriter, ITEMS_MAX};
@@ -154,8 +155,7 @@ impl Owner {
     /// The owner of a client's batches. The hash is cryptographic, so that nobody can choose a name with that of another.
     #[must_use]
     pub fn of(principal: &Principal) -> Self {
-        #[cfg(feature = "defects")]
-        if crate::defects::plays(crate::defects::Defect::IgnoreProducerOwner) {
+        if seeded!(IgnoreProducerOwner) {
             return Self::NODES;
         }
         Self::named(&principal.to_string())

@@ -3,8 +3,6 @@
 pub mod apply;
 pub mod archived;
 pub mod core;
-#[cfg(feature = "defects")]
-pub mod defects;
 pub mod downgrade;
 pub mod entry;
 pub mod invariants;

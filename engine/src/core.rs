@@ -27,18 +27,6 @@ use crate::storage::open_files::OpenFiles;
 use crate::storage::writer_files::{WriterFile, WriterFiles};
 use crate::storage::{DirectoryLock, Position, Storage};
 
-/// Deliberate defects that the simulator must detect. Never enabled in a server.
-#[cfg(feature = "defects")]
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Defects {
-    /// Recovery does not sync the data that it keeps.
-    pub skip_recovered_tail_sync: bool,
-    /// The directory does not open if the checkpoints of one group cannot be synced.
-    pub stop_for_one_group: bool,
-    /// Compaction lets an aborted record replace an earlier one.
-    pub compact_aborted: bool,
-}
-
 /// The data directory of one engine.
 #[derive(Debug)]
 pub(crate) struct Core {
@@ -62,8 +50,6 @@ pub(crate) struct Core {
     pub(crate) open_threads: usize,
     /// Progress of opening logs.
     pub(crate) tally: Tally,
-    #[cfg(feature = "defects")]
-    pub(crate) defects: Defects,
     /// Dropped before `lock`, so that the next owner of the directory can lock the volume.
     pub(crate) raft_volume: Option<RaftVolume>,
     pub(crate) lock: Box<dyn DirectoryLock>,
@@ -90,15 +76,6 @@ impl Core {
     /// The file that appends to the segment `base` in the directory `dir` of a log.
     pub(crate) fn writer_file(&self, dir: &Arc<PathBuf>, base: Offset) -> Arc<WriterFile> {
         WriterFile::new(&self.writer_files, &self.storage, dir, base)
-    }
-
-    /// Whether recovery syncs the data that it keeps. False only with the deliberate defect.
-    pub(crate) const fn syncs_recovered(&self) -> bool {
-        #[cfg(feature = "defects")]
-        if self.defects.skip_recovered_tail_sync {
-            return false;
-        }
-        true
     }
 
     /// Current time, used to date quarantined files. Without a clock this is the time of opening.

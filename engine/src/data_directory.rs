@@ -76,9 +76,6 @@ pub struct Options {
     pub open_threads: usize,
     /// Is told how many logs have been opened.
     pub progress: Option<Arc<dyn Progress>>,
-    /// Deliberate defects.
-    #[cfg(feature = "defects")]
-    pub defects: crate::core::Defects,
 }
 
 impl Options {
@@ -94,8 +91,6 @@ impl Options {
             clock: None,
             open_threads: OPEN_THREADS_DEFAULT,
             progress: None,
-            #[cfg(feature = "defects")]
-            defects: crate::core::Defects::default(),
         }
     }
 }
@@ -228,8 +223,6 @@ impl DataDirectory {
             reporter: Reporter::new(RecoveryReport::of_identity(&opened, findings), report_file),
             open_threads: options.open_threads,
             tally: Tally::new(options.progress),
-            #[cfg(feature = "defects")]
-            defects: options.defects,
             raft_volume,
             lock,
             storage,

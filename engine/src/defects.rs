@@ -1,10 +1,13 @@
-//! Seeded defects: bugs that the simulator must find. Only builds with the feature `defects` have
-//! them.
+//! Seeded defects: bugs that the simulator must find, in this crate and in those above it.
 //!
-//! Each defect is one `#[cfg(feature = "defects")]` block at the place where such a bug could
-//! occur. Some bugs had two places. The block calls [`plays`] to see whether its defect is active. A
-//! simulation run activates one defect, and a checker must report it: this proves that the checkers
-//! work. A run uses one thread, so the active defect is thread-local.
+//! 1. Each defect is a branch on [`seeded!`](crate::seeded) at the place where such a bug could occur. Some bugs
+//!    had two places.
+//! 2. A test activates one defect with [`play`]. A simulation run uses one thread, so the active defect is
+//!    thread-local.
+//! 3. A checker must report it. This proves that the checkers work.
+//!
+//! Servers are built without the feature `defects`. Then `seeded!` is the constant `false`: the compiler checks
+//! each branch, and removes it.
 //!
 //! The second part of the table has bugs that the project really had and that somebody found by
 //! reading. The third part is in the broker, and the fourth in transactions. The last defects are in work queues.
@@ -12,8 +15,23 @@
 
 use std::cell::Cell;
 
-use tidelog_engine::replica::Defects as EngineDefects;
 use tidelog_wire::ids::NodeId;
+
+/// Whether this build contains the defects.
+pub const ENABLED: bool = cfg!(feature = "defects");
+
+/// Whether this [`Defect`] is active on the current thread: `seeded!(SkipSync)`. With a node as second argument,
+/// whether it is active for that node. Always `false` in a server.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! seeded {
+    ($defect:ident) => {
+        $crate::defects::ENABLED && $crate::defects::plays($crate::defects::Defect::$defect)
+    };
+    ($defect:ident, $node:expr) => {
+        $crate::seeded!($defect) && $crate::defects::plays_on($node)
+    };
+}
 
 /// How many seeds the simulation may need to find a defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +40,8 @@ pub enum Search {
     Quick,
     /// 2,000. Only a longer command tests these defects.
     Long,
+    /// None. The enumeration of crash states tests these defects instead.
+    Never,
 }
 
 impl Search {
@@ -31,6 +51,7 @@ impl Search {
         match self {
             Self::Quick => 500,
             Self::Long => 2_000,
+            Self::Never => 0,
         }
     }
 }
@@ -66,6 +87,8 @@ defects! {
     SkipSync: Quick,
     /// The raft log does not sync the tail that its recovery kept.
     SkipRecoveredTailSync: Quick,
+    /// The recovery of a log does not sync the data that it keeps.
+    SkipKeptDataSync: Never,
     /// A replica sends its vote without persisting it.
     SkipVoteWrite: Quick,
     /// After a restart, the last entry of the checkpoint is applied a second time.
@@ -304,23 +327,14 @@ pub fn play_on(defect: Defect, node: NodeId) {
     ONLY_ON.set(Some(node));
 }
 
-/// Whether this defect is active on the current thread.
+/// Whether this defect is active on the current thread. Only for `seeded!`.
 #[must_use]
 pub fn plays(defect: Defect) -> bool {
     PLAYED.get() == Some(defect)
 }
 
-/// The active defect, if it is one of the engine. The engine uses several threads, so it gets its
-/// defects when it opens.
-pub(crate) fn of_engine() -> EngineDefects {
-    EngineDefects {
-        stop_for_one_group: plays(Defect::StopForOneGroup),
-        compact_aborted: plays(Defect::CompactAborted),
-        ..EngineDefects::default()
-    }
-}
-
-/// Whether this defect is active for `node` on the current thread.
-pub(crate) fn plays_on(defect: Defect, node: NodeId) -> bool {
-    plays(defect) && ONLY_ON.get().is_none_or(|only| only == node)
+/// Whether the active defect applies to `node`. Only for `seeded!`.
+#[must_use]
+pub fn plays_on(node: NodeId) -> bool {
+    ONLY_ON.get().is_none_or(|only| only == node)
 }

@@ -38,6 +38,8 @@ mod classifier;
 mod clock;
 mod core;
 mod data_directory;
+#[doc(hidden)]
+pub mod defects;
 pub mod directory;
 pub mod embedded;
 

@@ -23,8 +23,6 @@ pub use crate::checkpoint::{
     FORMAT as CHECKPOINT_FORMAT, LoadedCheckpoint, LogCheckpoint, LogConfig, LogState, Members,
     VerifiedCheckpoints,
 };
-#[cfg(feature = "defects")]
-pub use crate::core::Defects;
 pub use crate::directory::unlinking::Pin;
 pub use crate::log::opening::OpenedLog;
 pub use crate::producers::{

@@ -6,8 +6,7 @@ use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::apply::catalogue::channel;
 use tidelog_consensus::apply::catalogue::channel::ChannelState;
 use tidelog_consensus::core::GroupStatus;
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
+use tidelog_engine::seeded;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
@@ -113,10 +112,10 @@ impl Broker {
         let found = match channel {
             ChannelRef::Name(name) => catalogue.channel(name),
             ChannelRef::Uuid(uuid) => {
-                let found = catalogue.channel_with(uuid);
-                #[cfg(feature = "defects")]
-                let found =
-                    found.or_else(|| catalogue.channels().last().filter(|_| plays(Defect::IgnoreGeneration)));
+                let mut found = catalogue.channel_with(uuid);
+                if seeded!(IgnoreGeneration) {
+                    found = found.or_else(|| catalogue.channels().last());
+                }
                 found.filter(|found| self.may(Operation::Describe, ResourceKind::Channel, &found.name))
             }
         };

@@ -26,9 +26,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_consensus::apply::Membership;
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::MembershipChange;
+use tidelog_engine::seeded;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::kafka::{ErrorCode, JoinGroupResponse, JoinGroupResponseMember, SyncGroupResponse};
 
@@ -479,8 +478,7 @@ impl ClassicGroup {
         sender: &Sender,
         epoch: i32,
     ) -> Result<(), ErrorCode> {
-        #[cfg(feature = "defects")]
-        if plays(Defect::AcceptRemovedMember) && epoch >= 0 && !self.members.contains_key(&sender.member_id) {
+        if seeded!(AcceptRemovedMember) && epoch >= 0 && !self.members.contains_key(&sender.member_id) {
             return Ok(());
         }
         self.check(now, sender, epoch)?;

@@ -16,11 +16,10 @@ use std::time::Duration;
 use tidelog_consensus::apply::catalogue::is_home_name;
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup, ConsumerState};
 use tidelog_consensus::core::{ProposeError, Role};
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::{Command, ConsumerCommand, LOGS_PER_ENTRY_MAX, MembershipChange, MetaCommand};
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_consensus::runtime::{Confirmation, NodeHandle, Pace};
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, Term};
 use tidelog_wire::kafka::ErrorCode;
 use tokio::sync::{Notify, oneshot, watch};
@@ -194,8 +193,7 @@ impl Coordinator {
         if all.get(&group).is_none_or(|led| led.term != term) {
             let shard = self.read_applied(group, |state| {
                 let stored = state.groups().map(|(name, stored)| (name, &stored.membership));
-                #[cfg(feature = "defects")]
-                let stored = stored.filter(|_| !plays(Defect::ForgetMembers));
+                let stored = stored.filter(|_| !seeded!(ForgetMembers));
                 Shard::load(self.settings, self.effects.now(), stored, &mut out)
             })?;
             let (claims_due, waiting) = (Duration::ZERO, BTreeMap::new());
@@ -400,8 +398,7 @@ impl Located<'_> {
         self,
         read: impl FnOnce(Option<&ConsumerGroup>) -> T,
     ) -> Result<T, ErrorCode> {
-        #[cfg(feature = "defects")]
-        if plays(Defect::ReadOffsetsUnconfirmed) {
+        if seeded!(ReadOffsetsUnconfirmed) {
             return self.coordinator.read_applied(self.group, |state| read(state.group(self.name)));
         }
         self.confirm().await?;
@@ -498,8 +495,7 @@ impl Located<'_> {
             return if self.confirm().await? == term { Ok(()) } else { Err(ErrorCode::NOT_COORDINATOR) };
         };
         let mut settle = Settle { located: self, term, number, is_decided: false };
-        #[cfg(feature = "defects")]
-        if plays(Defect::AckCommitEarly) {
+        if seeded!(AckCommitEarly) {
             return Ok(());
         }
         let result = proposed.await;

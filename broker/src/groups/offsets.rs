@@ -6,12 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup};
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::events::quoted;
 use tidelog_consensus::entry::{
     CommittedOffset, ConsumerCommand, ConsumerOffset, LOGS_PER_ENTRY_MAX, METADATA_BYTES_MAX,
 };
+use tidelog_engine::seeded;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LeaderEpoch, LogId};
 use tidelog_wire::kafka::{
@@ -187,8 +186,7 @@ impl ConsumerGroups<'_> {
         let Some(stored) = located.read(|stored| stored.map(ConsumerGroup::without_members)).await? else {
             return Ok(Stored::default());
         };
-        #[cfg(feature = "defects")]
-        let stored = if plays(Defect::ShowStagedOffsets) && !stored.staged.is_empty() {
+        let stored = if seeded!(ShowStagedOffsets) && !stored.staged.is_empty() {
             ConsumerGroup { offsets: staged_of(&stored).offsets, ..stored }
         } else {
             stored

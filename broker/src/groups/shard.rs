@@ -13,9 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidelog_consensus::apply::{ALL_MEMBERSHIP_BYTES_MAX, MEMBERSHIP_BYTES_MAX, Membership};
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::MembershipChange;
+use tidelog_engine::seeded;
 use tidelog_wire::kafka::ErrorCode;
 use tidelog_wire::lengths::wide;
 
@@ -97,8 +96,7 @@ impl Hosted {
 
     /// Releases the answers that may leave. Returns the next write if it is due.
     fn step(&mut self, now: Duration, out: &mut Output) -> Option<MembershipChange> {
-        #[cfg(feature = "defects")]
-        if plays(Defect::AnswerBeforeSave) {
+        if seeded!(AnswerBeforeSave) {
             out.answers.extend(self.waiting.drain(..).map(|(ticket, reply)| (ticket, Ok(reply))));
         }
         let has_changed = *self.group.unsaved() != Unsaved::Nothing;

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use tidelog_consensus::apply::Queue;
 use tidelog_consensus::entry::queues::{Due, NEVER, Progress, SPANS_MAX, Span};
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{Offset, TimestampMs};
 
 /// Above every delayed record.
@@ -142,8 +143,7 @@ impl Delays {
             // Without a span, retention has removed the record.
             let Some((start, span)) = span_of(&queue.spans, due.1) else { continue };
             queue.progress.mark = due;
-            #[cfg(feature = "defects")]
-            if tidelog_consensus::defects::plays(tidelog_consensus::defects::Defect::MarkWithoutOffset) {
+            if seeded!(MarkWithoutOffset) {
                 queue.progress.mark = (due.0, Offset(u64::MAX));
             }
             if span.count == 0 {

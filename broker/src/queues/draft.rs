@@ -13,13 +13,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tidelog_consensus::apply::{Queue, Queues, REPORT_WEIGHT};
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::queues::{
     CHANGED_MAX, DeadLetter, Due, Failure, Holder, Letter, NEVER, Outbox, Progress, QueueChange, REPORTS_MAX,
     RecordState, SPANS_MAX, UNFINISHED_MAX, Unfinished,
 };
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{LogId, Offset, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, DeadLetterAction, FailureReport, Settled};
 use tidelog_wire::records::EncodedRecord;
@@ -206,8 +205,7 @@ impl Draft {
 
     fn stop_lock(&mut self, offset: Offset) {
         if let Some((end, _)) = self.locks.remove(&offset) {
-            #[cfg(feature = "defects")]
-            if plays(Defect::KeepOldTimer) {
+            if seeded!(KeepOldTimer) {
                 return;
             }
             self.expiries.remove(&(end, offset));
@@ -277,9 +275,7 @@ impl Draft {
             for (&offset, record) in self.queue.records().range(first..=last) {
                 match (record.state, kind) {
                     (RecordState::Locked(found), _) if found == holder => unfinished += 1,
-                    #[cfg(feature = "defects")]
-                    (RecordState::Locked(_), AcknowledgeType::Release { .. })
-                        if plays(Defect::ReleaseAnyLock) => {}
+                    (RecordState::Locked(_), AcknowledgeType::Release { .. }) if seeded!(ReleaseAnyLock) => {}
                     (RecordState::Dead(Failure::Rejected), AcknowledgeType::Reject) => {}
                     _ => return Err(offset),
                 }
@@ -468,8 +464,7 @@ impl Draft {
         let EncodedRecord { offset, key_hash, deliver_at, .. } = *record;
         let is_new = matches!(source, Source::Next(_));
         let delayed = deliver_at.filter(|_| is_new && self.is_delayed(record));
-        #[cfg(feature = "defects")]
-        let delayed = delayed.filter(|time| !plays(Defect::SkipByClock) || !now.has_reached(*time));
+        let delayed = delayed.filter(|time| !seeded!(SkipByClock) || !now.has_reached(*time));
         if let Some(time) = delayed {
             self.delays.pass(&mut self.queue, (time, offset));
             self.queue.progress.next = offset.plus(1);
@@ -477,8 +472,7 @@ impl Draft {
         }
         // The mark is in the future if the time was put back. No span can hold a record below it.
         let early = deliver_at.filter(|time| is_new && self.has_delays && !now.has_reached(*time));
-        #[cfg(feature = "defects")]
-        let early = early.filter(|_| !plays(Defect::FollowClockJump));
+        let early = early.filter(|_| !seeded!(FollowClockJump));
         if let Some(time) = early {
             self.admit(source, record);
             self.set(offset, Some(Unfinished { state: RecordState::Waiting(time), ..NEW }));
@@ -532,8 +526,7 @@ impl Draft {
         }
         let gap = end.get().saturating_sub(progress.next.get());
         let lost = progress.lost_to(goal).get().saturating_sub(progress.next.get()).min(gap);
-        #[cfg(feature = "defects")]
-        let lost = if plays(Defect::SkipCompactedJobs) { 0 } else { lost };
+        let lost = if seeded!(SkipCompactedJobs) { 0 } else { lost };
         (progress.removed, progress.skipped) = (progress.removed + lost, progress.skipped + gap - lost);
         progress.next = progress.next.max(end);
     }

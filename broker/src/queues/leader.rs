@@ -20,13 +20,12 @@ use std::time::Duration;
 use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::apply::{Queue, SharedQueues};
 use tidelog_consensus::core::{ProposeError, Role};
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::Command;
 use tidelog_consensus::entry::events::quoted;
 use tidelog_consensus::entry::queues::{Holder, LETTERS_MAX, QueueCommand, QueueKey, RecordState};
 use tidelog_consensus::outcome::{Outcome, QueueRefusal, Refusal};
 use tidelog_consensus::runtime::NodeHandle;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, Offset, Term, TimestampMs};
 use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, EventKind, Settled, StuckCause};
 use tokio::sync::{SemaphorePermit, mpsc, oneshot, watch};
@@ -254,12 +253,10 @@ impl Task {
     ) -> Result<Loaded, BrokerError> {
         let (Self { broker, key, .. }, now) = (self, self.broker.queue_clocks(handle));
         let queue = self.stored(handle)?.read(|queues| queues.all().get(key).cloned());
-        let first = channel.first_offset(key.log.partition);
-        #[cfg(feature = "defects")]
-        let first = handle
-            .reader(key.log)
-            .filter(|_| plays(Defect::LaterLogAtEnd))
-            .map_or(first, |reader| reader.end());
+        let mut first = channel.first_offset(key.log.partition);
+        if seeded!(LaterLogAtEnd) {
+            first = handle.reader(key.log).map_or(first, |reader| reader.end());
+        }
         let mut queue = queue.unwrap_or_else(|| Queue::at(first, now.wall));
         queue.progress.tenant = tenant_of(&handle.catalogue(), *key);
         let sessions = broker.shared.queues.sessions();
@@ -348,8 +345,9 @@ impl Loaded {
         if now.clock >= self.asked_at.saturating_add(TICK) {
             self.pages = Pages::new(self.task.key.log, self.draft.settings.isolation);
         }
-        #[cfg(feature = "defects")]
-        answer_early(&mut answers);
+        if seeded!(ConfirmBeforeCommit) || seeded!(DeliverBeforeCommit) {
+            answer_early(&mut answers);
+        }
         let must_write = !answers.done.is_empty() || !answers.settled.is_empty();
         let (stored, wake) = match self.store(handle, must_write, now).await {
             Ok(wake) => (Ok(()), wake),
@@ -724,13 +722,13 @@ async fn read_spans(
     Ok(Box::new(search))
 }
 
-#[cfg(feature = "defects")]
+/// Sends answers before their entry is committed. Only for seeded defects.
 fn answer_early(answers: &mut Answers) {
     let mut early = Answers::default();
-    if plays(Defect::ConfirmBeforeCommit) {
+    if seeded!(ConfirmBeforeCommit) {
         early.done = std::mem::take(&mut answers.done);
     }
-    if plays(Defect::DeliverBeforeCommit) {
+    if seeded!(DeliverBeforeCommit) {
         early.taken = std::mem::take(&mut answers.taken);
     }
     early.send(&Ok(()));

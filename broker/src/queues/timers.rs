@@ -20,6 +20,7 @@ use tidelog_consensus::apply::{Catalogue, Queue};
 use tidelog_consensus::entry::queues::{QueueCommand, QueueKey};
 use tidelog_consensus::entry::{Command, LOGS_PER_ENTRY_MAX};
 use tidelog_consensus::runtime::NodeHandle;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, TimestampMs};
 use tokio::sync::Semaphore;
 
@@ -124,7 +125,7 @@ fn follow_logs(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), 
             }
         }
     }
-    #[cfg(feature = "defects")]
-    used.retain(|_| !tidelog_consensus::defects::plays(tidelog_consensus::defects::Defect::DeleteUnusedJobs));
-    used.into_iter().for_each(|generation| handle.note_use(generation));
+    if !seeded!(DeleteUnusedJobs) {
+        used.into_iter().for_each(|generation| handle.note_use(generation));
+    }
 }

@@ -9,9 +9,8 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_engine::log::{LogReader, Visible};
+use tidelog_engine::seeded;
 use tidelog_engine::transactions::Outcomes;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{LogId, Offset, ProducerId};
@@ -106,16 +105,13 @@ impl Broker {
                 let (producer, base) =
                     (ProducerId(header.producer_id), Offset(header.base_offset.cast_unsigned()));
                 let mut end = known.get_or_insert_with(|| reader.outcomes()).of(producer, base);
-                #[cfg(feature = "defects")]
-                if plays(Defect::SkipSearch) || plays(Defect::ReadStableOffset) && base == reader.stable_end()
-                {
+                if seeded!(SkipSearch) || seeded!(ReadStableOffset) && base == reader.stable_end() {
                     end = end.or(Some(TransactionEnd::Committed));
                 }
                 if end.is_none() {
                     match self.search(reader, (producer, base), deadline).await {
                         Ok(found) => end = known.insert(found).of(producer, base),
-                        #[cfg(feature = "defects")]
-                        Err(_) if plays(Defect::ServeUnsearched) => end = Some(TransactionEnd::Committed),
+                        Err(_) if seeded!(ServeUnsearched) => end = Some(TransactionEnd::Committed),
                         Err(error) if proven == 0 => return Err(error),
                         Err(_) => {}
                     }

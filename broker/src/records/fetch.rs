@@ -27,10 +27,9 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tidelog_consensus::apply::{Catalogue, SharedMarks};
 use tidelog_consensus::core::ProposeError;
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::log::{LogReader, ReadBatches, ReadError};
+use tidelog_engine::seeded;
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
@@ -229,10 +228,7 @@ impl Broker {
             return Err(BrokerError::OffsetOutOfRange { log, asked, start, end });
         }
         let (batches, gap_to) = (Vec::new(), Offset::ZERO);
-        let visible = isolation.visible();
-        #[cfg(feature = "defects")]
-        let visible =
-            if plays(Defect::ReadStableOffset) { Isolation::Uncommitted.visible() } else { visible };
+        let visible = if seeded!(ReadStableOffset) { Isolation::Uncommitted } else { isolation }.visible();
         Ok(Part {
             log,
             visible: reader.seeing(visible),

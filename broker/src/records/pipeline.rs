@@ -20,10 +20,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tidelog_consensus::core::ProposeError;
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::{Joined, Permit};
 use tidelog_consensus::outcome::TransactionRefusal;
+use tidelog_engine::seeded;
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{LogId, ProducerEpoch, ProducerId};
@@ -362,8 +361,7 @@ impl ProducePipeline {
         }
         let is_refused = !matches!(result, Some(Ok(_)));
         let order = is_refused.then(|| self.retries.refused(attempt, self.broker.may_write()));
-        #[cfg(feature = "defects")]
-        let order = if plays(Defect::ResumeWithAnyBatch) { order.map(|_| Order::Oldest) } else { order };
+        let order = if seeded!(ResumeWithAnyBatch) { order.map(|_| Order::Oldest) } else { order };
         batch.is_behind = order == Some(Order::Behind);
         batch.result = match (result, order, batch.log) {
             // Each of its transactions has a new epoch, and so begins at sequence 0.

@@ -13,13 +13,12 @@ use futures_util::future::join_all;
 use tidelog_consensus::apply::catalogue::home_name;
 use tidelog_consensus::apply::{Phase, TransactionState, Transactional};
 use tidelog_consensus::core::ProposeError;
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::{
     Command, Joined, MetaCommand, Permit, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand,
 };
 use tidelog_consensus::outcome::{Outcome, Refusal, TransactionRefusal};
 use tidelog_consensus::runtime::NodeHandle;
+use tidelog_engine::seeded;
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch, ProducerId, RaftIndex};
 use tidelog_wire::records::TransactionEnd;
@@ -113,8 +112,7 @@ impl TransactionCoordinator {
         mut command: TransactionCommand,
         deadline: Deadline,
     ) -> Result<(ProducerEpoch, Option<u64>), BrokerError> {
-        #[cfg(feature = "defects")]
-        if plays(Defect::FinishBeforeDecision) {
+        if seeded!(FinishBeforeDecision) {
             Box::pin(self.finish_early((home, id), &command)).await;
         }
         let mut backoff = Backoff::until(deadline);
@@ -237,8 +235,7 @@ impl TransactionCoordinator {
         let Some((participants, decision)) = ending.ok_or(ProposeError::NoLeader { group: home })? else {
             return Ok(());
         };
-        #[cfg(feature = "defects")]
-        if plays(Defect::DoneBeforeFinish) {
+        if seeded!(DoneBeforeFinish) {
             let done = TransactionCommand::Done { id: id.to_owned(), number: decision.number };
             drop(self.propose(home, done, deadline).await);
         }
@@ -256,7 +253,7 @@ impl TransactionCoordinator {
         Ok(())
     }
 
-    #[cfg(feature = "defects")]
+    /// Has the participants finish a transaction that is not decided yet. Only for a seeded defect.
     async fn finish_early(&self, (home, id): (GroupId, &str), command: &TransactionCommand) {
         let TransactionCommand::End { end, time, .. } = command else { return };
         let open = self.read(home, |state| {

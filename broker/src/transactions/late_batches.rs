@@ -14,12 +14,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::{Owner, Permit};
 use tidelog_consensus::outcome::TransactionRefusal;
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::replica::{self, ProducerVerdict};
+use tidelog_engine::seeded;
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{GroupId, LogId, ProducerId};
@@ -112,8 +111,7 @@ impl LateBatches {
         fit: impl FnOnce() -> Fit,
         is_exempt: impl FnOnce() -> bool,
     ) -> Result<(), TransactionRefusal> {
-        #[cfg(feature = "defects")]
-        if plays(Defect::AcceptLateBatch) {
+        if seeded!(AcceptLateBatch) {
             return Ok(());
         }
         let (producer, number) = (permit.transaction.producer, permit.transaction.number);

@@ -11,9 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::Transaction;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, ProducerId};
 
 /// Most producers, and most refused requests, that a connection remembers. Forgetting one costs another retry.
@@ -48,8 +47,7 @@ impl LateOffsets {
         open: &Transaction,
         finished: LastFinished,
     ) -> bool {
-        #[cfg(feature = "defects")]
-        if plays(Defect::AcceptLateOffsets) {
+        if seeded!(AcceptLateOffsets) {
             return true;
         }
         let mut known = self.lock();

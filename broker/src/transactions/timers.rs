@@ -17,9 +17,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_consensus::apply::{Phase, TransactionState};
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::{Transaction, TransactionCommand};
+use tidelog_engine::seeded;
 use tidelog_wire::ids::GroupId;
 use tidelog_wire::protocol::HOLD_MAX;
 use tidelog_wire::records::TransactionEnd;
@@ -52,8 +51,7 @@ enum Timed {
 /// Runs the timers of all replicas of a node, until its broker stops or is dropped.
 pub(crate) async fn run(shared: Weak<Shared>, effects: Effects) {
     let mut due = BTreeMap::new();
-    #[cfg(feature = "defects")]
-    if plays(Defect::LoseTimersAtStart) {
+    if seeded!(LoseTimersAtStart) {
         effects.sleep(TICK).await;
         let coordinator = shared.upgrade().and_then(|shared| shared.transactions.get().cloned());
         let found = coordinator.map(|coordinator| advance(&coordinator, &due)).unwrap_or_default();
@@ -139,10 +137,8 @@ async fn act(
             }
             return;
         }
-        #[cfg(feature = "defects")]
-        (Timed::Ending(_), _) if plays(Defect::ForgetEnding) => return,
-        #[cfg(feature = "defects")]
-        (Timed::Part(..), Some(transaction)) if plays(Defect::AbortWithoutAsking) => {
+        (Timed::Ending(_), _) if seeded!(ForgetEnding) => return,
+        (Timed::Part(..), Some(transaction)) if seeded!(AbortWithoutAsking) => {
             TransactionCommand::Finish(transaction.decision(TransactionEnd::Aborted, time))
         }
         (Timed::Ending(_), Some(Transaction { id, .. })) => {

@@ -57,6 +57,7 @@ use std::sync::Arc;
 pub(super) use appends::Append;
 use tidelog_engine::log::{LogError, LogWriter, SyncJob};
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, LogState, LogToOpen};
+use tidelog_engine::seeded;
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, Offset, Partition, TimestampMs};
 
@@ -189,19 +190,14 @@ impl DataMachine {
             let (writer, _) = opened.map_err(|source| machine.cannot(log.log, "open the log", source))?;
             writer.restore_damage(&log.damage);
             writer.restore_compacted(log.compacted);
-            #[cfg(feature = "defects")]
-            if crate::defects::plays(crate::defects::Defect::RestoreWithoutOpen) {
+            if seeded!(RestoreWithoutOpen) {
                 in_logs.remove(&log.log);
             }
             writer.restore_transactions(in_logs.remove(&log.log).unwrap_or_default());
             let marks = marks.remove(&log.log).unwrap_or_default();
             let known =
                 Producers { unowned: log.producers, owned: producers.remove(&log.log).unwrap_or_default() };
-            #[cfg(feature = "defects")]
-            let known = match crate::defects::plays(crate::defects::Defect::DropProducerState) {
-                true => Producers::default(),
-                false => known,
-            };
+            let known = if seeded!(DropProducerState) { Producers::default() } else { known };
             machine.admit(log.log, writer, (known, log.state.append_time), marks);
         }
         if marks.is_empty() && in_logs.is_empty() && producers.is_empty() {

@@ -3,6 +3,7 @@
 
 use tidelog_engine::log::{AppendError, LogError, SyncError};
 use tidelog_engine::replica::{CheckpointError, EntryId};
+use tidelog_engine::seeded;
 use tidelog_wire::batch::BatchError;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex};
 
@@ -128,11 +129,15 @@ impl ApplyError {
     /// success although the kernel had dropped the bytes.
     #[must_use]
     pub fn leaves_disk_unknown(&self) -> bool {
-        #[cfg(feature = "defects")]
-        if self.ends_process_needlessly() {
-            return true;
-        }
         match self {
+            Self::CannotSync { source: SyncError::Fenced { .. }, .. } if seeded!(EndAfterRefusedWrite) => {
+                true
+            }
+            Self::Checkpoint { source: CheckpointError::Io { .. }, .. }
+                if seeded!(EndAfterRefusedCheckpoint) =>
+            {
+                true
+            }
             Self::CannotSync { source, .. } => source.leaves_disk_unknown(),
             Self::Checkpoint { source: source @ CheckpointError::Io { .. }, .. } => !source.is_transient(),
             Self::Entry(_)
@@ -149,17 +154,5 @@ impl ApplyError {
             | Self::DamagedBatch { .. }
             | Self::Stopped { .. } => false,
         }
-    }
-}
-
-#[cfg(feature = "defects")]
-impl ApplyError {
-    /// Whether a deliberate defect takes this error for a failed sync.
-    fn ends_process_needlessly(&self) -> bool {
-        use crate::defects::{Defect, plays};
-        let is_refused = matches!(self, Self::CannotSync { source: SyncError::Fenced { .. }, .. });
-        let is_full = matches!(self, Self::Checkpoint { source: CheckpointError::Io { .. }, .. });
-        is_refused && plays(Defect::EndAfterRefusedWrite)
-            || is_full && plays(Defect::EndAfterRefusedCheckpoint)
     }
 }

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, LogId};
 
 use super::Machines;
@@ -60,8 +61,7 @@ impl Expiries {
         leading: &BTreeSet<GroupId>,
         now: Duration,
     ) -> Vec<(GroupId, Command)> {
-        #[cfg(feature = "defects")]
-        if crate::defects::plays(crate::defects::Defect::ExpireProducersEarly) {
+        if seeded!(ExpireProducersEarly) {
             self.delay = Duration::ZERO;
         }
         if now < self.check_at {

@@ -16,6 +16,7 @@
 
 use std::sync::Arc;
 
+use tidelog_engine::defects;
 use tidelog_wire::access::ResourceKind;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::GroupId;
@@ -40,7 +41,7 @@ const ARCHIVES_VERSION: u16 = 2;
 /// The apply version with which tests play the next release. A node supports it only if its configuration asks
 /// for it, and never in a release build. Its only new feature is the cursor [`TEST_CURSOR`].
 pub const TEST_APPLY_VERSION: u16 =
-    if cfg!(any(test, debug_assertions, feature = "defects")) { APPLY_VERSION + 1 } else { APPLY_VERSION };
+    if cfg!(any(test, debug_assertions)) || defects::ENABLED { APPLY_VERSION + 1 } else { APPLY_VERSION };
 
 /// The name of the cursor that needs [`TEST_APPLY_VERSION`].
 pub const TEST_CURSOR: &str = "tidelog-test-of-an-upgrade";

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use raft::eraftpb::HardState;
 use raft::{Config, RawNode, ReadOnlyOption};
 use tidelog_engine::replica::EntryId;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{NodeId, RaftIndex, ReplicaId, Term};
 
 use super::config::{CheckpointFacts, CoreLimits, ReplicaStart, Ticks};
@@ -131,8 +132,7 @@ fn join(start: &ReplicaStart, last: EntryId) -> Join {
         return Join::Blank;
     }
     let damaged = start.log.damaged.as_ref().map(|(index, _)| *index);
-    #[cfg(feature = "defects")]
-    if damaged.is_some() && crate::defects::plays(crate::defects::Defect::HaltForCoveredDamage) {
+    if damaged.is_some() && seeded!(HaltForCoveredDamage) {
         return Join::Damaged;
     }
     if damaged.is_some_and(|damaged| damaged > applied.index) {
@@ -209,9 +209,7 @@ fn check(start: &ReplicaStart, terms: &Terms) -> Result<(), HaltReason> {
     let last = terms.last();
     let (join, state) = (join(start, last), state(start, last));
     let row = decide(join, state, voted(start));
-    #[cfg(feature = "defects")]
-    if crate::defects::plays(crate::defects::Defect::RunLostReplica) && row.verdict != Verdict::FinishInstall
-    {
+    if seeded!(RunLostReplica) && row.verdict != Verdict::FinishInstall {
         return Ok(());
     }
     let reason = match row.verdict {

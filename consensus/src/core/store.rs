@@ -30,11 +30,10 @@ use std::sync::Arc;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use tidelog_engine::replica::EntryId;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
 use super::error::{HaltReason, Remedy};
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::invariants::{GroupInvariant, check};
 use crate::raft_log::{RaftLog, RaftLogError};
 use backlog::{Backlog, Found};
@@ -149,8 +148,7 @@ impl ReplicaStore {
         let tail = self.tail.first();
         let found = self.log.entries(self.group, RaftIndex(low), RaftIndex(high.min(tail)), bytes_max);
         let mut entries = self.check(found.map_err(Arc::new), low)?;
-        #[cfg(feature = "defects")]
-        if plays(Defect::SearchOnlyOldEntries) {
+        if seeded!(SearchOnlyOldEntries) {
             return Ok(entries);
         }
         if high > tail && entries.last().is_some_and(|last| last.index.saturating_add(1) == tail) {

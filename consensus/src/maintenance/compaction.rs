@@ -24,14 +24,13 @@ use std::time::Duration;
 
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::log::{Limit, LogReader, OldSegments};
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 use tidelog_wire::protocol::Holder;
 
 use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::Channel;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::entry::settings::RATIO_MAX;
 use crate::entry::{LogCommand, Setting};
 use crate::runtime::{Holds, Remover};
@@ -183,9 +182,8 @@ impl Rules {
             Some(reader.complete_end(end)).filter(|end| next.is_none() && *end > goal.keys && is_due(end));
         let keys = next.unwrap_or(goal.keys);
         let done = reader.compacted();
-        let due = done.tombstones_due(self.tombstones_ms);
-        #[cfg(feature = "defects")]
-        let due = if plays(Defect::RemoveTombstonesEarly) { done.keys } else { due };
+        let due =
+            if seeded!(RemoveTombstonesEarly) { done.keys } else { done.tombstones_due(self.tombstones_ms) };
         let needs_tombstones =
             holds.first(Holder::Archive).is_some() && self.keeps_tombstones || log_start < reader.start();
         let due = if needs_tombstones { Offset::ZERO } else { due };

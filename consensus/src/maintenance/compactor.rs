@@ -18,12 +18,11 @@ use tidelog_engine::log::compaction::{
 };
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_engine::replica::LogConfig;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::merging::merge_damaged;
 use super::scheduler::Task;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::entry::Setting;
 use crate::runtime::{BATCH_COMPACTION, NodeHandle, NodeTuning, ReplicaError, note_attempt};
 
@@ -145,10 +144,10 @@ impl Compactor {
             catalogue.settings(channel).number(Setting::DeleteRetentionMs).unsigned_abs()
         });
         let due = reader.compacted().tombstones_due(tombstones_ms);
-        #[cfg(feature = "defects")]
-        let goal = match plays(Defect::CompactBeyondGoal) {
-            true => CompactionGoal { keys: goal.keys.max(reader.compactable_end(reader.end())), ..goal },
-            false => goal,
+        let goal = if seeded!(CompactBeyondGoal) {
+            CompactionGoal { keys: goal.keys.max(reader.compactable_end(reader.end())), ..goal }
+        } else {
+            goal
         };
         let group = self.node.group_of(log);
         let mut runs = 0_u32;

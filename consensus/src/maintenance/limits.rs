@@ -3,13 +3,12 @@
 //! Not here: what else holds records ([`Holds`]), and proposing a removal (`super::retention`, `super::archiving`).
 
 use tidelog_engine::log::{Limit, LogReader, OldSegments};
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 use tidelog_wire::protocol::Holder;
 
 use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::Channel;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::entry::{LogCommand, Setting};
 use crate::runtime::{Holds, NodeHandle, Removable, Remover};
 
@@ -154,8 +153,7 @@ impl Limits {
             local_bytes.map(|bytes| (Setting::LocalRetentionBytes, Some(Limit::Bytes(bytes)))),
         ];
         let targets = limits.into_iter().flatten().map(|(setting, limit)| {
-            #[cfg(feature = "defects")]
-            if limit.is_some() && remover(setting) == Remover::Limit && plays(Defect::RemoveYoungSegment) {
+            if seeded!(RemoveYoungSegment) && limit.is_some() && remover(setting) == Remover::Limit {
                 return (setting, reader.end());
             }
             (setting, limit.and_then(|limit| segments.first_kept(reader, limit)).unwrap_or_default())

@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_engine::log::{LogReader, OldSegments};
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 
 use super::archiving::archived_logs::ArchivedLogs;
@@ -44,8 +45,6 @@ use super::limits::{Due, Limits};
 use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::Channel;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::outcome::Outcome;
 use crate::runtime::{ArchiveConfig, NodeHandle, WhenDiskFull};
 
@@ -254,9 +253,7 @@ impl Limited {
             |ms| node.expired_before(ms),
             (tombstones, skips_archive),
         );
-        let reads_back = !skips_archive;
-        #[cfg(feature = "defects")]
-        let reads_back = reads_back && !plays(Defect::RemoveUnarchived);
+        let reads_back = !skips_archive && !seeded!(RemoveUnarchived);
         let due = match (removal, archived) {
             (Some(Due::LocalStart(removal)), Some(archived)) if reads_back => {
                 archived.ask_removal(log, limits, removal);

@@ -16,10 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidelog_engine::log::LogReader;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::LogId;
 
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::runtime::{NodeHandle, NodeTuning};
 use progress::Progress;
 use reading::PartReader;
@@ -132,10 +131,7 @@ impl RegularScrubs {
 /// The segments of a log, with the size of each file.
 fn segments(reader: &LogReader) -> Vec<(Part, u64)> {
     let segments = reader.segment_files();
-    #[cfg(feature = "defects")]
-    let skipped = if plays(Defect::ScrubOnlyNewest) { segments.len().saturating_sub(1) } else { 0 };
-    #[cfg(not(feature = "defects"))]
-    let skipped = 0;
+    let skipped = if seeded!(ScrubOnlyNewest) { segments.len().saturating_sub(1) } else { 0 };
     let parts = segments.iter().skip(skipped);
     parts.map(|segment| (Part::Segment(reader.log(), segment.base), segment.bytes)).collect()
 }

@@ -14,12 +14,11 @@
 
 use std::collections::BTreeMap;
 
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 
 use crate::apply::Catalogue;
 use crate::apply::catalogue::group_placement::UNBOUND;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 
 /// The initial state of a new replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,9 +70,8 @@ pub fn local(
     };
     for (group, placement) in catalogue.groups() {
         let Some(replica) = catalogue.replica_on(group, node, incarnation) else { continue };
-        let taken_in = placement.reported.as_ref().is_some_and(|reported| reported.names(replica));
-        #[cfg(feature = "defects")]
-        let taken_in = taken_in || plays(Defect::ReplaceBeforeAccepted);
+        let taken_in = placement.reported.as_ref().is_some_and(|reported| reported.names(replica))
+            || seeded!(ReplaceBeforeAccepted);
         let may_replace = |before: &ReplicaId| *before < replica && (taken_in || !known(group, *before));
         if running.get(&group).is_none_or(may_replace) {
             let genesis = placement.genesis.contains(&(replica, node));

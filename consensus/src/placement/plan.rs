@@ -34,6 +34,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::removal::voters_of;
@@ -42,8 +43,6 @@ use crate::apply::Catalogue;
 use crate::apply::catalogue::group_placement::{GroupPlacement, Replica, UNBOUND};
 use crate::apply::catalogue::node_state::NodeState;
 use crate::apply::catalogue::{GROUPS_MAX, ZoneLayout};
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::entry::items;
 use crate::entry::{MetaCommand, Replication, Want};
 
@@ -114,8 +113,7 @@ impl<'a> Planner<'a> {
         // A group that was created while one of its nodes was down starts once that node is up.
         // Other groups do not wait for it.
         let begins = |placement: &GroupPlacement| {
-            #[cfg(feature = "defects")]
-            if plays(Defect::RemoveNodeOfUnstartedGroup) {
+            if seeded!(RemoveNodeOfUnstartedGroup) {
                 return true;
             }
             let voters = voters_of(placement);
@@ -232,13 +230,8 @@ impl<'a> Planner<'a> {
     }
 
     /// The most voters that the group should have in one zone.
-    #[cfg_attr(
-        not(feature = "defects"),
-        expect(unused_variables, reason = "only a seeded defect needs the group")
-    )]
     fn share(&self, group: GroupId, want: Target) -> usize {
-        #[cfg(feature = "defects")]
-        if group != GroupId::META && plays(Defect::SpreadOnlyMetaGroup) {
+        if group != GroupId::META && seeded!(SpreadOnlyMetaGroup) {
             return want.voters;
         }
         self.layout.share(want.voters)

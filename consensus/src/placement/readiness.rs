@@ -19,6 +19,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use tidelog_engine::directory::identity::Identity;
+use tidelog_engine::seeded;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 
@@ -26,8 +27,6 @@ use super::target::target;
 use crate::apply::Catalogue;
 use crate::apply::catalogue::group_placement::GroupPlacement;
 use crate::core::{GroupStatus, PeerStatus};
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::entry::Want;
 
 /// The leader's report about one member of its group.
@@ -166,8 +165,7 @@ fn missing(
     if status.halted.is_some() {
         return Some(Missing::Halted);
     }
-    #[cfg(feature = "defects")]
-    if plays(Defect::ReadyWithoutData) {
+    if seeded!(ReadyWithoutData) {
         return status.leader.is_none().then_some(Missing::NoLeader);
     }
     match report {

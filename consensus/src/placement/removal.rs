@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::target::target;
 use crate::apply::Catalogue;
 use crate::apply::catalogue::group_placement::GroupPlacement;
 use crate::apply::catalogue::node_state::NodeState;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 
 /// The reason why a node cannot be removed now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,8 +91,7 @@ pub fn refuse_removal(
         if placement.on(node).is_none() {
             continue;
         }
-        #[cfg(feature = "defects")]
-        if placement.reported.is_none() && plays(Defect::RemoveNodeOfUnstartedGroup) {
+        if placement.reported.is_none() && seeded!(RemoveNodeOfUnstartedGroup) {
             continue;
         }
         let voters = voters_of(placement);

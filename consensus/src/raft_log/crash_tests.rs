@@ -88,9 +88,9 @@ fn without_the_sync_of_the_recovered_tail_a_second_crash_takes_entries_back() {
     log.write(&[write(2, 10)], false).unwrap();
     drop(log);
     disk.crash(Crash::ProcessOnly);
-    crate::defects::play(Some(crate::defects::Defect::SkipRecoveredTailSync));
+    tidelog_engine::defects::play(Some(tidelog_engine::defects::Defect::SkipRecoveredTailSync));
     assert_eq!(last(&open(&disk, SimLogOptions::default()).unwrap()), 2);
-    crate::defects::play(None);
+    tidelog_engine::defects::play(None);
     disk.crash(Crash::LoseUnsynced);
     assert_eq!(last(&open(&disk, SimLogOptions::default()).unwrap()), 1);
 }

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
 use tidelog_engine::log::{BatchPlace, LogWriter, SyncError, SyncJob};
 use tidelog_engine::replica::Engine;
+use tidelog_engine::seeded;
 use tidelog_engine::storage::{Storage, is_gone};
 use tidelog_wire::batch::{AnyBatch, BatchLimits, PREFIX_BYTES};
 use tidelog_wire::fields::{FieldReader, FieldWriter};
@@ -96,10 +97,7 @@ impl WrittenAhead {
     /// # Errors
     /// [`SyncError`]. `writes` is unchanged.
     pub fn refer(self, engine: &Engine, writes: &mut [GroupWrite]) -> Result<u64, SyncError> {
-        let syncs: Vec<_> = self.syncs.into_iter().collect();
-        #[cfg(feature = "defects")]
-        let syncs =
-            if crate::defects::plays(crate::defects::Defect::ReferBeforeSync) { Vec::new() } else { syncs };
+        let syncs = if seeded!(ReferBeforeSync) { Vec::new() } else { self.syncs.into_iter().collect() };
         engine.sync_logs(&syncs).map_err(|(_, error)| error)?;
         let mut bytes = 0_u64;
         for write in writes {

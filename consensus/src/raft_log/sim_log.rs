@@ -25,13 +25,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use protobuf::Message;
 use raft::eraftpb::{Entry, HardState};
+use tidelog_engine::seeded;
 use tidelog_engine::storage::{
     File, OpenMode, Position, Storage, create_dir_durably, parent, read_whole, replace_file,
 };
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
-
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 
 use super::engine_error::disk_error;
 use super::sim_record::{Change, decode_record, encode_record};
@@ -138,8 +136,7 @@ impl SimLog {
         if kept.len() < bytes.len() {
             state.file.truncate(state.end)?;
         }
-        #[cfg(feature = "defects")]
-        if plays(Defect::SkipRecoveredTailSync) {
+        if seeded!(SkipRecoveredTailSync) {
             return Ok(());
         }
         state.file.write_at(Position::ZERO, &[kept])?;
@@ -208,9 +205,7 @@ impl SimLog {
             written?;
             state.end = state.end.saturating_add(u64::try_from(record.len()).unwrap_or(u64::MAX));
         }
-        #[cfg(feature = "defects")]
-        let sync = sync && !plays(Defect::SkipSync);
-        if sync {
+        if sync && !seeded!(SkipSync) {
             state.file.sync().map_err(self.io("sync"))?;
         }
         state.fenced = false;

@@ -25,6 +25,7 @@ use tidelog_engine::directory::Clock;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::{oneshot, watch};
 
@@ -47,8 +48,6 @@ use super::threads::waiters::{Reply, Reservation, Waiters};
 use crate::apply::catalogue::node_state::NodeState;
 use crate::apply::{Catalogue, LogReaders, versions};
 use crate::core::{GroupStatus, Input, Proposal, ProposeError, Token};
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::entry::{self, Command};
 use crate::metrics::NodeMetrics;
 use crate::outcome::Outcome;
@@ -463,8 +462,7 @@ impl NodeHandle {
 
     /// Whether the other nodes may have retired this directory while its node was down.
     pub(super) fn may_be_retired(&self) -> bool {
-        #[cfg(feature = "defects")]
-        if plays(Defect::RunRetiredReplicas) {
+        if seeded!(RunRetiredReplicas) {
             return false;
         }
         // Only a registered node confirms its catalogue.

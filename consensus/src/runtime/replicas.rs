@@ -42,6 +42,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 use tidelog_engine::replica::{Checkpoint, Engine};
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId};
 use tokio::sync::oneshot;
 
@@ -56,8 +57,6 @@ use super::threads::writer_queue::{ToWriter, WriterInput};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::group_placement::GroupPlacement;
 use crate::core::{GroupStatus, Input, ReplicaStart, Role, vouch};
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::raft_log::{GroupLog, GroupWrite, RaftLog, store_batches};
 use crate::recover::Remains;
 use crate::snapshot::forget_repair;
@@ -123,8 +122,7 @@ impl Replicas {
 
     /// The replica in the group's raft log, if it is newer than `replica`.
     fn successor(&self, group: GroupId, replica: ReplicaId) -> Option<ReplicaId> {
-        #[cfg(feature = "defects")]
-        if plays(Defect::RestartReplacedReplica) {
+        if seeded!(RestartReplacedReplica) {
             return None;
         }
         self.raft_log.replica(group).ok().flatten().filter(|named| *named > replica)
@@ -252,8 +250,9 @@ impl Replicas {
         let gone = statuses.wait_for(|shown| shown.iter().all(|status| status.group != group));
         self.answered(gone).await?;
         self.snapshots.release_fetch(group);
-        #[cfg(feature = "defects")]
-        self.snapshots.forget_fetch(group);
+        if seeded!(ForgetFetch) {
+            self.snapshots.forget_fetch(group);
+        }
         self.ask_apply(|done| ApplyInput::Close(group, done)).await
     }
 
@@ -285,8 +284,7 @@ impl Replicas {
         log: &GroupLog,
         covered: RaftIndex,
     ) -> Result<bool, ReplicaError> {
-        #[cfg(feature = "defects")]
-        if plays(Defect::RepairOverReferences) {
+        if seeded!(RepairOverReferences) {
             return Ok(true);
         }
         if log.references.is_empty() {

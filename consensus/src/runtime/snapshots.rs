@@ -31,6 +31,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_engine::directory::Clock;
 use tidelog_engine::replica::{Checkpoint, Engine, Pin};
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::oneshot;
 
@@ -40,8 +41,6 @@ use super::replicas::error::ReplicaError;
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::inbox::Inbox;
 use crate::core::{ExportRequest, FetchSnapshot, Input, InstallSnapshot, Staged};
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::metrics::NodeMetrics;
 use crate::raft_log::{RaftLog, RaftLogError};
 use crate::snapshot::{
@@ -274,8 +273,7 @@ impl SnapshotManager {
 
     /// Releases what the fetch of the group holds, because its snapshot will not be installed.
     pub(super) fn abandon(&self, group: GroupId) {
-        #[cfg(feature = "defects")]
-        if plays(Defect::KeepCancelledFetch) {
+        if seeded!(KeepCancelledFetch) {
             return;
         }
         self.release_fetch(group);
@@ -347,9 +345,7 @@ pub(super) fn finish_installs(
     groups: &[GroupId],
     notes: &mut Vec<String>,
 ) -> bool {
-    engine.hold_unopened(true);
-    #[cfg(feature = "defects")]
-    engine.hold_unopened(!plays(Defect::DeleteFilesOfOtherInstall));
+    engine.hold_unopened(!seeded!(DeleteFilesOfOtherInstall));
     let mut unfinished = false;
     for group in groups {
         match finish_install(engine, raft_log, *group) {
@@ -371,9 +367,7 @@ fn finish_install(
     raft_log: &dyn RaftLog,
     group: GroupId,
 ) -> Result<bool, SnapshotError> {
-    let unread: fn(RaftLogError) -> SnapshotError = SnapshotError::Unread;
-    #[cfg(feature = "defects")]
-    let unread = if plays(Defect::EndAfterRefusedRead) { SnapshotError::RaftLog } else { unread };
+    let unread = if seeded!(EndAfterRefusedRead) { SnapshotError::RaftLog } else { SnapshotError::Unread };
     let log = raft_log.load(group).map_err(unread)?;
     let before = logs_named(engine, group);
     let Some(mark) = log.install else {
@@ -569,12 +563,9 @@ impl SnapshotManager {
         }
     }
 
-    /// Forgets that there was a fetch, and its lock. Only with the deliberate defect.
-    #[cfg(feature = "defects")]
+    /// Forgets that there was a fetch, and its lock. Only for a seeded defect.
     pub(in crate::runtime) fn forget_fetch(&self, group: GroupId) {
-        if plays(Defect::ForgetFetch) {
-            locked(&self.fetches).remove(&group);
-        }
+        locked(&self.fetches).remove(&group);
     }
 
     /// Fetches until all files are staged, or in place and pinned. Returns `None` if the snapshot is no

@@ -24,6 +24,7 @@ use crate::checkpoint::table::{self, Verdict as CheckpointVerdict};
 use crate::classifier::table::{Mode, Place, Seen, Verdict, decide};
 use crate::core::Core;
 use crate::report::DirectoryFinding;
+use crate::seeded;
 use crate::storage::{EntryKind, OpenMode, Storage, parent};
 
 /// Reads the identity, increments its boot epoch and repairs a damaged copy, which is first moved
@@ -61,8 +62,7 @@ impl Core {
         for group in store::groups(storage, data)? {
             let dir = store::group_dir(data, group);
             if let Err(error) = store::sync_names(storage, data, group) {
-                #[cfg(feature = "defects")]
-                if self.defects.stop_for_one_group {
+                if seeded!(StopForOneGroup) {
                     return Err(error);
                 }
                 // Nothing is unlinked until a checkpoint of the group can be written. An empty

@@ -49,15 +49,16 @@ use std::ops::{ControlFlow, Range};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::Offset;
-use tidelog_wire::records::RetainError;
+use tidelog_wire::records::{RetainError, TransactionEnd};
 
 use super::error::{LogError, ReadError};
 use super::reading::reader::LogReader;
+use crate::seeded;
 pub use copy::{FetchedCopy, ServedCopy};
 use frames::Frames;
 use keys::Keys;
 pub use merging::{Merge, MergedSegment};
-use outcomes::Lookup;
+use outcomes::{Lookup, Role};
 use rewriting::{Rewriting, Rules};
 
 /// Most keys in memory at a time. One needs about 40 bytes.
@@ -213,16 +214,12 @@ impl Compaction {
                 let read = current.read(shared, bytes_max, |walked, batch| {
                     // After the last key that fits, the other records wait for the next run.
                     if walked.ends() > *next && !keys.is_full() {
-                        let Some(role) = lookup.role(walked.begins(), &batch) else {
+                        let Some(mut role) = lookup.role(walked.begins(), &batch) else {
                             return Ok(ControlFlow::Break(()));
                         };
-                        #[cfg(feature = "defects")]
-                        let role = match role {
-                            outcomes::Role::Ended(_) if shared.core.defects.compact_aborted => {
-                                outcomes::Role::Ended(tidelog_wire::records::TransactionEnd::Committed)
-                            }
-                            outcomes::Role::Ended(_) | outcomes::Role::Outside => role,
-                        };
+                        if seeded!(CompactAborted) && role != Role::Outside {
+                            role = Role::Ended(TransactionEnd::Committed);
+                        }
                         *next = walked.ends();
                         if let Ok(batch) = AnyBatch::parse(batch, BatchLimits::CAP) {
                             keys.note(&batch, role)?;

@@ -352,13 +352,12 @@ fn a_broken_header_above_the_checkpoint_is_cut_with_all_behind_it() {
 #[cfg(feature = "defects")]
 #[test]
 fn skipping_the_sync_of_the_recovered_tail_loses_what_a_checkpoint_vouched_for() {
-    use tidelog_engine::directory::Options;
-    use tidelog_engine::replica::{Defects, Engine};
+    use tidelog_engine::defects::{Defect, play};
     let (disk, state) = crashed(5, 30, Crash::ProcessOnly);
-    let defects = Defects { skip_recovered_tail_sync: true, ..Defects::default() };
-    let options = Options { defects, ..crate::world::options() };
-    let careless = Engine::open(disk.storage(), crate::world::data(), options).unwrap();
+    let careless = engine(&disk);
+    play(Some(Defect::SkipKeptDataSync));
     let (mut writer, _) = open(&careless, Some(&state));
+    play(None);
     append(&mut writer, 6..=30);
     let state = make_checkpoint(&careless, 30, &writer);
     disk.crash(Crash::LoseUnsynced);

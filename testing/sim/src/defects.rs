@@ -6,50 +6,25 @@
 //! feature `defects`.
 
 use serde::Serialize;
+use tidelog_engine::defects::{Defect, Search};
 
 use crate::run::play_all;
 
-#[cfg(feature = "defects")]
-pub use tidelog_consensus::defects::{Defect, Search};
-
-/// This build has no seeded defects.
-#[cfg(not(feature = "defects"))]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Defect {}
-
-#[cfg(not(feature = "defects"))]
-impl Defect {
-    /// Empty in this build.
-    pub const ALL: &[Self] = &[];
-}
-
 /// The defects to test: all of them, or only those that the gate tests because they are found soon.
-#[cfg(feature = "defects")]
 #[must_use]
 pub fn chosen(all: bool) -> Vec<Defect> {
-    let is_chosen = |defect: &Defect| all || defect.search() == Search::Quick;
+    let is_chosen = |defect: &Defect| match defect.search() {
+        Search::Quick => true,
+        Search::Long => all,
+        Search::Never => false,
+    };
     Defect::ALL.iter().copied().filter(is_chosen).collect()
 }
 
-/// Empty in this build.
-#[cfg(not(feature = "defects"))]
-#[must_use]
-pub const fn chosen(_: bool) -> Vec<Defect> {
-    Vec::new()
-}
-
 /// The defect must be found within this many seeds.
-#[cfg(feature = "defects")]
 #[must_use]
 pub const fn seeds_max(defect: Defect) -> u64 {
     defect.search().seeds_max()
-}
-
-/// There is no defect in this build.
-#[cfg(not(feature = "defects"))]
-#[must_use]
-pub const fn seeds_max(defect: Defect) -> u64 {
-    match defect {}
 }
 
 /// Name of a defect on the command line.
@@ -57,16 +32,6 @@ pub const fn seeds_max(defect: Defect) -> u64 {
 pub fn name(defect: Defect) -> String {
     format!("{defect:?}")
 }
-
-/// Activates a defect for this thread, or deactivates all.
-#[cfg(feature = "defects")]
-pub(crate) fn activate(defect: Option<Defect>) {
-    tidelog_consensus::defects::play(defect);
-}
-
-/// Does nothing, because this build has no seeded defects.
-#[cfg(not(feature = "defects"))]
-pub(crate) const fn activate(_: Option<Defect>) {}
 
 /// How a defect was found.
 #[derive(Clone, Debug, Serialize)]

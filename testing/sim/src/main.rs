@@ -7,7 +7,8 @@ use std::ops::RangeInclusive;
 use std::process::ExitCode;
 
 use clap::Parser;
-use tidelog_sim::defects::{self, Defect};
+use tidelog_engine::defects::{Defect, ENABLED};
+use tidelog_sim::defects;
 use tidelog_sim::run::{Summary, play, play_all};
 use tidelog_sim::settings::{Focus, Settings};
 
@@ -69,11 +70,11 @@ fn seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
 }
 
 fn defect(text: &str) -> Result<Defect, String> {
-    if Defect::ALL.is_empty() {
+    if !ENABLED {
         return Err("this build has no seeded defects: build with `--features defects`".to_owned());
     }
-    let known = || Defect::ALL.iter().copied().map(defects::name).collect::<Vec<_>>().join(", ");
-    let found = Defect::ALL.iter().copied().find(|defect| defects::name(*defect) == text);
+    let known = || defects::chosen(true).into_iter().map(defects::name).collect::<Vec<_>>().join(", ");
+    let found = defects::chosen(true).into_iter().find(|defect| defects::name(*defect) == text);
     found.ok_or_else(|| format!("`{text}` is not a defect: choose one of {}", known()))
 }
 
@@ -168,7 +169,7 @@ fn print(summary: &Summary, seconds: f64, out: &mut impl Write) -> io::Result<()
 }
 
 fn find_defects(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> {
-    if Defect::ALL.is_empty() {
+    if !ENABLED {
         writeln!(out, "this build has no seeded defects: build with `--features defects`")?;
         return Ok(End::Broken);
     }

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::Opaque;
+use tidelog_engine::seeded;
 use tidelog_wire::access::Principal;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::LogId;
@@ -152,8 +151,9 @@ impl ConsumerMember {
         if !lost.is_empty() {
             self.release_end = now.saturating_add(self.rebalance_timeout);
             self.assigned.retain(|log| !lost.contains(log));
-            #[cfg(feature = "defects")]
-            held.retain(|log| !plays(Defect::AssignBeforeRelease) || !lost.contains(log));
+            if seeded!(AssignBeforeRelease) {
+                held.retain(|log| !lost.contains(log));
+            }
             self.releasing.extend(lost);
         }
         // All at once, and with the next epoch. So a late commit for a released partition has an old one.

@@ -20,9 +20,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::apply::catalogue::channel::Channel;
-#[cfg(feature = "defects")]
-use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::queues::{LETTERS_MAX, Letter, Outbox, QueueKey};
+use tidelog_engine::seeded;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::batch::{HEADER_BYTES, ProducerStamp};
 use tidelog_wire::ids::{LogId, Offset, Partition, ProducerId, TimestampMs};
@@ -123,8 +122,7 @@ impl<'a> Origin<'a> {
             ));
         }
         let actor = self.settings.letters_for.clone().map(|principal| self.broker.serve_as(principal));
-        #[cfg(feature = "defects")]
-        let actor = actor.filter(|_| !plays(Defect::LettersWithoutRights));
+        let actor = actor.filter(|_| !seeded!(LettersWithoutRights));
         let may = |operation, name| {
             actor.as_ref().is_none_or(|actor| actor.may(operation, ResourceKind::Channel, name))
         };
@@ -227,8 +225,7 @@ impl<'a> Origin<'a> {
         let (frees_space, exceeds_limit) =
             (self.removes_finished, target.space_alone + HEADER_BYTES == BATCH_BYTES_CAP);
         let request = Request::Queues(QueueRequest::WriteLetters { log, frees_space, exceeds_limit });
-        #[cfg(feature = "defects")]
-        if plays(Defect::FinishWithoutLetter) {
+        if seeded!(FinishWithoutLetter) {
             let own = self.broker.own();
             self.broker
                 .shared
@@ -250,8 +247,7 @@ impl<'a> Origin<'a> {
             }
             Err(error) => error,
         };
-        #[cfg(feature = "defects")]
-        if plays(Defect::NewSequenceForLetter) {
+        if seeded!(NewSequenceForLetter) {
             return Ok(abandoned);
         }
         let is_forgotten = matches!(

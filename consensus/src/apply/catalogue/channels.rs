@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_engine::replica::LogConfig;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{Chain, ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, Offset, Partition};
 
 use super::changes::check_settings;
@@ -33,8 +34,6 @@ use crate::apply::catalogue::channel::{
     Channel, ChannelEvent, ChannelState, PARTITIONS_PER_CHANNEL_MAX, check_name,
 };
 use crate::apply::catalogue::node_state::NodeState;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::entry::items;
 use crate::entry::{ChannelStart, ClosedLogs, Ends, LogEnd, NewChannel, Replication, Settings};
 use crate::outcome::{Outcome, Refusal};
@@ -255,8 +254,7 @@ impl Catalogue {
         if active < needed {
             return Err(Refusal::TooFewNodesForReplicas { asked, needed, nodes: active });
         }
-        #[cfg(feature = "defects")]
-        if plays(Defect::IgnoreReplicaCount) {
+        if seeded!(IgnoreReplicaCount) {
             return Ok(Replication::Auto);
         }
         self.ensure_groups(replication)?;
@@ -311,9 +309,7 @@ impl Catalogue {
     ) -> Vec<GroupId> {
         let of_kind = |group: &&GroupId| {
             let kind = self.groups.get(group).map(|placement| placement.replication);
-            let is_lost = self.is_group_lost(**group);
-            #[cfg(feature = "defects")]
-            let is_lost = is_lost && !plays(Defect::PlaceOnLostGroup);
+            let is_lost = self.is_group_lost(**group) && !seeded!(PlaceOnLostGroup);
             kind == Some(replication) && !is_lost && may(group)
         };
         let kind: Vec<GroupId> = self.load.keys().filter(of_kind).copied().collect();

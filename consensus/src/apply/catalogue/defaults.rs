@@ -7,13 +7,12 @@ use std::borrow::Cow;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use tidelog_engine::seeded;
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use super::changes::check_settings;
 use super::channel::{Channel, check_name};
 use super::{Catalogue, count};
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::entry::{EffectiveSettings, Setting, Settings};
 use crate::outcome::{NameProblem, Outcome, Refusal};
 
@@ -41,8 +40,7 @@ impl Catalogue {
         let up_to_name = self.defaults.range::<str, _>((Bound::Unbounded, Bound::Included(name))).rev();
         for (_, defaults) in up_to_name.filter(|(prefix, _)| name.starts_with(prefix.as_str())) {
             all.to_mut().inherit(defaults);
-            #[cfg(feature = "defects")]
-            if plays(Defect::PreferDefaults) {
+            if seeded!(PreferDefaults) {
                 all.to_mut().change(defaults.clone(), &[]);
             }
         }

@@ -11,14 +11,13 @@ pub(super) mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_engine::seeded;
 use tidelog_wire::access::UserKeys;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 
 use super::{Catalogue, Node, count};
 use crate::apply::catalogue::group_placement::{Replica, UNBOUND};
 use crate::apply::catalogue::node_state::{NodeEvent, NodeState};
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::entry::{AccessChange, NodeRecord, Want};
 use crate::outcome::{Outcome, Refusal};
 use zones::check_zone;
@@ -200,9 +199,8 @@ impl Catalogue {
         for (group, placement) in &mut self.groups {
             let is_lost = *group != GroupId::META
                 && (without_data.contains(group)
-                    || placement.replicas.values().all(|replica| replica.node == node));
-            #[cfg(feature = "defects")]
-            let is_lost = is_lost && !plays(Defect::WaitForLostGroup);
+                    || placement.replicas.values().all(|replica| replica.node == node))
+                && !seeded!(WaitForLostGroup);
             if is_lost {
                 placement.abandon();
                 continue;

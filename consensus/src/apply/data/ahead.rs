@@ -9,6 +9,7 @@
 use raft::eraftpb::Entry;
 use tidelog_engine::log::SpaceAhead;
 use tidelog_engine::replica::EntryId;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, Term};
 
 use super::appends::{Append, Candidate, Judged, Source, judge};
@@ -102,8 +103,7 @@ fn appends((group, log): (GroupId, LogId), entries: &[Entry]) -> impl Iterator<I
 
 /// Whether `command` may change the frames or the producers of the open `log`.
 fn may_change(command: &Command, log: LogId) -> bool {
-    #[cfg(feature = "defects")]
-    if crate::defects::plays(crate::defects::Defect::WriteAheadOfAnything) {
+    if seeded!(WriteAheadOfAnything) {
         return false;
     }
     match command {

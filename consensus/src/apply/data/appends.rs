@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tidelog_engine::log::{AppendManyError, AppendStamp, Appended};
 use tidelog_engine::replica::{EntryId, LogConfig, LogState, ProducerStamp, ProducerVerdict, RecordedBatch};
+use tidelog_engine::seeded;
 use tidelog_engine::segment::frame::chain_after;
 use tidelog_engine::transactions::{LogTransactions, OPEN_TRANSACTIONS_MAX, TransactionStep};
 use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchHeader, BatchLimits};
@@ -104,8 +105,7 @@ impl DataMachine {
         appends: Vec<Append>,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), ApplyError> {
-        #[cfg(feature = "defects")]
-        let log = self.any_generation(log);
+        let log = if seeded!(IgnoreGeneration) { self.any_generation(log) } else { log };
         let (group, not_open) = (self.group, self.not_open(log));
         let Some(opened) = self.logs.get_mut(&log) else {
             outcomes.extend(appends.iter().map(|_| not_open.clone()));
@@ -146,8 +146,7 @@ impl DataMachine {
             }
         }
         opened.write((group, log), &mut together, (&mut self.to_sync, &mut self.producers), outcomes)?;
-        #[cfg(feature = "defects")]
-        if crate::defects::plays(crate::defects::Defect::LoseOutcome) {
+        if seeded!(LoseOutcome) {
             outcomes.pop();
         }
         self.watch_producers(log);
@@ -227,11 +226,9 @@ impl DataMachine {
         Ok(Outcome::Appended { base_offset: base, last_offset, chain, append_time, duplicate: true })
     }
 
-    /// The newest log of the same partition, if this log is closed.
-    #[cfg(feature = "defects")]
+    /// The newest log of the same partition, if this log is closed. Only for a seeded defect.
     fn any_generation(&self, log: LogId) -> LogId {
-        use crate::defects::{Defect, plays};
-        if !plays(Defect::IgnoreGeneration) || self.is_open(log) {
+        if self.is_open(log) {
             return log;
         }
         let newest = self.logs.keys().rev().find(|open| open.partition == log.partition);
@@ -295,8 +292,7 @@ impl OpenedLog {
     ) -> bool {
         let together = earlier.len();
         let Some(producer) = next.producer else { return together < TOGETHER_MAX };
-        #[cfg(feature = "defects")]
-        if crate::defects::plays(crate::defects::Defect::AppendUnchecked) {
+        if seeded!(AppendUnchecked) {
             return true;
         }
         let mut earlier = earlier.filter_map(|(owner, before)| Some((owner, before?)));
@@ -321,10 +317,7 @@ impl OpenedLog {
 
     fn verdict(&self, owner: Option<Owner>, producer: &ProducerStamp) -> ProducerVerdict {
         let verdict = self.producers.read().check(owner, producer);
-        #[cfg(feature = "defects")]
-        if verdict == ProducerVerdict::Unknown
-            && crate::defects::plays(crate::defects::Defect::AcceptAnyFirstSequence)
-        {
+        if seeded!(AcceptAnyFirstSequence) && verdict == ProducerVerdict::Unknown {
             return ProducerVerdict::Append;
         }
         verdict

@@ -22,6 +22,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_engine::seeded;
 use tidelog_wire::access::Principal;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex, TimestampMs};
@@ -153,8 +154,7 @@ impl Transactional {
             return Err(TransactionRefusal::Ending);
         }
         self.decide(TransactionEnd::Aborted, time);
-        #[cfg(feature = "defects")]
-        if crate::defects::plays(crate::defects::Defect::TellZombieEpoch) {
+        if seeded!(TellZombieEpoch) {
             return Ok(Self {
                 timeout_ms,
                 last: Some(TransactionEnd::Aborted),
@@ -195,18 +195,11 @@ impl Transactional {
         let repeated =
             |known: Self| if known.last == Some(end) { Ok(known) } else { Err(TransactionRefusal::OtherEnd) };
         let open = self.phase.open();
-        #[cfg(feature = "defects")]
-        if crate::defects::plays(crate::defects::Defect::RepeatAnyEnd)
-            && open.is_none()
-            && self.previous == Some(producer)
-        {
+        if seeded!(RepeatAnyEnd) && open.is_none() && self.previous == Some(producer) {
             return Ok(self);
         }
-        #[cfg(feature = "defects")]
-        let rule = match crate::defects::plays(crate::defects::Defect::EndAnyNumber) {
-            true if rule != EndRule::ByEpoch => EndRule::ByNumber(open),
-            true | false => rule,
-        };
+        let rule =
+            if seeded!(EndAnyNumber) && rule != EndRule::ByEpoch { EndRule::ByNumber(open) } else { rule };
         if rule == EndRule::ByEpoch
             && self.previous == Some(producer)
             && open.is_none()
@@ -387,9 +380,8 @@ impl Home {
         named: Option<ProducerEpoch>,
         (spare, timeout_ms): (Option<ProducerId>, u32),
     ) -> Next {
-        let may_be_fenced = named.is_some_and(|named| !self.former.was_last(id, named));
-        #[cfg(feature = "defects")]
-        let may_be_fenced = may_be_fenced && !crate::defects::plays(crate::defects::Defect::ForgetFencing);
+        let may_be_fenced =
+            named.is_some_and(|named| !self.former.was_last(id, named)) && !seeded!(ForgetFencing);
         if may_be_fenced {
             return Err(TransactionRefusal::Fenced);
         }

@@ -12,6 +12,7 @@
 use tidelog_engine::log::LogError;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::replica::EntryId;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::expiry::Expiry;
@@ -19,8 +20,6 @@ use super::marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX};
 use super::{DataMachine, OpenedLog};
 use crate::apply::ApplyError;
 use crate::apply::catalogue::channel::check_name;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays_on};
 use crate::entry::{LogCommand, items};
 use crate::outcome::{Outcome, Refusal};
 
@@ -58,8 +57,7 @@ impl DataMachine {
             LogCommand::ExpireProducers { before } => {
                 let is_open = |id| opened.writer.transactions(|known| known.open().contains_key(&id));
                 self.producers.subtract(opened.producers.read().counts());
-                #[cfg(feature = "defects")]
-                if crate::defects::plays(Defect::ExpireOpenProducer) {
+                if seeded!(ExpireOpenProducer) {
                     opened.producers.write().expire(before, |_| false);
                 }
                 opened.producers.write().expire(before, is_open);
@@ -78,11 +76,9 @@ impl DataMachine {
             }
             LogCommand::SetCursor { name, offset } => opened.set_cursor(log, name, offset, &mut self.cursors),
             LogCommand::DeleteCursor { name } => {
-                #[cfg(feature = "defects")]
-                assert!(!plays_on(Defect::PanicInApply, self.engine.identity().node), "a seeded bug");
-                let existed = opened.marks.change(|marks| marks.cursors.remove(&name)).is_some();
-                #[cfg(feature = "defects")]
-                let existed = existed && !plays_on(Defect::MiscountCursors, self.engine.identity().node);
+                assert!(!seeded!(PanicInApply, self.engine.identity().node), "a seeded bug");
+                let existed = opened.marks.change(|marks| marks.cursors.remove(&name)).is_some()
+                    && !seeded!(MiscountCursors, self.engine.identity().node);
                 self.uncount_cursors(at, usize::from(existed))?;
                 Outcome::CursorDeleted
             }

@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_engine::seeded;
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, LogId, ProducerId, RaftIndex};
@@ -95,8 +96,7 @@ impl Participant {
         }
         let other = self.parts.get(&transaction.producer.id).map(|part| &part.transaction);
         let finished = self.finished.get(&transaction.producer.id).map(|finished| finished.number);
-        #[cfg(feature = "defects")]
-        let finished = finished.filter(|_| !crate::defects::plays(crate::defects::Defect::AppendAfterFinish));
+        let finished = finished.filter(|_| !seeded!(AppendAfterFinish));
         let is_unconfirmed = self.may_have_forgotten(transaction) && permit.confirmed_at < self.dropped_at;
         // What a recovery has salvaged may belong to this very transaction. Its timer has the home abort that.
         let is_salvaged = other.is_some_and(|other| other.home == GroupId::META);

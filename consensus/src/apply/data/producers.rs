@@ -26,6 +26,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tidelog_engine::replica::{
     BATCHES_KEPT, PRODUCERS_MAX, ProducerStamp, ProducerTable, ProducerVerdict, RecordedBatch,
 };
+use tidelog_engine::seeded;
 use tidelog_wire::batch::Batch;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{Chain, Offset, ProducerId, TimestampMs};
@@ -184,9 +185,7 @@ impl Producers {
         if table.contains(stamp.id) {
             return table.add(stamp, stored);
         }
-        let replaces = is_transactional;
-        #[cfg(feature = "defects")]
-        let replaces = replaces || crate::defects::plays(crate::defects::Defect::EvictActiveProducer);
+        let replaces = is_transactional || seeded!(EvictActiveProducer);
         let is_full = replaces && table.len() >= TableSizes::current().producers_kept;
         let replaced = is_full.then(|| table.most_silent(is_open)).flatten();
         table.catch_up(stamp.id, if other.contains(stamp.id) { &*other } else { &self.unowned });

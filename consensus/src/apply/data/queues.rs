@@ -13,6 +13,7 @@ mod queue;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use tidelog_engine::seeded;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{LogId, Offset, ProducerId, QueueId, RaftIndex, TimestampMs};
 
@@ -133,9 +134,7 @@ impl Queues {
         end: Option<Offset>,
     ) -> Result<(), QueueRefusal> {
         let (known, new) = (self.all.get(&key), Queue::at(Offset::ZERO, TimestampMs::ZERO));
-        let is_current = known.unwrap_or(&new).revision == change.revision;
-        #[cfg(feature = "defects")]
-        let is_current = is_current || crate::defects::plays(crate::defects::Defect::IgnoreRevision);
+        let is_current = known.unwrap_or(&new).revision == change.revision || seeded!(IgnoreRevision);
         let end = end.filter(|_| is_current).ok_or(QueueRefusal::Stale)?;
         let after = known.unwrap_or(&new).weight_after(&change, end).ok_or(QueueRefusal::Invalid)?;
         self.admit(known, (change.progress.tenant, after), |left| left / 4 * 3)?;

@@ -8,6 +8,7 @@
 
 use tidelog_engine::log::AppendStamp;
 use tidelog_engine::replica::EntryId;
+use tidelog_engine::seeded;
 use tidelog_engine::transactions::OPEN_TRANSACTIONS_MAX;
 use tidelog_wire::ids::{LeaderEpoch, LogId, ProducerId, TimestampMs};
 use tidelog_wire::records::TransactionEnd;
@@ -57,8 +58,7 @@ impl DataMachine {
             }
             TransactionCommand::Done { id, number } => (known(&id).map(|known| known.done(number)), id),
             TransactionCommand::Finish(decision) => {
-                #[cfg(feature = "defects")]
-                if self.refuses_finish(decision.producer) {
+                if seeded!(RefuseFinish) && self.has_closed_log(decision.producer) {
                     return Ok(TransactionRefusal::Full.into());
                 }
                 return self.finish(at, decision).map(|()| Outcome::TransactionsChanged);
@@ -105,11 +105,8 @@ impl DataMachine {
     fn finish(&mut self, at: EntryId, decision: Decision) -> Result<(), ApplyError> {
         let Decision { number, producer, time, .. } = decision;
         let part = self.transactions.read(|state| state.participant.parts().get(&producer).cloned());
-        #[cfg(feature = "defects")]
         let number = match &part {
-            Some(part) if crate::defects::plays(crate::defects::Defect::FinishAnyNumber) => {
-                part.transaction.number
-            }
+            Some(part) if seeded!(FinishAnyNumber) => part.transaction.number,
             Some(_) | None => number,
         };
         if let Some(part) = part.filter(|part| part.transaction.number <= number) {
@@ -123,11 +120,10 @@ impl DataMachine {
         Ok(())
     }
 
-    #[cfg(feature = "defects")]
-    fn refuses_finish(&self, producer: ProducerId) -> bool {
-        let part = || self.transactions.read(|state| state.participant.parts().get(&producer).cloned());
-        crate::defects::plays(crate::defects::Defect::RefuseFinish)
-            && part().is_some_and(|part| part.logs.keys().any(|log| !self.is_open(*log)))
+    /// Whether the open transaction of the producer includes a closed log. Only for a seeded defect.
+    fn has_closed_log(&self, producer: ProducerId) -> bool {
+        let part = self.transactions.read(|state| state.participant.parts().get(&producer).cloned());
+        part.is_some_and(|part| part.logs.keys().any(|log| !self.is_open(*log)))
     }
 
     fn end_copied(
@@ -275,8 +271,7 @@ impl OpenedLog {
         let producer = next.producer?;
         let known = self.known((log, in_group), next, resumes)?;
         let Outcome::Appended { base_offset, .. } = known else { return Some(known) };
-        #[cfg(feature = "defects")]
-        if crate::defects::plays(crate::defects::Defect::AckAbortedDuplicate) {
+        if seeded!(AckAbortedDuplicate) {
             return Some(known);
         }
         let first = self.writer.transactions(|known| known.open().get(&producer.id).map(|open| open.first));

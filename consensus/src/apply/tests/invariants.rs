@@ -106,7 +106,7 @@ fn a_state_that_a_restart_would_change_is_not_written() {
 #[cfg(feature = "defects")]
 mod seeded {
     use super::*;
-    use crate::defects::{Defect, play};
+    use tidelog_engine::defects::{Defect, play};
 
     /// Applies a command with a seeded bug.
     fn with(defect: Defect, command: Command) -> (World, Option<ApplyError>) {

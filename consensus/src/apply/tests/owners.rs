@@ -172,7 +172,7 @@ fn ever_new_transactional_producers_replace_only_finished_ones_of_their_principa
 #[cfg(feature = "defects")]
 #[test]
 fn each_seeded_defect_of_producers_fails_its_test() {
-    use crate::defects::{Defect, play};
+    use tidelog_engine::defects::{Defect, play};
     let cases: [(Defect, fn()); 5] = [
         (Defect::IgnoreProducerOwner, forged_batches_change_nothing_for_the_owner_also_after_a_restart),
         (

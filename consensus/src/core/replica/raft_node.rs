@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{Raft, RawNode, StateRole};
 use tidelog_engine::replica::Members;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::timeouts::Timeouts;
@@ -23,8 +24,6 @@ use crate::core::propose_error::ProposeError;
 use crate::core::status::Role;
 use crate::core::store::ReplicaStore;
 use crate::core::store::backlog::Found;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 
 /// raft of one replica.
 pub(super) struct RaftNode {
@@ -181,8 +180,7 @@ impl RaftNode {
     /// Whether this replica leads, and a majority of voters would still know these members after a
     /// restart. This replica itself would then know the commit index `durable_commit`.
     pub(super) fn are_members_kept(&self, durable_commit: u64) -> bool {
-        #[cfg(feature = "defects")]
-        if plays(Defect::ReportMembersEarly) {
+        if seeded!(ReportMembersEarly) {
             return self.is_leader();
         }
         let since = self.raw.store().members_since().get();

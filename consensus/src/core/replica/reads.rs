@@ -11,12 +11,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use tidelog_engine::seeded;
 use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{BootEpoch, ReplicaId};
 
 use crate::core::io::Token;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 
 /// The read-index rounds of one replica.
 #[derive(Debug)]
@@ -32,9 +31,7 @@ pub(in crate::core) struct Reads {
 impl Reads {
     /// `begun` is the number of replicas that the node has started since its own start.
     pub(in crate::core) fn new(replica: ReplicaId, boot: BootEpoch, begun: u32, rounds_max: usize) -> Self {
-        let next = u64::from(begun) << 32;
-        #[cfg(feature = "defects")]
-        let next = if plays(Defect::RepeatReadNumbers) { 0 } else { next };
+        let next = if seeded!(RepeatReadNumbers) { 0 } else { u64::from(begun) << 32 };
         Self { replica, boot, next, waiting: Vec::new(), rounds: BTreeMap::new(), rounds_max }
     }
 

@@ -18,11 +18,11 @@
 use std::collections::BTreeMap;
 
 use raft::StateRole;
-#[cfg(feature = "defects")]
 use raft::eraftpb::HardState;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{Ready, SoftState};
 use tidelog_engine::replica::EntryId;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{LogId, RaftIndex, ReplicaId, Term};
 
 use super::{Held, Replica, flow_control};
@@ -35,8 +35,6 @@ use crate::core::propose_error::ProposeError;
 use crate::core::snapshot_metadata::SnapshotData;
 use crate::core::start::entry_id;
 use crate::core::store::tail::entry_bytes;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::entry::routed_log;
 use crate::raft_log::{GroupWrite, InstallChange};
 use crate::votes::Vote;
@@ -99,8 +97,9 @@ impl Replica {
     fn settle(&mut self, ready: u64, vote: (u64, u64)) {
         self.raft.change(|raw| raw.on_persist_ready(ready));
         self.durable_vote = vote;
-        #[cfg(feature = "defects")]
-        if plays(if self.raft.is_leader() { Defect::AckBeforeQuorum } else { Defect::ServeUncommitted }) {
+        if seeded!(AckBeforeQuorum) && self.raft.is_leader()
+            || seeded!(ServeUncommitted) && !self.raft.is_leader()
+        {
             let persisted = self.raft.state().raft_log.persisted;
             self.raft.raw.raft.raft_log.commit_to(persisted);
         }
@@ -235,9 +234,7 @@ impl Replica {
             self.seen_soft = (soft.leader_id, soft.raft_state);
         }
         if let Some(hard) = ready.hs() {
-            #[cfg(feature = "defects")]
-            let hard =
-                &HardState { vote: if plays(Defect::SkipVoteWrite) { 0 } else { hard.vote }, ..hard.clone() };
+            let hard = if seeded!(SkipVoteWrite) { &HardState { vote: 0, ..hard.clone() } } else { hard };
             if (hard.term, hard.vote) != (self.seen_hard.term, self.seen_hard.vote) {
                 must_sync = true;
                 let voted = (hard.vote != 0).then_some(ReplicaId(hard.vote));

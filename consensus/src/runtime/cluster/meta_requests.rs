@@ -15,6 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_engine::seeded;
 use tidelog_wire::encode_enum;
 use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
@@ -26,8 +27,6 @@ use crate::apply::catalogue::group_placement::{LOST_STATE, UNBOUND};
 use crate::apply::catalogue::node_state::NodeState;
 use crate::apply::versions::refuse_new;
 use crate::core::ProposeError;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::entry::{Command, MetaCommand, NodeRecord, Opaque, Proposer};
 use crate::outcome::{Outcome, Refusal};
 use crate::placement::{may_start, reports};
@@ -132,9 +131,8 @@ impl ForwardOutcome {
 fn grants_replica(outcome: &Outcome) -> bool {
     // The replica was already replaced, and the old one has been forgotten since. The sender has not received
     // the first answer.
-    let is_repeated = matches!(outcome, Outcome::Refused(Refusal::UnknownReplica { .. }));
-    #[cfg(feature = "defects")]
-    let is_repeated = is_repeated && !plays(Defect::RefuseRepeatedReplacement);
+    let is_repeated = matches!(outcome, Outcome::Refused(Refusal::UnknownReplica { .. }))
+        && !seeded!(RefuseRepeatedReplacement);
     is_repeated || !matches!(outcome, Outcome::Refused(_))
 }
 
@@ -378,8 +376,7 @@ fn check_subject(node: &NodeHandle, peer: &Asker, command: &MetaCommand) -> Resu
 /// Refuses a new data directory for a node id while the node with the old directory is connected,
 /// or was a moment ago.
 fn node_id_taken(node: &NodeHandle, command: &MetaCommand) -> Option<TransportError> {
-    #[cfg(feature = "defects")]
-    if plays(Defect::AcceptSecondMachine) {
+    if seeded!(AcceptSecondMachine) {
         return None;
     }
     let MetaCommand::JoinNode(record) = command else { return None };

@@ -14,13 +14,12 @@
 
 use std::time::Duration;
 
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::confirmation::Confirmation;
 use super::member_state::Readiness;
 use super::question::Question;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::placement::{LeaderReport, Missing, ReplicaReadiness, replicas_ready, reports};
 use crate::runtime::handle::NodeHandle;
 
@@ -56,8 +55,7 @@ impl NodeHandle {
     /// Whether the group has a majority without this halted replica, according to its leader
     /// ([`lets_replace`]). Only then may the replica give itself up.
     pub(in crate::runtime) async fn may_replace(&self, group: GroupId, replica: ReplicaId) -> bool {
-        #[cfg(feature = "defects")]
-        if plays(Defect::GiveUpWithoutMajority) || plays(Defect::ReplaceBeforeAccepted) {
+        if seeded!(GiveUpWithoutMajority) || seeded!(ReplaceBeforeAccepted) {
             return true;
         }
         self.leader_without(group, replica).await.is_some()

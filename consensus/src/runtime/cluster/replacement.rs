@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidelog_engine::directory::identity::Identity;
+use tidelog_engine::seeded;
 use tidelog_engine::storage::bytes_below;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
@@ -29,8 +30,6 @@ use super::member_state::LISTED_MAX;
 use super::question::Question;
 use super::registration_step::NotRegistered;
 use crate::apply::{Catalogue, GENESIS_VERSION};
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::entry::Opaque;
 use crate::runtime::handle::NodeHandle;
 
@@ -70,10 +69,7 @@ fn would_replace(catalogue: &Catalogue, new: Identity) -> bool {
 impl NodeHandle {
     /// Checks that this directory may join by itself. The error says what the node waits for.
     pub(super) async fn check_replacement(&self) -> Result<(), NotRegistered> {
-        #[cfg(feature = "defects")]
-        if plays(Defect::ReplaceNeededDirectory)
-            || plays(Defect::GiveUpWithoutMajority)
-            || plays(Defect::ReplaceBeforeAccepted)
+        if seeded!(ReplaceNeededDirectory) || seeded!(GiveUpWithoutMajority) || seeded!(ReplaceBeforeAccepted)
         {
             return Ok(());
         }

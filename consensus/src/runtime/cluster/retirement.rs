@@ -19,12 +19,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidelog_engine::replica::Engine;
+use tidelog_engine::seeded;
 use tidelog_engine::storage::{OpenMode, is_gone, replace_file};
 
 use super::question::Question;
 use crate::core::{HaltReason, Input};
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::recover::retirement_path;
 use crate::runtime::founding::FoundingError;
 use crate::runtime::handle::NodeHandle;
@@ -57,8 +56,7 @@ impl NodeHandle {
 
     /// Steps 2 and 3. After an error only the file is missing, so repeat the call.
     pub(super) async fn retire(&self) -> io::Result<()> {
-        #[cfg(feature = "defects")]
-        if plays(Defect::RunRetiredReplicas) {
+        if seeded!(RunRetiredReplicas) {
             return Ok(());
         }
         self.shared.retired.store(true, Ordering::Release);

@@ -14,13 +14,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use tidelog_engine::seeded;
 use tidelog_wire::encode_enum;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{Incarnation, NodeId};
 
 use crate::apply::Catalogue;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::entry::Opaque;
 
 /// The first catalogue of a cluster. Founders copy its bytes, so their configurations and releases may differ.
@@ -155,10 +154,7 @@ pub(in crate::runtime) fn judge(
     }
     let silent: BTreeSet<NodeId> =
         hosts.iter().copied().filter(|host| !founders.contains_key(host)).collect();
-    let waits = !silent.is_empty();
-    #[cfg(feature = "defects")]
-    let waits = waits && !plays(Defect::FoundWithoutSilentHosts);
-    if waits {
+    if !silent.is_empty() && !seeded!(FoundWithoutSilentHosts) {
         return Verdict::Wait(Waiting::Silent { hosts: silent });
     }
     match hosts.first() {

@@ -23,14 +23,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tidelog_engine::log::LogReader;
+use tidelog_engine::seeded;
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tidelog_wire::protocol::{HOLD_MAX, Holder};
 
 use super::NodeHandle;
 use crate::apply::Queue;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::entry::queues::QueueKey;
 
 /// Beyond the end of every log.
@@ -55,10 +54,8 @@ impl Remover {
     fn waits_for(self) -> &'static [Holder] {
         use Holder::{Archive, Backup, Queue, RunningBackup, Transaction, UnknownBackup};
         match self {
-            #[cfg(feature = "defects")]
-            Self::LocalLimit if plays(Defect::RemoveUnarchived) => &[Transaction],
-            #[cfg(feature = "defects")]
-            Self::Compaction if plays(Defect::CompactOpen) => &[Archive],
+            Self::LocalLimit if seeded!(RemoveUnarchived) => &[Transaction],
+            Self::Compaction if seeded!(CompactOpen) => &[Archive],
             Self::Limit => &[Transaction, RunningBackup],
             Self::Finished => &[Transaction, Queue, RunningBackup],
             Self::LocalLimit | Self::Compaction => &[Transaction, Archive],

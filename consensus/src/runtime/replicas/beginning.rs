@@ -15,13 +15,12 @@
 
 use raft::eraftpb::HardState;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId};
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, ReplicaId};
 
 use crate::apply::catalogue::group_placement::GroupPlacement;
 use crate::apply::group_genesis;
 use crate::core::{CheckpointFacts, ReplicaStart};
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::raft_log::{GroupLog, GroupWrite, RaftLog, RaftLogError};
 use crate::votes::Vote;
 
@@ -94,8 +93,7 @@ impl Held {
         let named = GroupWrite { clear: true, replica: Some(replica), ..GroupWrite::new(group) };
         let mut start =
             if continues { self.start_of(group, replica) } else { ReplicaStart::blank(group, replica) };
-        #[cfg(feature = "defects")]
-        let genesis = genesis.filter(|_| !continues || !plays(Defect::StartWithoutFirstCheckpoint));
+        let genesis = genesis.filter(|_| !continues || !seeded!(StartWithoutFirstCheckpoint));
         let first = genesis.filter(|_| holds_nothing(&start)).map(|known| group_genesis(group, known));
         if let Some(first) = &first {
             start.checkpoint = CheckpointFacts::from(first);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tidelog_archive::ArchiveError;
 use tidelog_engine::log::LogError;
 use tidelog_engine::replica::CheckpointError;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{Chain, GroupId, LogId, Offset, RaftIndex, ReplicaId};
 
 use crate::apply::ApplyError;
@@ -77,7 +78,6 @@ pub(crate) enum ReplicaError {
 impl ReplicaError {
     /// How the replica can run again.
     pub(in crate::runtime) fn remedy(&self) -> Remedy {
-        #[cfg(feature = "defects")]
         if let Some(wrong) = self.wrong_remedy() {
             return wrong;
         }
@@ -133,20 +133,18 @@ impl ReplicaError {
     }
 }
 
-#[cfg(feature = "defects")]
 impl ReplicaError {
-    /// The remedy with a deliberate defect.
+    /// The remedy with a seeded defect. `None` in every server.
     fn wrong_remedy(&self) -> Option<Remedy> {
-        use crate::defects::{Defect, plays};
         let is_read = matches!(
             self,
             Self::Apply(ApplyError::Checkpoint { .. }) | Self::Checkpoint(CheckpointError::AllBad { .. })
         );
         let is_staging = matches!(self, Self::Snapshot(SnapshotError::StagingLost { .. }));
-        if is_read && plays(Defect::ReplaceAfterRefusedRead) {
+        if is_read && seeded!(ReplaceAfterRefusedRead) {
             return Some(Remedy::Replace);
         }
-        (is_staging && plays(Defect::RetryLostStaging)).then_some(Remedy::Restart)
+        (is_staging && seeded!(RetryLostStaging)).then_some(Remedy::Restart)
     }
 }
 

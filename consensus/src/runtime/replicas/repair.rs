@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_engine::log::LogReader;
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, LogId, Offset, ReplicaId};
 use tokio::sync::{Mutex, oneshot};
 
@@ -24,8 +25,6 @@ use super::error::ReplicaError;
 use super::scrubbing::{Damage, Scrubs};
 use crate::apply::{Catalogue, LogReaders};
 use crate::core::GroupStatus;
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 use crate::runtime::executor::watchdog::{Pace, name_task};
 use crate::runtime::executor::{Executor, is_running};
 
@@ -52,8 +51,7 @@ impl Repairs {
         statuses: &[Arc<GroupStatus>],
         replicas: &Arc<Mutex<Replicas>>,
     ) {
-        #[cfg(feature = "defects")]
-        if plays(Defect::LeaveDamage) {
+        if seeded!(LeaveDamage) {
             return;
         }
         self.task.take_if(|task| !is_running(task));

@@ -25,11 +25,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, ReplicaId};
 
 use crate::core::{GroupStatus, HaltReason, Remedy};
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 
 /// The shortest and the longest pause.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
@@ -66,8 +65,7 @@ impl Stopped {
         statuses: &[Arc<GroupStatus>],
         now: Duration,
     ) -> Vec<(GroupId, ReplicaId, Help)> {
-        #[cfg(feature = "defects")]
-        if plays(Defect::LeaveHaltedReplica) {
+        if seeded!(LeaveHaltedReplica) {
             return Vec::new();
         }
         let waits = |status: &&Arc<GroupStatus>| status.halted.as_ref().is_some_and(is_transient);

@@ -32,8 +32,6 @@ pub(super) fn engine_options(config: &NodeConfig) -> Options {
         clock: Some(Arc::clone(&config.clock)),
         reserve_bytes: config.tuning.reserve_bytes,
         open_threads: config.tuning.open_threads,
-        #[cfg(feature = "defects")]
-        defects: crate::defects::of_engine(),
         ..Options::new(config.clock.wall())
     }
 }

@@ -34,6 +34,7 @@ use std::sync::Arc;
 use raft::eraftpb::HardState;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::{Checkpoint, Engine};
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, ReplicaId, Term};
 
 use super::{directory, raft_log};
@@ -42,9 +43,6 @@ use crate::apply::{Catalogue, Machines, genesis_checkpoint};
 use crate::core::{
     CheckpointFacts, CoreConfig, GroupStatus, HaltReason, Members, NodeCore, Remedy, ReplicaStart,
 };
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
-#[cfg(feature = "defects")]
 use crate::raft_log::GroupLog;
 use crate::raft_log::{GroupWrite, RaftLog, store_batches};
 use crate::recover::only_voter;
@@ -146,19 +144,13 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
     notes.dedup();
     // The logs of a replica without its checkpoint may be all that is left of it. No checkpoint names
     // them, so the engine would delete them.
-    let lacks_checkpoint = starts.iter().any(ReplicaStart::lacks_checkpoint);
-    #[cfg(feature = "defects")]
-    let lacks_checkpoint = lacks_checkpoint && !plays(Defect::DeleteLogsWithoutCheckpoint);
-    if lacks_checkpoint {
+    if starts.iter().any(ReplicaStart::lacks_checkpoint) && !seeded!(DeleteLogsWithoutCheckpoint) {
         engine.keep_unopened();
     }
     let core = core(config, identity, starts, &raft_log)?;
     // If a replica does not run, the files of all unopened logs stay until all replicas run.
     let halted = !absent.is_empty() || core.statuses().iter().any(|status| status.halted.is_some());
-    let held = unfinished || halted;
-    #[cfg(feature = "defects")]
-    let held = held && !plays(Defect::DeleteLogsOfHaltedReplica);
-    engine.hold_unopened(held);
+    engine.hold_unopened((unfinished || halted) && !seeded!(DeleteLogsOfHaltedReplica));
     for note in &notes {
         tracing::warn!("{note}");
     }
@@ -229,8 +221,7 @@ fn groups(engine: &Engine, raft_log: &dyn RaftLog) -> Result<Vec<GroupId>, Start
     let mut groups: BTreeSet<GroupId> = raft_log.groups().into_iter().collect();
     match engine.groups_with_checkpoints() {
         Ok(found) => groups.extend(found),
-        #[cfg(feature = "defects")]
-        Err(_) if plays(Defect::MistakeLossForOldFiles) => {}
+        Err(_) if seeded!(MistakeLossForOldFiles) => {}
         // An empty raft log may be a lost one, and only checkpoints would show that.
         Err(error) if groups.is_empty() => return Err(error.into()),
         // Each group in the raft log reports the error.
@@ -262,12 +253,10 @@ fn write_genesis(
     let data_groups: Vec<_> = (1..=u64::from(config.data_groups)).map(GroupId).collect();
     for group in data_groups.iter().copied().chain([GroupId::META]) {
         raft_log.write(&[GroupWrite { clear: true, replica: Some(own), ..GroupWrite::new(group) }], true)?;
-        let first = genesis_checkpoint(group, voters, &data_groups);
-        #[cfg(feature = "defects")]
-        let first = match plays(Defect::BeginWithNewestRules) {
-            true => Checkpoint { apply_version: config.tuning.apply_version_max, ..first },
-            false => first,
-        };
+        let mut first = genesis_checkpoint(group, voters, &data_groups);
+        if seeded!(BeginWithNewestRules) {
+            first.apply_version = config.tuning.apply_version_max;
+        }
         engine.write_checkpoint(&first)?;
     }
     Ok(())
@@ -325,8 +314,7 @@ impl Disk<'_> {
                     Held { log, checkpoint: loaded.as_ref().map(CheckpointFacts::from), vote },
                 )
             }
-            #[cfg(feature = "defects")]
-            (None, Some(checkpoint)) if plays(Defect::RunLostReplica) => {
+            (None, Some(checkpoint)) if seeded!(RunLostReplica) => {
                 let replica = checkpoint.members.replica_on(node).unwrap_or_default();
                 let log = GroupLog { replica: Some(replica), ..log };
                 self.named(
@@ -393,8 +381,7 @@ impl Disk<'_> {
         members: &Members,
         error: &ReplicaError,
     ) -> Found {
-        #[cfg(feature = "defects")]
-        if plays(Defect::GiveUpAllReplicas) {
+        if seeded!(GiveUpAllReplicas) {
             let replica = members.replica_on(self.identity.node).unwrap_or_default();
             return Found::Forgotten(replica, error.to_string());
         }
@@ -414,8 +401,7 @@ impl Disk<'_> {
 
     /// Whether the catalogue of this directory was read. A directory with a new incarnation has none yet.
     fn has_read_catalogue(&self, machines: &Machines) -> bool {
-        #[cfg(feature = "defects")]
-        if plays(Defect::MistakeLossForOldFiles) {
+        if seeded!(MistakeLossForOldFiles) {
             return true;
         }
         machines.applied(GroupId::META).is_some()

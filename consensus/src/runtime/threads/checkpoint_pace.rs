@@ -9,8 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
+use tidelog_engine::seeded;
 use tidelog_wire::ids::GroupId;
 
 /// A hold on the checkpoints of a group expires after this time.
@@ -89,9 +88,8 @@ impl Pacer {
     /// It does not prevent the last checkpoint before a stop.
     pub(in crate::runtime) fn hold(&mut self, group: GroupId, held: bool, now: Duration) {
         if let Some(progress) = self.groups.get_mut(&group) {
-            let until = now.saturating_add(HELD_MAX);
-            #[cfg(feature = "defects")]
-            let until = if plays(Defect::HoldCheckpointsForever) { Duration::MAX } else { until };
+            let until =
+                if seeded!(HoldCheckpointsForever) { Duration::MAX } else { now.saturating_add(HELD_MAX) };
             progress.held_until = if held { until } else { Duration::ZERO };
         }
     }

@@ -16,6 +16,7 @@ use crate::log::error::LogError;
 use crate::log::segments::Segments;
 use crate::log::writing::replay::Replay;
 use crate::log::writing::writer::Active;
+use crate::seeded;
 use crate::segment::LogTag;
 use crate::segment::footer::{FOOTER_BYTES, Footer, FooterFault, IndexEntry};
 use crate::segment::frame::FrameFault;
@@ -268,15 +269,14 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Makes the kept bytes of a file from `from` on durable, unless disabled by the deliberate
-    /// defect.
+    /// Makes the kept bytes of a file from `from` on durable.
     ///
     /// The bytes are first written again. After a failed sync in an earlier process they may be
     /// only in the cache, in pages that are marked clean. A sync alone would then succeed without
     /// writing them.
     pub(crate) fn sync_kept(&mut self, found: &Found, from: Position, to: Position) -> Result<(), LogError> {
         // An empty range contains nothing new.
-        if from >= to || !self.core.syncs_recovered() {
+        if from >= to || seeded!(SkipKeptDataSync) {
             return Ok(());
         }
         let before = self.stopwatch.enter(Phase::Sync);
@@ -290,7 +290,7 @@ impl<'a> Recovery<'a> {
     /// Makes the names in the log's directory durable.
     pub(crate) fn sync_kept_names(&mut self) -> Result<(), LogError> {
         let dir = self.core.log_dir(self.id);
-        if self.core.syncs_recovered() {
+        if !seeded!(SkipKeptDataSync) {
             let before = self.stopwatch.enter(Phase::Sync);
             self.core.storage.sync_dir(&dir).map_err(|source| failed(&dir, "sync the directory", source))?;
             self.stopwatch.enter(before);

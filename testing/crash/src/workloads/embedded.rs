@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use tidelog_engine::defects::{Defect, play};
 use tidelog_engine::directory::Options;
 use tidelog_engine::embedded::{BatchLog, Engine, LogConfig};
 use tidelog_engine::storage::Storage;
@@ -52,10 +53,6 @@ pub(super) struct Embedded {
     pub(super) steps: &'static [Step],
     pub(super) segment_bytes: u64,
     /// Recovery does not sync the tail that it keeps. Needs a build with the feature `defects`.
-    #[cfg_attr(
-        not(feature = "defects"),
-        expect(dead_code, reason = "only that build of the engine contains the defects")
-    )]
     pub(super) skips_recovered_sync: bool,
 }
 
@@ -85,14 +82,6 @@ impl Embedded {
 
     fn start(&self, storage: &Arc<dyn Storage>) -> Result<Running> {
         let options = Options { reserve_bytes: RESERVE_BYTES, ..Options::new(TimestampMs(1)) };
-        #[cfg(feature = "defects")]
-        let options = Options {
-            defects: tidelog_engine::replica::Defects {
-                skip_recovered_tail_sync: self.skips_recovered_sync,
-                ..tidelog_engine::replica::Defects::default()
-            },
-            ..options
-        };
         let engine =
             Engine::open(Arc::clone(storage), data(), options).map_err(Broken::by("open the engine"))?;
         Ok(Running { engine, logs: BTreeMap::new() })
@@ -100,8 +89,10 @@ impl Embedded {
 
     fn open_log(&self, running: &mut Running, log: LogId) -> Result<BatchLog> {
         let config = LogConfig { segment_bytes: self.segment_bytes, epoch_base: 0 };
-        let (shared, _) =
-            running.engine.open_log(log, config).map_err(Broken::by(&format!("open log {log}")))?;
+        play(self.skips_recovered_sync.then_some(Defect::SkipKeptDataSync));
+        let opened = running.engine.open_log(log, config);
+        play(None);
+        let (shared, _) = opened.map_err(Broken::by(&format!("open log {log}")))?;
         running.logs.insert(log, shared.clone());
         Ok(shared)
     }

@@ -51,7 +51,7 @@ fn workloads_and_recoveries_are_deterministic() {
 #[cfg(feature = "defects")]
 #[test]
 fn a_reference_to_an_unsynced_frame_is_found() {
-    use tidelog_consensus::defects::{Defect, play};
+    use tidelog_engine::defects::{Defect, play};
 
     let first_violation = |defect, points: usize| {
         play(defect);

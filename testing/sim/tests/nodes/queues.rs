@@ -7,8 +7,8 @@ mod rounds;
 use std::fmt::Debug;
 
 use tidelog_broker::{Broker, BrokerError, Setting, SettingChange, TakeLimits, Worker};
-use tidelog_consensus::defects::{Defect, play};
 use tidelog_consensus::entry::LogCommand;
+use tidelog_engine::defects::{Defect, play};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::protocol::{
     self, AcknowledgeType, Acknowledgement, Acknowledgements, ChannelStart, DeadLetterAction, FindingKind,

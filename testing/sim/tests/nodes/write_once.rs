@@ -1,7 +1,7 @@
 //! Batches that only a segment has, while the raft log refers to them (`docs/write-once.md`).
 
-use tidelog_consensus::defects::{Defect, play};
 use tidelog_consensus::raft_log::RaftLog;
+use tidelog_engine::defects::{Defect, play};
 use tidelog_engine::storage::{OpenMode, Position, read_whole};
 use tidelog_wire::ids::ReplicaId;
 use tidelog_wire::lengths::wide;

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Add, Sub};
 
+use tidelog_engine::seeded;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{LogId, Offset, RaftIndex, TimestampMs};
 use tidelog_wire::lengths::wide;
@@ -304,8 +305,7 @@ fn update<T>(known: &mut BTreeMap<Offset, T>, changes: BTreeMap<Offset, Option<T
 impl Field for Queue {
     fn write(&self, out: &mut FieldWriter) {
         out.put(&self.revision).put(&self.progress).map(&self.spans, SPANS_MAX).put(&self.outbox);
-        #[cfg(feature = "defects")]
-        if crate::defects::plays(crate::defects::Defect::CheckpointWithoutWaiting) {
+        if seeded!(CheckpointWithoutWaiting) {
             let mut records = self.records.clone();
             records.retain(|_, record| !matches!(record.state, RecordState::Waiting(_)));
             out.map(&records, UNFINISHED_MAX)

@@ -16,12 +16,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_engine::seeded;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{NodeId, TimestampMs};
 
 use super::memory::{Corrections, Memory};
-#[cfg(feature = "defects")]
-use crate::defects::{Defect, plays};
 
 /// The time lags by the delay of answers. So a stamp follows the own clock if that is up to this many ms later.
 const LAG_MS_MAX: i64 = 1_000;
@@ -292,14 +291,9 @@ impl TimeState {
         readings.iter().for_each(|one| self.corrections.merge(&one.report.memory.corrections));
         let clocks = Bounds::of(&readings, round.nodes, |report| report.clock);
         let (has_half, has_majority) = (readings.len() * 2 >= round.nodes, readings.len() * 2 > round.nodes);
-        #[cfg(feature = "defects")]
-        if has_half
-            && plays(if agree(clocks.lower, clocks.upper) {
-                Defect::FollowClockJump
-            } else {
-                Defect::FollowLowerClock
-            })
-        {
+        let follows = seeded!(FollowClockJump) && agree(clocks.lower, clocks.upper)
+            || seeded!(FollowLowerClock) && !agree(clocks.lower, clocks.upper);
+        if has_half && follows {
             (self.origin, self.certainty) = (clocks.lower, Certainty::Agreed);
             return;
         }
@@ -322,8 +316,7 @@ impl TimeState {
             }
             return self.settle(if has_half { clocks.nearest(origin) } else { origin }, &readings, now);
         }
-        #[cfg(feature = "defects")]
-        if plays(Defect::FollowLowerClock)
+        if seeded!(FollowLowerClock)
             && has_majority
             && clocks.all.iter().any(|one| !agree(*one, clocks.lower))
         {
@@ -377,9 +370,7 @@ impl TimeState {
     fn settle(&mut self, origin: i64, readings: &[Reading], now: Moment) {
         let doubted = readings.iter().filter_map(|one| Some(one.low(one.report.memory.doubted?)));
         let lowest = doubted.chain(self.is_known().then_some(self.origin)).fold(origin, i64::min);
-        let step_ms = origin.saturating_sub(lowest);
-        #[cfg(feature = "defects")]
-        let step_ms = if plays(Defect::FollowLowerClock) { 0 } else { step_ms };
+        let step_ms = if seeded!(FollowLowerClock) { 0 } else { origin.saturating_sub(lowest) };
         if step_ms > LAG_MS_MAX {
             self.corrections.add(now.time(origin), step_ms);
         }
@@ -413,8 +404,7 @@ impl TimeState {
 // The answers.
 impl TimeState {
     pub(in crate::runtime) fn for_stamping(&self, now: Moment) -> TimestampMs {
-        #[cfg(feature = "defects")]
-        if plays(Defect::StampByOwnClock) {
+        if seeded!(StampByOwnClock) {
             return now.time(now.own().max(self.origin));
         }
         now.time(now.own().clamp(self.origin, self.origin.saturating_add(LAG_MS_MAX)))
@@ -443,8 +433,7 @@ impl TimeState {
     }
 
     pub(in crate::runtime) fn for_removing(&self, age_ms: u64, now: Moment) -> Option<TimestampMs> {
-        #[cfg(feature = "defects")]
-        if plays(Defect::ExpireByOwnClock) {
+        if seeded!(ExpireByOwnClock) {
             return Some(TimestampMs(now.wall.saturating_sub_unsigned(age_ms)));
         }
         let since = TimestampMs(now.time(self.origin).get().saturating_sub_unsigned(age_ms));
