@@ -297,7 +297,7 @@ pub(crate) fn same<T: PartialEq + ToString>(
 // Only a crash between steps 2 and 3 during a removal leaves a manifest without pieces. The owner of the
 // log finds that segment in its next listing, and removes it again.
 //
-// Not here: which segments to upload, and at which speed (`tidelog-consensus`).
+// Not here: which segments to upload, and at which speed (`tidelog-node`).
 impl From<&SegmentFile> for ArchivedSegment {
     fn from(file: &SegmentFile) -> Self {
         let SegmentFile { log, base, end, chain_start, chain_end, .. } = *file;

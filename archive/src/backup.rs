@@ -4,7 +4,7 @@
 //! rest of the archive. The manifest comes last, so it proves that the backup was complete. It repeats where each
 //! log ends. So a damaged checkpoint costs no record, and the checkpoints can replace a damaged manifest.
 //!
-//! Not here: taking a backup, keeping its segments, and the content of checkpoints (`tidelog-consensus`).
+//! Not here: taking a backup and keeping its segments (`tidelog-node`); the content of checkpoints (`tidelog-state`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,7 @@
 //! The name of a checkpoint contains its digest, so a damaged one is recognized without a manifest. A
 //! restore then uses the one before it. A backup has checkpoints of its own, which newer ones do not replace.
 //!
-//! Not here: what a checkpoint contains, and when one is written (`tidelog-consensus`).
+//! Not here: what a checkpoint contains (`tidelog-state`), and when one is written (`tidelog-node`).
 
 use bytes::Bytes;
 use tidelog_engine::replica::{CHECKPOINT_BYTES_MAX, EntryId};

@@ -21,7 +21,7 @@
 //!
 //! `docs/formats/archive.md` describes the names and the manifest.
 //!
-//! Not here: when to upload and what to remove (`tidelog-consensus`).
+//! Not here: when to upload and what to remove (`tidelog-node`).
 
 mod archive;
 mod backup;

@@ -10,7 +10,7 @@
 //! verifies the checksums of the batches again. If one does not match, the cached pieces are compared with
 //! their digests, and a damaged one is fetched again.
 //!
-//! Not here: which offsets are still on the node's own disk (`tidelog-consensus`).
+//! Not here: which offsets are still on the node's own disk (`tidelog-node`).
 
 mod cache;
 mod fetching;

@@ -37,11 +37,11 @@ mod users;
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
 
-use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::Owner;
-use tidelog_consensus::runtime::Confirmation;
 use tidelog_engine::seeded;
+use tidelog_node::runtime::Confirmation;
+use tidelog_state::command::Owner;
+use tidelog_state::machine::Catalogue;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::access::{Operation, Resource, ResourceKind};
 use tidelog_wire::ids::{ClusterId, GroupId, LogId};

@@ -11,15 +11,15 @@ pub(crate) mod shares;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::channel::{Channel, ChannelState};
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::{
-    self, Beginning, ChannelChange, Command, LOGS_PER_ENTRY_MAX, LogCommand, MetaCommand, TEXT_BYTES_MAX,
-};
-use tidelog_consensus::outcome::{Outcome, Refusal};
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::channels::{self, Beginning, Channel, ChannelChange, ChannelState};
+use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand};
+use tidelog_state::logs::LogCommand;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::access::Operation;
+use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{
@@ -89,13 +89,13 @@ impl Broker {
         )?;
         let named: Vec<_> = new.iter().map(|new| (new.name.clone(), new.uuid)).collect();
         let start = match start {
-            ChannelStart::Continue => entry::ChannelStart::Continue,
-            ChannelStart::At(offset) => entry::ChannelStart::At(offset),
+            ChannelStart::Continue => channels::ChannelStart::Continue,
+            ChannelStart::At(offset) => channels::ChannelStart::At(offset),
             ChannelStart::Restored(begins) if begins.len() > LOGS_PER_ENTRY_MAX => {
                 let reason = format!("{} partitions; allowed are 1 to {LOGS_PER_ENTRY_MAX}", begins.len());
                 return Err(BrokerError::InvalidRequest { reason });
             }
-            ChannelStart::Restored(begins) => entry::ChannelStart::Restored {
+            ChannelStart::Restored(begins) => channels::ChannelStart::Restored {
                 begins: begins.into_iter().map(|(offset, chain)| Beginning { offset, chain }).collect(),
                 epoch_base: epoch_base_at(self.attached()?.append_time()),
             },
@@ -138,7 +138,7 @@ impl Broker {
     }
 
     /// The command for a channel that a client wants, with the defaults of this node.
-    pub(crate) fn new_channel(&self, channel: NewChannel) -> Result<entry::NewChannel, BrokerError> {
+    pub(crate) fn new_channel(&self, channel: NewChannel) -> Result<channels::NewChannel, BrokerError> {
         let NewChannel { name, partitions, replicas, segment_bytes } = channel;
         // A raft entry cannot hold a longer text. The exact rules for names are checked by apply.
         if name.len() > TEXT_BYTES_MAX {
@@ -146,7 +146,7 @@ impl Broker {
             return Err(BrokerError::InvalidRequest { reason });
         }
         let segment_bytes = segment_bytes.unwrap_or(self.shared.limits.segment_bytes);
-        Ok(entry::NewChannel {
+        Ok(channels::NewChannel {
             name,
             uuid: random_uuid(self.shared.effects.random.as_ref())?,
             partitions,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use tidelog_consensus::runtime::{Clock, Executor, Job, SystemClock, TimedOut, TokioExecutor};
+use tidelog_node::runtime::{Clock, Executor, Job, SystemClock, TimedOut, TokioExecutor};
 
 /// A source of numbers that nobody can guess.
 pub trait Random: fmt::Debug + Send + Sync {

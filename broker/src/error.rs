@@ -7,8 +7,9 @@
 //! [`BrokerError::reply`] sums up each error for programs.
 
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::outcome::{Outcome, Refusal, TransactionRefusal};
 use tidelog_engine::log::ReadError;
+use tidelog_state::outcome::{Outcome, Refusal};
+use tidelog_state::transactions::TransactionRefusal;
 use tidelog_wire::access::{Operation, Principal, ResourceKind};
 use tidelog_wire::ids::{
     CertificateId, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs,

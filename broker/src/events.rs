@@ -3,12 +3,12 @@
 //! A change of the catalogue carries its cause, so its event is atomic with it. A trim or a change of a consumer
 //! group belongs to another raft group. Its event follows the change.
 //!
-//! Not here: the list, and how it is replicated (`tidelog_consensus`); refused requests (`crate::access`).
+//! Not here: the list, and how it is replicated (`tidelog_state::cluster::events`); refused requests (`crate::access`).
 
 use std::time::Duration;
 
-use tidelog_consensus::entry::MetaCommand;
-use tidelog_consensus::runtime::Confirmation;
+use tidelog_node::runtime::Confirmation;
+use tidelog_state::command::MetaCommand;
 use tidelog_wire::access::Operation;
 use tidelog_wire::protocol::{EVENTS_PER_ANSWER_MAX, EventKind, EventPage, EventsRequest};
 

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tidelog_consensus::runtime::{Clock, Confirmation, NodeHandle};
+use tidelog_node::runtime::{Clock, Confirmation, NodeHandle};
 use tidelog_tls::HostCredentials;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::channel::ChannelState;
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::placement;
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_node::placement;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::channels::ChannelState;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
 
 use crate::error::BrokerError;
@@ -76,7 +76,8 @@ pub(crate) async fn read_barrier(
 
 #[cfg(test)]
 mod tests {
-    use tidelog_consensus::entry::{ClosedLogs, Ends, MetaCommand, NewChannel};
+    use tidelog_state::channels::{ClosedLogs, Ends, NewChannel};
+    use tidelog_state::command::MetaCommand;
     use tidelog_wire::ids::{ChannelUuid, Generation, LeaderEpoch, Partition};
 
     use super::*;

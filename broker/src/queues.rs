@@ -29,7 +29,7 @@
 //! | `letters` | dead letters |
 //! | `timers` | starts the tasks that no client needs, and deletes the queues of deleted groups |
 //!
-//! Not here: the replicated state (`tidelog_consensus::apply`), and Kafka's share sessions (`tidelog-frontends`).
+//! Not here: the replicated state (`tidelog_state::queues`), and Kafka's share sessions (`tidelog-frontends`).
 
 mod ahead;
 mod delays;

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use tidelog_consensus::runtime::Clock;
+use tidelog_node::runtime::Clock;
 use tidelog_wire::access::Principal;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

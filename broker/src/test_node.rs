@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tidelog_consensus::Node;
-use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::core::{EntryId, GroupStatus, Members, Role, SnapshotPhase};
-use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::raft_log::open_engine_log;
-use tidelog_consensus::runtime::{
+use tidelog_engine::storage::os::OsStorage;
+use tidelog_node::Node;
+use tidelog_node::metrics::NodeMetrics;
+use tidelog_node::runtime::{
     Addresses, Fatal, NodeConfig, NodeHandle, NodeTuning, Start, SystemClock, TokioExecutor,
 };
-use tidelog_engine::storage::os::OsStorage;
+use tidelog_state::machine::Catalogue;
 use tidelog_tls::{Authority, Credentials, PemFile};
 use tidelog_wire::access::{Acl, Operation};
 use tidelog_wire::ids::{ClusterId, GroupId, Incarnation, NodeId, ProducerEpoch, RaftIndex, ReplicaId, Term};

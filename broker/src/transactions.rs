@@ -21,7 +21,7 @@
 //! | `cut` | how a backup gets each transaction completely or not at all |
 //! | `late_batches`, `late_offsets` | how a connection proves that its write is not a late one |
 //!
-//! Not here: reading committed records (`crate::records`), and the state (`tidelog_consensus::apply`).
+//! Not here: reading committed records (`crate::records`), and the state (`tidelog_state::transactions`).
 
 mod calls;
 pub(crate) mod coordinator;

@@ -28,9 +28,9 @@
 //! | `start` | detection of lost state, before raft exists |
 //! | `store` | raft's storage: memory first, and never an error that stops raft |
 //!
-//! Not here: the meaning of entries ([`crate::apply`]), the execution of effects
-//! ([`crate::runtime`]), the files of a snapshot ([`crate::snapshot`]), and which replicas a group
-//! should have (`crate::placement`).
+//! Not here: the meaning of entries (`tidelog_state::machine`), the execution of effects
+//! (`tidelog_node::runtime`), the files of a snapshot ([`crate::snapshot`]), and which replicas a group
+//! should have (`tidelog_node::placement`).
 
 mod check;
 mod config;
@@ -56,19 +56,17 @@ mod tests;
 
 pub use tidelog_engine::replica::{EntryId, Members};
 
-pub(crate) use check::{ENTRIES_MAX, MANIFEST_BYTES_MAX};
-pub use config::{CheckpointFacts, CoreConfig, CoreLimits, ReplicaStart, Ticks};
-pub(crate) use configurations::members_after;
+pub use check::{ENTRIES_MAX, MANIFEST_BYTES_MAX};
+pub use config::{CheckpointFacts, CoreConfig, CoreLimits, ReplicaStart, RoutedLog, Ticks};
+pub use configurations::members_after;
 pub use error::{CoreError, HaltReason, MessageRefusal, Remedy};
 pub use io::{
     Answer, ApplyTask, Committed, Compaction, Effects, ExportRequest, FetchSnapshot, Halt, Input,
     InstallSnapshot, Lane, LeaderChange, LogRead, Outgoing, Persist, Proposal, Refusal, Reply,
     SnapshotMetadata, Staged, Token, WriteAhead,
 };
-pub(crate) use members::lets_another_count;
-pub use members::{ChangeRefusal, MemberChange};
+pub use members::{ChangeRefusal, MemberChange, lets_another_count};
 pub use node::NodeCore;
-pub use propose_error::ProposeError;
-pub(crate) use propose_error::RETRY_MS;
-pub(crate) use start::vouch;
+pub use propose_error::{ProposeError, RETRY_MS};
+pub use start::vouch;
 pub use status::{GroupStatus, PeerStatus, Role, SnapshotPhase};

@@ -8,20 +8,18 @@
 //!    checkpoint, so the state before the bug is still on disk, and the raft log has all entries.
 //!    The process and all other groups continue.
 //! 3. The node restarts the replica once, in case its memory was damaged. If an invariant does not
-//!    hold again, the replica stays halted (`crate::runtime`). If the group works without it, the
+//!    hold again, the replica stays halted (`tidelog_node::runtime`). If the group works without it, the
 //!    cluster replaces it. If the bug affects all replicas, all of them stop before the same entry,
 //!    and a release without the bug continues there.
 //!
-//! A panic in apply has the same consequences ([`contain`]).
+//! A panic in apply has the same consequences.
 //!
 //! `docs/invariants.md` lists each condition and the test that breaks it.
 
 use std::fmt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
-use crate::apply::ApplyError;
 use crate::core::{HaltReason, Remedy};
 
 /// A condition that holds for every replica at any time. Its text is a formula with two numbers.
@@ -96,21 +94,26 @@ impl From<BrokenGroup> for HaltReason {
 
 /// The numbers that contradict an invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Contradiction {
+pub struct Contradiction {
     invariant: GroupInvariant,
     left: u64,
     right: u64,
 }
 
 impl Contradiction {
-    pub(crate) const fn of(self, group: GroupId, at: RaftIndex) -> BrokenGroup {
+    /// The broken invariant of `group`, whose last applied or durable entry is `at`.
+    #[must_use]
+    pub const fn of(self, group: GroupId, at: RaftIndex) -> BrokenGroup {
         let Self { invariant, left, right } = self;
         BrokenGroup { group, at, invariant, left, right }
     }
 }
 
-/// Returns an error with the numbers of the formula unless `holds`.
-pub(crate) fn check<T: TryInto<u64>>(
+/// Checks that an invariant `holds`.
+///
+/// # Errors
+/// The numbers of the formula, if it does not hold.
+pub fn check<T: TryInto<u64>>(
     holds: bool,
     invariant: GroupInvariant,
     left: T,
@@ -121,7 +124,10 @@ pub(crate) fn check<T: TryInto<u64>>(
 }
 
 /// Checks `left <= right`.
-pub(crate) fn at_most<T: Copy + Ord + TryInto<u64>>(
+///
+/// # Errors
+/// The numbers of the formula, if it does not hold.
+pub fn at_most<T: Copy + Ord + TryInto<u64>>(
     invariant: GroupInvariant,
     left: T,
     right: T,
@@ -130,22 +136,13 @@ pub(crate) fn at_most<T: Copy + Ord + TryInto<u64>>(
 }
 
 /// Checks `left = right`.
-pub(crate) fn equal<T: Copy + Ord + TryInto<u64>>(
+///
+/// # Errors
+/// The numbers of the formula, if it does not hold.
+pub fn equal<T: Copy + Ord + TryInto<u64>>(
     invariant: GroupInvariant,
     left: T,
     right: T,
 ) -> Result<(), Contradiction> {
     check(left == right, invariant, left, right)
-}
-
-/// Runs `work` for one group. A panic becomes an error of the group. Otherwise a bug that one entry
-/// causes would end the process at each restart.
-///
-/// After an error the caller uses the group's state only to drop it, and a restart of the replica
-/// restores it from the disk. So it may be inconsistent.
-pub(crate) fn contain<T>(
-    group: GroupId,
-    work: impl FnOnce() -> Result<T, ApplyError>,
-) -> Result<T, ApplyError> {
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or(Err(ApplyError::Panicked { group }))
 }

@@ -1,23 +1,27 @@
-//! Consensus: raft groups on top of the engine, and the transport between nodes.
+//! Consensus: raft groups, their log on the disk, and the transport between nodes.
+//!
+//! The crate replicates entries, and knows no command. An entry takes these steps:
+//! 1. The [`core`] of the leader takes a proposal. It does no I/O: it returns effects.
+//! 2. The caller executes them. It writes the entry to the [`raft_log`], and sends it over the [`transport`].
+//! 3. Once a majority has synced the entry, the core returns it for apply.
+//!
+//! A replica promises nothing that a crash could undo: its answers wait until its entries and its vote are durable.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`core`] | all replicas of a node, as one state machine |
+//! | [`raft_log`], [`votes`] | the entries and the votes of all groups of a node, on its disk |
+//! | [`transport`] | messages and files between nodes, over QUIC |
+//! | [`snapshot`] | the files of a replica, for a follower that the raft log cannot bring up to date |
+//! | [`invariants`] | the conditions without which a replica halts |
+//! | [`metrics`](mod@metrics) | the way to declare metrics, and those of the transport |
+//!
+//! Not here: the meaning of entries (`tidelog-state`), and the threads that execute effects (`tidelog-node`).
 
-pub mod apply;
-pub mod archived;
 pub mod core;
-pub mod downgrade;
-pub mod entry;
 pub mod invariants;
-mod maintenance;
 pub mod metrics;
-mod node;
-pub mod outcome;
-pub mod placement;
 pub mod raft_log;
-pub mod recover;
-pub mod runtime;
 pub mod snapshot;
-#[cfg(test)]
-mod test_transactions;
 pub mod transport;
 pub mod votes;
-
-pub use node::Node;

@@ -59,7 +59,7 @@ mod tests;
 mod torn_tail_tests;
 
 pub use engine_log::EngineLog;
-pub(crate) use engine_log::damaged_batches::begin_after_damage;
+pub use engine_log::damaged_batches::begin_after_damage;
 pub use engine_options::EngineLogOptions;
 pub use placed::NotInPlace;
 pub use references::{Resolved, WrittenAhead, store_batches};

@@ -14,7 +14,7 @@
 //!
 //! A replica may replace the sealed segments of a compacted log by smaller ones ([`compaction`]).
 //!
-//! Not here: which entries are appended and what a checkpoint contains (`consensus`), group commit
+//! Not here: which entries are appended and what a checkpoint contains (`state`), group commit
 //! of embedded logs (`crate::embedded`), unlinking (`crate::directory::retention`).
 
 mod checks;

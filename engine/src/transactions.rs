@@ -13,7 +13,7 @@
 //!
 //! A batch counts as committed only if one of the two proves that no abort covers it.
 //!
-//! Not here: who may append to a transaction, and who ends it (`consensus`).
+//! Not here: who may append to a transaction, and who ends it (`state`).
 
 use std::collections::BTreeMap;
 

@@ -6,9 +6,9 @@
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use raft::eraftpb::Entry;
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::fuzzing::data_state;
-use tidelog_consensus::entry::{decode, encode};
+use tidelog_state::command::{decode, encode};
+use tidelog_state::fuzzing::data_state;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::GroupId;
 
 fuzz_target!(|input: (&[u8], &[u8])| {

@@ -7,10 +7,10 @@
 
 use libfuzzer_sys::fuzz_target;
 use tidelog_consensus::core::fuzzing::offer;
-use tidelog_consensus::runtime::fuzzing::question;
 use tidelog_consensus::snapshot::SnapshotRequest;
 use tidelog_consensus::snapshot::fuzzing::staged_name;
 use tidelog_consensus::transport::fuzzing::{frame_length, hello, lane};
+use tidelog_node::runtime::fuzzing::question;
 use tidelog_wire::limits::MESSAGE_BYTES_MAX;
 
 fuzz_target!(|input: &[u8]| {

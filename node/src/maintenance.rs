@@ -36,9 +36,9 @@ mod test_catalogue;
 mod test_log;
 mod unused;
 
+use tidelog_state::archived::ARCHIVE_CACHE;
 use tokio::sync::mpsc;
 
-use crate::archived::ARCHIVE_CACHE;
 use crate::runtime::{BackupRequest, NodeConfig, NodeHandle, Pace};
 use compaction::CompactionGoals;
 use compactor::Compactor;

@@ -20,8 +20,8 @@
 //! leader took the previous step, whether a step was taken twice, or whether a leader failed in
 //! between.
 //!
-//! Not here: the effect of a command on the catalogue ([`crate::apply::catalogue`]), member changes
-//! ([`crate::core`]), and when to call these functions (the runtime).
+//! Not here: the effect of a command on the catalogue ([`tidelog_state::cluster`]), member changes
+//! ([`tidelog_consensus::core`]), and when to call these functions (the runtime).
 
 mod leaders;
 mod local;

@@ -49,8 +49,8 @@
 //!
 //! The caller of `Node::start` chooses what runs its tasks and threads (`executor`).
 //!
-//! Not here: consensus itself (`crate::core`), the meaning of entries (`crate::apply`), connections
-//! between nodes (`crate::transport`), and retention, compaction, archiving and regular scrubs
+//! Not here: consensus itself (`tidelog_consensus::core`), the meaning of entries (`tidelog_state::machine`), connections
+//! between nodes (`tidelog_consensus::transport`), and retention, compaction, archiving and regular scrubs
 //! (`crate::maintenance`).
 
 mod archive_link;

@@ -49,19 +49,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use tidelog_consensus::raft_log::{
+    AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLogError, Resolved, begin_after_damage,
+};
+use tidelog_consensus::votes::{Votes, VotesError};
 use tidelog_engine::directory::quarantine::QuarantineError;
 use tidelog_engine::directory::{OpenError, Options, quarantine};
 use tidelog_engine::log::LogError;
 use tidelog_engine::replica::{CheckpointError, Engine, EntryId};
 use tidelog_engine::storage::moving::move_to;
 use tidelog_engine::storage::{Storage, create_dir_durably, is_gone, parent};
+use tidelog_state::machine::ApplyError;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 
-use crate::apply::ApplyError;
-use crate::raft_log::{
-    AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLogError, Resolved, begin_after_damage,
-};
-use crate::votes::{Votes, VotesError};
 use evidence::{Condition, ReplicaEvidence};
 use intact::{Reach, unless_damaged};
 pub(crate) use rebuild::only_voter;
@@ -316,7 +316,7 @@ fn open_engine(
     dir: &Path,
     now: TimestampMs,
 ) -> Result<Arc<Engine>, RecoverError> {
-    crate::downgrade::check(storage.as_ref(), dir, crate::apply::versions::TEST_APPLY_VERSION)?;
+    crate::downgrade::check(storage.as_ref(), dir, tidelog_state::versions::TEST_APPLY_VERSION)?;
     let options = Options { quarantine: quarantine::Limits::PERMANENT, ..Options::new(now) };
     let engine = Engine::open(Arc::clone(storage), dir, options)?;
     engine.hold_unopened(true);

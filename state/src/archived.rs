@@ -7,7 +7,7 @@
 //! A backup has two checkpoints of each data group. The positions of readers are those of the first, and the logs those
 //! of the second. So no reader is ahead of its results.
 //!
-//! Not here: writing the checkpoints (`crate::maintenance`), and the objects (`tidelog-archive`).
+//! Not here: writing the checkpoints (`tidelog_node::maintenance`), and the objects (`tidelog-archive`).
 
 use std::collections::BTreeMap;
 
@@ -16,11 +16,12 @@ use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, BackupLog, Manifes
 use tidelog_engine::replica::{Checkpoint, LogCheckpoint, LogState};
 use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset};
 
-use crate::apply::catalogue::channel::Channel;
-use crate::apply::{Catalogue, Positions};
+use crate::channels::Channel;
+use crate::checkpoint::data::Positions;
+use crate::machine::catalogue::Catalogue;
 
 /// Folder of the data directory for pieces of archived segments.
-pub(crate) const ARCHIVE_CACHE: &str = "cache";
+pub const ARCHIVE_CACHE: &str = "cache";
 
 /// A checkpoint has its digest, but this version cannot read it.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -83,11 +84,10 @@ impl ArchivedState {
     }
 
     /// As [`ArchivedState::add`].
-    pub(crate) fn add_decoded(
-        &mut self,
-        group: GroupId,
-        checkpoint: Checkpoint,
-    ) -> Result<(), UnknownCheckpoint> {
+    ///
+    /// # Errors
+    /// [`UnknownCheckpoint`].
+    pub fn add_decoded(&mut self, group: GroupId, checkpoint: Checkpoint) -> Result<(), UnknownCheckpoint> {
         let unknown = |why: String| UnknownCheckpoint { group, why };
         let Checkpoint { logs, state, applied, .. } = checkpoint;
         if group == GroupId::META {
@@ -215,6 +215,7 @@ impl ArchivedState {
 }
 
 /// Whether a backup of the channels `wanted` has this one.
-pub(crate) fn is_wanted(channel: &Channel, wanted: &[String]) -> bool {
+#[must_use]
+pub fn is_wanted(channel: &Channel, wanted: &[String]) -> bool {
     wanted.is_empty() || wanted.contains(&channel.name)
 }

@@ -10,18 +10,37 @@
 //!
 //! Two checkpoints are kept, and the raft log must reach back to the **older** one. If the newer
 //! one becomes unreadable, replay starts from the older one.
+//!
+//! | file | content |
+//! |---|---|
+//! | `catalogue`, `data` | the encoding of the meta group's state, and of a data group's |
+//! | `genesis` | the first checkpoint of a group |
+//! | `early_syncs` | syncs before a checkpoint |
+//! | `salvaged` | producers, transactions and queues after an unsafe recovery |
+
+pub(crate) mod catalogue;
+pub(crate) mod data;
+pub(crate) mod early_syncs;
+mod genesis;
+mod salvaged;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tidelog_consensus::core::CheckpointFacts;
+use tidelog_consensus::invariants::{Contradiction, GroupInvariant, check, equal};
 use tidelog_engine::log::SyncJob;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, Pin};
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex};
 
-use super::data::encoding::DataState;
-use super::{ApplyError, Catalogue, EarlySync, Machine, Machines};
-use crate::core::CheckpointFacts;
-use crate::invariants::{Contradiction, GroupInvariant, check, contain, equal};
+use crate::machine::catalogue::Catalogue;
+use crate::machine::error::{ApplyError, contain};
+use crate::machine::{Machine, Machines};
+use data::DataState;
+pub use data::{LOGS_PER_GROUP_MAX, Positions};
+pub use early_syncs::EarlySync;
+pub use genesis::{founded_checkpoint, genesis_checkpoint, group_genesis, rebuilt_state};
+pub use salvaged::{continue_queues, fence_transactional_ids, follow_producers, follow_transactions};
 
 /// A checkpoint to write. May run on any thread.
 #[derive(Debug)]
@@ -121,10 +140,7 @@ impl CheckpointJob {
 ///
 /// # Errors
 /// [`ApplyError::BadState`].
-pub(crate) fn keep_logs(
-    mut checkpoint: Checkpoint,
-    kept: impl Fn(LogId) -> bool,
-) -> Result<Checkpoint, ApplyError> {
+pub fn keep_logs(mut checkpoint: Checkpoint, kept: impl Fn(LogId) -> bool) -> Result<Checkpoint, ApplyError> {
     let (group, applied) = (checkpoint.group, checkpoint.applied);
     let bad_state = |what| ApplyError::BadState { group, applied, what };
     let mut state = DataState::decode(&checkpoint.state).map_err(bad_state)?;
@@ -161,7 +177,8 @@ impl Machines {
 
     /// The current state of the group, for a backup. All its entries are committed, but its segments may not be synced
     /// on this node. So it must not be written to the data directory. `None` if apply of the group has stopped.
-    pub(crate) fn unsynced_checkpoint(&self, group: GroupId) -> Option<Checkpoint> {
+    #[must_use]
+    pub fn unsynced_checkpoint(&self, group: GroupId) -> Option<Checkpoint> {
         let (checkpoint, ..) = self.copy(group, self.groups.get(&group)?.applied)?;
         Some(checkpoint)
     }

@@ -10,48 +10,31 @@
 //! version or kind is an **error that stops apply**: skipping the entry would make this replica
 //! diverge from the others.
 //!
-//! Each kind of command has one table, which gives its number and its fields in order: `Command` here,
-//! and the enums in `log`, `consumers`, `transactions`, `queues` and `meta`. [`tidelog_wire::fields`] encodes the fields.
+//! Each kind of command has one table: [`Command`] here, [`MetaCommand`], and the enums in the file `command.rs` of
+//! each feature. A row gives the number of the command, its fields in order, and the apply version that introduced
+//! it ([`crate::versions`]). [`tidelog_wire::fields`] encodes the fields.
 //!
-//! Not here: the effect of a command ([`crate::apply`]) and its result ([`crate::outcome`]).
+//! Not here: the effect of a command ([`crate::machine`]) and its result ([`crate::outcome`]).
 
-mod consumers;
-mod ends;
-pub mod events;
-mod log;
 mod meta;
-pub mod queues;
-pub mod settings;
 #[cfg(test)]
 mod tests;
-mod transactions;
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
 use tidelog_engine::seeded;
 use tidelog_tls::scram::ScramHash;
 use tidelog_wire::access::Principal;
-use tidelog_wire::fields::{FieldReader, FieldWriter, ITEMS_MAX};
-pub use tidelog_wire::fields::{MalformedField, TEXT_BYTES_MAX};
+use tidelog_wire::batch::BatchHeader;
+use tidelog_wire::fields::{FieldReader, FieldWriter, ITEMS_MAX, MalformedField};
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, RaftIndex, Term, TimestampMs};
-use tidelog_wire::{encode_enum, encode_newtype, encode_struct};
+use tidelog_wire::{encode_enum, encode_newtype};
 
-pub use consumers::{
-    CommittedOffset, ConsumerCommand, ConsumerOffset, METADATA_BYTES_MAX, MembershipChange, Opaque,
-};
-pub(crate) use ends::weight;
-pub use ends::{Beginning, CURSORS_CONTINUED_MAX, ClosedLogs, Ends, LogEnd};
-pub use log::LogCommand;
-pub(crate) use meta::Proposer;
-pub use meta::{
-    AccessChange, Audited, ChannelChange, ChannelStart, MEMBERS_MAX, MetaCommand, NewChannel, NodeRecord,
-    Replication, Want,
-};
-use queues::QueueCommand;
-pub use settings::{EffectiveSettings, Setting, Settings};
-pub use transactions::{
-    Decision, EndRule, Joined, Permit, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand,
-};
+use crate::groups::ConsumerCommand;
+use crate::logs::{LogCommand, OpenLog};
+use crate::queues::QueueCommand;
+use crate::transactions::{Permit, TransactionCommand};
+pub use meta::{Audited, MetaCommand, Proposer};
 
 /// Version of the entry format that this release writes, and the only one it reads.
 pub const ENTRY_VERSION: u16 = 1;
@@ -76,17 +59,17 @@ encode_enum! {
         /// Appends one record batch to a log, exactly as the client sent it. `append_time` is the
         /// leader's clock at the proposal. Apply checks the generation of the log, and raises the time
         /// to the log's last append time if it is lower. Data groups only.
-        1 = Append { log: LogId, append_time: TimestampMs, batch: Bytes as elsewhere InData },
+        1 = Append { log: LogId, append_time: TimestampMs, batch: Bytes as elsewhere InData } since 1,
         /// As `Append`, for the oldest batch that its producer still waits for. If the log may have forgotten
         /// the producer, the batch may begin at any sequence. `inherited`: the producer may have written to
-        /// an earlier log of this name, see [`Catalogue::inherits`](crate::apply::Catalogue::inherits). Data
+        /// an earlier log of this name, see [`Catalogue::inherits`](crate::machine::Catalogue::inherits). Data
         /// groups only.
         2 = Resume {
             log: LogId,
             append_time: TimestampMs,
             inherited: bool,
             batch: Bytes as elsewhere InData,
-        },
+        } since 1,
         /// Appends a batch of another log with the same history, if the log ends at `base` with `chain`.
         /// So a repeated or misplaced copy changes nothing. The batch keeps the sequence numbers of its
         /// producer, but this log does not learn them. It gets leader epoch 0, below that of every new record. If compaction has removed records of the batch in the
@@ -98,25 +81,25 @@ encode_enum! {
             chain: Chain,
             after: Option<Chain>,
             batch: Bytes as elsewhere InData,
-        },
+        } since if is_transactional(batch) { 2 } else { 1 },
         /// Opens logs that the catalogue placed on this group, at most [`LOGS_PER_ENTRY_MAX`]. Logs
         /// that are already open do not change. Data groups only.
-        4 = OpenLogs { logs: Vec<OpenLog> },
+        4 = OpenLogs { logs: Vec<OpenLog> } since 1,
         /// Closes all logs of these generations permanently, at most [`LOGS_PER_ENTRY_MAX`]. Data
         /// groups only.
-        5 = CloseLogs { generations: Vec<Generation> },
+        5 = CloseLogs { generations: Vec<Generation> } since 1,
         /// Changes one open log. Data groups only.
-        6 = Log { log: LogId, command: LogCommand },
+        6 = Log { log: LogId, command: LogCommand } since command.since(),
         /// Changes nothing, but has every replica take a checkpoint. Data groups only.
-        7 = Checkpoint,
+        7 = Checkpoint since 1,
         /// Changes the consumer groups that this group stores. `term` is the one in which their coordinator has checked the
         /// command. It is refused in any other, because another node may have coordinated them since. Data groups only.
-        9 = Consumers { term: Term, command: ConsumerCommand },
+        9 = Consumers { term: Term, command: ConsumerCommand } since command.since(),
         /// Raises the group's apply version for all later entries. The nodes of all members must
         /// support it. It never decreases. All groups.
-        8 = RaiseApplyVersion { version: u16 },
+        8 = RaiseApplyVersion { version: u16 } since 1,
         /// Changes the catalogue. Meta group only.
-        10 = Meta(command: MetaCommand),
+        10 = Meta(command: MetaCommand) since command.since(),
         /// As `AppendAs`, for a batch of a transaction. Refused if this group has finished the transaction. Data groups only.
         11 = AppendInTransaction {
             log: LogId,
@@ -125,11 +108,11 @@ encode_enum! {
             permit: Box<Permit>,
             resumes: Option<bool>,
             batch: Bytes as elsewhere InData,
-        },
+        } since 2,
         /// Changes the transactions that this group decides or takes part in. Data groups only.
-        12 = Transactions(command: TransactionCommand),
+        12 = Transactions(command: TransactionCommand) since command.since(),
         /// Changes the work queues of this group's logs. Data groups only.
-        13 = Queues(command: QueueCommand),
+        13 = Queues(command: QueueCommand) since command.since(),
         /// As `Append`, for a batch of an idempotent producer that `owner` has sent. With `resumes`, as `Resume` with that
         /// value of `inherited`. Data groups only.
         14 = AppendAs {
@@ -138,7 +121,7 @@ encode_enum! {
             owner: Owner,
             resumes: Option<bool>,
             batch: Bytes as elsewhere InData,
-        },
+        } since 2,
     }
 }
 
@@ -204,6 +187,20 @@ impl Command {
         None
     }
 
+    /// Whether the command changes transactions.
+    #[must_use]
+    pub fn is_of_transactions(&self) -> bool {
+        if let Self::Copy { batch, .. } = self {
+            return is_transactional(batch);
+        }
+        matches!(
+            self,
+            Self::AppendInTransaction { .. }
+                | Self::Transactions(_)
+                | Self::Consumers { command: ConsumerCommand::Stage { .. }, .. }
+        )
+    }
+
     const fn batch_mut(&mut self) -> Option<&mut Bytes> {
         if let Self::Append { batch, .. }
         | Self::Resume { batch, .. }
@@ -217,30 +214,8 @@ impl Command {
     }
 }
 
-/// A log to open, with its first configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OpenLog {
-    /// The log.
-    pub log: LogId,
-    /// Size at which a segment is sealed.
-    pub segment_bytes: u64,
-    /// Added to the raft term to form the leader epoch. The sum is above every leader epoch of the
-    /// name's previous generation.
-    pub epoch_base: i32,
-    /// Its first offset and its cursors: the end of the previous generation's log, if there was one.
-    pub begin: LogEnd,
-    /// The chain before its first record: that of its source if the log is restored, otherwise 0.
-    pub chain: Chain,
-}
-
-encode_struct!(OpenLog { log, segment_bytes, epoch_base, begin, chain });
-
-impl OpenLog {
-    /// A log without a predecessor. It begins at offset 0.
-    #[must_use]
-    pub const fn first(log: LogId, segment_bytes: u64) -> Self {
-        Self { log, segment_bytes, epoch_base: 0, begin: LogEnd::at(Offset::ZERO), chain: Chain(0) }
-    }
+fn is_transactional(batch: &[u8]) -> bool {
+    BatchHeader::parse(batch).is_ok_and(|header| header.is_transactional())
 }
 
 /// Encodes `command` into the `context` and `data` of a raft entry.
@@ -268,8 +243,8 @@ impl OpenLog {
 /// number (1) and its fields.
 ///
 /// # Panics
-/// If a text is longer than [`TEXT_BYTES_MAX`] or a list is longer than [`LOGS_PER_ENTRY_MAX`]. The
-/// proposer checks both before.
+/// If a text is longer than [`TEXT_BYTES_MAX`](tidelog_wire::fields::TEXT_BYTES_MAX) or a list is longer than
+/// [`LOGS_PER_ENTRY_MAX`]. The proposer checks both before.
 #[must_use]
 pub fn encode(command: Command) -> (Vec<u8>, Bytes) {
     let encoded = try_encode(command);
@@ -353,7 +328,8 @@ pub fn routed_log(context: &[u8]) -> Option<LogId> {
 }
 
 /// Reads only the append time from the context of a command with a batch.
-pub(crate) fn append_time(context: &[u8]) -> Option<TimestampMs> {
+#[must_use]
+pub fn append_time(context: &[u8]) -> Option<TimestampMs> {
     let mut head = FieldReader::new(context);
     head.only("version", ENTRY_VERSION).ok()?;
     head.get::<[u8; 2]>("kind").ok().filter(|[kind, _]| WITH_BATCH.contains(kind))?;
@@ -367,7 +343,8 @@ pub(crate) fn is_of_queues(context: &[u8]) -> bool {
 }
 
 /// A limit of a list.
-pub(crate) fn items(max: u32) -> usize {
+#[must_use]
+pub fn items(max: u32) -> usize {
     usize::try_from(max).unwrap_or(usize::MAX)
 }
 

@@ -3,5 +3,5 @@
 /// Decodes the state of a data machine and encodes it again.
 #[must_use]
 pub fn data_state(bytes: &[u8]) -> Option<Vec<u8>> {
-    super::data::encoding::DataState::decode(bytes).ok().map(|state| state.encode())
+    crate::checkpoint::data::DataState::decode(bytes).ok().map(|state| state.encode())
 }

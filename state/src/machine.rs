@@ -15,76 +15,44 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `catalogue`, `data` | the state machines of the meta group and of a data group |
-//! | `genesis`, `versions` | the first checkpoint of a group; changes of these rules |
-//! | `checkpoints`, `early_syncs` | what a checkpoint contains; syncs before it |
-//! | `reconcile`, `expiry` | the commands that the groups' leaders propose |
-//! | `salvaged` | the transactions after an unsafe recovery |
+//! | `catalogue`, `data` | the machines of the meta group and of a data group; each passes a command to its feature |
+//! | `error` | why apply stops on this replica |
 //! | `readers` | what threads that serve clients see |
+//! | `table_sizes` | when the tables of producers and transactions are full |
 //!
-//! Not here: threads, and returning outcomes to proposers (the runtime); which entries are
-//! committed ([`crate::core`]).
+//! Not here: threads, and returning outcomes to proposers (`tidelog-node`); which entries are
+//! committed ([`tidelog_consensus::core`]).
 
-pub mod catalogue;
-mod checkpoints;
-mod data;
-mod early_syncs;
-mod error;
-mod expiry;
-#[cfg(any(test, feature = "fuzzing"))]
-pub mod fuzzing;
-mod genesis;
-mod readers;
-mod recent_ends;
-pub mod reconcile;
-mod salvaged;
-mod table_sizes;
+pub(crate) mod catalogue;
+pub(crate) mod data;
+pub(crate) mod error;
+pub(crate) mod readers;
+pub(crate) mod table_sizes;
 #[cfg(test)]
-mod tests;
-pub mod versions;
+pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tidelog_consensus::core::{ApplyTask, CheckpointFacts, Committed, Token, WriteAhead};
+use tidelog_consensus::invariants::{GroupInvariant, at_most, check, equal};
+use tidelog_consensus::raft_log::WrittenAhead;
 use tidelog_engine::log::{LogReader, SpaceAhead};
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, Members};
 use tidelog_engine::seeded;
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, RaftIndex};
 
-pub use catalogue::group_placement::{GENESIS_VERSION, TRANSACTIONS_VERSION};
-pub use catalogue::{Catalogue, Claim};
-pub(crate) use checkpoints::keep_logs;
-pub use checkpoints::{CheckpointDone, CheckpointJob};
-pub use data::consumers::{
-    ALL_MEMBERSHIP_BYTES_MAX, CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerGroup, ConsumerGroups,
-    ConsumerState, MEMBERSHIP_BYTES_MAX, Membership, Staged, offset_bytes,
-};
-pub use data::encoding::LOGS_PER_GROUP_MAX;
-pub use data::encoding::Positions;
-pub use data::expiry::EXPIRY_MS;
-pub use data::home::{Home, Phase, Transactional};
-pub use data::marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
-pub use data::participant::{PARTS_MAX, Part, Participant};
-pub use data::producers::Producers;
-pub use data::queues::{QUEUE_WEIGHT_MAX, Queue, Queues, REPORT_WEIGHT, RecordCounts, SharedQueues, Weight};
-pub use data::transaction_state::{SharedTransactions, TransactionState};
-pub use early_syncs::EarlySync;
-pub use error::ApplyError;
-pub use expiry::{Expiries, PRODUCER_EXPIRY_DELAY};
-pub(crate) use genesis::{founded_checkpoint, rebuilt_state};
-pub use genesis::{genesis_checkpoint, group_genesis};
-pub use readers::LogReaders;
-pub(crate) use salvaged::{continue_queues, fence_transactional_ids, follow_producers, follow_transactions};
-pub use table_sizes::{HOME_BYTES_MAX, OWNED_PRODUCERS_MAX, SimulatedSizes, TableSizes};
-pub use versions::{APPLY_VERSION, OWNERS_VERSION, expects_owners};
-
-use crate::core::{ApplyTask, CheckpointFacts, Committed, Token, WriteAhead};
-use crate::entry::{self, Command, Ends, LogCommand};
-use crate::invariants::{GroupInvariant, at_most, check, contain, equal};
+use crate::channels::{self, Ends, GroupProgress};
+use crate::command::{self, Command};
+use crate::logs::{Append, LogCommand};
 use crate::outcome::{Outcome, Refusal};
-use crate::raft_log::WrittenAhead;
-use data::{Append, ClosedLogs, DataMachine, with_damage};
-use reconcile::GroupProgress;
+use crate::versions::{self, OWNERS_VERSION};
+pub use catalogue::Catalogue;
+use data::{ClosedLogs, DataMachine, with_damage};
+pub use error::ApplyError;
+use error::contain;
+pub use readers::LogReaders;
+pub use table_sizes::{HOME_BYTES_MAX, OWNED_PRODUCERS_MAX, SimulatedSizes, TableSizes};
 
 /// Most logs whose frames are written ahead of one write of the raft log. Each costs a sync.
 const LOGS_AHEAD_MAX: usize = 4;
@@ -96,9 +64,9 @@ const REFERENCES_VERSION: u16 = 2;
 /// The state machines of all groups of one node.
 #[derive(Debug)]
 pub struct Machines {
-    engine: Arc<Engine>,
-    groups: BTreeMap<GroupId, GroupMachine>,
-    catalogue: Arc<Catalogue>,
+    pub(crate) engine: Arc<Engine>,
+    pub(crate) groups: BTreeMap<GroupId, GroupMachine>,
+    pub(crate) catalogue: Arc<Catalogue>,
     readers: LogReaders,
     /// The logs of closed machines.
     closed_logs: BTreeMap<GroupId, ClosedLogs>,
@@ -123,22 +91,22 @@ pub struct Applied {
 }
 
 #[derive(Debug)]
-struct GroupMachine {
-    applied: EntryId,
-    apply_version: u16,
-    restored_from: CheckpointFacts,
+pub(crate) struct GroupMachine {
+    pub(crate) applied: EntryId,
+    pub(crate) apply_version: u16,
+    pub(crate) restored_from: CheckpointFacts,
     /// The members of the group after the last applied entry that changed them.
-    members: Members,
+    pub(crate) members: Members,
     /// The newest checkpoint on disk.
-    checkpointed: EntryId,
+    pub(crate) checkpointed: EntryId,
     /// The damaged logs when the last checkpoint was due.
-    damage: ClosedLogs,
-    has_stopped: bool,
-    machine: Machine,
+    pub(crate) damage: ClosedLogs,
+    pub(crate) has_stopped: bool,
+    pub(crate) machine: Machine,
 }
 
 #[derive(Debug)]
-enum Machine {
+pub(crate) enum Machine {
     /// Its state is in [`Machines::catalogue`].
     Catalogue,
     Logs(Box<DataMachine>),
@@ -298,16 +266,16 @@ impl Machines {
     ) -> Option<(usize, Result<(), ApplyError>)> {
         let state = self.groups.get_mut(&group).filter(|state| !state.has_stopped)?;
         let Machine::Logs(logs) = &mut state.machine else { return None };
-        let log = entry::routed_log(&entries.first()?.entry.context)?;
+        let log = command::routed_log(&entries.first()?.entry.context)?;
         let (mut before, version) = (state.applied, state.apply_version);
         let appends = entries.iter().map_while(|committed| {
             let at = EntryId { index: committed.index, term: committed.term };
             let is_next = at.index.get() == before.index.get().saturating_add(1) && at.term >= before.term;
             before = at;
-            if !is_next || entry::routed_log(&committed.entry.context) != Some(log) {
+            if !is_next || command::routed_log(&committed.entry.context) != Some(log) {
                 return None;
             }
-            let command = entry::decode(group, &committed.entry).ok()??;
+            let command = command::decode(group, &committed.entry).ok()??;
             Append::of(at, command).filter(|append| append.owner.is_none() || version >= OWNERS_VERSION)
         });
         let appends: Vec<_> = appends.collect();
@@ -351,7 +319,7 @@ impl Machines {
             state.applied = at;
             return Ok(None);
         }
-        let command = entry::decode(group, &committed.entry)?;
+        let command = command::decode(group, &committed.entry)?;
         if let Some(found) = command.as_ref().map(versions::needed).filter(|found| *found > self.known) {
             return Err(ApplyError::UnknownApplyVersion { group, found, known: self.known });
         }
@@ -362,8 +330,8 @@ impl Machines {
                 self.readers.publish_version(group, state.apply_version);
                 Some(Outcome::ApplyVersionRaised { version: state.apply_version })
             }
-            (Some(command), _) if state.apply_version < versions::since(&command) => {
-                let (current, needed) = (state.apply_version, versions::since(&command));
+            (Some(command), _) if state.apply_version < command.since() => {
+                let (current, needed) = (state.apply_version, command.since());
                 Some(Outcome::Refused(Refusal::ApplyVersionTooLow { group, current, needed }))
             }
             (Some(Command::Meta(command)), Machine::Catalogue) => {
@@ -428,8 +396,8 @@ impl Machines {
             let entry = &committed.entry;
             let bytes = u64::try_from(entry.data.len()).unwrap_or(u64::MAX);
             entry.data.is_empty() && entry.context.is_empty()
-                || entry::is_of_queues(&entry.context) && bytes <= QUICK_QUEUE_BYTES
-                || entry::routed_log(&entry.context).is_some_and(|log| logs.has_space(log, bytes))
+                || command::is_of_queues(&entry.context) && bytes <= QUICK_QUEUE_BYTES
+                || command::routed_log(&entry.context).is_some_and(|log| logs.has_space(log, bytes))
         })
     }
 
@@ -464,7 +432,7 @@ impl Machines {
     }
 
     /// The commands that this node should propose now as the leader of the groups `leading`, to
-    /// bring the groups closer to the catalogue's intent. See [`reconcile`](mod@reconcile).
+    /// bring the groups closer to the catalogue's intent. See [`channels::reconcile()`].
     #[must_use]
     pub fn reconcile(&self, leading: &BTreeSet<GroupId>) -> Vec<(GroupId, Command)> {
         // The versions come first, so that a new log takes no record by the old rules.
@@ -481,7 +449,7 @@ impl Machines {
                 commands.push((*group, Command::RaiseApplyVersion { version: known }));
             }
         }
-        commands.extend(reconcile::reconcile(&self.catalogue, self, leading));
+        commands.extend(channels::reconcile(&self.catalogue, self, leading));
         commands
     }
 
@@ -507,12 +475,15 @@ impl GroupProgress for Machines {
 
 impl Machines {
     /// Logs of the groups in `leading` with producers to remove, each with the command that removes them.
-    fn expiring(&self, leading: &BTreeSet<GroupId>) -> impl Iterator<Item = (GroupId, LogId, LogCommand)> {
+    pub(crate) fn expiring(
+        &self,
+        leading: &BTreeSet<GroupId>,
+    ) -> impl Iterator<Item = (GroupId, LogId, LogCommand)> {
         let logs = leading.iter().filter_map(|group| Some((*group, self.logs_of(*group)?)));
         logs.flat_map(|(group, logs)| logs.expiring().map(move |(log, command)| (group, log, command)))
     }
 
-    fn logs_of(&self, group: GroupId) -> Option<&DataMachine> {
+    pub(crate) fn logs_of(&self, group: GroupId) -> Option<&DataMachine> {
         match &self.groups.get(&group)?.machine {
             Machine::Catalogue => None,
             Machine::Logs(logs) => Some(logs),

@@ -1,10 +1,10 @@
 //! For tests: the entries and batches of transactions.
 
+use tidelog_state::command::{Command, Owner};
+use tidelog_state::transactions::{Permit, Transaction, TransactionCommand};
 use tidelog_wire::batch::{Batch, Codec, ProducerStamp};
 use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, TransactionEnd};
-
-use crate::entry::{Command, Owner, Permit, Transaction, TransactionCommand};
 
 pub(crate) const TIME: TimestampMs = TimestampMs(1_000);
 /// A home that is another group than the one under test.

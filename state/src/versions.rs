@@ -9,34 +9,37 @@
 //! 3. Then the meta group raises its version first. From then on, no older node can join.
 //! 4. The other groups follow. So every node that gets a replica supports the group's rules.
 //!
-//! A release that changes how an entry is applied raises [`APPLY_VERSION`], and lists its new commands in
-//! `since`.
+//! A release that changes how an entry is applied raises [`APPLY_VERSION`]. The row of each command and of
+//! each setting names the version that introduced it: `since 2`. An older release cannot apply such a command.
 //!
-//! Not here: proposing the entry ([`super::Machines::reconcile`]).
+//! Not here: proposing the entry ([`crate::machine::Machines::reconcile`]).
 
-use std::sync::Arc;
+mod checks;
+#[cfg(test)]
+mod tests;
 
 use tidelog_engine::defects;
-use tidelog_wire::access::ResourceKind;
-use tidelog_wire::batch::BatchHeader;
-use tidelog_wire::ids::GroupId;
 
-use super::catalogue::group_placement::{QUEUES_VERSION, QUOTAS_VERSION, TRANSACTIONS_VERSION};
-use super::{Catalogue, GENESIS_VERSION};
-use crate::entry::{
-    AccessChange, ChannelChange, Command, ConsumerCommand, LogCommand, MetaCommand, Setting, Settings,
-};
-use crate::outcome::Refusal;
+pub use checks::{expects_owners, refuse_new};
+pub(crate) use checks::{known, needed, refuse_old};
 
 /// The newest apply version that this release supports. It includes the bytes that compaction writes
 /// ([`tidelog_wire::records::retain`]).
 pub const APPLY_VERSION: u16 = 2;
 
+/// The apply version of every new cluster. It never changes: the first nodes may run different
+/// releases, and each node writes the first checkpoints by itself. An entry raises a group's
+/// version later.
+pub const GENESIS_VERSION: u16 = 1;
+
+/// The apply version that introduced transactions.
+pub const TRANSACTIONS_VERSION: u16 = 2;
+
+/// The apply version that introduced quotas.
+pub const QUOTAS_VERSION: u16 = 2;
+
 /// From this apply version on, a log knows the owners of its producers.
 pub const OWNERS_VERSION: u16 = 2;
-
-/// From this apply version on, the catalogue knows the directories of the archive.
-const ARCHIVES_VERSION: u16 = 2;
 
 /// The apply version with which tests play the next release. A node supports it only if its configuration asks
 /// for it, and never in a release build. Its only new feature is the cursor [`TEST_CURSOR`].
@@ -45,126 +48,3 @@ pub const TEST_APPLY_VERSION: u16 =
 
 /// The name of the cursor that needs [`TEST_APPLY_VERSION`].
 pub const TEST_CURSOR: &str = "tidelog-test-of-an-upgrade";
-
-/// The apply version that introduced the command. An older release cannot apply it.
-pub(crate) fn since(command: &Command) -> u16 {
-    let is_test = matches!(
-        command,
-        Command::Log { command: LogCommand::SetCursor { name, .. }, .. } if name == TEST_CURSOR
-    );
-    if is_test {
-        TEST_APPLY_VERSION
-    } else if is_of_transactions(command) || names_transactional_ids(command) {
-        TRANSACTIONS_VERSION
-    } else if is_of_owners(command) {
-        OWNERS_VERSION
-    } else if changes_quota_or_restores_access(command) {
-        QUOTAS_VERSION
-    } else if is_of_queues(command) {
-        QUEUES_VERSION
-    } else if matches!(command, Command::Meta(MetaCommand::UseArchive { .. })) {
-        ARCHIVES_VERSION
-    } else {
-        GENESIS_VERSION
-    }
-}
-
-/// Whether the command changes producers that have an owner. A leader proposes it only after it has applied the version.
-const fn is_of_owners(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::AppendAs { .. } | Command::Log { command: LogCommand::EvictProducers { .. }, .. }
-    )
-}
-
-/// Whether the command changes transactions.
-pub(crate) fn is_of_transactions(command: &Command) -> bool {
-    if let Command::Copy { batch, .. } = command {
-        return BatchHeader::parse(batch).is_ok_and(|header| header.is_transactional());
-    }
-    matches!(
-        command,
-        Command::AppendInTransaction { .. }
-            | Command::Transactions(_)
-            | Command::Consumers { command: ConsumerCommand::Stage { .. }, .. }
-    )
-}
-
-/// Whether the command has a permission for transactional ids, which an older release cannot decode.
-fn names_transactional_ids(command: &Command) -> bool {
-    let Command::Meta(command) = command else { return false };
-    matches!(
-        command.plain(),
-        MetaCommand::ChangeAccess(AccessChange::Allow(acl) | AccessChange::Withdraw(acl))
-            if acl.resource.kind == ResourceKind::Transaction
-    )
-}
-
-/// Whether the command changes queues or share groups, or names one of the settings that came with them.
-#[expect(clippy::wildcard_enum_match_arm, reason = "other commands have no settings")]
-fn is_of_queues(command: &Command) -> bool {
-    let Command::Meta(command) = command else { return matches!(command, Command::Queues(_)) };
-    let has_new = |set: &Settings, reset: &[Setting]| {
-        set.iter()
-            .map(|(setting, _)| setting)
-            .chain(reset.iter().copied())
-            .any(|setting| setting >= Setting::DeliveryDelay)
-    };
-    match command.plain() {
-        MetaCommand::ChangeShareGroup { .. } => true,
-        MetaCommand::CreateChannels { settings, .. } => has_new(settings, &[]),
-        MetaCommand::ChangeChannel { change: ChannelChange::Settings { set, reset }, .. }
-        | MetaCommand::ChangeDefaults { set, reset, .. } => has_new(set, reset),
-        _ => false,
-    }
-}
-
-fn changes_quota_or_restores_access(command: &Command) -> bool {
-    let Command::Meta(command) = command else { return false };
-    matches!(
-        command.plain(),
-        MetaCommand::ChangeAccess(AccessChange::ChangeQuota(_) | AccessChange::Restore(_))
-    )
-}
-
-/// The newest version that all nodes with a replica of the group support.
-///
-/// A founder that has not registered counts as [`OWNERS_VERSION`]. Otherwise its absence would keep a new cluster from telling
-/// principals apart. If it has release 0.1 after all, its replicas halt, and [`refuse_old`] demands an upgrade.
-pub(super) fn known(catalogue: &Catalogue, group: GroupId) -> u16 {
-    let nodes = catalogue.group(group).into_iter().flat_map(|placement| placement.replicas.values());
-    let records = nodes.map(|replica| catalogue.node(replica.node));
-    records.map(|record| record.map_or(OWNERS_VERSION, |said| said.apply_version_max)).min().unwrap_or(0)
-}
-
-/// Whether no node keeps `group` from getting [`OWNERS_VERSION`]. Its leader must then propose no batch of a producer without
-/// its owner, even before it has applied that version.
-#[must_use]
-pub fn expects_owners(catalogue: &Catalogue, group: GroupId) -> bool {
-    known(catalogue, GroupId::META).min(known(catalogue, group)) >= OWNERS_VERSION
-}
-
-/// The refusal of `command`, if some node does not support it yet.
-pub(crate) fn refuse_new(command: &Command, catalogue: impl FnOnce() -> Arc<Catalogue>) -> Option<Refusal> {
-    // An old catalogue, or a node that has not registered yet, must not stop appends.
-    let needed = Some(since(command)).filter(|needed| *needed > GENESIS_VERSION && !is_of_owners(command))?;
-    let supported = catalogue().version_known();
-    (supported < needed).then_some(Refusal::UpgradeIncomplete { supported, needed })
-}
-
-/// The apply version that a node must support to apply the command.
-pub(super) fn needed(command: &Command) -> u16 {
-    if let Command::RaiseApplyVersion { version } = command { *version } else { since(command) }
-}
-
-/// The refusal of a node that does not support the version in effect. `version` is the one of the
-/// meta group.
-pub(super) fn refuse_old(catalogue: &Catalogue, version: u16, command: &MetaCommand) -> Option<Refusal> {
-    let (MetaCommand::RegisterNode(record) | MetaCommand::JoinNode(record)) = command else { return None };
-    // A group that is created after all nodes support a newer version starts with that version,
-    // even before the meta group has raised its own.
-    let begun = catalogue.groups().map(|(_, placement)| placement.genesis_version).max();
-    let needed = version.max(begun.unwrap_or(0));
-    let (node, known) = (record.node, record.apply_version_max);
-    (known < needed).then_some(Refusal::NodeTooOld { node, known, needed })
-}

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use tidelog_client::{ClientError, Level};
-use tidelog_consensus::recover::RecoverError;
 use tidelog_engine::offline::OfflineError;
 use tidelog_engine::offline::repair::RepairError;
+use tidelog_node::unsafe_recovery::RecoverError;
 use tidelog_wire::access::{Principal, Resource};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 
@@ -468,7 +468,7 @@ pub enum CliError {
     )]
     PartlyImported { channel: String },
     #[error(transparent)]
-    Checkpoint(#[from] tidelog_consensus::archived::UnknownCheckpoint),
+    Checkpoint(#[from] tidelog_state::archived::UnknownCheckpoint),
     #[error(transparent)]
     Archive(#[from] tidelog_archive::ArchiveError),
     #[error(transparent)]

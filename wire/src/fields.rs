@@ -451,14 +451,17 @@ macro_rules! encode_struct {
 /// ```
 /// tidelog_wire::encode_enum! {
 ///     enum Shape => corners: u8 {
-///         1 = Circle(radius: u32) => 0,
-///         2 = Square { side: u32, name: String as text 40 } => 4,
+///         1 = Circle(radius: u32) since 1 => 0,
+///         2 = Square { side: u32, name: String as text 40 } since if name.is_empty() { 1 } else { 2 } => 4,
 ///     }
 /// }
 /// ```
 /// `as text 40` is a limit, as in [`encode_struct`](crate::encode_struct). The column behind `=>` is optional. It
 /// becomes a method, here `corners`. For an enum that exists, name only the numbers and the fields:
 /// `encode_enum!(Side { 1 = Left, 2 = Right })`.
+///
+/// `since` is the first version that knows the variant, and may depend on its fields. If one row has it, all rows must.
+/// It becomes the method `since`.
 ///
 /// Also declares `number`, `write_fields` and `read_fields`, for formats that store the number
 /// elsewhere.
@@ -467,22 +470,44 @@ macro_rules! encode_enum {
     ($(#[$meta:meta])* $vis:vis enum $type:ident $(=> $column:ident: $column_type:ty)? { $(
         $(#[$variant_meta:meta])*
         $number:literal = $variant:ident $(($inner:ident: $inner_type:ty $(as $inner_kind:ident $inner_max:expr)?))?
-        $({ $($field:ident: $field_type:ty $(as $kind:ident $max:expr)?),+ $(,)? })? $(=> $cell:expr)?,
+        $({ $($field:ident: $field_type:ty $(as $kind:ident $max:expr)?),+ $(,)? })?
+        $(since $since:expr)? $(=> $cell:expr)?,
     )+ }) => {
         $(#[$meta])*
         $vis enum $type {
             $($(#[$variant_meta])* $variant $(($inner_type))? $({ $($field: $field_type),+ })?,)+
         }
 
+        $crate::encode_enum!(@since $type $($variant $(($inner))? $({ $($field),+ })? $(=> $since)?,)+);
         $crate::encode_enum!(@column $type [$($column: $column_type)?] $($variant $(=> $cell)?,)+);
         $crate::encode_enum!($type { $(
             $number = $variant $(($inner $(: $inner_kind $inner_max)?))? $({ $($field $(: $kind $max)?),+ })?
         ),+ });
     };
+    (@since $type:ident $($variant:ident $(($inner:ident))? $({ $($field:ident),+ })?,)+) => {};
+    (@since $type:ident $($variant:ident $(($inner:ident))? $({ $($field:ident),+ })? => $since:expr,)+) => {
+        impl $type {
+            /// The first version that knows this value.
+            pub(crate) fn since(&self) -> u16 {
+                match self {
+                    $(Self::$variant $(($inner))? $({ $($field),+ })? => {
+                        $(_ = $inner;)?
+                        $($(_ = $field;)+)?
+                        $since
+                    })+
+                }
+            }
+        }
+    };
+    (@since $type:ident $($rows:tt)+) => {
+        compile_error!(concat!("a row of `", stringify!($type), "` names no version: add `since N`"));
+    };
     (@column $type:ident [] $($variant:ident,)+) => {};
     (@column $type:ident [$column:ident: $column_type:ty] $($variant:ident => $cell:expr,)+) => {
         impl $type {
-            pub(crate) const fn $column(&self) -> $column_type {
+            /// The value that the row of this variant has in the column of this name.
+            #[must_use]
+            pub const fn $column(&self) -> $column_type {
                 match self {
                     $(Self::$variant { .. } => $cell,)+
                 }

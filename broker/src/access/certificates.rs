@@ -14,10 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::{AccessChange, Want};
-use tidelog_consensus::runtime::Confirmation;
+use tidelog_node::runtime::Confirmation;
+use tidelog_state::access::AccessChange;
+use tidelog_state::cluster::Want;
+use tidelog_state::machine::Catalogue;
 use tidelog_tls::TlsError;
 use tidelog_wire::access::Operation;
 use tidelog_wire::certificates::{

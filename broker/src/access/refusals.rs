@@ -1,6 +1,6 @@
 //! Logs refused requests with their client and resource, at a limited rate (`super::throttle`).
 
-use tidelog_consensus::entry::events::quoted;
+use tidelog_state::cluster::events::quoted;
 use tidelog_wire::access::Operation;
 use tidelog_wire::kafka::ErrorCode;
 

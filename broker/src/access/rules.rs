@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, Weak};
 
-use tidelog_consensus::apply::catalogue::Acls;
+use tidelog_state::access::Acls;
 use tidelog_wire::access::{Operation, Principal, ResourceKind};
 
 /// Who calls a broker.

@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::entry::{AccessChange, MetaCommand};
-use tidelog_consensus::outcome::Outcome;
+use tidelog_state::access::AccessChange;
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::Outcome;
 use tidelog_tls::scram::{self, ScramHash, ScramKeys};
 use tidelog_wire::access::{Acl, InvalidAccess, Operation, Principal, UserKeys};
 use tidelog_wire::protocol::{AccessRequest, Answer, ArchivedAccess};

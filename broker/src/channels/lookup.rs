@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::channel;
-use tidelog_consensus::apply::catalogue::channel::ChannelState;
 use tidelog_consensus::core::GroupStatus;
 use tidelog_engine::seeded;
+use tidelog_state::channels::{self, ChannelState};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
@@ -145,7 +144,7 @@ impl Broker {
     /// Whether the name has a valid length and only allowed characters.
     #[must_use]
     pub fn is_channel_name(name: &str) -> bool {
-        channel::check_name(name).is_ok()
+        channels::check_name(name).is_ok()
     }
 
     /// Whether no channel may have this name, although it has only allowed characters.

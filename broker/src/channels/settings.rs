@@ -6,15 +6,14 @@
 //! The name `logs.*` stands for all channels with the prefix `logs.`, now and later. Its settings are the
 //! defaults of these channels.
 //!
-//! Not here: how the catalogue stores settings ([`tidelog_consensus::entry::settings`]).
+//! Not here: how the catalogue stores settings ([`tidelog_state::channels::settings`]).
 
 use std::collections::BTreeMap;
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::AUTO_COPIES;
-use tidelog_consensus::apply::catalogue::channel::Channel;
-use tidelog_consensus::entry::settings::{Support, Value, ValueType};
-use tidelog_consensus::entry::{ChannelChange, MetaCommand, Setting, Settings};
+use tidelog_state::channels::settings::{Setting, Settings, Support, Value, ValueType};
+use tidelog_state::channels::{AUTO_COPIES, Channel, ChannelChange};
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{Generation, LogId};
 

@@ -5,8 +5,7 @@
 
 use std::sync::Arc;
 
-use tidelog_consensus::apply::catalogue::channel::Channel;
-use tidelog_consensus::apply::catalogue::{CHANNELS_MAX, PARTITIONS_MAX};
+use tidelog_state::channels::{CHANNELS_MAX, Channel, PARTITIONS_MAX};
 use tidelog_wire::access::{Operation, ResourceKind};
 
 use crate::health::Monitor;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use tidelog_consensus::placement;
+use tidelog_node::placement;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::Request;

@@ -2,9 +2,9 @@
 
 use serde::Serialize;
 use tidelog_consensus::core::GroupStatus;
-use tidelog_consensus::metrics::NodeMetrics;
-use tidelog_consensus::placement::{Missing, ReplicaReadiness};
-use tidelog_consensus::runtime;
+use tidelog_node::metrics::NodeMetrics;
+use tidelog_node::placement::{Missing, ReplicaReadiness};
+use tidelog_node::runtime;
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
 
 use crate::Broker;

@@ -17,17 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::Serialize;
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::Node;
-use tidelog_consensus::apply::catalogue::channel;
-use tidelog_consensus::apply::catalogue::channel::Channel;
-use tidelog_consensus::apply::catalogue::group_placement::GroupPlacement;
-use tidelog_consensus::apply::catalogue::node_state;
 use tidelog_consensus::core::{GroupStatus, Role};
-use tidelog_consensus::entry::settings::{RETENTION, Setting};
-use tidelog_consensus::entry::{self, NodeRecord};
-use tidelog_consensus::metrics::NodeMetrics;
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_node::metrics::NodeMetrics;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::channels::settings::{RETENTION, Setting};
+use tidelog_state::channels::{self, Channel};
+use tidelog_state::cluster::{self, GroupPlacement, Node, NodeRecord};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{BootEpoch, ClusterId, GroupId, LogId, NodeId};
 use tidelog_wire::protocol::{
@@ -262,9 +258,9 @@ fn channel_info(handle: &NodeHandle, catalogue: &Catalogue, channel: &Channel) -
         generation: channel.generation,
         uuid: channel.uuid,
         state: match channel.state {
-            channel::ChannelState::Creating => ChannelState::Creating,
-            channel::ChannelState::Active => ChannelState::Active,
-            channel::ChannelState::Deleting | channel::ChannelState::Deleted => ChannelState::Deleting,
+            channels::ChannelState::Creating => ChannelState::Creating,
+            channels::ChannelState::Active => ChannelState::Active,
+            channels::ChannelState::Deleting | channels::ChannelState::Deleted => ChannelState::Deleting,
         },
         replicas: catalogue.copies(channel),
         segment_bytes: catalogue.segment_bytes(channel),
@@ -321,10 +317,10 @@ pub(crate) fn member_node(node: NodeId, member: &Node) -> MemberNode {
         incarnation: member.incarnation,
         boot_epoch: record.map_or(BootEpoch::ZERO, |record| record.boot_epoch),
         state: match member.state {
-            node_state::NodeState::Joining => NodeState::Joining,
-            node_state::NodeState::Active => NodeState::Active,
-            node_state::NodeState::Draining => NodeState::Draining,
-            node_state::NodeState::Removed => NodeState::Removed,
+            cluster::NodeState::Joining => NodeState::Joining,
+            cluster::NodeState::Active => NodeState::Active,
+            cluster::NodeState::Draining => NodeState::Draining,
+            cluster::NodeState::Removed => NodeState::Removed,
         },
         apply_version: record.map_or(0, |record| record.apply_version_max),
     }
@@ -335,9 +331,9 @@ fn member_group(group: GroupId, placement: &GroupPlacement, leader: Option<NodeI
         replica: *id,
         node: replica.node,
         want: match replica.want {
-            entry::Want::Voter => Want::Voter,
-            entry::Want::Learner => Want::Learner,
-            entry::Want::Gone => Want::Gone,
+            cluster::Want::Voter => Want::Voter,
+            cluster::Want::Learner => Want::Learner,
+            cluster::Want::Gone => Want::Gone,
         },
     });
     // Until its leader has reported, a group has its first members.

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::apply::{Catalogue, ConsumerGroup};
-use tidelog_consensus::entry::events::quoted;
-use tidelog_consensus::entry::{ConsumerCommand, LOGS_PER_ENTRY_MAX};
+use tidelog_state::cluster::events::quoted;
+use tidelog_state::command::LOGS_PER_ENTRY_MAX;
+use tidelog_state::groups::{ConsumerCommand, ConsumerGroup};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId};
 use tidelog_wire::kafka::{

@@ -25,9 +25,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::apply::Membership;
-use tidelog_consensus::entry::MembershipChange;
 use tidelog_engine::seeded;
+use tidelog_state::groups::{Membership, MembershipChange};
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::kafka::{ErrorCode, JoinGroupResponse, JoinGroupResponseMember, SyncGroupResponse};
 

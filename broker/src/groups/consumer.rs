@@ -23,8 +23,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_consensus::apply::Membership;
-use tidelog_consensus::entry::MembershipChange;
+use tidelog_state::groups::{Membership, MembershipChange};
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::LogId;
 use tidelog_wire::kafka::ErrorCode;

@@ -5,7 +5,7 @@
 //! refuses it in another term. Nothing waits while the lock is held.
 //!
 //! Before a raft group stores a new consumer group, the coordinator claims the name in the catalogue. It gives up
-//! the claims of groups that are gone once an hour. [`Claim`](tidelog_consensus::apply::Claim) says why that is safe.
+//! the claims of groups that are gone once an hour. [`Claim`](tidelog_state::groups::Claim) says why that is safe.
 
 pub(crate) mod shares;
 
@@ -13,13 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use tidelog_consensus::apply::catalogue::is_home_name;
-use tidelog_consensus::apply::{Catalogue, ConsumerGroup, ConsumerState};
 use tidelog_consensus::core::{ProposeError, Role};
-use tidelog_consensus::entry::{Command, ConsumerCommand, LOGS_PER_ENTRY_MAX, MembershipChange, MetaCommand};
-use tidelog_consensus::outcome::{Outcome, Refusal};
-use tidelog_consensus::runtime::{Confirmation, NodeHandle, Pace};
 use tidelog_engine::seeded;
+use tidelog_node::runtime::{Confirmation, NodeHandle, Pace};
+use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand};
+use tidelog_state::groups::{ConsumerCommand, ConsumerGroup, ConsumerState, MembershipChange, is_home_name};
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::ids::{GroupId, Term};
 use tidelog_wire::kafka::ErrorCode;
 use tokio::sync::{Notify, oneshot, watch};

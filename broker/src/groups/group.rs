@@ -11,8 +11,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidelog_consensus::apply::Membership;
-use tidelog_consensus::entry::MembershipChange;
+use tidelog_state::groups::{Membership, MembershipChange};
 use tidelog_wire::fields::{FieldReader, MalformedField};
 use tidelog_wire::ids::LogId;
 use tidelog_wire::kafka::ErrorCode;

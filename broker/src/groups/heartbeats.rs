@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::CHANNELS_MAX;
-use tidelog_consensus::apply::catalogue::channel::Channel;
-use tidelog_consensus::entry::TEXT_BYTES_MAX;
+use tidelog_state::channels::{CHANNELS_MAX, Channel};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::Operation;
 use tidelog_wire::access::Principal;
+use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{Generation, LogId, Partition};
 use tidelog_wire::kafka::{
     Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, DescribedConsumer,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::entry::Opaque;
+use tidelog_state::groups::Opaque;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 
 use super::messages::{Join, Ticket};

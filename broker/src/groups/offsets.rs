@@ -5,12 +5,13 @@ mod staged;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidelog_consensus::apply::{Catalogue, ConsumerGroup};
-use tidelog_consensus::entry::events::quoted;
-use tidelog_consensus::entry::{
-    CommittedOffset, ConsumerCommand, ConsumerOffset, LOGS_PER_ENTRY_MAX, METADATA_BYTES_MAX,
-};
 use tidelog_engine::seeded;
+use tidelog_state::cluster::events::quoted;
+use tidelog_state::command::LOGS_PER_ENTRY_MAX;
+use tidelog_state::groups::{
+    CommittedOffset, ConsumerCommand, ConsumerGroup, ConsumerOffset, METADATA_BYTES_MAX,
+};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LeaderEpoch, LogId};
 use tidelog_wire::kafka::{

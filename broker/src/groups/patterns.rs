@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use regex_lite::{Regex, RegexBuilder};
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::channel::ChannelState;
+use tidelog_state::channels::ChannelState;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::{Operation, Principal, ResourceKind};
 use tidelog_wire::kafka::ErrorCode;
 
@@ -147,7 +147,8 @@ fn search(pattern: &Pattern, catalogue: &Catalogue) -> Result<BTreeSet<String>, 
 
 #[cfg(test)]
 mod tests {
-    use tidelog_consensus::entry::{MetaCommand, NewChannel};
+    use tidelog_state::channels::NewChannel;
+    use tidelog_state::command::MetaCommand;
     use tidelog_wire::ids::{ChannelUuid, GroupId, NodeId};
 
     use super::*;

@@ -7,10 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::apply::catalogue::CommittedLog;
-use tidelog_consensus::apply::catalogue::channel::ChannelState;
-use tidelog_consensus::apply::{Catalogue, ConsumerGroup};
-use tidelog_consensus::entry::{ConsumerOffset, LOGS_PER_ENTRY_MAX};
+use tidelog_state::channels::ChannelState;
+use tidelog_state::command::LOGS_PER_ENTRY_MAX;
+use tidelog_state::groups::{CommittedLog, ConsumerGroup, ConsumerOffset};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 
 /// A topic that exists.
@@ -114,7 +114,8 @@ pub(super) fn standing_for(
 
 #[cfg(test)]
 mod tests {
-    use tidelog_consensus::entry::{ClosedLogs, Ends, MetaCommand, NewChannel};
+    use tidelog_state::channels::{ClosedLogs, Ends, NewChannel};
+    use tidelog_state::command::MetaCommand;
     use tidelog_wire::ids::{ChannelUuid, GroupId, LeaderEpoch, NodeId};
 
     use super::*;

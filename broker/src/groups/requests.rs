@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use tidelog_consensus::entry::TEXT_BYTES_MAX;
 use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::kafka::ErrorCode;
 

@@ -12,9 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidelog_consensus::apply::{ALL_MEMBERSHIP_BYTES_MAX, MEMBERSHIP_BYTES_MAX, Membership};
-use tidelog_consensus::entry::MembershipChange;
 use tidelog_engine::seeded;
+use tidelog_state::groups::{ALL_MEMBERSHIP_BYTES_MAX, MEMBERSHIP_BYTES_MAX, Membership, MembershipChange};
 use tidelog_wire::kafka::ErrorCode;
 use tidelog_wire::lengths::wide;
 

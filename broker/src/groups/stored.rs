@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::entry::{MembershipChange, Opaque};
+use tidelog_state::groups::{MembershipChange, Opaque};
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 
 /// First byte of the state of a classic group.

@@ -9,7 +9,7 @@ mod shard;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::apply::Membership;
+use tidelog_state::groups::Membership;
 
 use super::GroupSettings;
 use super::group::Group;

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use tidelog_consensus::apply::{Catalogue, ConsumerGroup};
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::events::{listed, quoted};
-use tidelog_consensus::entry::{CommittedOffset, ConsumerOffset, METADATA_BYTES_MAX, TEXT_BYTES_MAX};
+use tidelog_state::cluster::events::{listed, quoted};
+use tidelog_state::groups::{CommittedOffset, ConsumerGroup, ConsumerOffset, METADATA_BYTES_MAX};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, Offset};
 use tidelog_wire::kafka::{DescribedGroupMember, ErrorCode, ListedGroup};
 use tidelog_wire::protocol::{

@@ -5,8 +5,8 @@
 
 use std::fmt::Display;
 
-use tidelog_consensus::entry::events::quoted;
-use tidelog_consensus::runtime::Stall;
+use tidelog_node::runtime::Stall;
+use tidelog_state::cluster::events::quoted;
 use tidelog_wire::protocol::{LimitUse, NextStep};
 
 const SHARE: &str = " asks for";

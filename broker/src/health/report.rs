@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::PoisonError;
 
-use tidelog_consensus::apply::catalogue::{ACLS_MAX, CHANNELS_MAX, PARTITIONS_MAX, USERS_MAX};
-use tidelog_consensus::apply::{
-    CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, Catalogue, ConsumerGroup, ConsumerState, HOME_BYTES_MAX,
-    PARTS_MAX, TransactionState,
-};
 use tidelog_consensus::core::{GroupStatus, HaltReason, PeerStatus};
-use tidelog_consensus::runtime::{ApplyHangs, NodeHandle};
+use tidelog_node::runtime::{ApplyHangs, NodeHandle};
+use tidelog_state::access::{ACLS_MAX, USERS_MAX};
+use tidelog_state::channels::{CHANNELS_MAX, PARTITIONS_MAX};
+use tidelog_state::groups::{CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerGroup, ConsumerState};
+use tidelog_state::machine::{Catalogue, HOME_BYTES_MAX};
+use tidelog_state::transactions::{PARTS_MAX, TransactionState};
 use tidelog_tls::HostCredentials;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;

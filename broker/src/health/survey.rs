@@ -2,12 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::channel::Channel;
-use tidelog_consensus::apply::catalogue::group_placement::{GroupPlacement, LOST_STATE};
-use tidelog_consensus::apply::catalogue::node_state::NodeState;
-use tidelog_consensus::entry::Want;
-use tidelog_consensus::runtime::{OtherDirectory, TimeDoubt};
+use tidelog_node::runtime::{OtherDirectory, TimeDoubt};
+use tidelog_state::channels::Channel;
+use tidelog_state::cluster::{GroupPlacement, LOST_STATE, NodeState, Want};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
     Affected, GroupHealth, GroupState, NodeHealth, NodeReport, OpenRecords, Presence, ReplicaReport,

@@ -1,7 +1,9 @@
 //! Verdicts for reports that a test makes up. Scenarios with running nodes are in the simulator.
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::entry::{MetaCommand, NewChannel, NodeRecord};
+use tidelog_state::channels::NewChannel;
+use tidelog_state::cluster::NodeRecord;
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{BootEpoch, ChannelUuid, Incarnation, LogId, Offset, RaftIndex, ReplicaId, Term};
 use tidelog_wire::protocol::{
     ArchiveReport, CertificatePurpose, CertificateReport, DamagedLog, DamagedRange, DiskReport, Drill,
@@ -259,7 +261,7 @@ fn a_read_that_the_disk_refuses_degrades_the_cluster_and_is_no_loss() {
 /// Regression: the verdict called a revoked node down, and suggested to replace its disk.
 #[test]
 fn a_missing_node_with_a_revoked_certificate_is_told_to_get_a_new_one() {
-    use tidelog_consensus::entry::AccessChange;
+    use tidelog_state::access::AccessChange;
     use tidelog_wire::certificates::Revocation;
 
     let mut world = World::new(None);
@@ -396,10 +398,10 @@ fn what_a_tenant_causes_alone_leaves_the_cluster_healthy() {
 
 #[test]
 fn removed_jobs_are_a_notice_for_a_day_and_no_name_of_a_group_gets_into_a_command_unless_it_is_safe() {
-    use tidelog_consensus::entry::queues::ShareChange;
+    use tidelog_state::queues::ShareChange;
     let mut world = World::new(None);
     let change =
-        ShareChange::Subscribe { channel: "orders".to_owned(), tenant: tidelog_consensus::entry::Owner(1) };
+        ShareChange::Subscribe { channel: "orders".to_owned(), tenant: tidelog_state::command::Owner(1) };
     world.catalogue.apply(MetaCommand::ChangeShareGroup { name: "a;reboot".to_owned(), change });
     let queue = world.catalogue.share_groups().get("a;reboot").unwrap().channels["orders"].queue;
     let judge = |hours: i64| {
@@ -422,8 +424,9 @@ fn removed_jobs_are_a_notice_for_a_day_and_no_name_of_a_group_gets_into_a_comman
 /// Regression: a group without any queue stopped `retention.finished` of its dead-letter channel. And no evidence named the group.
 #[test]
 fn only_a_group_with_queues_holds_its_dead_letter_channel_and_a_full_disk_names_it() {
-    use tidelog_consensus::entry::queues::{DEAD_LETTERS, ShareChange};
-    use tidelog_consensus::entry::{Owner as Tenant, Setting};
+    use tidelog_state::channels::settings::Setting;
+    use tidelog_state::command::Owner as Tenant;
+    use tidelog_state::queues::{DEAD_LETTERS, ShareChange};
     let mut world = World::new(None);
     world.node(0).disk.is_full = true;
     let finished = Setting::RetentionFinished;
@@ -454,7 +457,7 @@ fn only_a_group_with_queues_holds_its_dead_letter_channel_and_a_full_disk_names_
 
 #[test]
 fn stalled_log_writers_use_up_the_loss_budget_and_then_stop_their_groups() {
-    use tidelog_consensus::runtime::{Stall, StallCause};
+    use tidelog_node::runtime::{Stall, StallCause};
     let mut world = World::new(None);
     let stall = Stall { task: "log-writer", cause: StallCause::Silent(Duration::from_secs(30)) };
     world.node(1).limits.push(limit_kinds::stall(&stall));
@@ -466,7 +469,7 @@ fn stalled_log_writers_use_up_the_loss_budget_and_then_stop_their_groups() {
 
 #[test]
 fn a_task_that_fails_degrades_the_cluster_unless_the_batch_of_a_client_is_the_cause() {
-    use tidelog_consensus::runtime::{BATCH_COMPACTION, Stall, StallCause};
+    use tidelog_node::runtime::{BATCH_COMPACTION, Stall, StallCause};
     let mut world = World::new(None);
     for (task, level) in [(BATCH_COMPACTION, Level::Healthy), ("compaction", Level::Degraded)] {
         let cause = StallCause::Failing(Duration::from_secs(120), "refused".to_owned());

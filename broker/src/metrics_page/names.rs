@@ -9,9 +9,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::metrics::{Registry, register};
+use tidelog_state::channels::Channel;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::Generation;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{GroupLag, GroupState, Health, ReplicaSize, Traffic};

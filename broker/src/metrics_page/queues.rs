@@ -3,8 +3,8 @@
 //! The oldest subscriptions have series of their own, so all nodes choose the same ones, and a query can add them up.
 //! The others are folded into one, whose group and channel are `(other)`.
 
-use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::metrics::{Registry, register};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{QueueTotals, StuckCause};
 

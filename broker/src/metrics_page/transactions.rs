@@ -1,7 +1,7 @@
 //! The metrics of transactions. Each node exports those of the raft groups that it leads.
 
 use tidelog_consensus::metrics::{Registry, register};
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_node::runtime::NodeHandle;
 use tidelog_wire::lengths::wide;
 
 use super::samples::{Samples, label};

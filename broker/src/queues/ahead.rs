@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tidelog_consensus::entry::queues::Due;
+use tidelog_state::queues::Due;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 use tidelog_wire::limits::MIB;
 use tidelog_wire::records::with_records;
@@ -139,7 +139,7 @@ impl Pass {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_consensus::apply::Queue;
+    use tidelog_state::queues::Queue;
 
     use super::*;
 

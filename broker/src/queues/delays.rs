@@ -12,9 +12,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-use tidelog_consensus::apply::Queue;
-use tidelog_consensus::entry::queues::{Due, NEVER, Progress, SPANS_MAX, Span};
 use tidelog_engine::seeded;
+use tidelog_state::queues::{Due, NEVER, Progress, Queue, SPANS_MAX, Span};
 use tidelog_wire::ids::{Offset, TimestampMs};
 
 /// Above every delayed record.

@@ -12,13 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use tidelog_consensus::apply::{Queue, Queues, REPORT_WEIGHT};
-use tidelog_consensus::entry::queues::{
-    CHANGED_MAX, DeadLetter, Due, Failure, Holder, Letter, NEVER, Outbox, Progress, QueueChange, REPORTS_MAX,
-    RecordState, SPANS_MAX, UNFINISHED_MAX, Unfinished,
-};
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::seeded;
+use tidelog_state::queues::{
+    CHANGED_MAX, DeadLetter, Due, Failure, Holder, Letter, NEVER, Outbox, Progress, Queue, QueueChange,
+    Queues, REPORT_WEIGHT, REPORTS_MAX, RecordState, SPANS_MAX, UNFINISHED_MAX, Unfinished,
+};
 use tidelog_wire::ids::{LogId, Offset, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, DeadLetterAction, FailureReport, Settled};
 use tidelog_wire::records::EncodedRecord;
@@ -709,7 +708,7 @@ impl Draft {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_consensus::entry::queues::goal_sum;
+    use tidelog_state::queues::goal_sum;
 
     use super::*;
 

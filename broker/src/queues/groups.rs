@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::entry::events::{listed, quoted};
-use tidelog_consensus::entry::queues::ShareChange;
-use tidelog_consensus::entry::{Owner, Settings};
+use tidelog_state::channels::settings::Settings;
+use tidelog_state::cluster::events::{listed, quoted};
+use tidelog_state::command::Owner;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::queues::ShareChange;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{Generation, LogId, Offset};
 use tidelog_wire::kafka::ListedGroup;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::entry::queues::{DeadLetter, Holder, Letter};
+use tidelog_state::queues::{DeadLetter, Holder, Letter};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::{Acknowledgement, DeadLetterAction, FailureReport, Settled};
 use tokio::sync::oneshot;

@@ -17,15 +17,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_consensus::apply::catalogue::channel::Channel;
-use tidelog_consensus::apply::{Queue, SharedQueues};
 use tidelog_consensus::core::{ProposeError, Role};
-use tidelog_consensus::entry::Command;
-use tidelog_consensus::entry::events::quoted;
-use tidelog_consensus::entry::queues::{Holder, LETTERS_MAX, QueueCommand, QueueKey, RecordState};
-use tidelog_consensus::outcome::{Outcome, QueueRefusal, Refusal};
-use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::seeded;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::channels::Channel;
+use tidelog_state::cluster::events::quoted;
+use tidelog_state::command::Command;
+use tidelog_state::outcome::{Outcome, Refusal};
+use tidelog_state::queues::{
+    Holder, LETTERS_MAX, Queue, QueueCommand, QueueKey, QueueRefusal, RecordState, SharedQueues,
+};
 use tidelog_wire::ids::{GroupId, Offset, Term, TimestampMs};
 use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, EventKind, Settled, StuckCause};
 use tokio::sync::{SemaphorePermit, mpsc, oneshot, watch};

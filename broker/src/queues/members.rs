@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::GROUP_SUBSCRIPTIONS_MAX;
-use tidelog_consensus::apply::catalogue::channel::{Channel, ChannelState};
-use tidelog_consensus::entry::TEXT_BYTES_MAX;
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::channels::{Channel, ChannelState};
+use tidelog_state::machine::Catalogue;
+use tidelog_state::queues::GROUP_SUBSCRIPTIONS_MAX;
 use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{ChannelUuid, GroupId, Term};
 use tidelog_wire::kafka::{
     Assignment, DescribedShareMember, NamedTopicPartitions, ShareGroupHeartbeatRequest,

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tidelog_consensus::entry::queues::{Holder, Unfinished};
+use tidelog_state::queues::{Holder, Unfinished};
 use tidelog_wire::batch::{AnyBatch, HEADER_BYTES};
 use tidelog_wire::ids::Offset;
 use tidelog_wire::limits::FETCH_BYTES_MAX;

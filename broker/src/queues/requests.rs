@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::events::quoted;
-use tidelog_consensus::entry::queues::QueueKey;
-use tidelog_consensus::entry::{Owner, TEXT_BYTES_MAX};
+use tidelog_state::cluster::events::quoted;
+use tidelog_state::command::Owner;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::queues::QueueKey;
 use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{GroupId, LogId, QueueId};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use tidelog_consensus::apply::catalogue::channel::check_name;
-use tidelog_consensus::entry::TEXT_BYTES_MAX;
-pub(crate) use tidelog_consensus::entry::queues::{COPIES, DEAD_LETTERS};
+use tidelog_state::channels::check_name;
+pub(crate) use tidelog_state::queues::{COPIES, DEAD_LETTERS};
 use tidelog_wire::access::Principal;
+use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::protocol::SettingInfo;
 
 use crate::{BrokerError, Isolation};

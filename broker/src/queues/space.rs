@@ -3,9 +3,8 @@
 //! A tenant may use half of what the others leave, so no tenant stops the queues of another. A queue's tenant is the principal
 //! that has subscribed it. If that was an administrator, its share group is a tenant of its own.
 
-use tidelog_consensus::apply::{QUEUE_WEIGHT_MAX, Queue, Queues, Weight};
-use tidelog_consensus::entry::Owner;
-use tidelog_consensus::entry::queues::{DEAD_LETTERS_MAX, UNFINISHED_MAX};
+use tidelog_state::command::Owner;
+use tidelog_state::queues::{DEAD_LETTERS_MAX, QUEUE_WEIGHT_MAX, Queue, Queues, UNFINISHED_MAX, Weight};
 
 /// Most unfinished records of a queue whose raft group is three quarters full. So a few large tenants stop no other.
 const CROWDED_MAX: usize = 256;

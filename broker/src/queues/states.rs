@@ -1,8 +1,8 @@
 //! What operators see of the queues that this node leads.
 
-use tidelog_consensus::apply::{Catalogue, Queue, Queues};
-use tidelog_consensus::entry::queues::{NEVER, QueueKey};
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::queues::{NEVER, Queue, QueueKey, Queues};
 use tidelog_wire::ids::{GroupId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{QueueInfo, StuckCause};

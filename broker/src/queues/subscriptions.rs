@@ -8,16 +8,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tidelog_consensus::apply::{Catalogue, Queue};
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::events::quoted;
-use tidelog_consensus::entry::queues::{
-    Opening, Progress, QueueChange, QueueCommand, QueueKey, ShareChange, goal_sum,
-};
-use tidelog_consensus::entry::{Command, LOGS_PER_ENTRY_MAX, MetaCommand, Owner};
-use tidelog_consensus::outcome::{Outcome, QueueRefusal};
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_state::cluster::events::quoted;
+use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand, Owner};
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::Outcome;
+use tidelog_state::queues::{
+    Opening, Progress, Queue, QueueChange, QueueCommand, QueueKey, QueueRefusal, ShareChange, goal_sum,
+};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{GroupId, LogId, Offset, QueueId, TimestampMs};

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidelog_consensus::apply::catalogue::{SHARE_GROUPS_MAX, SUBSCRIPTIONS_MAX};
-use tidelog_consensus::entry::Owner;
-use tidelog_consensus::entry::queues::{Holder, QueueKey};
+use tidelog_state::command::Owner;
+use tidelog_state::queues::{Holder, QueueKey, SHARE_GROUPS_MAX, SUBSCRIPTIONS_MAX};
 use tidelog_wire::ids::{Generation, QueueId};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::MIB;

@@ -16,11 +16,11 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tidelog_consensus::apply::{Catalogue, Queue};
-use tidelog_consensus::entry::queues::{QueueCommand, QueueKey};
-use tidelog_consensus::entry::{Command, LOGS_PER_ENTRY_MAX};
-use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::seeded;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX};
+use tidelog_state::machine::Catalogue;
+use tidelog_state::queues::{Queue, QueueCommand, QueueKey};
 use tidelog_wire::ids::{GroupId, TimestampMs};
 use tokio::sync::Semaphore;
 

@@ -8,7 +8,7 @@ pub(super) mod reservations;
 
 use std::sync::Arc;
 
-use tidelog_consensus::entry::queues::{Holder, QueueKey};
+use tidelog_state::queues::{Holder, QueueKey};
 use tidelog_wire::ids::GroupId;
 
 use self::reservations::Member;

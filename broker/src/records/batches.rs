@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::entry::{EffectiveSettings, Setting};
+use tidelog_state::channels::settings::{EffectiveSettings, Setting};
 use tidelog_wire::batch::{
     AnyBatch, Batch, BatchError, BatchHeader, BatchLimits, Codec, HEADER_BYTES, ProducerStamp,
 };

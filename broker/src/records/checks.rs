@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tidelog_consensus::entry::{EffectiveSettings, Setting};
+use tidelog_state::channels::settings::{EffectiveSettings, Setting};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{GroupId, LogId, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;

@@ -25,11 +25,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use tidelog_consensus::apply::{Catalogue, SharedMarks};
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::log::{LogReader, ReadBatches, ReadError};
 use tidelog_engine::seeded;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::logs::SharedMarks;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::apply::{OWNERS_VERSION, expects_owners};
 use tidelog_consensus::core::{GroupStatus, ProposeError};
-use tidelog_consensus::entry::{Command, Permit};
-use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::runtime::{Admission, NodeHandle};
+use tidelog_node::runtime::{Admission, NodeHandle};
+use tidelog_state::command::Command;
+use tidelog_state::outcome::Outcome;
+use tidelog_state::transactions::Permit;
+use tidelog_state::versions::{OWNERS_VERSION, expects_owners};
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};

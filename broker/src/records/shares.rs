@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tidelog_consensus::apply::OWNED_PRODUCERS_MAX;
 use tidelog_consensus::core::{CoreLimits, ProposeError};
-use tidelog_consensus::runtime::{APPENDS_ASSURED, Admission, NodeHandle, Reservation};
+use tidelog_node::runtime::{APPENDS_ASSURED, Admission, NodeHandle, Reservation};
+use tidelog_state::machine::OWNED_PRODUCERS_MAX;
 use tidelog_wire::access::Principal;
 use tidelog_wire::ids::GroupId;
 use tidelog_wire::lengths::wide;

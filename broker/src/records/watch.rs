@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::log::Subscription;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Term};
 use tokio::sync::Notify;
 

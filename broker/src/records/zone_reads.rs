@@ -18,9 +18,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::core::{GroupStatus, Role, SnapshotPhase};
-use tidelog_consensus::runtime::{Confirmation, NodeHandle};
+use tidelog_node::runtime::{Confirmation, NodeHandle};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, NodeId, Offset};
 

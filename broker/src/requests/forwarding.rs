@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tidelog_consensus::runtime::BrokerService;
 use tidelog_consensus::transport::TransportError;
+use tidelog_node::runtime::BrokerService;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{Answer, ErrorReply, Forwarded, QueueRequest, Request, Retry};
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::entry::{AccessChange, MetaCommand};
-use tidelog_consensus::outcome::Outcome;
+use tidelog_state::access::AccessChange;
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::Outcome;
 use tidelog_tls::scram::{self, ScramHash};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{Chain, ChannelUuid, ClusterId, LeaderEpoch, ProducerEpoch};

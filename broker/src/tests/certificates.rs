@@ -1,7 +1,8 @@
 //! Revoked certificates.
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::entry::{AccessChange, MetaCommand};
+use tidelog_state::access::AccessChange;
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::Operation;
 use tidelog_wire::certificates::{CertificateStatus, OwnCertificate, Revocation};
 use tidelog_wire::protocol::{AccessRequest, CertificatePurpose, Forwarded, Request};

@@ -1,7 +1,7 @@
 //! The broker in a cluster of three real nodes: requests that reach the wrong node.
 
-#[path = "../../../consensus/tests/cluster/nodes.rs"]
-#[expect(dead_code, reason = "the clusters of the consensus tests; not all of what they do is done here")]
+#[path = "../../../node/tests/cluster/nodes.rs"]
+#[expect(dead_code, reason = "the clusters of the node's tests; not all of what they do is done here")]
 mod nodes;
 
 use std::collections::BTreeSet;

@@ -1,7 +1,8 @@
 //! What operators see of transactions, and their aborts.
 
-use tidelog_consensus::entry::{Command, Permit, Transaction};
-use tidelog_consensus::outcome::Outcome;
+use tidelog_state::command::Command;
+use tidelog_state::outcome::Outcome;
+use tidelog_state::transactions::{Permit, Transaction};
 use tidelog_wire::ids::{GroupId, ProducerEpoch, RaftIndex, TimestampMs};
 use tidelog_wire::protocol::{
     AccessRequest, Answer, BrowseFrom, BrowseRequest, ConsumerRequest, OpenRecords, OpenSelection, Owner,

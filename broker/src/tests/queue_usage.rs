@@ -1,7 +1,7 @@
 //! What the metrics and the verdict say about work queues.
 
-use tidelog_consensus::entry::Command;
-use tidelog_consensus::entry::queues::{Opening, QueueCommand};
+use tidelog_state::command::Command;
+use tidelog_state::queues::{Opening, QueueCommand};
 use tidelog_wire::protocol::{
     AcknowledgeType, Acknowledgement, Answer, DeadLetterAction, Finding, FindingKind, HealthRequest, Level,
     NextStep, Request, StuckCause, SubscriptionUsage, TakeRequest, UsageAnswer, UsageRequest,

@@ -128,7 +128,7 @@ impl Jobs {
     }
 
     /// The stored state of the queue.
-    fn stored(&self) -> tidelog_consensus::apply::Queue {
+    fn stored(&self) -> tidelog_state::queues::Queue {
         let queues = self.node.handle().readers().queues(GROUP).unwrap();
         queues.read(|queues| queues.all().values().next().unwrap().clone())
     }
@@ -138,7 +138,7 @@ impl Jobs {
         loop {
             let catalogue = handle.catalogue();
             let queue = catalogue.share_groups().of_channel("jobs").next().unwrap();
-            let key = tidelog_consensus::entry::queues::QueueKey { log: self.log, queue };
+            let key = tidelog_state::queues::QueueKey { log: self.log, queue };
             let info = self.broker.queue_state(&handle, &catalogue, (key, GROUP)).unwrap().info;
             if holds(&info) {
                 let queues = handle.readers().queues(GROUP).unwrap();

@@ -1,10 +1,10 @@
 //! One user takes all that it can get, and another one still gets something.
 
 use futures_util::future::join_all;
-use tidelog_consensus::apply::PARTS_MAX;
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::METADATA_BYTES_MAX;
-use tidelog_consensus::runtime::{Admission, Reservation};
+use tidelog_node::runtime::{Admission, Reservation};
+use tidelog_state::groups::METADATA_BYTES_MAX;
+use tidelog_state::transactions::PARTS_MAX;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId, Partition};
 use tidelog_wire::kafka::{

@@ -1,6 +1,6 @@
 //! Sizes, rates and lags, and the page of metrics.
 
-use tidelog_consensus::entry::Command;
+use tidelog_state::command::Command;
 use tidelog_tls::{Authority, HostAuthority, PemFile};
 use tidelog_wire::protocol::{
     AccessRequest, ChannelUsage, ConsumerRequest, FindingKind, GroupLagDetail, GroupLags, UsageAnswer,

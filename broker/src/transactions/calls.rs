@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_consensus::entry::{Decision, Joined, Transaction};
-use tidelog_consensus::outcome::TransactionRefusal;
+use tidelog_state::transactions::{Decision, Joined, Transaction, TransactionRefusal};
 use tidelog_wire::encode_enum;
 use tidelog_wire::ids::{LogId, NodeId, ProducerEpoch, ProducerId};
 

@@ -10,15 +10,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tidelog_consensus::apply::catalogue::home_name;
-use tidelog_consensus::apply::{Phase, TransactionState, Transactional};
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::{
-    Command, Joined, MetaCommand, Permit, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand,
-};
-use tidelog_consensus::outcome::{Outcome, Refusal, TransactionRefusal};
-use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::seeded;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::groups::home_name;
+use tidelog_state::outcome::{Outcome, Refusal};
+use tidelog_state::transactions::{
+    Joined, Permit, Phase, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand, TransactionRefusal,
+    TransactionState, Transactional,
+};
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch, ProducerId, RaftIndex};
 use tidelog_wire::records::TransactionEnd;

@@ -9,13 +9,12 @@
 //!
 //! A hold is replicated, so it survives a failover. A timer ends it if the tool does not.
 //!
-//! Not here: the order of the steps (`tidelog backup`), and saving the copies (`tidelog_consensus::maintenance`).
+//! Not here: the order of the steps (`tidelog backup`), and saving the copies (`tidelog_node::maintenance`).
 
 use futures_util::future::try_join_all;
-use tidelog_consensus::apply::Phase;
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::TransactionCommand;
-use tidelog_consensus::outcome::Outcome;
+use tidelog_state::outcome::Outcome;
+use tidelog_state::transactions::{Phase, TransactionCommand};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 use tidelog_wire::protocol::CutStep;

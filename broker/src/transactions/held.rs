@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::entry::{Command, TransactionCommand};
-use tidelog_consensus::outcome::{Outcome, Refusal, TransactionRefusal};
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::command::Command;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::{Outcome, Refusal};
+use tidelog_state::transactions::{TransactionCommand, TransactionRefusal};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{GroupId, LogId, Offset, ProducerEpoch, ProducerId, TimestampMs};
 use tidelog_wire::protocol::{EventKind, OpenRecords, OpenSelection, Owner, TRANSACTIONS_PER_ANSWER_MAX};

@@ -10,12 +10,11 @@
 use std::ops::Bound;
 
 use futures_util::future::try_join_all;
-use tidelog_consensus::apply::catalogue::home_name;
-use tidelog_consensus::apply::{Catalogue, Phase, Transactional};
 use tidelog_consensus::core::{ProposeError, Role};
-use tidelog_consensus::entry::TransactionCommand;
-use tidelog_consensus::entry::events::quoted;
-use tidelog_consensus::outcome::TransactionRefusal;
+use tidelog_state::cluster::events::quoted;
+use tidelog_state::groups::home_name;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::transactions::{Phase, TransactionCommand, TransactionRefusal, Transactional};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{GroupId, LogId, Offset, ProducerEpoch, TimestampMs};
 use tidelog_wire::protocol::{

@@ -14,12 +14,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use tidelog_consensus::entry::{Owner, Permit};
-use tidelog_consensus::outcome::TransactionRefusal;
-use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::replica::{self, ProducerVerdict};
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::LogTransactions;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::command::Owner;
+use tidelog_state::transactions::{Permit, TransactionRefusal};
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{GroupId, LogId, ProducerId};
 use tokio::sync::Notify;

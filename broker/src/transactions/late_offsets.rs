@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use tidelog_consensus::entry::Transaction;
 use tidelog_engine::seeded;
+use tidelog_state::transactions::Transaction;
 use tidelog_wire::ids::{GroupId, ProducerId};
 
 /// Most producers, and most refused requests, that a connection remembers. Forgetting one costs another retry.

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use tidelog_consensus::entry::Opaque;
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::groups::Opaque;
 use tidelog_wire::fields::{Field as _, FieldWriter};
 use tidelog_wire::ids::{GroupId, NodeId};
 use tokio::sync::oneshot;

@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use tidelog_consensus::apply::catalogue::home_name;
-use tidelog_consensus::entry::{
-    EndRule, Joined, MetaCommand, TEXT_BYTES_MAX, TRANSACTION_LOGS_MAX, TransactionCommand,
+use tidelog_state::command::MetaCommand;
+use tidelog_state::groups::home_name;
+use tidelog_state::transactions::{
+    EndRule, Joined, TRANSACTION_LOGS_MAX, TransactionCommand, TransactionRefusal,
 };
-use tidelog_consensus::outcome::TransactionRefusal;
 use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch};
 use tidelog_wire::records::TransactionEnd;
 

@@ -3,13 +3,11 @@
 //! A participant does not know the owner of a transactional id. So a transaction counts for each principal that may `write`
 //! its id. A client at its share is told to retry, as at the limit itself. It can still commit or abort.
 //!
-//! Not here: the shares of a home, which checks them itself ([`tidelog_consensus::apply::Home`]).
+//! Not here: the shares of a home, which checks them itself ([`tidelog_state::transactions::Home`]).
 
 use std::sync::Arc;
 
-use tidelog_consensus::apply::{PARTS_MAX, TransactionState};
-use tidelog_consensus::entry::Joined;
-use tidelog_consensus::outcome::TransactionRefusal;
+use tidelog_state::transactions::{Joined, PARTS_MAX, TransactionRefusal, TransactionState};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::ProducerId;
 use tidelog_wire::lengths::wide;

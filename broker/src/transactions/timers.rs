@@ -16,9 +16,8 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidelog_consensus::apply::{Phase, TransactionState};
-use tidelog_consensus::entry::{Transaction, TransactionCommand};
 use tidelog_engine::seeded;
+use tidelog_state::transactions::{Phase, Transaction, TransactionCommand, TransactionState};
 use tidelog_wire::ids::GroupId;
 use tidelog_wire::protocol::HOLD_MAX;
 use tidelog_wire::records::TransactionEnd;

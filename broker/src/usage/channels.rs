@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::channel::Channel;
-use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::log::OldSegments;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::channels::Channel;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
 use tidelog_wire::protocol::{
     Answer, ChannelUsage, ReplicaSize, Request, Traffic, UsageAnswer, UsageRequest,
@@ -143,7 +143,8 @@ fn merge(
 
 #[cfg(test)]
 mod tests {
-    use tidelog_consensus::entry::{MetaCommand, NewChannel};
+    use tidelog_state::channels::NewChannel;
+    use tidelog_state::command::MetaCommand;
     use tidelog_wire::ids::{ChannelUuid, NodeId};
 
     use super::*;

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tidelog_consensus::metrics::{Buckets, NodeMetrics};
+use tidelog_consensus::metrics::Buckets;
+use tidelog_node::metrics::NodeMetrics;
 use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::protocol::{Answer, Request, SAMPLE_SECONDS, Sample, Traffic, UsageAnswer, UsageRequest};
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_node::runtime::NodeHandle;
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::limits::MIB;
 use tidelog_wire::protocol::{

@@ -12,8 +12,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use tidelog_consensus::entry::queues::QueueKey;
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::queues::QueueKey;
 use tidelog_wire::ids::{Offset, QueueId, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{

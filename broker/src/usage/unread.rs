@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_archive::ArchiveReader;
-use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::log::LogReader;
+use tidelog_node::runtime::NodeHandle;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::protocol::{

@@ -46,9 +46,9 @@ pub(super) const INDEX_MAX: u64 = 1 << 62;
 /// Longest context of a heartbeat, vote or read.
 const CONTEXT_BYTES_MAX: usize = 64;
 /// Most entries in one append message.
-pub(crate) const ENTRIES_MAX: usize = 65_536;
+pub const ENTRIES_MAX: usize = 65_536;
 /// Largest manifest that is fetched.
-pub(crate) const MANIFEST_BYTES_MAX: u64 = 256 << 20;
+pub const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 /// Appends up to this size may use a reserve when the limit for entries in memory is reached.
 /// Memory becomes free when entries are applied, and that may need the first entry of a new leader,
 /// which is empty.

@@ -3,7 +3,7 @@
 //! Not here: reading the data. The runtime reads checkpoints, raft log and votes.
 
 use tidelog_engine::replica::{Checkpoint, EntryId, Members};
-use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, ReplicaId};
+use tidelog_wire::ids::{BootEpoch, GroupId, LogId, NodeId, ReplicaId};
 
 use crate::raft_log::GroupLog;
 use crate::votes::Vote;
@@ -23,7 +23,12 @@ pub struct CoreConfig {
     pub limits: CoreLimits,
     /// Seed of all election timeouts. The same seed and inputs give the same run.
     pub seed: u64,
+    /// Finds the batches that may be written ahead.
+    pub routed_log: RoutedLog,
 }
+
+/// Returns the log to which an entry appends a batch, from the entry's context. `None` for every other entry.
+pub type RoutedLog = fn(&[u8]) -> Option<LogId>;
 
 /// One replica, as described by its files.
 ///

@@ -16,7 +16,8 @@ use super::logging::raft_logger;
 use super::members::{conf_state, decode_entry, members_of};
 
 /// The members after `entry`. `None` if raft would not apply `entry` to these members.
-pub(crate) fn members_after(group: GroupId, members: &Members, entry: &Entry) -> Option<Members> {
+#[must_use]
+pub fn members_after(group: GroupId, members: &Members, entry: &Entry) -> Option<Members> {
     let (change, added) = decode_entry(entry)?;
     let id = members.voters.first()?.get();
     let storage = MemStorage::new_with_conf_state(conf_state(members));

@@ -169,7 +169,7 @@ pub enum Remedy {
 impl HaltReason {
     /// The same reason for a replica that the cluster may replace, although it has lost no state.
     #[must_use]
-    pub(crate) fn replaceable(mut self) -> Self {
+    pub fn replaceable(mut self) -> Self {
         if let Self::Outside { remedy, .. } = &mut self {
             *remedy = Remedy::Replace;
         }

@@ -23,7 +23,7 @@
 //! not list it, because its node is already known.
 //!
 //! Not here: proposing and applying changes (`super::replica`), and the decision
-//! what to change (`crate::placement`).
+//! what to change (`tidelog_node::placement`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -233,7 +233,8 @@ pub(super) fn decode_entry(entry: &Entry) -> Option<(ConfChangeV2, BTreeMap<Repl
 }
 
 /// Whether a membership entry makes a replica other than `own` a voter.
-pub(crate) fn lets_another_count(entry: &Entry, own: ReplicaId) -> bool {
+#[must_use]
+pub fn lets_another_count(entry: &Entry, own: ReplicaId) -> bool {
     let adds = |single: &ConfChangeSingle| single.get_change_type() == ConfChangeType::AddNode;
     let changes = decode_entry(entry).map(|(change, _)| change.changes).unwrap_or_default();
     changes.iter().any(|single| adds(single) && single.node_id != own.get())

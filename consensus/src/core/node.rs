@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, ReplicaId};
 
 use super::check::Denied;
-use super::config::{CoreConfig, CoreLimits, ReplicaStart, Ticks};
+use super::config::{CoreConfig, CoreLimits, ReplicaStart, RoutedLog, Ticks};
 use super::error::{CoreError, HaltReason, MessageRefusal};
 use super::io::{Effects, Halt, Input, LogRead, Persist, Refusal, Reply, Token};
 use super::memory::Memory;
@@ -49,6 +49,7 @@ struct Settings {
     ticks: Ticks,
     limits: CoreLimits,
     seed: u64,
+    routed_log: RoutedLog,
 }
 
 enum Slot {
@@ -79,6 +80,7 @@ impl NodeCore {
                 ticks: config.ticks,
                 limits: config.limits,
                 seed: config.seed,
+                routed_log: config.routed_log,
             },
             slots: BTreeMap::new(),
             dirty: BTreeSet::new(),
@@ -104,11 +106,12 @@ impl NodeCore {
     fn begin(&mut self, replica: &ReplicaStart) {
         let group = replica.group;
         self.begun = self.begun.wrapping_add(1);
-        let Settings { log, boot, ticks, limits, seed } = &self.settings;
+        let Settings { log, boot, ticks, limits, seed, routed_log } = &self.settings;
         let reads = Reads::new(replica.replica, *boot, self.begun, limits.reads_max);
         let slot = match start(replica, Arc::clone(log), ticks, limits) {
             Ok(started) => {
-                Slot::Active(Box::new(Replica::new(replica, started, *seed, reads, *ticks, *limits)))
+                let active = Replica::new(replica, started, *seed, reads, *ticks, *limits, *routed_log);
+                Slot::Active(Box::new(active))
             }
             Err(reason) => {
                 self.unreported.push(Halt { group, reason: reason.clone() });

@@ -8,7 +8,7 @@ use tidelog_wire::ids::{GroupId, NodeId};
 use super::members::ChangeRefusal;
 
 /// Suggested pause when nothing is known about the load; also the shortest one.
-pub(crate) const RETRY_MS: u32 = 20;
+pub const RETRY_MS: u32 = 20;
 
 /// Why a proposal or a read has no outcome.
 ///

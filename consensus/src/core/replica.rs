@@ -40,7 +40,7 @@ use tidelog_wire::ids::{NodeId, RaftIndex, ReplicaId, Term};
 use tidelog_wire::lengths::wide;
 
 use super::check::{Denied, MessageCheck};
-use super::config::{CoreLimits, ReplicaStart, Ticks};
+use super::config::{CoreLimits, ReplicaStart, RoutedLog, Ticks};
 use super::io::{Effects, Input, LeaderChange, Proposal, Reply, Token};
 use super::members::{ChangeRefusal, MemberChange};
 use super::memory::Memory;
@@ -88,6 +88,7 @@ pub(super) struct Replica {
     hibernation: Hibernation,
     pace: Pace,
     leader_transfer: Option<LeaderTransfer>,
+    routed_log: RoutedLog,
 }
 
 /// A ready that is not durable yet.
@@ -117,6 +118,7 @@ impl Replica {
         reads: Reads,
         ticks: Ticks,
         limits: CoreLimits,
+        routed_log: RoutedLog,
     ) -> Self {
         let Started { mut raw, members, durable_vote } = started;
         // `Replica::broadcast_commit` does it.
@@ -143,6 +145,7 @@ impl Replica {
             exports: Exports::default(),
             damage: Damage::of(start),
             hibernation: Hibernation::AWAKE,
+            routed_log,
             pace: Pace::default(),
             leader_transfer: None,
             raft,

@@ -196,7 +196,7 @@ fn voted(start: &ReplicaStart) -> Voted {
 ///
 /// # Errors
 /// The reason why it must not run.
-pub(crate) fn vouch(start: &ReplicaStart) -> Result<(), HaltReason> {
+pub fn vouch(start: &ReplicaStart) -> Result<(), HaltReason> {
     check(start, &terms(start))
 }
 

@@ -50,7 +50,8 @@ pub struct GroupStatus {
 
 impl GroupStatus {
     /// Status of a halted replica. Only the reason is known.
-    pub(crate) fn halted(group: GroupId, replica: ReplicaId, reason: HaltReason) -> Self {
+    #[must_use]
+    pub fn halted(group: GroupId, replica: ReplicaId, reason: HaltReason) -> Self {
         Self {
             group,
             replica,

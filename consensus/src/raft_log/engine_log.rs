@@ -19,7 +19,7 @@
 //!   and reused. Some are filled with zeros in advance, so that a sync does not change a file's
 //!   block map.
 //!
-//! Not here: when to compact and purge (`crate::runtime`).
+//! Not here: when to compact and purge (`tidelog_node::runtime`).
 
 pub(super) mod damaged_batches;
 mod left_files;

@@ -10,7 +10,7 @@
 //! changes of the length would hide a cut, so each begins with a lookup, under the same lock. A start would take
 //! the hole for a torn tail, so the file [`TRUNCATED`] is left in the directory, and the log counts as damaged.
 //!
-//! Not here: a data directory that is deleted while nothing is written (`crate::runtime`).
+//! Not here: a data directory that is deleted while nothing is written (`tidelog_node::runtime`).
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -10,7 +10,7 @@
 //!
 //! The idea is CockroachDB's "sideloading" of large payloads. `docs/write-once.md` has the reasons.
 //!
-//! Not here: which batches are written ahead (`crate::apply`).
+//! Not here: which batches are written ahead (`tidelog_state::logs`).
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -103,11 +103,15 @@ pub enum Fullness {
 }
 
 impl Fullness {
-    pub(crate) const fn is_exhausted(self) -> bool {
+    /// Whether the disk is [`Fullness::Exhausted`].
+    #[must_use]
+    pub const fn is_exhausted(self) -> bool {
         matches!(self, Self::Exhausted)
     }
 
-    pub(crate) const fn letter_bytes(self) -> u64 {
+    /// The bytes of dead letters for which the disk has space.
+    #[must_use]
+    pub const fn letter_bytes(self) -> u64 {
         match self {
             Self::Full { letter_bytes } => letter_bytes,
             Self::Exhausted => 0,

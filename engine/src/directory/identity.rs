@@ -12,7 +12,7 @@
 //! make two nodes act as one.
 //!
 //! Not here: the lock of the directory (`lock`), and how peers react to a lower boot epoch
-//! (`consensus`).
+//! (`node`).
 
 pub mod table;
 #[cfg(test)]

@@ -33,7 +33,7 @@
 //!
 //! Damage stops a run. If the other replicas have other files by then, a [`Merge`] repairs it.
 //!
-//! Not here: when a log is compacted, and how fast (`consensus`).
+//! Not here: when a log is compacted, and how fast (`node`).
 
 mod copy;
 mod frames;

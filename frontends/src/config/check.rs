@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use tidelog_consensus::runtime::WhenDiskFull;
+use tidelog_node::runtime::WhenDiskFull;
 use tidelog_wire::address::{Address, Host};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::zones::{ZONES_MAX, instead_of};

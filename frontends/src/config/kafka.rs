@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use tidelog_consensus::entry::TEXT_BYTES_MAX;
 use tidelog_wire::address::{Address, Host};
+use tidelog_wire::fields::TEXT_BYTES_MAX;
 
 use super::Configuration;
 use super::error::ConfigError;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use tidelog_consensus::runtime::WhenDiskFull;
+use tidelog_node::runtime::WhenDiskFull;
 use tidelog_wire::access::Principal;
 use tidelog_wire::address::{self, Host};
 use tidelog_wire::ids::NodeId;

@@ -22,7 +22,7 @@
 //! rejoins them automatically.
 //!
 //! Not here: whether a formatted directory belongs to this node and cluster
-//! (`tidelog_consensus::runtime`).
+//! (`tidelog_node::runtime`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -30,12 +30,12 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use tidelog_consensus::runtime::{FoundingPlan, GivenUp, Start};
 use tidelog_engine::directory::NewIdentity;
 use tidelog_engine::directory::identity::{Identity, IdentityError};
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{Storage, read_whole};
+use tidelog_node::runtime::{FoundingPlan, GivenUp, Start};
 use tidelog_wire::access::UserKeys;
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{ClusterId, Incarnation, NodeId};

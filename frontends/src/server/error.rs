@@ -42,11 +42,11 @@ pub(crate) enum ServerError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]
-    Downgrade(#[from] tidelog_consensus::downgrade::DowngradeRefused),
+    Downgrade(#[from] tidelog_node::downgrade::DowngradeRefused),
     #[error(transparent)]
     Format(#[from] tidelog_engine::directory::OpenError),
     #[error(transparent)]
-    Node(#[from] tidelog_consensus::runtime::StartError),
+    Node(#[from] tidelog_node::runtime::StartError),
     #[error(transparent)]
     FrontEnd(#[from] crate::StartError),
     #[error(transparent)]
@@ -58,7 +58,7 @@ pub(crate) enum ServerError {
 impl ServerError {
     /// Whether a later start may succeed without any change, for example once the network is up.
     pub(super) const fn may_pass(&self) -> bool {
-        use tidelog_consensus::runtime::StartError::Thread;
+        use tidelog_node::runtime::StartError::Thread;
         matches!(
             self,
             Self::Address { .. } | Self::FrontEnd(_) | Self::System { .. } | Self::Node(Thread { .. })

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_consensus::apply::versions::{APPLY_VERSION, TEST_APPLY_VERSION};
 use tidelog_consensus::core::{CoreLimits, Ticks};
-use tidelog_consensus::runtime::{CheckpointPace, NodeTuning, ScrubPace};
+use tidelog_node::runtime::{CheckpointPace, NodeTuning, ScrubPace};
+use tidelog_state::versions::{APPLY_VERSION, TEST_APPLY_VERSION};
 use tidelog_wire::lengths::narrow;
 
 use crate::budget::RequestBudget;

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::Serialize;
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::storage::Storage;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{ClusterId, NodeId};
 use tokio::sync::watch;
 

@@ -23,15 +23,15 @@ use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tidelog_archive::remote;
-use tidelog_consensus::Node;
-use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::raft_log::open_engine_log;
-use tidelog_consensus::runtime::{
-    Addresses, ArchiveConfig, Fatal, NodeConfig, NodeHandle, Reformat, Start, SystemClock, TokioExecutor,
-};
 use tidelog_engine::directory::lock::{self, LockError};
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_node::Node;
+use tidelog_node::metrics::NodeMetrics;
+use tidelog_node::runtime::{
+    Addresses, ArchiveConfig, Fatal, NodeConfig, NodeHandle, Reformat, Start, SystemClock, TokioExecutor,
+};
 use tidelog_tls::{Credentials, HostCredentials};
 use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId};
 use tokio::task::JoinHandle;
@@ -248,11 +248,7 @@ fn prepare(configuration: &Configuration, mode: StartMode) -> Result<Prepared, S
     let (node, data_dir) = (NodeId(settings.node), &settings.data_dir);
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let owner = directory::owner(storage.as_ref(), data_dir)?;
-    tidelog_consensus::downgrade::check(
-        storage.as_ref(),
-        data_dir,
-        limits::tuning(settings).apply_version_max,
-    )?;
+    tidelog_node::downgrade::check(storage.as_ref(), data_dir, limits::tuning(settings).apply_version_max)?;
     let start = directory::decide(configuration, mode, owner)?;
     tidelog_engine::directory::raft_volume::check(storage.as_ref(), data_dir, settings.raft_dir.as_deref())?;
     let (paths, client) = match credentials::given(settings) {

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use sd_notify::NotifyState;
 use tidelog_broker::{Broker, Readiness, Stage};
-use tidelog_consensus::metrics::NodeMetrics;
+use tidelog_node::metrics::NodeMetrics;
 use tokio::sync::{mpsc, watch};
 
 use super::error::ServerError;

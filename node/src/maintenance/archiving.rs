@@ -47,12 +47,12 @@ use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, Check, history_up_
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::Storage;
+use tidelog_state::cluster::events::one_line;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term};
 use tidelog_wire::protocol::EVENT_TEXT_BYTES_MAX;
 use tokio::sync::mpsc;
 
 use super::scheduler::{Led, Scheduler};
-use crate::entry::events::one_line;
 use crate::runtime::{ArchiveConfig, BackupRequest, NodeHandle, Pace, ReplicaError, note_attempt};
 use archived_logs::{ArchivedLogs, Details};
 use backups::Backups;

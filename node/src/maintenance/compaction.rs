@@ -25,14 +25,14 @@ use std::time::Duration;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::log::{Limit, LogReader, OldSegments};
 use tidelog_engine::seeded;
+use tidelog_state::channels::Channel;
+use tidelog_state::channels::settings::{RATIO_MAX, Setting};
+use tidelog_state::logs::LogCommand;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 use tidelog_wire::protocol::Holder;
 
 use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
-use crate::apply::Catalogue;
-use crate::apply::catalogue::channel::Channel;
-use crate::entry::settings::RATIO_MAX;
-use crate::entry::{LogCommand, Setting};
 use crate::runtime::{Holds, Remover};
 
 /// Number of passes before the second proposal of a goal.

@@ -19,11 +19,11 @@ use tidelog_engine::log::compaction::{
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_engine::replica::LogConfig;
 use tidelog_engine::seeded;
+use tidelog_state::channels::settings::Setting;
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::merging::merge_damaged;
 use super::scheduler::Task;
-use crate::entry::Setting;
 use crate::runtime::{BATCH_COMPACTION, NodeHandle, NodeTuning, ReplicaError, note_attempt};
 
 /// Bytes that are read at once. With 2 MiB, an append on a busy processor waited for several milliseconds.

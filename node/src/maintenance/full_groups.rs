@@ -8,9 +8,9 @@
 
 use std::collections::BTreeMap;
 
+use tidelog_consensus::core::GroupStatus;
 use tidelog_wire::ids::GroupId;
 
-use crate::core::GroupStatus;
 use crate::runtime::NodeHandle;
 
 /// Passes without a majority before a group counts as stopped. A running upload or another removal may still

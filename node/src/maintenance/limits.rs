@@ -4,12 +4,13 @@
 
 use tidelog_engine::log::{Limit, LogReader, OldSegments};
 use tidelog_engine::seeded;
+use tidelog_state::channels::Channel;
+use tidelog_state::channels::settings::Setting;
+use tidelog_state::logs::LogCommand;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 use tidelog_wire::protocol::Holder;
 
-use crate::apply::Catalogue;
-use crate::apply::catalogue::channel::Channel;
-use crate::entry::{LogCommand, Setting};
 use crate::runtime::{Holds, NodeHandle, Removable, Remover};
 
 /// A segment ends after this part of the time, or of the records, that the log keeps.

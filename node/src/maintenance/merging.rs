@@ -18,14 +18,14 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::snapshot::{SnapshotPart, SnapshotRequest};
+use tidelog_consensus::transport::TransportError;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::{CompactionError, CompactionGoal, Merge};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 
-use crate::core::ProposeError;
 use crate::runtime::{NodeHandle, ReplicaError};
-use crate::snapshot::{SnapshotPart, SnapshotRequest};
-use crate::transport::TransportError;
 
 /// Longest wait for the committed entries of the group.
 const APPLY_WAIT: Duration = Duration::from_secs(10);

@@ -37,15 +37,15 @@ use std::time::Duration;
 
 use tidelog_engine::log::{LogReader, OldSegments};
 use tidelog_engine::seeded;
+use tidelog_state::channels::Channel;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 
 use super::archiving::archived_logs::ArchivedLogs;
 use super::full_groups::FullGroups;
 use super::limits::{Due, Limits};
 use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
-use crate::apply::Catalogue;
-use crate::apply::catalogue::channel::Channel;
-use crate::outcome::Outcome;
 use crate::runtime::{ArchiveConfig, NodeHandle, WhenDiskFull};
 
 /// A new leader has this long to list the archive. Then the records that it has not found there count as missing.

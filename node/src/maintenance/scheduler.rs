@@ -12,14 +12,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tidelog_consensus::core::Role;
 use tidelog_engine::log::OldSegments;
+use tidelog_state::channels::{Channel, ChannelState};
+use tidelog_state::command::Command;
+use tidelog_state::logs::LogCommand;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId, Term};
 
-use crate::apply::Catalogue;
-use crate::apply::catalogue::channel::{Channel, ChannelState};
-use crate::core::Role;
-use crate::entry::{Command, LogCommand};
-use crate::outcome::Outcome;
 use crate::runtime::{NodeHandle, Pace};
 
 /// How long a task waits for the newest settings, and for the outcome of a proposal.
@@ -232,11 +233,12 @@ mod tests {
     use std::cell::Cell;
     use std::collections::BTreeSet;
 
+    use tidelog_state::channels::settings::{Setting, Settings};
+    use tidelog_state::command::MetaCommand;
     use tidelog_wire::ids::{Generation, Partition};
 
     use super::super::test_catalogue::with_one_channel;
     use super::*;
-    use crate::entry::{MetaCommand, Setting, Settings};
 
     const GROUP: GroupId = GroupId(1);
 

@@ -7,8 +7,9 @@
 
 use std::sync::Arc;
 
+use tidelog_state::logs::LogCommand;
+
 use super::scheduler::{Led, PROPOSALS_MAX, Scheduler, Selected, Selection, Task};
-use crate::entry::LogCommand;
 
 /// Number of logs that a pass checks if all had their sizes before.
 const IN_TURN: usize = 64;

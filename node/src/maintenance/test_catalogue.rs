@@ -1,9 +1,9 @@
 //! For tests: the catalogue of a small cluster.
 
+use tidelog_state::channels::NewChannel;
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, NodeId};
-
-use crate::apply::Catalogue;
-use crate::entry::{MetaCommand, NewChannel};
 
 /// One node, group 1, and one active channel of generation 1.
 pub(super) fn with_one_channel(partitions: u32) -> Catalogue {

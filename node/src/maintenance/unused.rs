@@ -11,7 +11,7 @@
 //! group's dead-letter channel. While a log with queues has no leader, nobody does that, so both channels count as used.
 //!
 //! A channel without a recorded use counts as used now. A change of the limit removes the recorded use
-//! (`crate::apply::catalogue`), so the time begins when the limit is set.
+//! (`tidelog_state::machine`), so the time begins when the limit is set.
 //!
 //! While the cluster is down, nobody can use a channel. So a leader deletes nothing before it has led for a
 //! while ([`grace_ms`]), and clients had the time to connect again. It deletes nothing while removal by age
@@ -25,15 +25,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_consensus::core::Role;
+use tidelog_state::channels::settings::{Setting, Settings};
+use tidelog_state::channels::{Channel, ChannelChange, ChannelState};
+use tidelog_state::cluster::events::Cause;
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{Generation, GroupId, TimestampMs};
 
 use super::scheduler::{ANSWER_MAX, Task};
-use crate::apply::Catalogue;
-use crate::apply::catalogue::channel::{Channel, ChannelState};
-use crate::core::Role;
-use crate::entry::events::Cause;
-use crate::entry::{ChannelChange, MetaCommand, Setting, Settings};
-use crate::outcome::Outcome;
 use crate::runtime::NodeHandle;
 
 /// A node records a use again after this part of the limit.

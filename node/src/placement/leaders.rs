@@ -9,12 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use tidelog_state::cluster::{GroupPlacement, NodeState, Want};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId};
-
-use crate::apply::Catalogue;
-use crate::apply::catalogue::group_placement::GroupPlacement;
-use crate::apply::catalogue::node_state::NodeState;
-use crate::entry::Want;
 
 /// The preferred leader of each group. A group without a voter that stays has none.
 #[must_use]

@@ -15,10 +15,9 @@
 use std::collections::BTreeMap;
 
 use tidelog_engine::seeded;
+use tidelog_state::cluster::UNBOUND;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
-
-use crate::apply::Catalogue;
-use crate::apply::catalogue::group_placement::UNBOUND;
 
 /// The initial state of a new replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -35,16 +35,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_engine::seeded;
+use tidelog_state::cluster::{
+    GROUPS_MAX, GroupPlacement, NodeState, Replica, Replication, UNBOUND, Want, ZoneLayout,
+};
+use tidelog_state::command::{MetaCommand, items};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::removal::voters_of;
 use super::target::{Target, swaps_voters, target};
-use crate::apply::Catalogue;
-use crate::apply::catalogue::group_placement::{GroupPlacement, Replica, UNBOUND};
-use crate::apply::catalogue::node_state::NodeState;
-use crate::apply::catalogue::{GROUPS_MAX, ZoneLayout};
-use crate::entry::items;
-use crate::entry::{MetaCommand, Replication, Want};
 
 /// Maximum number of commands in one result.
 pub const PLAN_MAX: usize = 64;

@@ -18,16 +18,15 @@
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
+use tidelog_consensus::core::{GroupStatus, PeerStatus};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::seeded;
+use tidelog_state::cluster::{GroupPlacement, Want};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 
 use super::target::target;
-use crate::apply::Catalogue;
-use crate::apply::catalogue::group_placement::GroupPlacement;
-use crate::core::{GroupStatus, PeerStatus};
-use crate::entry::Want;
 
 /// The leader's report about one member of its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_state::cluster::Want;
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 
 use super::plan::plan;
-use crate::apply::Catalogue;
-use crate::entry::{MetaCommand, Want};
 
 /// Maximum number of simulated steps.
 const STEPS_MAX: usize = 4096;

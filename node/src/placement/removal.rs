@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use tidelog_engine::seeded;
+use tidelog_state::cluster::{GroupPlacement, NodeState};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::target::target;
-use crate::apply::Catalogue;
-use crate::apply::catalogue::group_placement::GroupPlacement;
-use crate::apply::catalogue::node_state::NodeState;
 
 /// The reason why a node cannot be removed now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -19,14 +19,13 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_consensus::core::{GroupStatus, MemberChange, Role};
+use tidelog_state::cluster::{GroupPlacement, NodeState, UNBOUND, Want};
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::target::{swaps_voters, target};
-use crate::apply::Catalogue;
-use crate::apply::catalogue::group_placement::{GroupPlacement, UNBOUND};
-use crate::apply::catalogue::node_state::NodeState;
-use crate::core::{GroupStatus, MemberChange, Role};
-use crate::entry::{MetaCommand, Want};
 
 /// The next step of a group's leader.
 #[derive(Clone, Debug, PartialEq, Eq)]

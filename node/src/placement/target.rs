@@ -6,10 +6,9 @@
 //! The meta group has three voters instead of five if only then it survives the loss of a zone. An example is
 //! a cluster with three nodes in one zone, and one node in each of two others.
 
+use tidelog_state::channels::AUTO_COPIES;
+use tidelog_state::cluster::{Replication, ZoneLayout, odd};
 use tidelog_wire::ids::GroupId;
-
-use crate::apply::catalogue::{AUTO_COPIES, ZoneLayout, odd};
-use crate::entry::Replication;
 
 /// Maximum number of voters in the meta group. Every other node has a learner.
 const META_VOTERS_MAX: usize = 5;

@@ -8,13 +8,14 @@ mod zones;
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
+use tidelog_state::channels::NewChannel;
+use tidelog_state::cluster::{NodeRecord, NodeState, Replication};
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{ChannelUuid, GroupId, Incarnation, NodeId, RaftIndex, ReplicaId};
 
 use super::*;
-use crate::apply::Catalogue;
-use crate::apply::catalogue::node_state::NodeState;
-use crate::entry::{MetaCommand, NewChannel, NodeRecord, Replication};
-use crate::outcome::Outcome;
 use model::{Model, nodes};
 
 /// A cluster of one node grows to three: first new learners, then one change to three voters.

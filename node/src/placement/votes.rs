@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_state::cluster::Want;
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::NodeId;
-
-use crate::apply::Catalogue;
-use crate::entry::{MetaCommand, Want};
 
 /// For each group whose only intended voter is on `node`, and that has a learner on another node in
 /// `alive`: two commands, to be proposed together. They make that learner the voter, and the

@@ -19,7 +19,7 @@
 //! | `recent_peers` | prevents two machines from using one node id |
 //! | `member_state` | what the node remembers of confirmations, views and readiness |
 //!
-//! Not here: connections (`crate::transport`), and where replicas belong (`crate::placement`).
+//! Not here: connections (`tidelog_consensus::transport`), and where replicas belong (`crate::placement`).
 
 pub(super) mod cluster_time;
 pub(super) mod confirmation;

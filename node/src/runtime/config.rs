@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_archive::Objects;
+use tidelog_consensus::core::{CoreError, CoreLimits, Ticks};
+use tidelog_consensus::raft_log::{EngineLogOptions, OpenRaftLog, RaftLogError};
+use tidelog_consensus::transport::{Connector, TransportError, TransportTuning};
+use tidelog_consensus::votes::VotesError;
 use tidelog_engine::directory::Clock;
 use tidelog_engine::directory::identity::IdentityError;
 use tidelog_engine::directory::quarantine::QuarantineError;
@@ -15,6 +19,8 @@ use tidelog_engine::directory::{OPEN_THREADS_DEFAULT, OpenError, RESERVE_BYTES_D
 use tidelog_engine::log::compaction::KEYS_MAX;
 use tidelog_engine::replica::CheckpointError;
 use tidelog_engine::storage::Storage;
+use tidelog_state::logs::PRODUCER_EXPIRY_DELAY;
+use tidelog_state::versions::APPLY_VERSION;
 use tidelog_tls::Credentials;
 use tidelog_wire::address::Address;
 use tidelog_wire::ids::{ClusterId, Incarnation, NodeId};
@@ -24,12 +30,7 @@ use super::fatal::Fatal;
 use super::founding::{FoundingError, FoundingPlan};
 use super::observer::Observer;
 use super::threads::checkpoint_pace::CheckpointPace;
-use crate::apply::{APPLY_VERSION, PRODUCER_EXPIRY_DELAY};
-use crate::core::{CoreError, CoreLimits, Ticks};
 use crate::metrics::NodeMetrics;
-use crate::raft_log::{EngineLogOptions, OpenRaftLog, RaftLogError};
-use crate::transport::{Connector, TransportError, TransportTuning};
-use crate::votes::VotesError;
 
 /// Configuration of a node.
 #[derive(Clone, Debug)]
@@ -71,7 +72,7 @@ pub struct NodeConfig {
     pub clock: Arc<dyn Clock>,
     /// Runs the tasks and threads of the node.
     pub executor: Arc<dyn Executor>,
-    /// Opens the raft log. Servers use [`open_engine_log`](crate::raft_log::open_engine_log).
+    /// Opens the raft log. Servers use [`open_engine_log`](tidelog_consensus::raft_log::open_engine_log).
     pub open_raft_log: OpenRaftLog,
     /// Replaces the connections to other nodes, which `listen`, `peers` and `credentials` configure.
     pub connector: Option<Arc<dyn Connector>>,

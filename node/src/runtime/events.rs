@@ -8,15 +8,19 @@
 //! Nothing is sent while nothing happens, and a recorded note causes no other one. So an idle cluster stays idle.
 //!
 //! The outbox is in memory: a crash loses the notes in it. The loss of an unsafe recovery is in a file until the
-//! catalogue has it (`crate::recover`).
+//! catalogue has it (`crate::unsafe_recovery`).
 //!
-//! Not here: the list, and the events of changes of the catalogue (`crate::apply::catalogue`).
+//! Not here: the list, and the events of changes of the catalogue (`tidelog_state::cluster::events`).
 
 pub(super) mod lookout;
 pub(super) mod outbox;
 
 use std::time::Duration;
 
+use tidelog_consensus::core::ProposeError;
+use tidelog_state::cluster::events::{Cause, Note, Sender, Topic, actor_name, one_line, quoted};
+use tidelog_state::command::MetaCommand;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::LogId;
 use tidelog_wire::protocol::EventKind;
@@ -24,12 +28,8 @@ use tokio::sync::watch;
 
 use super::cluster::confirmation::Confirmation;
 use super::handle::NodeHandle;
-use crate::core::ProposeError;
-use crate::entry::MetaCommand;
-use crate::entry::events::{Cause, Note, Sender, Topic, actor_name, one_line, quoted};
-use crate::outcome::Outcome;
-use crate::recover::unreported;
 use crate::runtime::executor::watchdog::failures::note_attempt;
+use crate::unsafe_recovery::unreported;
 
 /// First and longest pause after a failed attempt.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));

@@ -13,10 +13,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 
+use tidelog_consensus::raft_log::{SyncPolicy, sync_failed};
 use tidelog_engine::directory::Clock;
 
 use crate::metrics::NodeMetrics;
-use crate::raft_log::{SyncPolicy, sync_failed};
 
 /// The hook that ends the process, with a message. In tests it may return. The node is then
 /// unusable.

@@ -25,12 +25,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use tidelog_consensus::raft_log::RaftLog;
 use tidelog_engine::replica::Engine;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::UserKeys;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId};
 
-use crate::apply::Catalogue;
-use crate::raft_log::RaftLog;
 pub use record::FoundingError;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) use record::decodes;

@@ -23,14 +23,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tidelog_consensus::core::{GroupStatus, Members};
+use tidelog_consensus::transport::Fullness;
 use tidelog_engine::directory::Clock;
+use tidelog_state::command::Command;
+use tidelog_state::groups::ConsumerCommand;
+use tidelog_state::logs::LogCommand;
+use tidelog_state::queues::QueueCommand;
+use tidelog_state::transactions::TransactionCommand;
 use tidelog_wire::ids::{NodeId, ReplicaId};
 use tidelog_wire::lengths::wide;
-
-use crate::core::{GroupStatus, Members};
-use crate::entry::queues::QueueCommand;
-use crate::entry::{Command, ConsumerCommand, LogCommand, TransactionCommand};
-use crate::transport::Fullness;
 
 /// Interval between two notices.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);

@@ -21,11 +21,18 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
+use tidelog_consensus::core::{GroupStatus, Input, Proposal, ProposeError, Token};
+use tidelog_consensus::transport::{Network, TransportError};
 use tidelog_engine::directory::Clock;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::seeded;
+use tidelog_state::cluster::NodeState;
+use tidelog_state::command::{self, Command};
+use tidelog_state::machine::{Catalogue, LogReaders};
+use tidelog_state::outcome::Outcome;
+use tidelog_state::versions;
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::{oneshot, watch};
 
@@ -45,13 +52,7 @@ use super::threads::combining_queue::NotTaken;
 use super::threads::inbox::Inbox;
 use super::threads::published::Published;
 use super::threads::waiters::{Reply, Reservation, Waiters};
-use crate::apply::catalogue::node_state::NodeState;
-use crate::apply::{Catalogue, LogReaders, versions};
-use crate::core::{GroupStatus, Input, Proposal, ProposeError, Token};
-use crate::entry::{self, Command};
 use crate::metrics::NodeMetrics;
-use crate::outcome::Outcome;
-use crate::transport::{Network, TransportError};
 
 /// First and longest wait for the answer to a read-index round. Then the round is repeated.
 const READ_ROUND: (Duration, Duration) = (Duration::from_millis(150), Duration::from_millis(1_200));
@@ -205,7 +206,7 @@ impl NodeHandle {
         let are_letters = *admission == Admission::FreesSpace;
         let needs_space = are_letters || is_queue_work(&command);
         let too_new = versions::refuse_new(&command, || self.catalogue());
-        let (context, data) = entry::encode(command);
+        let (context, data) = command::encode(command);
         let bytes = data.len();
         let size = bytes.saturating_add(context.len());
         let disks = &shared.full_disks;

@@ -7,8 +7,8 @@
 
 use std::fmt;
 
-use crate::core::{Committed, Effects, GroupStatus, Input, NodeCore, Token};
-use crate::outcome::Outcome;
+use tidelog_consensus::core::{Committed, Effects, GroupStatus, Input, NodeCore, Token};
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::GroupId;
 
 /// Sees the steps of a node. Its methods run on the node's threads and must not block.

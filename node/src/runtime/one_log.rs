@@ -4,9 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tidelog_consensus::core::{ApplyTask, Committed};
 use tidelog_engine::directory::{NewIdentity, Options};
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::sim_disk::SimDisk;
+use tidelog_state::checkpoint::genesis_checkpoint;
+use tidelog_state::command::{self, Command};
+use tidelog_state::logs::OpenLog;
+use tidelog_state::machine::Machines;
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{
     ClusterId, Generation, GroupId, Incarnation, LogId, NodeId, Partition, ProducerId, RaftIndex, Term,
@@ -14,15 +19,11 @@ use tidelog_wire::ids::{
 };
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
-use crate::apply::{Machines, genesis_checkpoint};
-use crate::core::{ApplyTask, Committed};
-use crate::entry::{self, Command, OpenLog};
-
 pub(super) const GROUP: GroupId = GroupId(1);
 pub(super) const LOG: LogId = LogId { generation: Generation(1), partition: Partition(0) };
 
 pub(super) fn committed(index: u64, command: Command) -> Committed {
-    let (context, data) = entry::encode(command);
+    let (context, data) = command::encode(command);
     let mut entry = raft::eraftpb::Entry { index, term: 2, ..raft::eraftpb::Entry::default() };
     entry.context = context.into();
     entry.data = data;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tempfile::TempDir;
+use tidelog_consensus::raft_log::open_engine_log;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::ids::{ClusterId, Incarnation, NodeId};
 
@@ -14,7 +15,6 @@ use super::{
     Addresses, Executor, Fatal, NodeConfig, NodeHandle, NodeTuning, Start, SystemClock, TokioExecutor,
 };
 use crate::metrics::NodeMetrics;
-use crate::raft_log::open_engine_log;
 
 /// How long a condition may take before a test fails.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);

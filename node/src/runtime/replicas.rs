@@ -41,8 +41,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
+use tidelog_consensus::core::{GroupStatus, Input, ReplicaStart, Role, vouch};
+use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, store_batches};
+use tidelog_consensus::snapshot::forget_repair;
+use tidelog_consensus::votes::Vote;
 use tidelog_engine::replica::{Checkpoint, Engine};
 use tidelog_engine::seeded;
+use tidelog_state::cluster::GroupPlacement;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId};
 use tokio::sync::oneshot;
 
@@ -54,13 +60,7 @@ use super::threads::checkpointer::CheckpointerInput;
 use super::threads::inbox::Inbox;
 use super::threads::published::{Published, Statuses};
 use super::threads::writer_queue::{ToWriter, WriterInput};
-use crate::apply::Catalogue;
-use crate::apply::catalogue::group_placement::GroupPlacement;
-use crate::core::{GroupStatus, Input, ReplicaStart, Role, vouch};
-use crate::raft_log::{GroupLog, GroupWrite, RaftLog, store_batches};
-use crate::recover::Remains;
-use crate::snapshot::forget_repair;
-use crate::votes::Vote;
+use crate::unsafe_recovery::Remains;
 use beginning::{Beginning, Held};
 use error::ReplicaError;
 

@@ -16,7 +16,7 @@
 //! When the node ends, the fetches end first, so that no thread accesses the data directory
 //! afterwards.
 //!
-//! Not here: manifests, staging, and the steps of the installation (`crate::snapshot`).
+//! Not here: manifests, staging, and the steps of the installation (`tidelog_consensus::snapshot`).
 
 pub(super) mod repair;
 pub(super) mod transfers;
@@ -29,6 +29,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_consensus::core::{ExportRequest, FetchSnapshot, Input, InstallSnapshot, Staged};
+use tidelog_consensus::raft_log::{RaftLog, RaftLogError};
+use tidelog_consensus::snapshot::{
+    Ended, ExportLimits, Exports, FetchLimits, Fetcher, Next, SnapshotError, SnapshotPart, SnapshotRequest,
+    StagedSnapshot, are_in_place, build_manifest, discard_staged, finish_repair, install, staged_groups,
+};
+use tidelog_consensus::transport::{BulkObject, BulkSource, Network, ServeError};
 use tidelog_engine::directory::Clock;
 use tidelog_engine::replica::{Checkpoint, Engine, Pin};
 use tidelog_engine::seeded;
@@ -40,14 +47,7 @@ use super::fatal::Fatal;
 use super::replicas::error::ReplicaError;
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::inbox::Inbox;
-use crate::core::{ExportRequest, FetchSnapshot, Input, InstallSnapshot, Staged};
 use crate::metrics::NodeMetrics;
-use crate::raft_log::{RaftLog, RaftLogError};
-use crate::snapshot::{
-    Ended, ExportLimits, Exports, FetchLimits, Fetcher, Next, SnapshotError, SnapshotPart, SnapshotRequest,
-    StagedSnapshot, are_in_place, build_manifest, discard_staged, finish_repair, install, staged_groups,
-};
-use crate::transport::{BulkObject, BulkSource, Network, ServeError};
 use transfers::Transfers;
 
 /// How long an export waits for a new checkpoint.

@@ -12,15 +12,24 @@
 //! No peer can reach the node before step 3. So no replica votes or acknowledges before its files
 //! were checked.
 //!
-//! Not here: whether the raft log continues a replica's checkpoint (`crate::core`).
+//! Not here: whether the raft log continues a replica's checkpoint (`tidelog_consensus::core`).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use tidelog_consensus::core::{GroupStatus, LogRead, NodeCore};
+use tidelog_consensus::raft_log::RaftLog;
+use tidelog_consensus::transport::{
+    BulkSource, Directory, Network, Receivers, SystemResolver, Transport, TransportConfig,
+};
+use tidelog_consensus::votes::Votes;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::Engine;
+use tidelog_state::cluster::NodeRecord;
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Machines;
 use tidelog_wire::ids::{GroupId, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -54,14 +63,6 @@ use super::threads::raft_thread::{RaftLoop, RaftThread};
 use super::threads::waiters::Waiters;
 use super::threads::writer::Writer;
 use super::threads::writer_queue::{ToWriter, WriterInputs};
-use crate::apply::Machines;
-use crate::core::{GroupStatus, LogRead, NodeCore};
-use crate::entry::{MetaCommand, NodeRecord};
-use crate::raft_log::RaftLog;
-use crate::transport::{
-    BulkSource, Directory, Network, Receivers, SystemResolver, Transport, TransportConfig,
-};
-use crate::votes::Votes;
 
 mod directory;
 mod raft_log;
@@ -248,7 +249,7 @@ impl Wiring {
         executor: &Arc<dyn Executor>,
         engine: Arc<Engine>,
         raft_log: Arc<dyn RaftLog>,
-        votes: std::collections::BTreeMap<GroupId, crate::votes::Vote>,
+        votes: std::collections::BTreeMap<GroupId, tidelog_consensus::votes::Vote>,
         snapshots: &Arc<SnapshotManager>,
     ) -> Replicas {
         Replicas {

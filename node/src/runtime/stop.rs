@@ -15,13 +15,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use tidelog_consensus::core::{GroupStatus, Input, ProposeError, Role};
 use tidelog_wire::ids::{GroupId, NodeId, Term};
 use tokio::sync::oneshot;
 
 use super::handle::{NodeHandle, Running};
 use super::threads::apply_queue::ApplyInput;
 use super::threads::published::Statuses;
-use crate::core::{GroupStatus, Input, ProposeError, Role};
 
 /// How long a stop waits for other nodes to take over leadership.
 const HAND_OVER: Duration = Duration::from_secs(2);

@@ -11,9 +11,17 @@ use bytes::Bytes;
 use crossbeam_channel::{Sender, bounded, unbounded};
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
+use tidelog_consensus::core::{
+    CheckpointFacts, CoreConfig, CoreLimits, ExportRequest, FetchSnapshot, GroupStatus, Input, Lane, Members,
+    NodeCore, ReplicaStart, Role, Ticks,
+};
+use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, RaftLogError, SimLog, SimLogOptions};
+use tidelog_consensus::votes::Votes;
 use tidelog_engine::directory::{Clock, SystemClock};
 use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::sim_disk::SimDisk;
+use tidelog_state::command::routed_log;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, RaftIndex, ReplicaId, Term, TimestampMs};
 
 use super::executor::run;
@@ -28,14 +36,7 @@ use super::threads::raft_thread::{RaftLoop, RaftThread};
 use super::threads::waiters::Waiters;
 use super::threads::writer::Writer;
 use super::threads::writer_queue::ToWriter;
-use crate::apply::Catalogue;
-use crate::core::{
-    CheckpointFacts, CoreConfig, CoreLimits, ExportRequest, FetchSnapshot, GroupStatus, Input, Lane, Members,
-    NodeCore, ReplicaStart, Role, Ticks,
-};
 use crate::metrics::NodeMetrics;
-use crate::raft_log::{GroupLog, GroupWrite, RaftLog, RaftLogError, SimLog, SimLogOptions};
-use crate::votes::Votes;
 
 const GROUP: GroupId = GroupId(1);
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -144,7 +145,7 @@ struct Wire {
 }
 
 impl Peers for Wire {
-    fn send(&self, to: NodeId, _lane: Lane, group: GroupId, message: crate::transport::Pieces) {
+    fn send(&self, to: NodeId, _lane: Lane, group: GroupId, message: tidelog_consensus::transport::Pieces) {
         let message = Message::parse_from_carllerche_bytes(&message.joined()).unwrap();
         if message.msg_type == MessageType::MsgHeartbeat {
             self.wires.heartbeats.fetch_add(1, Ordering::Relaxed);
@@ -271,6 +272,7 @@ fn core(number: u64, raft_log: &Arc<dyn RaftLog>) -> NodeCore {
         ticks: Ticks { hibernate_after: u32::MAX, ..Ticks::default() },
         limits: CoreLimits::default(),
         seed: number,
+        routed_log,
     };
     NodeCore::new(config, raft_log).unwrap()
 }
@@ -345,8 +347,8 @@ async fn writes_continue_after_a_full_disk() {
     let (nodes, _) = start_three();
     let (number, _) = until(&nodes, leader).await;
     *nodes[number].log.full.lock().unwrap() = true;
-    let entry = crate::core::Proposal { context: Bytes::new(), data: Bytes::from_static(b"x") };
-    let proposal = Input::Propose { group: GROUP, token: crate::core::Token(1), entry };
+    let entry = tidelog_consensus::core::Proposal { context: Bytes::new(), data: Bytes::from_static(b"x") };
+    let proposal = Input::Propose { group: GROUP, token: tidelog_consensus::core::Token(1), entry };
     nodes[number].inbox.offer_input(proposal, 1).unwrap();
     // The two others are a quorum: the entry is committed, though it is not durable here.
     let committed = until(&nodes, |statuses| {
@@ -368,8 +370,8 @@ async fn a_failed_write_of_the_raft_log_is_fatal() {
     let (nodes, _) = start_three();
     let (number, _) = until(&nodes, leader).await;
     *nodes[number].log.fails.lock().unwrap() = true;
-    let entry = crate::core::Proposal { context: Bytes::new(), data: Bytes::from_static(b"x") };
-    let proposal = Input::Propose { group: GROUP, token: crate::core::Token(1), entry };
+    let entry = tidelog_consensus::core::Proposal { context: Bytes::new(), data: Bytes::from_static(b"x") };
+    let proposal = Input::Propose { group: GROUP, token: tidelog_consensus::core::Token(1), entry };
     nodes[number].inbox.offer_input(proposal, 1).unwrap();
     until(&nodes, |_| nodes[number].ended.lock().unwrap().first().cloned())
         .await

@@ -8,7 +8,7 @@
 //! In a group with other voters, only known committed entries are applied. The other voters have the
 //! rest.
 //!
-//! Each group is checked by the rules of a start (`crate::core`). If a checkpoint names a replica
+//! Each group is checked by the rules of a start (`tidelog_consensus::core`). If a checkpoint names a replica
 //! that the raft log does not have, the raft log is not the newest one of this node, and no group
 //! is intact.
 
@@ -17,15 +17,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use raft::eraftpb::EntryType;
+use tidelog_consensus::core::{
+    ApplyTask, CheckpointFacts, Committed, Members, lets_another_count, members_after, vouch,
+};
+use tidelog_consensus::raft_log::{RaftLog, RaftLogError, Span};
+use tidelog_consensus::votes::Vote;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId};
+use tidelog_state::machine::Machines;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::RecoverError;
-use crate::apply::Machines;
-use crate::core::{ApplyTask, CheckpointFacts, Committed, Members, lets_another_count, members_after, vouch};
-use crate::raft_log::{RaftLog, RaftLogError, Span};
 use crate::runtime::Held;
-use crate::votes::Vote;
 
 /// Maximum size of entries applied in one step, in bytes.
 const BYTES_AT_ONCE: u64 = 16 << 20;

@@ -34,8 +34,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft::eraftpb::{EntryType, HardState};
+use tidelog_consensus::core::members_after;
+use tidelog_consensus::raft_log::{GroupWrite, RaftLog, RaftLogError, Resolved};
+use tidelog_consensus::votes::{Vote, Votes};
 use tidelog_engine::replica::{Checkpoint, Engine, Members};
 use tidelog_engine::storage::Storage;
+use tidelog_state::cluster::events::listed;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId, TimestampMs};
 
 use super::action::Action;
@@ -43,11 +48,6 @@ use super::evidence::{Condition, Remaining, ReplicaEvidence, has_majority};
 use super::intact::{self, IntactGroup, Reach, unless_damaged};
 use super::state::State;
 use super::{RecoverError, Remains, gather, open_engine, open_raft_log, unreported};
-use crate::apply::Catalogue;
-use crate::core::members_after;
-use crate::entry::events::listed;
-use crate::raft_log::{GroupWrite, RaftLog, RaftLogError, Resolved};
-use crate::votes::{Vote, Votes};
 
 /// Maximum size of entries read in one step, in bytes.
 const BYTES_AT_ONCE: u64 = 16 << 20;

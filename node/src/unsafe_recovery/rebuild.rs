@@ -22,23 +22,24 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidelog_consensus::core::lets_another_count;
+use tidelog_consensus::raft_log::{RaftLog, RaftLogError};
 use tidelog_engine::log::LogError;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, Members};
+use tidelog_state::archived::ARCHIVE_CACHE;
+use tidelog_state::channels::{Channel, ChannelState};
+use tidelog_state::checkpoint::{follow_producers, follow_transactions, group_genesis, rebuilt_state};
+use tidelog_state::cluster::GroupPlacement;
+use tidelog_state::command;
+use tidelog_state::logs::EXPIRY_MS;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::versions::TRANSACTIONS_VERSION;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::intact::{Reach, unless_damaged};
 use super::remains::{later, salvage};
 use super::replay::DryRun;
 use super::{RecoverError, WHY};
-use crate::apply::catalogue::channel::{Channel, ChannelState};
-use crate::apply::catalogue::group_placement::{GroupPlacement, TRANSACTIONS_VERSION};
-use crate::apply::{
-    Catalogue, EXPIRY_MS, follow_producers, follow_transactions, group_genesis, rebuilt_state, versions,
-};
-use crate::archived::ARCHIVE_CACHE;
-use crate::core::lets_another_count;
-use crate::entry;
-use crate::raft_log::{RaftLog, RaftLogError};
 
 /// The replica on `node`, if it is the only surviving voter of the group.
 pub(crate) fn only_voter(catalogue: &Catalogue, group: GroupId, node: NodeId) -> Option<ReplicaId> {
@@ -66,9 +67,9 @@ pub(super) fn skipped_to(
             read => read.ok().and_then(|mut entries| entries.pop()),
         };
         let Some(found) = found else { break };
-        let command = entry::decode(group, &found).ok().flatten();
+        let command = command::decode(group, &found).ok().flatten();
         needs_state |= command.is_some_and(|command| {
-            versions::is_of_transactions(&command) || !dry_run.matches(RaftIndex(index), &command)
+            command.is_of_transactions() || !dry_run.matches(RaftIndex(index), &command)
         });
         has_voter |= lets_another_count(&found, replica);
         last = EntryId { index: RaftIndex(index), term: Term(found.term) };

@@ -15,20 +15,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidelog_consensus::raft_log::{RaftLog, RaftLogError, Span};
 use tidelog_engine::log::LogError;
 use tidelog_engine::log::compaction::Compacted;
 use tidelog_engine::replica::{
     Checkpoint, CheckpointError, Engine, EntryId, LogCheckpoint, LogState, ProducerTable,
 };
+use tidelog_state::channels::ChannelState;
+use tidelog_state::checkpoint::{follow_producers, follow_transactions};
+use tidelog_state::machine::{Catalogue, Machines};
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId, Term};
 
 use super::RecoverError;
 use super::evidence::is_superseded;
 use super::intact::{self, IntactGroup, Reach, unless_damaged};
 use super::rebuild::channel_logs;
-use crate::apply::catalogue::channel::ChannelState;
-use crate::apply::{Catalogue, Machines, follow_producers, follow_transactions};
-use crate::raft_log::{RaftLog, RaftLogError, Span};
 
 /// The first entry of every group. A replica that has nothing else has this one.
 const FIRST: EntryId = EntryId { index: RaftIndex(1), term: Term(1) };

@@ -12,10 +12,9 @@ use std::collections::BTreeMap;
 
 use tidelog_engine::log::LogError;
 use tidelog_engine::replica::{Checkpoint, Engine, LogCheckpoint, ProducerStamp, ProducerVerdict};
+use tidelog_state::command::Command;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Chain, LogId, Offset, ProducerId, RaftIndex, TimestampMs};
-
-use crate::entry::Command;
 
 /// A replay that writes nothing.
 pub(super) struct DryRun {

@@ -8,7 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raft::eraftpb::HardState;
+use tidelog_consensus::raft_log::{GroupWrite, RaftLog};
+use tidelog_consensus::votes::Vote;
 use tidelog_engine::replica::{Checkpoint, CheckpointError, Engine, EntryId, Members};
+use tidelog_state::checkpoint::{continue_queues, fence_transactional_ids, keep_logs};
+use tidelog_state::cluster::{INDEXES_JUMPED, NodeState};
+use tidelog_state::machine::{ApplyError, Catalogue};
 use tidelog_wire::ids::{Generation, GroupId, Incarnation, LogId, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::action::Action;
@@ -16,11 +21,6 @@ use super::intact::Reach;
 use super::rebuild::only_voter;
 use super::remains::salvage;
 use super::{Loss, RecoverError};
-use crate::apply::catalogue::group_placement::INDEXES_JUMPED;
-use crate::apply::catalogue::node_state::NodeState;
-use crate::apply::{ApplyError, Catalogue, continue_queues, fence_transactional_ids, keep_logs};
-use crate::raft_log::{GroupWrite, RaftLog};
-use crate::votes::Vote;
 
 /// How far terms are raised: more than a node can use between two checkpoints. The term
 /// is limited, because a leader epoch is a log's epoch base plus the term, in 31 bits.

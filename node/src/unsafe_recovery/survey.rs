@@ -9,16 +9,16 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use tidelog_consensus::raft_log::RaftLogError;
+use tidelog_consensus::votes::Votes;
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::{CheckpointError, Engine};
 use tidelog_engine::storage::Storage;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Generation, GroupId, TimestampMs};
 
 use super::rebuild::only_voter;
 use super::{RecoverError, intact, open_raft_log};
-use crate::apply::Catalogue;
-use crate::raft_log::RaftLogError;
-use crate::votes::Votes;
 
 /// The files and folders of a data directory that a survey reads. If the raft log has a volume,
 /// the copy needs the directory `raft` of that volume: with the binding, the survey would change the original.

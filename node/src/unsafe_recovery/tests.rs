@@ -2,10 +2,18 @@
 //! loss.
 
 use tempfile::TempDir;
+use tidelog_consensus::core::{ApplyTask, Committed};
+use tidelog_consensus::votes::Vote;
 use tidelog_engine::directory::NewIdentity;
 use tidelog_engine::replica::LogState;
 use tidelog_engine::storage::OpenMode;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_state::channels::settings::Settings;
+use tidelog_state::channels::{ChannelStart, NewChannel};
+use tidelog_state::checkpoint::genesis_checkpoint;
+use tidelog_state::command::{self, Command, MetaCommand};
+use tidelog_state::logs::OpenLog;
+use tidelog_state::machine::{Catalogue, Machines};
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{
     ChannelUuid, ClusterId, Generation, Incarnation, Offset, Partition, RaftIndex, ReplicaId, Term,
@@ -13,10 +21,6 @@ use tidelog_wire::ids::{
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 use super::*;
-use crate::apply::{Catalogue, Machines, genesis_checkpoint};
-use crate::core::{ApplyTask, Committed};
-use crate::entry::{self, ChannelStart, Command, MetaCommand, NewChannel, OpenLog, Settings};
-use crate::votes::Vote;
 
 mod producers;
 mod transactions;
@@ -89,7 +93,7 @@ fn a_log_without_a_channel_in_the_recovered_catalogue_is_quarantined_even_if_its
     let open = OpenLog::first(log, 1 << 20);
     let commands = [Command::OpenLogs { logs: vec![open] }, Command::Append { log, append_time: NOW, batch }];
     let entries = (2..).zip(commands).map(|(index, command)| {
-        let (context, data) = entry::encode(command);
+        let (context, data) = command::encode(command);
         let mut entry = raft::eraftpb::Entry { index, term: 1, ..raft::eraftpb::Entry::default() };
         (entry.context, entry.data) = (context.into(), data);
         Committed { index: RaftIndex(index), term: Term(1), token: None, members: None, entry }

@@ -5,7 +5,7 @@
 //! then on three nodes whose followers have applied it too. Half of the difference is the cost of
 //! one follower: its own work, the leader's message to it, and the connection.
 //!
-//! [`NodeHandle::submit`]: tidelog_consensus::runtime::NodeHandle::submit
+//! [`NodeHandle::submit`]: tidelog_node::runtime::NodeHandle::submit
 
 #![cfg(test)]
 
@@ -19,8 +19,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use nodes::{Cluster, batch};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
-use tidelog_consensus::entry::Command;
-use tidelog_consensus::outcome::Outcome;
+use tidelog_state::command::Command;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 
 #[global_allocator]

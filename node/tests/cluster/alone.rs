@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use tidelog_consensus::entry::NewChannel;
-use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::recover;
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_node::unsafe_recovery;
+use tidelog_state::channels::NewChannel;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{ChannelUuid, GroupId, LogId, NodeId, Offset, Partition, TimestampMs};
 
 use super::nodes::Cluster;
@@ -53,14 +53,14 @@ fn only_on(cluster: &Cluster, logs: [LogId; 2], node: u64) -> LogId {
 
 /// Node 0 has lost its raft log or a part of it, and reports the next step. An operator accepts the
 /// loss.
-async fn goes_on_alone(cluster: &mut Cluster) -> recover::Loss {
+async fn goes_on_alone(cluster: &mut Cluster) -> unsafe_recovery::Loss {
     cluster.start(0).await;
     let told = cluster.node(0).readiness().await.halted;
     assert!(told.iter().all(|(_, why)| why.contains("cluster recover --accept-loss")), "{told:?}");
     cluster.kill(0).await;
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
-    let would = recover::examine(&storage, &cluster.data(0), NOW).unwrap();
-    let loss = recover::accept_loss(&storage, &cluster.data(0), NOW).unwrap();
+    let would = unsafe_recovery::examine(&storage, &cluster.data(0), NOW).unwrap();
+    let loss = unsafe_recovery::accept_loss(&storage, &cluster.data(0), NOW).unwrap();
     assert_eq!((&would.kept, &would.shared), (&loss.kept, &loss.shared));
     loss
 }

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::core::Role;
-use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::recover;
-use tidelog_consensus::runtime::{GivenUp, Start};
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_node::runtime::{GivenUp, Start};
+use tidelog_node::unsafe_recovery;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ReplicaId, TimestampMs};
 use tokio::time::timeout;
 
@@ -257,7 +257,7 @@ async fn a_single_node_without_its_raft_log_serves_reads_and_continues_after_the
     }
     cluster.stop(0).await;
     let (storage, now): (Arc<dyn Storage>, _) = (Arc::new(OsStorage), TimestampMs(1));
-    let refused = recover::accept_loss(&storage, &cluster.data(0), now).unwrap_err().to_string();
+    let refused = unsafe_recovery::accept_loss(&storage, &cluster.data(0), now).unwrap_err().to_string();
     assert!(refused.starts_with("E1142"), "{refused}");
     // Records written now are in no checkpoint.
     cluster.start(0).await;
@@ -274,8 +274,8 @@ async fn a_single_node_without_its_raft_log_serves_reads_and_continues_after_the
     assert!(halted.iter().all(|(_, why)| why.contains("cluster recover --accept-loss")), "{halted:?}");
     cluster.kill(0).await;
 
-    let would = recover::examine(&storage, &cluster.data(0), now).unwrap();
-    let loss = recover::accept_loss(&storage, &cluster.data(0), now).unwrap();
+    let would = unsafe_recovery::examine(&storage, &cluster.data(0), now).unwrap();
+    let loss = unsafe_recovery::accept_loss(&storage, &cluster.data(0), now).unwrap();
     assert_eq!(would, loss);
     assert_eq!(loss.kept.len(), 4, "the meta group and three more: {loss:?}");
     cluster.start(0).await;

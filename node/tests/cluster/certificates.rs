@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use tidelog_consensus::entry::{AccessChange, Command, MetaCommand};
+use tidelog_state::access::AccessChange;
+use tidelog_state::command::{Command, MetaCommand};
 use tidelog_tls::{Authority, Credentials, PemFile, PemPair};
 use tidelog_wire::certificates::Revocation;
 use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};

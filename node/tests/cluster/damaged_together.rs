@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::core::Role;
-use tidelog_consensus::entry::{Command, MetaCommand, NewChannel};
-use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::recover::evidence::{Condition, ReplicaEvidence};
-use tidelog_consensus::recover::majority::{self, Left};
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{EntryKind, OpenMode, Position, Storage};
+use tidelog_node::unsafe_recovery::evidence::{Condition, ReplicaEvidence};
+use tidelog_node::unsafe_recovery::majority::{self, Left};
+use tidelog_state::channels::NewChannel;
+use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{
     ChannelUuid, GroupId, LogId, Offset, Partition, ProducerId, RaftIndex, ReplicaId, TimestampMs,
 };

@@ -8,10 +8,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::{Command, LogCommand};
-use tidelog_consensus::outcome::Outcome;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{DirEntry, DirectoryLock, File, FileFacts, OpenMode, Position, Storage};
+use tidelog_state::command::Command;
+use tidelog_state::logs::LogCommand;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 use tokio::time::timeout;
 

@@ -1,10 +1,11 @@
 //! An old generation of a channel never returns, whatever a follower has missed or lost. Each test
 //! is named for the failure that it prevents. docs/generations.md lists the checks.
 
-use tidelog_consensus::entry::{Command, LogCommand, MetaCommand};
-use tidelog_consensus::outcome::Outcome;
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::logs::LogCommand;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, Partition};
 use tokio::time::timeout;
 

@@ -1,7 +1,7 @@
 //! Nodes that join and leave.
 
-use tidelog_consensus::apply::catalogue::node_state::NodeState;
-use tidelog_consensus::entry::{Command, MetaCommand};
+use tidelog_state::cluster::NodeState;
+use tidelog_state::command::{Command, MetaCommand};
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::nodes::Cluster;

@@ -1,8 +1,8 @@
 //! Simulated data loss while a node is stopped.
 
-use tidelog_consensus::apply::catalogue::Loss;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage as _};
+use tidelog_state::cluster::events::Loss;
 
 use super::nodes::Cluster;
 

@@ -4,13 +4,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use tidelog_consensus::apply::catalogue::channel::ChannelState;
 use tidelog_consensus::core::Role;
-use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::{placement, recover};
 use tidelog_engine::offline;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage};
+use tidelog_node::{placement, unsafe_recovery};
+use tidelog_state::channels::ChannelState;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ReplicaId, TimestampMs};
 
 use super::nodes::Cluster;
@@ -117,9 +117,9 @@ async fn a_single_node_that_lost_one_group_continues_and_keeps_all_others() {
     cluster.stop(0).await;
 
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
-    let would = recover::examine(&storage, &cluster.data(0), NOW).unwrap();
+    let would = unsafe_recovery::examine(&storage, &cluster.data(0), NOW).unwrap();
     assert_eq!(would.unknown_logs, [], "the catalogue knows the log, and its segments have the records");
-    let loss = recover::accept_loss(&storage, &cluster.data(0), NOW).unwrap();
+    let loss = unsafe_recovery::accept_loss(&storage, &cluster.data(0), NOW).unwrap();
     assert_eq!(loss, would);
 
     cluster.start(0).await;
@@ -192,7 +192,7 @@ async fn a_single_node_keeps_the_records_of_a_group_whose_checkpoints_are_lost()
         }
 
         let storage: Arc<dyn Storage> = Arc::new(OsStorage);
-        for recover in [recover::examine, recover::accept_loss] {
+        for recover in [unsafe_recovery::examine, unsafe_recovery::accept_loss] {
             let loss = recover(&storage, &cluster.data(0), NOW).unwrap();
             assert_eq!((&loss.by_files, &loss.unknown_logs), (&vec![group], &vec![]));
             assert_eq!(loss.kept.is_empty(), raft_log, "nothing else is lost: {loss:?}");
@@ -234,7 +234,7 @@ async fn the_only_voter_of_two_nodes_recovers_from_its_checkpoints_and_fills_the
     assert!(told.iter().all(|(_, why)| why.contains("cluster recover --accept-loss")), "{told:?}");
     cluster.kill(0).await;
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
-    recover::accept_loss(&storage, &cluster.data(0), NOW).unwrap();
+    unsafe_recovery::accept_loss(&storage, &cluster.data(0), NOW).unwrap();
 
     cluster.start(0).await;
     cluster.start(1).await;

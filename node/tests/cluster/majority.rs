@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::recover::majority;
-use tidelog_consensus::runtime::Start;
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_node::runtime::Start;
+use tidelog_node::unsafe_recovery::majority;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, NodeId, Offset, TimestampMs};
 
 use super::nodes::Cluster;

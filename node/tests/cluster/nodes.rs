@@ -17,18 +17,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use clock::TestClock;
 use tempfile::TempDir;
-use tidelog_consensus::Node;
-use tidelog_consensus::apply::catalogue::channel::ChannelState;
-use tidelog_consensus::entry::{Command, MetaCommand, NewChannel};
-use tidelog_consensus::metrics::NodeMetrics;
-use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_consensus::raft_log::{EngineLogOptions, open_engine_log};
-use tidelog_consensus::runtime::{
+use tidelog_engine::directory::OpenError;
+use tidelog_engine::storage::os::OsStorage;
+use tidelog_node::Node;
+use tidelog_node::metrics::NodeMetrics;
+use tidelog_node::runtime::{
     Addresses, CheckpointPace, Fatal, NodeConfig, NodeHandle, NodeTuning, Reformat, Start, StartError,
     TokioExecutor,
 };
-use tidelog_engine::directory::OpenError;
-use tidelog_engine::storage::os::OsStorage;
+use tidelog_state::channels::{ChannelState, NewChannel};
+use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_tls::{Authority, Credentials, PemFile};
 use tidelog_wire::ids::{
     ChannelUuid, ClusterId, Generation, GroupId, Incarnation, LogId, NodeId, Offset, Partition,

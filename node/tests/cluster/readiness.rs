@@ -1,8 +1,8 @@
 //! When a node reports itself as ready: with one, two and three nodes, at the first start, after a
 //! stop of all, and with one node missing.
 
-use tidelog_consensus::placement::Missing;
-use tidelog_consensus::runtime::Start;
+use tidelog_node::placement::Missing;
+use tidelog_node::runtime::Start;
 use tidelog_wire::ids::{GroupId, NodeId};
 use tokio::time::timeout;
 

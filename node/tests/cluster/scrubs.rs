@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::entry::{Command, LogCommand};
 use tidelog_engine::replica::Checkpoint;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage, read_whole};
+use tidelog_state::command::Command;
+use tidelog_state::logs::LogCommand;
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::nodes::Cluster;

@@ -10,8 +10,8 @@ mod nodes;
 use bytes::Bytes;
 use nodes::{Cluster, TIMEOUT, batch};
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::Command;
-use tidelog_consensus::outcome::Outcome;
+use tidelog_state::command::Command;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::TimestampMs;
 use tokio::task::JoinSet;
 

@@ -9,8 +9,6 @@
 //!
 //! Not here: the decision about a request, which the front-ends share.
 
-mod restoring;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,11 +18,10 @@ use tidelog_wire::certificates::{REVOCATIONS_MAX, Revocation, Revocations};
 use tidelog_wire::ids::{CertificateId, ClusterId};
 use tidelog_wire::quotas::{QUOTAS_MAX, QuotaChange, Quotas, Rates};
 
-use super::group_placement::QUOTAS_VERSION;
-use super::{Catalogue, count};
-use crate::entry::AccessChange;
+use super::command::AccessChange;
+use crate::machine::catalogue::{Catalogue, count};
 use crate::outcome::{Outcome, Refusal};
-pub(super) use restoring::Tombstones;
+use crate::versions::QUOTAS_VERSION;
 
 /// Maximum number of users.
 pub const USERS_MAX: u32 = 10_000;
@@ -150,7 +147,7 @@ impl Catalogue {
         Ok(())
     }
 
-    pub(super) fn change_access(&mut self, change: AccessChange) -> Result<Outcome, Refusal> {
+    pub(crate) fn change_access(&mut self, change: AccessChange) -> Result<Outcome, Refusal> {
         let removed = self.tombstones_of(&change);
         match change {
             AccessChange::Restore(item) => self.restore_access(item)?,
@@ -209,7 +206,7 @@ impl Catalogue {
 }
 
 /// Checks a user. Nodes check names and keys before, with better messages.
-pub(in crate::apply) fn check_user(name: &str, keys: &UserKeys) -> Result<(), Refusal> {
+pub(crate) fn check_user(name: &str, keys: &UserKeys) -> Result<(), Refusal> {
     if !Principal::is_name(name) {
         return Err(Refusal::InvalidAccess { problem: "the name of the user is not allowed".to_owned() });
     }
@@ -222,7 +219,7 @@ pub(in crate::apply) fn check_user(name: &str, keys: &UserKeys) -> Result<(), Re
 }
 
 /// Checks a rule.
-pub(in crate::apply) fn check_acl(acl: &Acl) -> Result<(), Refusal> {
+pub(crate) fn check_acl(acl: &Acl) -> Result<(), Refusal> {
     if acl.principal.is_valid_in_rule() && acl.resource.is_valid_in_rule() && !acl.operations.is_empty() {
         return Ok(());
     }

@@ -17,8 +17,8 @@ use tidelog_wire::protocol::ArchivedAccess;
 use tidelog_wire::quotas::{Direction, Entity, QuotaChange, RateChange, Rates};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::apply::Catalogue;
-use crate::entry::AccessChange;
+use super::command::AccessChange;
+use crate::machine::catalogue::Catalogue;
 use crate::outcome::Refusal;
 
 /// Maximum number of tombstones.
@@ -26,7 +26,7 @@ const TOMBSTONES_MAX: usize = 32_768;
 
 /// The removals since the first restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::apply::catalogue) struct Tombstones(Arc<BTreeSet<u64>>);
+pub(crate) struct Tombstones(Arc<BTreeSet<u64>>);
 
 impl Tombstones {
     pub(super) fn add(&mut self, removed: Vec<u64>) {
@@ -107,10 +107,7 @@ impl Catalogue {
     }
 
     /// The change that the restore of `item` makes. It is never a restore itself.
-    pub(in crate::apply::catalogue) fn change_to_restore(
-        &self,
-        item: ArchivedAccess,
-    ) -> Option<AccessChange> {
+    pub(crate) fn change_to_restore(&self, item: ArchivedAccess) -> Option<AccessChange> {
         Some(match self.without_removed(item)? {
             ArchivedAccess::User { name, .. } if self.user(&name).is_some() => return None,
             ArchivedAccess::User { name, keys } => AccessChange::SetUser { name, keys },

@@ -15,15 +15,18 @@
 
 use tidelog_wire::ids::{Generation, GroupId};
 
-use super::{Catalogue, count};
-use crate::apply::catalogue::channel::{Channel, ChannelState, PARTITIONS_PER_CHANNEL_MAX};
-use crate::apply::data::closed::CLOSED_MAX;
-use crate::entry::items;
-use crate::entry::{ChannelChange, Replication, Setting, Settings};
+use super::channel::{Channel, ChannelState, PARTITIONS_PER_CHANNEL_MAX};
+use super::command::ChannelChange;
+use super::settings::Settings;
+use crate::channels::settings::Setting;
+use crate::cluster::Replication;
+use crate::command::items;
+use crate::logs::CLOSED_MAX;
+use crate::machine::catalogue::{Catalogue, count};
 use crate::outcome::{Outcome, Refusal};
 
 impl Catalogue {
-    pub(super) fn change_channel(
+    pub(crate) fn change_channel(
         &mut self,
         generation: Generation,
         change: ChannelChange,

@@ -14,8 +14,9 @@ use tidelog_wire::ids::{
 };
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
-use crate::entry::{Ends, Settings};
-use crate::outcome::NameProblem;
+use super::ends::Ends;
+use super::refusal::NameProblem;
+use super::settings::Settings;
 
 /// Maximum number of partitions in one channel.
 pub const PARTITIONS_PER_CHANNEL_MAX: u32 = 4096;

@@ -12,9 +12,11 @@ use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use super::changes::check_settings;
 use super::channel::{Channel, check_name};
-use super::{Catalogue, count};
-use crate::entry::{EffectiveSettings, Setting, Settings};
-use crate::outcome::{NameProblem, Outcome, Refusal};
+use super::refusal::NameProblem;
+use super::settings::{EffectiveSettings, Settings};
+use crate::channels::settings::Setting;
+use crate::machine::catalogue::{Catalogue, count};
+use crate::outcome::{Outcome, Refusal};
 
 /// Maximum number of prefixes with defaults.
 pub const DEFAULTS_MAX: u32 = 256;
@@ -58,7 +60,7 @@ impl Catalogue {
         self.defaults.iter().map(|(prefix, settings)| (prefix.as_str(), settings))
     }
 
-    pub(super) fn change_defaults(
+    pub(crate) fn change_defaults(
         &mut self,
         prefix: String,
         set: Settings,
@@ -82,7 +84,7 @@ impl Catalogue {
 }
 
 /// Checks that channels can have names with this prefix.
-pub(super) fn check_prefix(prefix: &str) -> Result<(), Refusal> {
+pub(crate) fn check_prefix(prefix: &str) -> Result<(), Refusal> {
     if prefix.len() >= CHANNEL_NAME_BYTES_MAX {
         return Err(Refusal::InvalidName { reason: NameProblem::TooLong });
     }

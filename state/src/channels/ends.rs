@@ -32,7 +32,7 @@ pub struct ClosedLogs {
     pub generation: Generation,
     /// Highest leader epoch that the logs can have.
     pub last_epoch: LeaderEpoch,
-    /// Their ends. At most [`LOGS_PER_ENTRY_MAX`](super::LOGS_PER_ENTRY_MAX).
+    /// Their ends. At most [`LOGS_PER_ENTRY_MAX`](crate::command::LOGS_PER_ENTRY_MAX).
     pub ends: Ends,
 }
 

@@ -29,13 +29,13 @@ use tidelog_engine::seeded;
 use tidelog_wire::ids::{Chain, ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, Offset, Partition};
 
 use super::changes::check_settings;
-use super::{Catalogue, count};
-use crate::apply::catalogue::channel::{
-    Channel, ChannelEvent, ChannelState, PARTITIONS_PER_CHANNEL_MAX, check_name,
-};
-use crate::apply::catalogue::node_state::NodeState;
-use crate::entry::items;
-use crate::entry::{ChannelStart, ClosedLogs, Ends, LogEnd, NewChannel, Replication, Settings};
+use super::channel::{Channel, ChannelEvent, ChannelState, PARTITIONS_PER_CHANNEL_MAX, check_name};
+use super::command::{ChannelStart, NewChannel};
+use super::ends::{ClosedLogs, Ends, LogEnd};
+use super::settings::Settings;
+use crate::cluster::{NodeState, Replication};
+use crate::command::items;
+use crate::machine::catalogue::{Catalogue, count};
 use crate::outcome::{Outcome, Refusal};
 
 /// Maximum number of replicas of a partition. A channel has 1, 3 or 5. An even number needs one
@@ -55,9 +55,9 @@ pub const START_OFFSET_MAX: Offset = Offset(1 << 62);
 
 /// The stored part of a deleted channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::apply) struct EndedGeneration {
-    pub(in crate::apply) name: String,
-    pub(in crate::apply) last_epoch: LeaderEpoch,
+pub(crate) struct EndedGeneration {
+    pub(crate) name: String,
+    pub(crate) last_epoch: LeaderEpoch,
 }
 
 impl Catalogue {
@@ -172,7 +172,7 @@ impl Catalogue {
         (!channel.chains.contains_key(&log.partition)).then(|| channel.first_offset(log.partition))
     }
 
-    pub(super) fn create_channel(
+    pub(crate) fn create_channel(
         &mut self,
         new: NewChannel,
         start: &ChannelStart,
@@ -182,7 +182,7 @@ impl Catalogue {
         check_settings(&settings)?;
         check_start(start, new.partitions)?;
         let generation = self.next_generation;
-        let next = super::next_id(generation.get(), "generations")?;
+        let next = crate::machine::catalogue::next_id(generation.get(), "generations")?;
         let last_epoch = match start {
             ChannelStart::Continue | ChannelStart::At(_) => self.last_epoch(&new.name),
             ChannelStart::Restored { epoch_base, .. } => {
@@ -332,7 +332,7 @@ impl Catalogue {
     }
 
     /// Adds a channel, and updates the derived collections.
-    pub(in crate::apply) fn insert(&mut self, channel: Channel) {
+    pub(crate) fn insert(&mut self, channel: Channel) {
         for group in &channel.groups {
             let logs = self.load.entry(*group).or_insert(0);
             *logs = logs.saturating_add(1);
@@ -346,7 +346,7 @@ impl Catalogue {
         self.channels.insert_mut(channel.generation, channel);
     }
 
-    pub(super) fn delete_channel(&mut self, generation: Generation) -> Result<(), Refusal> {
+    pub(crate) fn delete_channel(&mut self, generation: Generation) -> Result<(), Refusal> {
         let channel = self.channels.get_mut(&generation).ok_or(Refusal::UnknownGeneration { generation })?;
         let before = channel.state;
         channel.state =
@@ -361,7 +361,7 @@ impl Catalogue {
     }
 
     /// Lets deletions go on without the groups that can never report. The ends of their logs stay unknown.
-    pub(super) fn skip_abandoned_groups(&mut self) {
+    pub(crate) fn skip_abandoned_groups(&mut self) {
         let abandoned = self.pending_reports.iter().filter(|(group, _)| self.is_group_abandoned(**group));
         let pending: Vec<_> =
             abandoned.flat_map(|(group, pending)| pending.iter().map(|one| (*group, *one))).collect();
@@ -373,7 +373,7 @@ impl Catalogue {
     }
 
     /// Records which logs a group has opened or closed. A late or repeated report changes nothing.
-    pub(super) fn report_logs(
+    pub(crate) fn report_logs(
         &mut self,
         group: GroupId,
         opened: &[(Generation, u32)],
@@ -469,7 +469,7 @@ impl Catalogue {
         last.map_or(self.epoch_floor, |ended| ended.last_epoch)
     }
 
-    pub(in crate::apply) fn remember(&mut self, generation: Generation, ended: EndedGeneration) {
+    pub(crate) fn remember(&mut self, generation: Generation, ended: EndedGeneration) {
         if self.last_generations.get(&ended.name).is_none_or(|last| *last < generation) {
             self.last_generations.insert_mut(ended.name.clone(), generation);
         }

@@ -8,7 +8,7 @@
 use rpds::RedBlackTreeMapSync as PersistentMap;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 
-use crate::entry::{Ends, weight};
+use super::ends::{Ends, weight};
 
 /// Maximum number of deleted channels whose ends are kept.
 pub(super) const CHANNELS_ENDED_MAX: usize = 10_000;
@@ -18,7 +18,7 @@ const WEIGHT_MAX: usize = 120_000;
 
 /// Ends by key, in the order of their insertion. Clones share them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct RecentEnds<K: Ord> {
+pub(crate) struct RecentEnds<K: Ord> {
     by_key: PersistentMap<K, (u64, Ends)>,
     /// Derived from `by_key`.
     order: PersistentMap<u64, K>,
@@ -27,16 +27,16 @@ pub(super) struct RecentEnds<K: Ord> {
 }
 
 impl<K: Clone + Ord> RecentEnds<K> {
-    pub(super) fn get(&self, key: &K) -> Option<&Ends> {
+    pub(crate) fn get(&self, key: &K) -> Option<&Ends> {
         self.by_key.get(key).map(|(_, ends)| ends)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&K, &Ends)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &Ends)> {
         self.by_key.iter().map(|(key, (_, ends))| (key, ends))
     }
 
     /// Adds or replaces the ends of a channel, and drops the earliest ones beyond the limits.
-    pub(super) fn insert(&mut self, key: K, ends: Ends) {
+    pub(crate) fn insert(&mut self, key: K, ends: Ends) {
         self.remove(&key);
         let at = self.order.last().map_or(0, |(last, _)| last.saturating_add(1));
         self.put(at, key, ends);
@@ -91,7 +91,7 @@ mod tests {
     use tidelog_wire::ids::{Offset, Partition};
 
     use super::*;
-    use crate::entry::LogEnd;
+    use crate::channels::ends::LogEnd;
 
     fn ends(offset: u64) -> Ends {
         Ends::from([(Partition(0), LogEnd::at(Offset(offset)))])

@@ -15,13 +15,18 @@
 //!
 //! Not here: when to call it, and suppressing a proposal that is still in flight.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
 
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId};
 
-use super::catalogue::Catalogue;
-use super::catalogue::channel::{Channel, ChannelState};
-use crate::entry::{ClosedLogs, Command, Ends, LOGS_PER_ENTRY_MAX, MetaCommand, OpenLog, weight};
+use super::channel::{Channel, ChannelState};
+use super::ends::{ClosedLogs, Ends, weight};
+use crate::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand};
+use crate::logs::OpenLog;
+use crate::machine::catalogue::Catalogue;
 
 /// The progress of a group, as applied on this node. A group without a replica here has none.
 pub trait GroupProgress {
@@ -151,6 +156,3 @@ impl<T> Bounded<T> {
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -4,7 +4,7 @@
 //! only the values that somebody has set. The others have their defaults, also after an upgrade that
 //! changes a default.
 //!
-//! Not here: defaults by name prefix (`crate::apply::catalogue`), and the checks that need to know the
+//! Not here: defaults by name prefix (`super::defaults`), and the checks that need to know the
 //! cluster (the broker).
 
 mod table;
@@ -18,6 +18,7 @@ use std::ops::Deref;
 
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 
+use crate::versions::GENESIS_VERSION;
 pub use table::{Setting, Support, UNUSED_MS_MIN};
 pub use values::{RATIO_MAX, Value, ValueType};
 
@@ -82,6 +83,11 @@ impl Settings {
     pub fn change(&mut self, set: Self, reset: &[Setting]) {
         self.0.retain(|setting, _| !reset.contains(setting));
         self.0.extend(set.0);
+    }
+
+    /// The first apply version that knows these settings, and those in `reset`.
+    pub(crate) fn since(&self, reset: &[Setting]) -> u16 {
+        self.0.keys().chain(reset).map(|setting| setting.since()).max().unwrap_or(GENESIS_VERSION)
     }
 
     /// Takes from `defaults` each value that was not set here.

@@ -14,18 +14,23 @@ use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 use tidelog_wire::quotas::{Entity, QUOTAS_MAX, QuotaChange, Quotas, Rates};
 use tidelog_wire::zones::ZONES_MAX;
 
-use super::channel::{Channel, ChannelState};
-use super::defaults::{DEFAULTS_MAX, check_prefix};
-use super::drills::FAILED_DRILLS_MAX;
-use super::group_placement::{GroupPlacement, Replica, ReportedMembers, UNBOUND};
-use super::{
-    ACLS_MAX, CHANNELS_MAX, CLAIMS_MAX, Catalogue, ENDED_GENERATIONS_MAX, EndedGeneration, GROUPS_MAX,
-    INCARNATIONS_RETIRED_MAX, NODES_MAX, Node, PARTITIONS_PER_CHANNEL_MAX, USERS_MAX, check_acl, check_user,
+use crate::access::{ACLS_MAX, USERS_MAX, check_acl, check_user};
+use crate::channels::settings::Settings;
+use crate::channels::{
+    CHANNELS_MAX, Channel, ChannelState, DEFAULTS_MAX, ENDED_GENERATIONS_MAX, EndedGeneration,
+    PARTITIONS_PER_CHANNEL_MAX, check_prefix,
 };
-use crate::entry::{MEMBERS_MAX, Settings, items};
+use crate::cluster::events::FAILED_DRILLS_MAX;
+use crate::cluster::{
+    GROUPS_MAX, GroupPlacement, INCARNATIONS_RETIRED_MAX, MEMBERS_MAX, NODES_MAX, Node, Replica,
+    ReportedMembers, UNBOUND,
+};
+use crate::command::items;
+use crate::groups::CLAIMS_MAX;
+use crate::machine::catalogue::Catalogue;
 
 /// Format version of a machine's state in a checkpoint.
-pub(in crate::apply) const STATE_VERSION: u16 = 1;
+pub(super) const STATE_VERSION: u16 = 1;
 /// The version of a catalogue with quotas. Every other one has the first version, which release 0.1 reads.
 const WITH_QUOTAS: u16 = 2;
 /// The version of a catalogue with share groups.
@@ -75,7 +80,7 @@ encode_struct! {
 }
 
 impl Catalogue {
-    /// Encodes the catalogue, little-endian. Texts and lists are as in [`crate::entry::encode`].
+    /// Encodes the catalogue, little-endian. Texts and lists are as in [`crate::command::encode`].
     ///
     /// | field             | size | meaning                                                       |
     /// |-------------------|-----:|---------------------------------------------------------------|

@@ -6,17 +6,13 @@ use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::fields::{FieldReader, FieldWriter, ITEMS_MAX, MalformedField, TEXT_BYTES_MAX};
 use tidelog_wire::ids::{Generation, LogId, Offset};
 
-use super::closed::ClosedGenerations;
-use super::consumers::{ConsumerState, offsets_max};
-use super::marks::Marks;
-use super::participant::Participant;
-use super::producers::OwnedProducers;
-use super::queues::{Queue, Queues};
-use super::transaction_state::TransactionState;
-use crate::apply::catalogue::encoding::STATE_VERSION;
-use crate::apply::recent_ends::RecentEnds;
-use crate::entry::items;
-use crate::entry::queues::QueueKey;
+use super::catalogue::STATE_VERSION;
+use crate::channels::RecentEnds;
+use crate::command::items;
+use crate::groups::{ConsumerState, offsets_max};
+use crate::logs::{ClosedGenerations, Marks, OwnedProducers};
+use crate::queues::{Queue, QueueKey, Queues};
+use crate::transactions::{Participant, TransactionState};
 
 /// Maximum number of logs in a group.
 pub const LOGS_PER_GROUP_MAX: u32 = 50_000;
@@ -83,31 +79,31 @@ impl Positions {
 
 /// The state of a data group without its logs. The default is the state of a new group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::apply) struct DataState {
-    pub(super) closed: ClosedGenerations,
+pub(crate) struct DataState {
+    pub(crate) closed: ClosedGenerations,
     /// The ends of closed logs, by generation.
-    pub(super) ends: RecentEnds<Generation>,
-    pub(super) consumers: ConsumerState,
+    pub(crate) ends: RecentEnds<Generation>,
+    pub(crate) consumers: ConsumerState,
     /// The marks of each log that has any.
-    pub(in crate::apply) marks: BTreeMap<LogId, Marks>,
-    pub(in crate::apply) transactions: TransactionState,
+    pub(crate) marks: BTreeMap<LogId, Marks>,
+    pub(crate) transactions: TransactionState,
     /// The transactions of each log that has an open one, or has had an abort.
-    pub(in crate::apply) in_logs: BTreeMap<LogId, LogTransactions>,
-    pub(in crate::apply) queues: Queues,
+    pub(crate) in_logs: BTreeMap<LogId, LogTransactions>,
+    pub(crate) queues: Queues,
     /// The producers with an owner, for each log that has any. The checkpoint stores the others with their log.
-    pub(in crate::apply) producers: BTreeMap<LogId, OwnedProducers>,
+    pub(crate) producers: BTreeMap<LogId, OwnedProducers>,
 }
 
 impl DataState {
     /// Removes the marks of all logs for which `kept` is false.
-    pub(in crate::apply) fn retain(&mut self, kept: impl Fn(LogId) -> bool) {
+    pub(super) fn retain(&mut self, kept: impl Fn(LogId) -> bool) {
         self.marks.retain(|log, _| kept(*log));
         self.in_logs.retain(|log, _| kept(*log));
         self.producers.retain(|log, _| kept(*log));
         self.queues.retain(kept);
     }
 
-    /// Encodes the state, little-endian. Texts and lists are as in [`crate::entry::encode`].
+    /// Encodes the state, little-endian. Texts and lists are as in [`crate::command::encode`].
     ///
     /// | field             | size | meaning                                                    |
     /// |-------------------|-----:|------------------------------------------------------------|
@@ -126,7 +122,7 @@ impl DataState {
     /// Version 2 continues with the fields of [`TransactionState`], with those of [`LogTransactions`] by log, and with the
     /// staged offsets of each consumer group that has any. Version 3 then has the [`Queues`], and version 4 the
     /// [`OwnedProducers`] by log.
-    pub(in crate::apply) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let staged: Vec<_> = self.consumers.groups().filter(|(_, group)| !group.staged.is_empty()).collect();
         let version = self.version();
         let (mut out, logs_max) = (FieldWriter::new(), items(LOGS_PER_GROUP_MAX));
@@ -163,7 +159,7 @@ impl DataState {
     }
 
     /// Decodes the bytes of [`DataState::encode`].
-    pub(in crate::apply) fn decode(state: &[u8]) -> Result<Self, MalformedField> {
+    pub(crate) fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(state);
         let (version, logs_max) = (from.get::<u16>("version")?, items(LOGS_PER_GROUP_MAX));
         if !(STATE_VERSION..=WITH_OWNERS).contains(&version) {
@@ -208,8 +204,8 @@ mod tests {
     use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, Partition};
 
     use super::*;
-    use crate::apply::data::consumers::ConsumerGroups;
-    use crate::entry::{ConsumerCommand, ConsumerOffset, Ends, LogEnd, MembershipChange, Opaque};
+    use crate::channels::{Ends, LogEnd};
+    use crate::groups::{ConsumerCommand, ConsumerGroups, ConsumerOffset, MembershipChange, Opaque};
 
     const LOG: LogId = LogId { generation: Generation(4), partition: Partition(1) };
 
@@ -248,7 +244,7 @@ mod tests {
 
     #[test]
     fn format_1_data_machine_bytes_never_change() {
-        let golden = include_bytes!("../../../testdata/format-1/data-machine.bin");
+        let golden = include_bytes!("../../testdata/format-1/data-machine.bin");
         let mut state = DataState { consumers: consumers(), marks: marks(), ..DataState::default() };
         state.closed.close(Generation(3), LeaderEpoch(17));
         state.closed.close(Generation(9), LeaderEpoch(0));

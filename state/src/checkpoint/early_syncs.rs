@@ -14,7 +14,7 @@ use tidelog_engine::log::SyncJob;
 use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::{GroupId, LogId};
 
-use super::error::ApplyError;
+use crate::machine::error::ApplyError;
 
 /// Bytes that a log writes between two early syncs.
 const PIECE_BYTES: usize = 1 << 20;
@@ -22,9 +22,9 @@ const PIECE_BYTES: usize = 1 << 20;
 /// A log to sync. May run on any thread.
 #[derive(Debug)]
 pub struct EarlySync {
-    pub(super) group: GroupId,
-    pub(super) log: LogId,
-    pub(super) job: SyncJob,
+    pub(crate) group: GroupId,
+    pub(crate) log: LogId,
+    pub(crate) job: SyncJob,
 }
 
 impl EarlySync {
@@ -50,11 +50,11 @@ impl EarlySync {
 
 /// Bytes that a log has written since its last early sync.
 #[derive(Debug, Default)]
-pub(super) struct Unsynced(usize);
+pub(crate) struct Unsynced(usize);
 
 impl Unsynced {
     /// Counts a write. Adds the log to `due` once a piece is full.
-    pub(super) fn wrote(&mut self, bytes: usize, log: LogId, due: &mut BTreeSet<LogId>) {
+    pub(crate) fn wrote(&mut self, bytes: usize, log: LogId, due: &mut BTreeSet<LogId>) {
         self.0 = self.0.saturating_add(bytes);
         if self.0 >= PIECE_BYTES {
             self.0 = 0;

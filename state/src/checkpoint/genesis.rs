@@ -9,10 +9,11 @@ use bytes::Bytes;
 use tidelog_engine::replica::{Checkpoint, EntryId, Members};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex, Term};
 
-use super::catalogue::genesis_members;
-use super::catalogue::group_placement::GroupPlacement;
-use super::data::encoding::DataState;
-use super::{Catalogue, GENESIS_VERSION, Marks};
+use super::data::DataState;
+use crate::cluster::GroupPlacement;
+use crate::logs::Marks;
+use crate::machine::catalogue::{Catalogue, genesis_members};
+use crate::versions::GENESIS_VERSION;
 
 /// The first checkpoint of a data group. Every first member starts from it. It does not depend on
 /// the node, the time or the release that creates it.
@@ -24,7 +25,8 @@ pub fn group_genesis(group: GroupId, placement: &GroupPlacement) -> Checkpoint {
 
 /// The state of a data group of which only the log files are left. `archived_from` has the first offset of each
 /// log whose oldest records may be only in the archive.
-pub(crate) fn rebuilt_state(archived_from: BTreeMap<LogId, Offset>) -> Bytes {
+#[must_use]
+pub fn rebuilt_state(archived_from: BTreeMap<LogId, Offset>) -> Bytes {
     let mut state = DataState::default();
     let marks = |(log, from)| (log, Marks { archived_from: Some(from), ..Marks::default() });
     state.marks = archived_from.into_iter().map(marks).collect();
@@ -48,7 +50,8 @@ pub fn genesis_checkpoint(group: GroupId, nodes: &[NodeId], data_groups: &[Group
 }
 
 /// The first checkpoint of the meta group in a cluster of these `founders`, with their encoded first catalogue.
-pub(crate) fn founded_checkpoint(founders: impl Iterator<Item = NodeId>, catalogue: Vec<u8>) -> Checkpoint {
+#[must_use]
+pub fn founded_checkpoint(founders: impl Iterator<Item = NodeId>, catalogue: Vec<u8>) -> Checkpoint {
     first_checkpoint(GroupId::META, GENESIS_VERSION, Members::of_voters(genesis_members(founders)), catalogue)
 }
 

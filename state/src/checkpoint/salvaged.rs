@@ -7,7 +7,7 @@
 //! **A home** may have lost epochs that logs of other groups have seen. So each of its ids is fenced, and continues with
 //! a new producer id. Its open transactions can then only be aborted. Decisions stay.
 //!
-//! Not here: which records a recovery keeps ([`crate::recover`]).
+//! Not here: which records a recovery keeps (`tidelog_node::unsafe_recovery`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,15 +16,16 @@ use tidelog_engine::replica::{Checkpoint, Engine};
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::ids::{GroupId, LogId, Offset, ProducerEpoch, ProducerId};
 
-use super::data::encoding::DataState;
-use super::{ApplyError, OWNERS_VERSION};
-use crate::entry::Transaction;
+use super::data::DataState;
+use crate::machine::error::ApplyError;
+use crate::transactions::Transaction;
+use crate::versions::OWNERS_VERSION;
 
 /// Adds the transactions in the frames of each log, from its offset in `from` to its end in the checkpoint.
 ///
 /// # Errors
 /// A file cannot be read, or the state is not valid. The checkpoint is unchanged.
-pub(crate) fn follow_transactions<E: From<ApplyError> + From<LogError>>(
+pub fn follow_transactions<E: From<ApplyError> + From<LogError>>(
     engine: &Engine,
     checkpoint: &mut Checkpoint,
     from: &BTreeMap<LogId, Offset>,
@@ -63,7 +64,7 @@ pub(crate) fn follow_transactions<E: From<ApplyError> + From<LogError>>(
 ///
 /// # Errors
 /// A file cannot be read, or the state is not valid. The checkpoint is unchanged.
-pub(crate) fn follow_producers<E: From<ApplyError> + From<LogError>>(
+pub fn follow_producers<E: From<ApplyError> + From<LogError>>(
     engine: &Engine,
     checkpoint: &mut Checkpoint,
     from: &BTreeMap<LogId, Offset>,
@@ -91,7 +92,7 @@ pub(crate) fn follow_producers<E: From<ApplyError> + From<LogError>>(
 ///
 /// # Errors
 /// [`ApplyError::BadState`]. The checkpoint is unchanged.
-pub(crate) fn fence_transactional_ids(checkpoint: &mut Checkpoint) -> Result<(), ApplyError> {
+pub fn fence_transactional_ids(checkpoint: &mut Checkpoint) -> Result<(), ApplyError> {
     let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
     state.transactions.home.fence_all();
     checkpoint.state = state.encode().into();
@@ -102,7 +103,7 @@ pub(crate) fn fence_transactional_ids(checkpoint: &mut Checkpoint) -> Result<(),
 ///
 /// # Errors
 /// [`ApplyError::BadState`]. The checkpoint is unchanged.
-pub(crate) fn continue_queues(checkpoint: &mut Checkpoint) -> Result<(), ApplyError> {
+pub fn continue_queues(checkpoint: &mut Checkpoint) -> Result<(), ApplyError> {
     let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
     let ends: BTreeMap<LogId, Offset> = checkpoint.logs.iter().map(|log| (log.log, log.state.end)).collect();
     state.queues.continue_after_loss(|log| ends.get(&log).copied());

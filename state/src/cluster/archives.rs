@@ -2,8 +2,9 @@
 //!
 //! They are in the catalogue, so that a node with a new data directory can tell an empty mount point from a new archive.
 
-use crate::apply::catalogue::{Catalogue, NODES_MAX};
-use crate::entry::items;
+use super::nodes::NODES_MAX;
+use crate::command::items;
+use crate::machine::catalogue::Catalogue;
 use crate::outcome::Outcome;
 
 impl Catalogue {
@@ -13,7 +14,7 @@ impl Catalogue {
         self.archives.contains(url)
     }
 
-    pub(in crate::apply::catalogue) fn use_archive(&mut self, url: String) -> Outcome {
+    pub(crate) fn use_archive(&mut self, url: String) -> Outcome {
         // Each node uses one directory, and reports it again.
         if !self.has_archive(&url) && self.archives.len() >= items(NODES_MAX) {
             self.archives.clear();

@@ -9,18 +9,7 @@ use std::collections::BTreeMap;
 
 use tidelog_wire::ids::{Incarnation, NodeId, RaftIndex, ReplicaId};
 
-use crate::entry::{Replication, Want};
-
-/// The apply version of every new cluster. It never changes: the first nodes may run different
-/// releases, and each node writes the first checkpoints by itself. An entry raises a group's
-/// version later.
-pub const GENESIS_VERSION: u16 = 1;
-/// The apply version that introduced transactions.
-pub const TRANSACTIONS_VERSION: u16 = 2;
-/// The apply version that introduced quotas.
-pub const QUOTAS_VERSION: u16 = 2;
-/// The apply version that introduced work queues.
-pub const QUEUES_VERSION: u16 = 2;
+use super::command::{Replication, Want};
 
 /// Incarnation of a genesis replica whose node has not registered yet.
 pub const UNBOUND: Incarnation = Incarnation(0);

@@ -11,6 +11,9 @@
 use std::fmt;
 
 use tidelog_wire::encode_enum;
+use tidelog_wire::ids::Incarnation;
+
+use super::command::NodeRecord;
 
 /// ```text
 ///          Joined             Admitted            DrainAsked             Forgotten
@@ -74,6 +77,25 @@ impl fmt::Display for NodeState {
             Self::Draining => "being drained",
             Self::Removed => "removed",
         })
+    }
+}
+
+/// A node in the catalogue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Node {
+    /// Its state in the cluster.
+    pub state: NodeState,
+    /// The incarnation of its data directory, or [`UNBOUND`](crate::cluster::UNBOUND).
+    pub incarnation: Incarnation,
+    /// The record that the node registered, if it has.
+    pub record: Option<NodeRecord>,
+}
+
+impl Node {
+    /// Whether the node may get replicas.
+    #[must_use]
+    pub fn takes_part(&self) -> bool {
+        self.state == NodeState::Active
     }
 }
 

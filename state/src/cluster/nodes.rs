@@ -5,22 +5,19 @@
 //! the catalogue gives up these replicas and creates new ones on the node. The old incarnation can
 //! never rejoin.
 
-mod archives;
-mod stakes;
-pub(super) mod zones;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_engine::seeded;
 use tidelog_wire::access::UserKeys;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 
-use super::{Catalogue, Node, count};
-use crate::apply::catalogue::group_placement::{Replica, UNBOUND};
-use crate::apply::catalogue::node_state::{NodeEvent, NodeState};
-use crate::entry::{AccessChange, NodeRecord, Want};
+use super::command::{NodeRecord, Want};
+use super::group_placement::{Replica, UNBOUND};
+use super::node_state::{Node, NodeEvent, NodeState};
+use super::zones::check_zone;
+use crate::access::AccessChange;
+use crate::machine::catalogue::{Catalogue, count};
 use crate::outcome::{Outcome, Refusal};
-use zones::check_zone;
 
 /// Maximum number of nodes in the catalogue, including removed ones.
 pub const NODES_MAX: u32 = 1024;
@@ -36,7 +33,7 @@ impl Catalogue {
     ///
     /// # Errors
     /// One of the `users` is not valid.
-    pub(crate) fn founded(
+    pub fn founded(
         data_groups: &[GroupId],
         founders: &BTreeMap<NodeId, Incarnation>,
         users: &BTreeMap<String, UserKeys>,
@@ -102,7 +99,7 @@ impl Catalogue {
 
     /// Registers a node. The record replaces one of an earlier start with the same data directory.
     /// The first record of a genesis node binds its replicas to its incarnation.
-    pub(super) fn register(&mut self, record: NodeRecord) -> Result<Outcome, Refusal> {
+    pub(crate) fn register(&mut self, record: NodeRecord) -> Result<Outcome, Refusal> {
         let (node, found) = (record.node, record.incarnation);
         self.refuse_retired(&record)?;
         let known = self.nodes.get_mut(&node).ok_or(Refusal::UnknownNode { node })?;
@@ -151,7 +148,7 @@ impl Catalogue {
 
     /// Adds a node, or a known node with a new data directory. If the directory is the known one,
     /// only the record changes.
-    pub(super) fn join(&mut self, record: NodeRecord) -> Result<Outcome, Refusal> {
+    pub(crate) fn join(&mut self, record: NodeRecord) -> Result<Outcome, Refusal> {
         self.refuse_retired(&record)?;
         let (node, incarnation) = (record.node, record.incarnation);
         let known = self.nodes.get(&node).map(|known| (known.incarnation, known.state));
@@ -250,7 +247,7 @@ impl Catalogue {
 
     /// Drains a node. The caller checked before that this is safe, but since then channels may have been
     /// created, or the other nodes may have been drained.
-    pub(super) fn drain(&mut self, node: NodeId) -> Result<Outcome, Refusal> {
+    pub(crate) fn drain(&mut self, node: NodeId) -> Result<Outcome, Refusal> {
         let active = |(id, known): &(NodeId, &Node)| *id != node && known.state == NodeState::Active;
         let left = self.members().filter(active).count();
         let takes_part = self.node_state(node) == Some(NodeState::Active);
@@ -264,7 +261,7 @@ impl Catalogue {
     /// Cancels a drain. Replicas that are already leaving still leave, and new ones are placed
     /// later. The replica of the meta group leaves last. Without it the node no longer receives the
     /// catalogue, so from then on the drain cannot be cancelled.
-    pub(super) fn keep(&mut self, node: NodeId) -> Result<Outcome, Refusal> {
+    pub(crate) fn keep(&mut self, node: NodeId) -> Result<Outcome, Refusal> {
         let meta = self.groups.get(&GroupId::META);
         let replica = meta.and_then(|placement| placement.on(node).map(|(id, _)| id));
         if self.node_state(node) == Some(NodeState::Draining) && replica.is_none() {
@@ -276,7 +273,7 @@ impl Catalogue {
         if is_member { self.move_node(node, NodeEvent::Admitted) } else { Ok(Outcome::Noted) }
     }
 
-    pub(super) fn forget(&mut self, node: NodeId) -> Result<Outcome, Refusal> {
+    pub(crate) fn forget(&mut self, node: NodeId) -> Result<Outcome, Refusal> {
         let replicas = self.replicas_of(node).count();
         if replicas > 0 {
             return Err(Refusal::NodeNotEmpty { node, replicas: count(replicas) });

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, RaftIndex, ReplicaId};
 
-use super::{Catalogue, Node, count};
-use crate::apply::catalogue::group_placement::{
-    GENESIS_VERSION, GroupPlacement, LOST_STATE, Replica, ReportedMembers,
-};
-use crate::apply::catalogue::node_state::{NodeEvent, NodeState};
-use crate::entry::items;
-use crate::entry::{MEMBERS_MAX, MetaCommand, Replication, Want};
+use super::command::{MEMBERS_MAX, Replication, Want};
+use super::group_placement::{GroupPlacement, LOST_STATE, Replica, ReportedMembers};
+use super::node_state::{Node, NodeEvent, NodeState};
+use crate::command::{MetaCommand, items};
+use crate::machine::catalogue::{Catalogue, count};
 use crate::outcome::{Outcome, Refusal};
+use crate::versions::GENESIS_VERSION;
 
 /// The largest odd number of voters among `nodes`.
-pub(crate) const fn odd(nodes: usize) -> usize {
+#[must_use]
+pub const fn odd(nodes: usize) -> usize {
     match nodes {
         0 => 0,
         nodes => nodes.saturating_sub(1) | 1,
@@ -140,7 +140,7 @@ impl Catalogue {
         (replica.incarnation == incarnation).then_some(id)
     }
 
-    pub(super) fn create_group(
+    pub(crate) fn create_group(
         &mut self,
         group: GroupId,
         replication: Replication,
@@ -171,7 +171,7 @@ impl Catalogue {
             return Err(Refusal::TooManyGroups { max: GROUPS_MAX });
         }
         let group = self.next_group;
-        let next = super::next_id(group.get(), "group ids")?;
+        let next = crate::machine::catalogue::next_id(group.get(), "group ids")?;
         let count = nodes.len();
         let on: Vec<(NodeId, Incarnation)> = nodes
             .into_iter()
@@ -201,7 +201,7 @@ impl Catalogue {
 
     /// Creates the groups for channels with this number of replicas, unless there are some: one for
     /// each active node, so that each node can lead one.
-    pub(super) fn ensure_groups(&mut self, replication: Replication) -> Result<(), Refusal> {
+    pub(crate) fn ensure_groups(&mut self, replication: Replication) -> Result<(), Refusal> {
         let copies = replication.number();
         let of_kind = self.groups.iter().filter(|(_, placement)| placement.replication == replication);
         if of_kind.into_iter().any(|(group, _)| !self.is_group_lost(*group)) {
@@ -235,7 +235,7 @@ impl Catalogue {
     /// The newest apply version that every node supports. For a node that has not registered yet,
     /// only the first version is certain. The version that this release supports must not matter
     /// here, because other releases apply the same entries.
-    pub(in crate::apply) fn version_known(&self) -> u16 {
+    pub(crate) fn version_known(&self) -> u16 {
         let here = self.nodes.values().filter(|node| node.state != NodeState::Removed);
         let known = |node: &Node| node.record.as_ref().map_or(GENESIS_VERSION, |said| said.apply_version_max);
         here.map(known).min().unwrap_or(GENESIS_VERSION)
@@ -252,7 +252,7 @@ impl Catalogue {
         }
     }
 
-    pub(super) fn place_replica(
+    pub(crate) fn place_replica(
         &mut self,
         group: GroupId,
         node: NodeId,
@@ -275,7 +275,7 @@ impl Catalogue {
         Ok(Outcome::ReplicaPlaced { replica: id })
     }
 
-    pub(super) fn retire_replica(&mut self, group: GroupId, replica: ReplicaId) -> Result<Outcome, Refusal> {
+    pub(crate) fn retire_replica(&mut self, group: GroupId, replica: ReplicaId) -> Result<Outcome, Refusal> {
         let placement = self.groups.get_mut(&group).ok_or(Refusal::UnknownGroup { group })?;
         if placement.is_last_voter(replica) {
             return Err(Refusal::LastVoter { group, replica });
@@ -295,7 +295,7 @@ impl Catalogue {
 
     /// Replaces a replica that lost persisted state with a new one of the same kind on the same
     /// node.
-    pub(super) fn replace_replica(&mut self, group: GroupId, lost: ReplicaId) -> Result<Outcome, Refusal> {
+    pub(crate) fn replace_replica(&mut self, group: GroupId, lost: ReplicaId) -> Result<Outcome, Refusal> {
         let placement = self.groups.get(&group).ok_or(Refusal::UnknownGroup { group })?;
         let unknown = Refusal::UnknownReplica { group, replica: lost };
         let replica = *placement.replicas.get(&lost).ok_or(unknown)?;
@@ -317,7 +317,7 @@ impl Catalogue {
 
     /// Records the members of a group, and removes replicas from the catalogue that have left as
     /// intended. A report older than the known one changes nothing.
-    pub(super) fn report_members(
+    pub(crate) fn report_members(
         &mut self,
         group: GroupId,
         index: RaftIndex,

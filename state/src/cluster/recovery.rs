@@ -8,16 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_wire::ids::{Generation, GroupId, Incarnation, LogId, NodeId, ProducerId, ReplicaId};
 
-use super::{Catalogue, INCARNATIONS_RETIRED_MAX};
-use crate::apply::catalogue::channel::{Channel, ChannelState};
-use crate::apply::catalogue::group_placement::{LOST_STATE, Replica, UNBOUND};
-use crate::apply::catalogue::node_state::NodeState;
-use crate::entry::Want;
-use crate::entry::items;
+use super::command::Want;
+use super::group_placement::{LOST_STATE, Replica, UNBOUND};
+use super::node_state::NodeState;
+use super::nodes::INCARNATIONS_RETIRED_MAX;
+use crate::channels::{Channel, ChannelState};
+use crate::command::items;
+use crate::machine::catalogue::Catalogue;
 
 /// How far the counters are raised: more than is assigned between two checkpoints, and during the
 /// lifetime of most clusters.
-pub(super) const JUMP: u32 = 1 << 30;
+pub(crate) const JUMP: u32 = 1 << 30;
 
 impl Catalogue {
     /// Removes nodes whose disks are lost permanently. Their data directories can never rejoin, so
@@ -91,19 +92,22 @@ impl Catalogue {
     }
 
     /// Whether the group was created after this state of the catalogue.
-    pub(crate) fn predates_group(&self, group: GroupId) -> bool {
+    #[must_use]
+    pub fn predates_group(&self, group: GroupId) -> bool {
         group >= self.next_group
     }
 
     /// Whether the channel or the partition of the log was created after this state of the catalogue.
-    pub(crate) fn predates_log(&self, log: LogId) -> bool {
+    #[must_use]
+    pub fn predates_log(&self, log: LogId) -> bool {
         log.generation >= self.next_generation
             || self.channel_of(log.generation).is_some_and(|channel| channel.group(log.partition).is_none())
     }
 
     /// Whether the id was assigned after the counters were last raised, if they ever were. If so,
     /// the catalogue knows what became of the replica.
-    pub(crate) fn assigned_since_recovery(&self, replica: ReplicaId) -> bool {
+    #[must_use]
+    pub fn assigned_since_recovery(&self, replica: ReplicaId) -> bool {
         let jumps = |id: ReplicaId| id.get().checked_div(JUMP.into());
         jumps(replica) == jumps(self.next_replica)
     }
@@ -134,7 +138,8 @@ mod tests {
     use tidelog_wire::ids::{ChannelUuid, RaftIndex};
 
     use super::*;
-    use crate::entry::{MetaCommand, NewChannel};
+    use crate::channels::NewChannel;
+    use crate::command::MetaCommand;
 
     /// Past bug: three of five disks were lost, and with them all replicas of one group. The
     /// remaining nodes got new replicas of it, which waited for a leader forever. No node became
@@ -151,7 +156,6 @@ mod tests {
         assert!(catalogue.is_group_lost(theirs) && !catalogue.is_group_lost(ours));
         assert!(catalogue.is_lost(ours, ReplicaId(2)) && !catalogue.is_lost(ours, ReplicaId(1)));
         assert_eq!(catalogue.replicas_of(there).filter(|(group, _, _)| *group == theirs).count(), 0);
-        assert_eq!(crate::placement::plan(&catalogue, &BTreeSet::from([here])), []);
         assert_eq!(Catalogue::decode(&catalogue.encode()).unwrap(), catalogue);
     }
 
@@ -207,7 +211,7 @@ mod tests {
             catalogue.group(group).unwrap().wanted().map(|(id, _)| id).collect::<Vec<_>>()
         };
         assert!(!wanted_after(9).contains(&lost));
-        assert_eq!(wanted_after(9 + crate::apply::catalogue::group_placement::INDEXES_JUMPED), [lost]);
+        assert_eq!(wanted_after(9 + crate::cluster::group_placement::INDEXES_JUMPED), [lost]);
     }
 
     /// Past bug: a channel was still being created when all nodes but one were lost. The last

@@ -1,15 +1,15 @@
 //! What the cluster gives up with the data directory of a node. Apply does not use this.
 //!
-//! Not here: whether a group can do without a replica. Only its leader knows that (`crate::runtime`).
+//! Not here: whether a group can do without a replica. Only its leader knows that (`tidelog_node::runtime`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
-use crate::apply::Catalogue;
-use crate::apply::catalogue::channel::Channel;
-use crate::apply::catalogue::group_placement::GroupPlacement;
-use crate::apply::catalogue::node_state::NodeState;
+use super::group_placement::GroupPlacement;
+use super::node_state::NodeState;
+use crate::channels::Channel;
+use crate::machine::catalogue::Catalogue;
 
 impl Catalogue {
     /// The replicas in the listed directory of `node` that their groups may need; the oldest one of each group.

@@ -1,6 +1,12 @@
 //! Clusters that lost all copies of a group, and the maximum number of nodes.
 
-use super::*;
+use super::command::NodeRecord;
+use super::nodes;
+use crate::channels::NewChannel;
+use crate::command::MetaCommand;
+use crate::machine::catalogue::tests::{catalogue, create, creation, node};
+use crate::outcome::{Outcome, Refusal};
+use tidelog_wire::ids::{GroupId, NodeId, RaftIndex};
 
 fn joined(number: u64, incarnation: u128) -> MetaCommand {
     let MetaCommand::RegisterNode(record) = node(1, incarnation) else { unreachable!() };

@@ -7,15 +7,15 @@
 //!
 //! The first checkpoint has no zones, because each founder writes it alone, and their configurations may differ.
 //!
-//! Not here: the moves that follow from a layout (`crate::placement`).
+//! Not here: the moves that follow from a layout (`tidelog_node::placement`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::zones::{ZONES_MAX, is_zone_name};
 
-use crate::apply::catalogue::Catalogue;
-use crate::entry::NodeRecord;
+use super::command::NodeRecord;
+use crate::machine::catalogue::Catalogue;
 use crate::outcome::{Outcome, Refusal};
 
 impl Catalogue {
@@ -38,7 +38,7 @@ impl Catalogue {
         ZoneLayout::new(active.map(|(node, _)| (node, self.zone_of(node))).collect())
     }
 
-    pub(in crate::apply::catalogue) fn add_zone(&mut self, zone: String) -> Result<Outcome, Refusal> {
+    pub(crate) fn add_zone(&mut self, zone: String) -> Result<Outcome, Refusal> {
         if !is_zone_name(&zone) || self.zones.len() >= ZONES_MAX && !self.zones.contains(&zone) {
             return Err(Refusal::InvalidZone);
         }
@@ -46,7 +46,7 @@ impl Catalogue {
         Ok(Outcome::Noted)
     }
 
-    pub(in crate::apply::catalogue) fn remove_zone(&mut self, zone: String) -> Result<Outcome, Refusal> {
+    pub(crate) fn remove_zone(&mut self, zone: String) -> Result<Outcome, Refusal> {
         if let Some(record) = self.nodes().find(|record| record.zone.as_ref() == Some(&zone)) {
             return Err(Refusal::ZoneInUse { zone, node: record.node });
         }

@@ -4,6 +4,11 @@ use tidelog_wire::access::{Acl, KeysChange, KeysChanges, Operation, PasswordKeys
 use tidelog_wire::ids::{BootEpoch, ChannelUuid, Incarnation, LeaderEpoch, NodeId, Partition, ReplicaId};
 
 use super::*;
+use crate::access::AccessChange;
+use crate::channels::settings::Setting;
+use crate::channels::{Beginning, ChannelChange, ChannelStart, ClosedLogs, LogEnd, NewChannel};
+use crate::cluster::{NodeRecord, Replication, Want};
+use crate::groups::{ConsumerOffset, MembershipChange, Opaque};
 
 fn log() -> LogId {
     LogId { generation: Generation(0x0102_0304_0506_0708), partition: Partition(9) }
@@ -70,12 +75,16 @@ type Golden = (&'static str, &'static [u8], Command);
 mod events;
 mod queues;
 mod transactions;
+mod versions;
 
 fn golden() -> Vec<Golden> {
+    [golden_of_first_release(), transactions::golden(), queues::golden()].concat()
+}
+
+fn golden_of_first_release() -> Vec<Golden> {
     let logs = [golden_of_logs(), golden_of_copies(), golden_of_consumers()].concat();
     let catalogue = [golden_of_nodes(), golden_of_groups(), golden_of_channels(), golden_of_changes()];
-    [logs, catalogue.concat(), golden_of_access(), events::golden(), transactions::golden(), queues::golden()]
-        .concat()
+    [logs, catalogue.concat(), golden_of_access(), events::golden()].concat()
 }
 
 fn golden_of_access() -> Vec<Golden> {

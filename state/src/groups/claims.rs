@@ -9,10 +9,11 @@ use std::collections::BTreeSet;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, LogId};
 
-use super::Catalogue;
-use super::group_placement::TRANSACTIONS_VERSION;
-use crate::entry::{Replication, items};
+use crate::cluster::Replication;
+use crate::command::items;
+use crate::machine::catalogue::Catalogue;
 use crate::outcome::{Outcome, Refusal};
+use crate::versions::TRANSACTIONS_VERSION;
 
 /// Maximum number of consumer groups in a cluster, including those that were deleted in the last hour.
 pub const CLAIMS_MAX: u32 = 65_536;
@@ -124,7 +125,7 @@ impl Catalogue {
         group != GroupId::META && is_auto && !self.is_group_lost(group) && !self.is_group_abandoned(group)
     }
 
-    pub(super) fn claim_consumer_groups(
+    pub(crate) fn claim_consumer_groups(
         &mut self,
         group: GroupId,
         above: u64,
@@ -138,7 +139,7 @@ impl Catalogue {
         if self.claims.size() + new > items(CLAIMS_MAX) {
             return Err(Refusal::ClaimsFull { max: CLAIMS_MAX });
         }
-        let number = super::next_id(self.last_claim.max(above), "claims")?;
+        let number = crate::machine::catalogue::next_id(self.last_claim.max(above), "claims")?;
         self.last_claim = number;
         for name in names {
             self.claims.insert_mut(name, Claim { group, number });
@@ -146,7 +147,7 @@ impl Catalogue {
         Ok(Outcome::Noted)
     }
 
-    pub(super) fn forget_consumer_groups(&mut self, claims: Vec<(String, u64)>) -> Outcome {
+    pub(crate) fn forget_consumer_groups(&mut self, claims: Vec<(String, u64)>) -> Outcome {
         for (name, number) in claims {
             if self.claims.get(&name).is_some_and(|claim| claim.number == number) {
                 self.claims.remove_mut(&name);
@@ -188,7 +189,7 @@ mod tests {
     use tidelog_wire::ids::NodeId;
 
     use super::*;
-    use crate::entry::MetaCommand;
+    use crate::command::MetaCommand;
 
     fn claim(catalogue: &mut Catalogue, name: &str, group: u64) -> Claim {
         let (group, names) = (GroupId(group), vec![name.to_owned()]);

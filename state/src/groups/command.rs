@@ -1,12 +1,12 @@
 //! Commands that change the offsets and the members of consumer groups.
 
 use bytes::Bytes;
-use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
+use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField, TEXT_BYTES_MAX};
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
 use tidelog_wire::{encode_enum, encode_newtype, encode_struct};
 
-use super::transactions::Permit;
-use super::{LOGS_PER_ENTRY_MAX, TEXT_BYTES_MAX};
+use crate::command::LOGS_PER_ENTRY_MAX;
+use crate::transactions::Permit;
 
 /// Maximum length of the metadata of one committed offset, in bytes.
 pub const METADATA_BYTES_MAX: usize = 4096;
@@ -14,7 +14,7 @@ pub const METADATA_BYTES_MAX: usize = 4096;
 encode_enum! {
     /// Changes the consumer groups that a data group stores.
     ///
-    /// A name has 1 to [`TEXT_BYTES_MAX`] bytes. `claim` is the number of its [`Claim`](crate::apply::Claim). It matters
+    /// A name has 1 to [`TEXT_BYTES_MAX`] bytes. `claim` is the number of its [`Claim`](crate::groups::Claim). It matters
     /// only if the command creates the consumer group.
     #[derive(Clone, Debug, PartialEq, Eq)]
     #[expect(missing_docs, reason = "the comments of the commands explain the fields")]
@@ -26,23 +26,23 @@ encode_enum! {
             claim: u64,
             set: Vec<(LogId, ConsumerOffset)>,
             remove: Vec<LogId>,
-        },
+        } since 1,
         /// Changes the members of one consumer group.
-        4 = SetMembers { name: String as text TEXT_BYTES_MAX, claim: u64, change: MembershipChange },
+        4 = SetMembers { name: String as text TEXT_BYTES_MAX, claim: u64, change: MembershipChange } since 1,
         /// Deletes consumer groups with their offsets and members, at most [`LOGS_PER_ENTRY_MAX`]. A missing
         /// one is not an error.
-        2 = Delete { names: Vec<String> as list LOGS_PER_ENTRY_MAX },
+        2 = Delete { names: Vec<String> as list LOGS_PER_ENTRY_MAX } since 1,
         /// Counts one more hour, and deletes the consumer groups that were inactive for `hours_kept`.
         /// The number `hour` never decreases. `active` names those without members that were active since the last
         /// hour, at most [`LOGS_PER_ENTRY_MAX`]. Claims up to the number `claims_expired` create no group any more.
-        3 = Age { hour: u64, hours_kept: u32, active: Vec<String>, claims_expired: u64 },
+        3 = Age { hour: u64, hours_kept: u32, active: Vec<String>, claims_expired: u64 } since 1,
         /// Stores offsets of one consumer group that count only if their transaction commits, at most
         /// [`LOGS_PER_ENTRY_MAX`].
-        5 = Stage { name: String, claim: u64, permit: Box<Permit>, set: Vec<(LogId, ConsumerOffset)> },
+        5 = Stage { name: String, claim: u64, permit: Box<Permit>, set: Vec<(LogId, ConsumerOffset)> } since 2,
     }
 }
 
-/// A change of a [`Membership`](crate::apply::Membership).
+/// A change of a [`Membership`](crate::groups::Membership).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipChange {
     /// The new epoch.

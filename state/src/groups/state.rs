@@ -1,12 +1,12 @@
 //! Consumer groups: their committed offsets and their members, stored by one raft group for each consumer group.
 //!
-//! Why these are not cursors ([`super::marks`]), although both are named offsets: a member commits
+//! Why these are not cursors ([`crate::logs`]), although both are named offsets: a member commits
 //! the offsets of many partitions at one node, the coordinator. Their logs may be in several raft
 //! groups with different leaders. Cursors are stored with each log, so one commit would be several
 //! entries on several nodes, could succeed for some partitions only, and could not be fenced by the
 //! members of the consumer group.
 //!
-//! [`Catalogue::coordinator_group`](crate::apply::Catalogue::coordinator_group) names the raft group. Its
+//! [`Catalogue::coordinator_group`](crate::machine::Catalogue::coordinator_group) names the raft group. Its
 //! leader coordinates the members. It stores them here as bytes that only it reads. Offsets and members have limits
 //! of their own, so neither displaces the other.
 //!
@@ -30,12 +30,14 @@ use tidelog_wire::ids::{LogId, ProducerId, RaftIndex};
 use tidelog_wire::lengths::{narrow, wide};
 use tidelog_wire::records::TransactionEnd;
 
-use crate::entry::{ConsumerCommand, ConsumerOffset, LOGS_PER_ENTRY_MAX, MembershipChange, Opaque, items};
-use crate::outcome::{Outcome, Refusal, TransactionRefusal};
+use super::command::{ConsumerCommand, ConsumerOffset, MembershipChange, Opaque};
+use crate::command::{LOGS_PER_ENTRY_MAX, items};
+use crate::outcome::{Outcome, Refusal};
+use crate::transactions::TransactionRefusal;
 
 /// Maximum number of consumer groups in one raft group. One entry can name all of them.
 pub const CONSUMER_GROUPS_MAX: u32 = 4096;
-/// Maximum size of the offsets in one raft group: their metadata, and [`OFFSET_BYTES`] for each.
+/// Maximum size of the offsets in one raft group: their metadata, and `OFFSET_BYTES` for each.
 pub const CONSUMER_BYTES_MAX: u64 = 16 << 20;
 /// Maximum size of the members of one consumer group, in bytes. One entry can have all of them.
 pub const MEMBERSHIP_BYTES_MAX: usize = 8 << 20;
@@ -84,7 +86,7 @@ pub struct ConsumerGroup {
 pub type Staged = BTreeMap<(LogId, ProducerId), (RaftIndex, ConsumerOffset)>;
 
 /// More offsets than a raft group can store.
-pub(super) fn offsets_max() -> usize {
+pub(crate) fn offsets_max() -> usize {
     narrow(CONSUMER_BYTES_MAX / OFFSET_BYTES)
 }
 
@@ -136,7 +138,7 @@ impl Membership {
 }
 
 impl ConsumerGroups {
-    pub(super) fn of(state: ConsumerState) -> Self {
+    pub(crate) fn of(state: ConsumerState) -> Self {
         Self { state: Arc::new(RwLock::new(state)) }
     }
 
@@ -146,13 +148,13 @@ impl ConsumerGroups {
         read(&self.state.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(in crate::apply) fn all(&self) -> ConsumerState {
+    pub(crate) fn all(&self) -> ConsumerState {
         self.read(ConsumerState::clone)
     }
 
     /// Stages offsets of the transaction of `producer`, all or none. They count for the limits at once, so that the
     /// commit needs no space.
-    pub(super) fn stage(
+    pub(crate) fn stage(
         &self,
         at: RaftIndex,
         (name, claim): (&str, u64),
@@ -174,7 +176,7 @@ impl ConsumerGroups {
     }
 
     /// Commits or drops what `producer` has staged in the groups `names`.
-    pub(super) fn finish(&self, names: &BTreeSet<String>, producer: ProducerId, end: TransactionEnd) {
+    pub(crate) fn finish(&self, names: &BTreeSet<String>, producer: ProducerId, end: TransactionEnd) {
         let state = &mut *self.state.write().unwrap_or_else(PoisonError::into_inner);
         for name in names {
             let Some(group) = state.groups.get_mut(name) else { continue };
@@ -191,7 +193,7 @@ impl ConsumerGroups {
         }
     }
 
-    pub(in crate::apply) fn apply(&self, command: ConsumerCommand) -> Outcome {
+    pub(crate) fn apply(&self, command: ConsumerCommand) -> Outcome {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         match state.apply(command) {
             Ok(()) => Outcome::ConsumersChanged,
@@ -207,7 +209,7 @@ impl ConsumerState {
         self.hour
     }
 
-    /// No [`Claim`](crate::apply::Claim) up to this number creates a consumer group here any more.
+    /// No [`Claim`](crate::groups::Claim) up to this number creates a consumer group here any more.
     #[must_use]
     pub const fn claims_expired(&self) -> u64 {
         self.claims_expired
@@ -238,7 +240,7 @@ impl ConsumerState {
     }
 
     /// Adds the staged offsets of a group from a checkpoint. Returns whether the group exists.
-    pub(super) fn restore_staged(&mut self, name: &str, staged: Staged) -> bool {
+    pub(crate) fn restore_staged(&mut self, name: &str, staged: Staged) -> bool {
         let Some(group) = self.groups.get_mut(name).filter(|group| group.staged.is_empty()) else {
             return false;
         };

@@ -1,19 +1,22 @@
 //! Consumer groups: commits, members, limits, expiry.
 
-use tidelog_wire::ids::{LeaderEpoch, Term};
+use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_wire::ids::{LeaderEpoch, Offset, Term};
 
-use super::world::{World, log};
-use super::*;
-use crate::entry::{ConsumerCommand, ConsumerOffset, MembershipChange, Opaque};
+use super::command::{ConsumerCommand, ConsumerOffset, MembershipChange, Opaque};
+use super::state::{CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerGroup, MEMBERSHIP_BYTES_MAX};
+use crate::command::Command;
+use crate::machine::tests::world::{DATA_GROUP, World, log};
+use crate::outcome::{Outcome, Refusal};
 
 /// A commit of one offset for each generation, in partition 0.
-pub(super) fn commit(name: &str, claim: u64, offsets: &[(u64, u64)]) -> ConsumerCommand {
+pub(crate) fn commit(name: &str, claim: u64, offsets: &[(u64, u64)]) -> ConsumerCommand {
     let set = offsets.iter().map(|(generation, at)| (log(*generation), offset(*at, "")));
     let (name, set) = (name.to_owned(), set.collect());
     ConsumerCommand::Commit { name, claim, set, remove: Vec::new() }
 }
 
-pub(super) fn offset(at: u64, metadata: &str) -> ConsumerOffset {
+pub(crate) fn offset(at: u64, metadata: &str) -> ConsumerOffset {
     let metadata = metadata.to_owned();
     ConsumerOffset { offset: Offset(at).into(), leader_epoch: LeaderEpoch(-1), metadata }
 }
@@ -27,7 +30,7 @@ fn member(name: &str, bytes: Option<usize>) -> ConsumerCommand {
 
 impl World {
     /// Applies a command of the coordinator of this term.
-    pub(super) fn consumers(&mut self, command: ConsumerCommand) -> Outcome {
+    pub(crate) fn consumers(&mut self, command: ConsumerCommand) -> Outcome {
         self.apply(Command::Consumers { term: Term(self.term), command })
     }
 }
@@ -38,7 +41,7 @@ fn age(hour: u64, active: &[&str]) -> ConsumerCommand {
 }
 
 /// The committed offsets of a consumer group, by generation.
-pub(super) fn offsets(world: &World, name: &str) -> Option<Vec<(u64, u64)>> {
+pub(crate) fn offsets(world: &World, name: &str) -> Option<Vec<(u64, u64)>> {
     let groups = world.machines.readers().consumer_groups(DATA_GROUP).unwrap();
     let of = |group: &ConsumerGroup| {
         group

@@ -1,4 +1,4 @@
-//! Writes the frames of large batches before their entries are committed (`crate::raft_log::WrittenAhead`).
+//! Writes the frames of large batches before their entries are committed (`tidelog_consensus::raft_log::WrittenAhead`).
 //!
 //! The frame of an entry depends only on the entries up to it. If it is committed, so are those before it in this raft
 //! log. So the frame is known, as long as nothing but appends changes the log in between, and each of them is new for
@@ -7,22 +7,24 @@
 //! Not here: comparing the frames when their entries are applied (the engine).
 
 use raft::eraftpb::Entry;
+use tidelog_consensus::raft_log::WrittenAhead;
 use tidelog_engine::log::SpaceAhead;
 use tidelog_engine::replica::EntryId;
 use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, Term};
 
 use super::appends::{Append, Candidate, Judged, Source, judge};
+use super::command::LogCommand;
 use super::group_producers::GroupProducers;
-use super::{DataMachine, OpenedLog, leader_epoch};
-use crate::apply::ApplyError;
-use crate::entry::{self, Command, ConsumerCommand, LogCommand};
-use crate::raft_log::WrittenAhead;
+use crate::command::{self, Command};
+use crate::groups::ConsumerCommand;
+use crate::machine::data::{DataMachine, OpenedLog, leader_epoch};
+use crate::machine::error::ApplyError;
 
 impl DataMachine {
     /// Writes ahead for `log`. `unapplied` are the next entries of the group, without a gap. Returns the space that
     /// the log had for it.
-    pub(in crate::apply) fn write_ahead(
+    pub(crate) fn write_ahead(
         &mut self,
         log: LogId,
         unapplied: &[Entry],
@@ -42,7 +44,7 @@ impl DataMachine {
     }
 
     /// The entry `at` is the first one of a leader. Cuts the frames of entries that it has replaced.
-    pub(in crate::apply) fn begin_term(&mut self, at: EntryId) -> Result<(), ApplyError> {
+    pub(crate) fn begin_term(&mut self, at: EntryId) -> Result<(), ApplyError> {
         let (group, index) = (self.group, at.index);
         for (log, opened) in &mut self.logs {
             if let Some(epoch) = leader_epoch(opened.writer.config(), at) {
@@ -90,8 +92,8 @@ impl OpenedLog {
 fn appends((group, log): (GroupId, LogId), entries: &[Entry]) -> impl Iterator<Item = Append> {
     let appends = entries.iter().map_while(move |entry| {
         let at = EntryId { index: RaftIndex(entry.index), term: Term(entry.term) };
-        match entry::decode(group, entry).ok()? {
-            Some(command) if entry::routed_log(&entry.context) == Some(log) => {
+        match command::decode(group, entry).ok()? {
+            Some(command) if command::routed_log(&entry.context) == Some(log) => {
                 Append::of(at, command).map(Some)
             }
             Some(command) if may_change(&command, log) => None,

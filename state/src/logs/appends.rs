@@ -14,6 +14,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use tidelog_consensus::invariants::{Contradiction, GroupInvariant, at_most, check};
 use tidelog_engine::log::{AppendManyError, AppendStamp, Appended};
 use tidelog_engine::replica::{EntryId, LogConfig, LogState, ProducerStamp, ProducerVerdict, RecordedBatch};
 use tidelog_engine::seeded;
@@ -24,32 +25,32 @@ use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset, TimestampMs}
 use tidelog_wire::lengths::wide;
 
 use super::group_producers::GroupProducers;
-use super::{DataMachine, OpenedLog, leader_epoch};
-use crate::apply::ApplyError;
-use crate::entry::{Command, Owner};
-use crate::invariants::{Contradiction, GroupInvariant, at_most, check};
-use crate::outcome::{Outcome, Refusal, TransactionRefusal};
+use crate::command::{Command, Owner};
+use crate::machine::data::{DataMachine, OpenedLog, leader_epoch};
+use crate::machine::error::ApplyError;
+use crate::outcome::{Outcome, Refusal};
+use crate::transactions::TransactionRefusal;
 
 /// Most batches in one write.
 const TOGETHER_MAX: usize = 128;
 
 /// A committed append to a log.
 #[derive(Debug)]
-pub(in crate::apply) struct Append {
+pub(crate) struct Append {
     /// Its entry.
-    pub(in crate::apply) at: EntryId,
+    pub(crate) at: EntryId,
     /// When the leader received the batch.
-    pub(in crate::apply) append_time: TimestampMs,
+    pub(crate) append_time: TimestampMs,
     /// Who has sent it, if the entry says so.
-    pub(in crate::apply) owner: Option<Owner>,
+    pub(crate) owner: Option<Owner>,
     /// The batch as the client sent it.
-    pub(in crate::apply) batch: Bytes,
+    pub(crate) batch: Bytes,
 }
 
 impl Append {
     /// The append of the entry `at`, if it may be written together with others.
     #[expect(clippy::wildcard_enum_match_arm, reason = "every other command is applied by itself")]
-    pub(in crate::apply) fn of(at: EntryId, command: Command) -> Option<Self> {
+    pub(crate) fn of(at: EntryId, command: Command) -> Option<Self> {
         match command {
             Command::Append { append_time, batch, .. } => Some(Self { at, append_time, owner: None, batch }),
             Command::AppendAs { append_time, owner, resumes: None, batch, .. } => {
@@ -64,13 +65,13 @@ impl Append {
 pub(super) type Sender = (Option<Owner>, Option<ProducerStamp>);
 
 /// A valid batch on its way into the log.
-pub(super) struct Candidate {
-    pub(super) batch: Batch,
-    pub(super) stamp: AppendStamp,
-    pub(super) owner: Option<Owner>,
-    pub(super) producer: Option<ProducerStamp>,
+pub(crate) struct Candidate {
+    pub(crate) batch: Batch,
+    pub(crate) stamp: AppendStamp,
+    pub(crate) owner: Option<Owner>,
+    pub(crate) producer: Option<ProducerStamp>,
     /// Its producer may begin at any sequence.
-    pub(super) resumes: bool,
+    pub(crate) resumes: bool,
 }
 
 impl Candidate {
@@ -81,7 +82,7 @@ impl Candidate {
 
 /// Where a batch comes from.
 #[derive(Clone, Copy)]
-pub(super) enum Source {
+pub(crate) enum Source {
     Producer,
     Transaction,
     /// Another log. With the chain behind it there, if that log has compacted it.
@@ -89,7 +90,7 @@ pub(super) enum Source {
 }
 
 /// A batch by itself, without a look at its producer.
-pub(super) enum Judged {
+pub(crate) enum Judged {
     Valid(Candidate),
     Refused(Refusal),
 }
@@ -99,7 +100,7 @@ impl DataMachine {
     ///
     /// # Errors
     /// This replica cannot write. Exactly the appends with an outcome were applied.
-    pub(in crate::apply) fn append_all(
+    pub(crate) fn append_all(
         &mut self,
         log: LogId,
         appends: Vec<Append>,
@@ -155,7 +156,7 @@ impl DataMachine {
 
     /// Applies one append. With `resumes`, it has the oldest batch that a producer still waits for. If the log has
     /// certainly never had the producer, that batch must begin at sequence 0 all the same.
-    pub(super) fn append(
+    pub(crate) fn append(
         &mut self,
         log: LogId,
         resumes: Option<bool>,
@@ -177,7 +178,7 @@ impl DataMachine {
     }
 
     /// Appends a batch that is new.
-    pub(super) fn append_one(&mut self, log: LogId, next: Candidate) -> Result<Outcome, ApplyError> {
+    pub(crate) fn append_one(&mut self, log: LogId, next: Candidate) -> Result<Outcome, ApplyError> {
         let (group, not_open) = (self.group, self.not_open(log));
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
         let mut outcomes = Vec::with_capacity(1);
@@ -193,7 +194,7 @@ impl DataMachine {
 
     /// Appends a batch of the log's source, if the log ends at `base` with the chain `before`. Answers a
     /// repetition of the last copy like that copy.
-    pub(super) fn copy(
+    pub(crate) fn copy(
         &mut self,
         log: LogId,
         (base, before, after): (Offset, Chain, Option<Chain>),
@@ -241,7 +242,7 @@ impl DataMachine {
 /// If a batch with a valid checksum breaks a rule, it is refused, because every replica sees the same
 /// bytes. A damaged batch may be damaged **only on this node**. Refusing it would make this replica
 /// diverge, so apply of the group stops here. Proposers check batches before they propose them.
-pub(super) fn judge(
+pub(crate) fn judge(
     append: Append,
     (group, log): (GroupId, LogId),
     config: LogConfig,
@@ -345,7 +346,7 @@ impl OpenedLog {
 
     /// The outcome for a batch that must not be appended: a duplicate, or a refusal. `resumes` is as in
     /// [`Command::AppendAs`].
-    pub(super) fn known(
+    pub(crate) fn known(
         &self,
         (log, in_group): (LogId, &GroupProducers),
         next: &Candidate,
@@ -409,7 +410,7 @@ impl OpenedLog {
     }
 
     /// Writes the batches and empties `together`. Adds an outcome for each appended batch.
-    pub(super) fn write(
+    pub(crate) fn write(
         &mut self,
         (group, log): (GroupId, LogId),
         together: &mut Vec<Candidate>,

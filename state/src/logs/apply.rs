@@ -15,16 +15,17 @@ use tidelog_engine::replica::EntryId;
 use tidelog_engine::seeded;
 use tidelog_wire::ids::{LogId, Offset};
 
+use super::command::LogCommand;
 use super::expiry::Expiry;
 use super::marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX};
-use super::{DataMachine, OpenedLog};
-use crate::apply::ApplyError;
-use crate::apply::catalogue::channel::check_name;
-use crate::entry::{LogCommand, items};
+use crate::channels::check_name;
+use crate::command::items;
+use crate::machine::data::{DataMachine, OpenedLog};
+use crate::machine::error::ApplyError;
 use crate::outcome::{Outcome, Refusal};
 
 impl DataMachine {
-    pub(super) fn apply_to_log(
+    pub(crate) fn apply_to_log(
         &mut self,
         at: EntryId,
         log: LogId,

@@ -14,11 +14,11 @@ use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{Generation, LeaderEpoch};
 
 /// Maximum number of generations that are stored individually.
-pub(in crate::apply) const CLOSED_MAX: usize = 10_000;
+pub(crate) const CLOSED_MAX: usize = 10_000;
 
 /// Closed generations. See the module documentation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct ClosedGenerations {
+pub(crate) struct ClosedGenerations {
     last_epochs: BTreeMap<Generation, LeaderEpoch>,
     /// All generations up to this one are closed, unless their logs are open.
     forgotten_to: Generation,
@@ -30,7 +30,7 @@ encode_struct!(ClosedGenerations { forgotten_to, forgotten_epoch, last_epochs: m
 
 impl ClosedGenerations {
     /// Adds a generation. A known one does not change.
-    pub(super) fn close(&mut self, generation: Generation, last_epoch: LeaderEpoch) {
+    pub(crate) fn close(&mut self, generation: Generation, last_epoch: LeaderEpoch) {
         self.last_epochs.entry(generation).or_insert(last_epoch);
         while self.last_epochs.len() > CLOSED_MAX {
             let Some((generation, last_epoch)) = self.last_epochs.pop_first() else { return };
@@ -40,7 +40,7 @@ impl ClosedGenerations {
     }
 
     /// The last leader epoch of a closed generation. The caller checks whether its logs are open.
-    pub(in crate::apply) fn last_epoch(&self, generation: Generation) -> Option<LeaderEpoch> {
+    pub(crate) fn last_epoch(&self, generation: Generation) -> Option<LeaderEpoch> {
         let forgotten = (generation <= self.forgotten_to).then_some(self.forgotten_epoch);
         self.last_epochs.get(&generation).copied().or(forgotten)
     }

@@ -9,7 +9,7 @@
 //! bound of their last append times and recomputes it only when this bound could be due. One entry
 //! removes the producers of about an hour.
 //!
-//! Not here: when the leader proposes the entry ([`Expiries`](crate::apply::Expiries)).
+//! Not here: when the leader proposes the entry ([`Expiries`](crate::logs::Expiries)).
 
 use tidelog_wire::ids::TimestampMs;
 
@@ -22,18 +22,18 @@ const SLACK_MS: i64 = 3_600_000;
 
 /// Tells whether any producer of a log has expired.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Expiry {
+pub(crate) struct Expiry {
     /// A lower bound of the producers' last append times.
     oldest: Option<TimestampMs>,
 }
 
 impl Expiry {
-    pub(super) fn of(producers: &Producers) -> Self {
+    pub(crate) fn of(producers: &Producers) -> Self {
         Self { oldest: producers.oldest() }
     }
 
     /// Whether any producer has expired after an append at `now` in the log's time.
-    pub(super) fn is_due(&mut self, producers: &Producers, now: TimestampMs) -> bool {
+    pub(crate) fn is_due(&mut self, producers: &Producers, now: TimestampMs) -> bool {
         let due =
             |oldest: TimestampMs| now.get().saturating_sub(oldest.get()) > EXPIRY_MS.saturating_add(SLACK_MS);
         if self.oldest.is_none_or(due) {
@@ -44,6 +44,6 @@ impl Expiry {
 }
 
 /// Producers whose last append is older than this expire when the log's time is `now`.
-pub(super) fn expire_before(now: TimestampMs) -> TimestampMs {
+pub(crate) fn expire_before(now: TimestampMs) -> TimestampMs {
     TimestampMs(now.get().saturating_sub(EXPIRY_MS))
 }

@@ -6,7 +6,7 @@
 //! jump ([`Expiries`]). It then removes only producers that were already due when the wait began,
 //! and that have not appended since. A crowded log needs its space sooner, so it waits for ten minutes.
 //!
-//! Not here: which producers have expired (`super::data::expiry`) or are evicted (`super::data::producers`).
+//! Not here: which producers have expired (`super::expiry`) or are evicted (`super::producers`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,8 +14,9 @@ use std::time::Duration;
 use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, LogId};
 
-use super::Machines;
-use crate::entry::{Command, LogCommand};
+use super::command::LogCommand;
+use crate::command::Command;
+use crate::machine::Machines;
 
 /// Time that a leader waits before it proposes the removal. Clients retry for at most ten minutes.
 pub const PRODUCER_EXPIRY_DELAY: Duration = Duration::from_secs(3_600);

@@ -7,12 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::apply::table_sizes::{TableSizes, share};
-use crate::entry::Owner;
+use crate::command::Owner;
+use crate::machine::table_sizes::{TableSizes, share};
 
 /// The number of producers with an owner in all logs of a group.
 #[derive(Debug, Default)]
-pub(super) struct GroupProducers {
+pub(crate) struct GroupProducers {
     /// Only owners with a producer.
     owners: BTreeMap<Owner, usize>,
     /// The sum over all owners.
@@ -21,14 +21,14 @@ pub(super) struct GroupProducers {
 
 impl GroupProducers {
     /// Counts the producers of one log.
-    pub(super) fn add(&mut self, log: impl Iterator<Item = (Owner, usize)>) {
+    pub(crate) fn add(&mut self, log: impl Iterator<Item = (Owner, usize)>) {
         for (owner, count) in log {
             self.change(owner, 0, count);
         }
     }
 
     /// Stops counting the producers of one log.
-    pub(super) fn subtract(&mut self, log: impl Iterator<Item = (Owner, usize)>) {
+    pub(crate) fn subtract(&mut self, log: impl Iterator<Item = (Owner, usize)>) {
         for (owner, count) in log {
             self.change(owner, count, 0);
         }
@@ -58,7 +58,7 @@ impl GroupProducers {
     }
 
     /// The number of producers above which a log evicts idle ones. The `logs` of a crowded group keep equal parts.
-    pub(super) fn kept_per_log(&self, logs: usize) -> usize {
+    pub(crate) fn kept_per_log(&self, logs: usize) -> usize {
         let sizes = TableSizes::current();
         let kept = sizes.group_producers_max / 4;
         if self.count > kept { sizes.producers_kept.min(kept / logs.max(1)) } else { sizes.producers_kept }

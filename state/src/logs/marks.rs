@@ -23,7 +23,7 @@ use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::Offset;
 
-use crate::entry::items;
+use crate::command::items;
 
 /// Maximum number of cursors in one log.
 pub const CURSORS_PER_LOG_MAX: u32 = 1024;
@@ -50,7 +50,7 @@ encode_struct!(Marks { cursors: map items(CURSORS_PER_LOG_MAX), archived_from, b
 pub struct SharedMarks(Arc<RwLock<Marks>>);
 
 impl SharedMarks {
-    pub(super) fn new(marks: Marks) -> Self {
+    pub(crate) fn new(marks: Marks) -> Self {
         Self(Arc::new(RwLock::new(marks)))
     }
 
@@ -68,7 +68,7 @@ impl SharedMarks {
         self.read(|marks| marks.goal)
     }
 
-    pub(in crate::apply) fn read<T>(&self, read: impl FnOnce(&Marks) -> T) -> T {
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Marks) -> T) -> T {
         read(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 

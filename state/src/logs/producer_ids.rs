@@ -8,8 +8,9 @@
 use tidelog_wire::ids::{Generation, Incarnation, ProducerId};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::recovery::JUMP;
-use super::{Catalogue, ENDED_GENERATIONS_MAX};
+use crate::channels::ENDED_GENERATIONS_MAX;
+use crate::cluster::JUMP;
+use crate::machine::catalogue::Catalogue;
 use crate::outcome::{Outcome, Refusal};
 
 impl Catalogue {
@@ -24,14 +25,14 @@ impl Catalogue {
     }
 
     /// The end of the producer ids that may have written to an earlier channel with this name.
-    pub(super) fn producers_before(&self, name: &str) -> ProducerId {
+    pub(crate) fn producers_before(&self, name: &str) -> ProducerId {
         let may_have_existed =
             self.last_generations.contains_key(name) || self.ended.size() >= ENDED_GENERATIONS_MAX;
         if may_have_existed { self.next_producer } else { ProducerId::ZERO }
     }
 
     /// Sets the origin and the range of producer ids, unless the cluster has an origin.
-    pub(super) fn bind_origin(&mut self, origin: Incarnation) {
+    pub(crate) fn bind_origin(&mut self, origin: Incarnation) {
         if self.origin.is_none() {
             self.origin = Some(origin);
             let range = i64::try_from(xxh3_64(&origin.0.to_le_bytes()) >> 32).unwrap_or(0);
@@ -40,7 +41,7 @@ impl Catalogue {
         }
     }
 
-    pub(super) fn mint_producer(&mut self) -> Result<Outcome, Refusal> {
+    pub(crate) fn mint_producer(&mut self) -> Result<Outcome, Refusal> {
         let minted = self.next_producer;
         let next = minted
             .get()

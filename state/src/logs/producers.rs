@@ -16,7 +16,7 @@
 //!    the oldest of them at once.
 //!
 //! Not here: sequences and epochs ([`ProducerTable`]), the limit of a raft group ([`GroupProducers`]),
-//! and the wait ([`Expiries`](crate::apply::Expiries)).
+//! and the wait ([`Expiries`](crate::logs::Expiries)).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -33,8 +33,8 @@ use tidelog_wire::ids::{Chain, Offset, ProducerId, TimestampMs};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::group_producers::GroupProducers;
-use crate::apply::table_sizes::{OWNED_PRODUCERS_MAX, TableSizes, share};
-use crate::entry::Owner;
+use crate::command::Owner;
+use crate::machine::table_sizes::{OWNED_PRODUCERS_MAX, TableSizes, share};
 
 /// The producers of one principal. Each is in the table for the kind of its last batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl OfOwner {
 
 /// The producers of one log that have an owner.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::apply) struct OwnedProducers {
+pub(crate) struct OwnedProducers {
     /// Only owners with a producer.
     owners: BTreeMap<Owner, OfOwner>,
     /// The sum over all owners.
@@ -69,12 +69,12 @@ pub(in crate::apply) struct OwnedProducers {
 }
 
 impl OwnedProducers {
-    pub(in crate::apply) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.count == 0 && self.salvaged.is_empty()
     }
 
     /// Notes the `records` of a batch that a recovery has found in a frame.
-    pub(in crate::apply) fn note_salvaged(&mut self, id: ProducerId, base: Offset, records: &[u8]) {
+    pub(crate) fn note_salvaged(&mut self, id: ProducerId, base: Offset, records: &[u8]) {
         let hashes = Arc::make_mut(&mut self.salvaged).entry(id).or_default();
         hashes.insert(base, xxh3_64(records));
         if hashes.len() > BATCHES_KEPT {
@@ -83,7 +83,7 @@ impl OwnedProducers {
     }
 
     /// Adds the later batches that a recovery has `found` in frames. Frames name no owner.
-    pub(in crate::apply) fn catch_up(&mut self, found: &ProducerTable) {
+    pub(crate) fn catch_up(&mut self, found: &ProducerTable) {
         for table in self.owners.values_mut().flat_map(|own| [&mut own.plain, &mut own.transactional]) {
             let ids: Vec<ProducerId> = table.last_batches().map(|(id, ..)| id).collect();
             for id in ids {
@@ -99,8 +99,8 @@ impl OwnedProducers {
 #[derive(Clone, Debug, Default)]
 pub struct Producers {
     /// Those without a known owner. It also has the highest id that any table has forgotten.
-    pub(super) unowned: ProducerTable,
-    pub(super) owned: OwnedProducers,
+    pub(crate) unowned: ProducerTable,
+    pub(crate) owned: OwnedProducers,
 }
 
 impl Producers {
@@ -139,7 +139,7 @@ impl Producers {
     }
 
     /// The number of producers of each owner.
-    pub(super) fn counts(&self) -> impl Iterator<Item = (Owner, usize)> {
+    pub(crate) fn counts(&self) -> impl Iterator<Item = (Owner, usize)> {
         self.owned.owners.iter().map(|(owner, own)| (*owner, own.count()))
     }
 
@@ -212,7 +212,7 @@ impl Producers {
     }
 
     /// Whether the log should evict idle producers, because it has more than `kept`.
-    pub(super) fn is_crowded(&self, kept: usize) -> bool {
+    pub(crate) fn is_crowded(&self, kept: usize) -> bool {
         self.owned.count > 0 && self.owned.count + self.unowned.len() > kept
     }
 
@@ -291,14 +291,14 @@ impl Field for OwnedProducers {
 
 /// The producers of one log. Clones share them with readers on other threads. Only apply changes them.
 #[derive(Clone, Debug)]
-pub(in crate::apply) struct SharedProducers(Arc<RwLock<Producers>>);
+pub(crate) struct SharedProducers(Arc<RwLock<Producers>>);
 
 impl SharedProducers {
-    pub(super) fn new(producers: Producers) -> Self {
+    pub(crate) fn new(producers: Producers) -> Self {
         Self(Arc::new(RwLock::new(producers)))
     }
 
-    pub(in crate::apply) fn read(&self) -> RwLockReadGuard<'_, Producers> {
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Producers> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 

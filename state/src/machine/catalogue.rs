@@ -10,51 +10,18 @@
 //! catalogue tracks the missing reports, so the remaining work is known without a look at finished
 //! work.
 //!
-//! | file | content |
-//! |---|---|
-//! | `channel`, `node_state`, `group_placement` | the state of one channel, node or group |
-//! | `access` | users, permissions, quotas and revoked certificates |
-//! | `channels` | generations of channels, and reports about their logs |
-//! | `changes` | settings and more partitions for a channel |
-//! | `defaults` | settings of all channels whose names begin alike |
-//! | `consumers` | which group stores a consumer group |
-//! | `share_groups` | settings and subscriptions of share groups |
-//! | `nodes` | joining, registering, draining, removing; zones; the directories in which they archive |
-//! | `groups` | groups, their replicas, and reports about their members |
-//! | `producers` | producer ids, and which of them may be older than a channel |
-//! | `events`, `notes`, `audit` | the list of events; what nodes report for it; the events of changes |
-//! | `losses`, `drills` | lost records until an operator acknowledges them; failed restore drills |
-//! | `recovery` | id counters, nodes and replicas after a loss |
-//! | `encoding` | the catalogue in a checkpoint |
+//! This file has the fields, and passes each command to its feature. Its effect is in the folder of that feature.
 //!
-//! Not here: carrying out the intent ([`super::reconcile`]), and choosing it ([`crate::placement`]).
+//! Not here: carrying out the intent ([`crate::channels::reconcile()`]), and choosing it (`tidelog_node::placement`).
 
-mod access;
-mod audit;
-mod changes;
-pub mod channel;
-mod channels;
-mod consumers;
-mod defaults;
-mod drills;
-pub(crate) mod encoding;
-mod events;
-pub mod group_placement;
-mod groups;
-mod losses;
-pub mod node_state;
-mod nodes;
-mod notes;
-mod producers;
-mod recovery;
-mod share_groups;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync as PersistentMap;
+use tidelog_consensus::invariants::{Contradiction, GroupInvariant, at_most, check};
 use tidelog_wire::access::UserKeys;
 use tidelog_wire::certificates::Revocations;
 use tidelog_wire::ids::{
@@ -62,104 +29,69 @@ use tidelog_wire::ids::{
 };
 use tidelog_wire::quotas::Quotas;
 
-use super::recent_ends::RecentEnds;
-use crate::entry::{Audited, MetaCommand, NodeRecord, Replication, Settings, Want};
-use crate::invariants::{Contradiction, GroupInvariant, at_most, check};
+use crate::access::{self, Acls};
+use crate::channels::settings::Settings;
+use crate::channels::{Channel, EndedGeneration, RecentEnds};
+use crate::cluster::events::{self, FailedDrill};
+use crate::cluster::{GroupPlacement, Node, NodeState, Replica, Replication, UNBOUND, Want};
+use crate::command::{Audited, MetaCommand};
+use crate::groups::Claim;
 use crate::outcome::{Outcome, Refusal};
-pub use access::{ACLS_MAX, Acls, USERS_MAX};
-pub(super) use access::{check_acl, check_user};
-use channel::Channel;
-pub use channel::PARTITIONS_PER_CHANNEL_MAX;
-pub(super) use channels::EndedGeneration;
-pub use channels::{
-    AUTO_COPIES, CHANNELS_MAX, ENDED_GENERATIONS_MAX, PARTITIONS_MAX, REPLICAS_MAX, START_OFFSET_MAX,
-};
-pub use consumers::{CLAIMS_MAX, Claim, CommittedLog, home_name, is_home_name};
-pub use defaults::DEFAULTS_MAX;
-pub use drills::FailedDrill;
-pub use events::{EVENT_BYTES_PER_KIND_MAX, EVENTS_PER_KIND_MAX};
-use group_placement::{GENESIS_VERSION, GroupPlacement, Replica, UNBOUND};
-pub use groups::GROUPS_MAX;
-pub(crate) use groups::odd;
-pub use losses::{LOSSES_MAX, Loss};
-use node_state::NodeState;
-pub use nodes::zones::ZoneLayout;
-pub use nodes::{INCARNATIONS_RETIRED_MAX, NODES_MAX};
-pub use share_groups::{
-    GROUP_SUBSCRIPTIONS_MAX, SHARE_GROUPS_MAX, SUBSCRIPTIONS_MAX, ShareGroup, ShareGroups, Subscription,
-};
+use crate::queues::ShareGroups;
+use crate::versions::GENESIS_VERSION;
 
 /// The state of the meta group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Catalogue {
     /// All groups, including the meta group.
-    pub(super) groups: BTreeMap<GroupId, GroupPlacement>,
-    pub(super) nodes: BTreeMap<NodeId, Node>,
+    pub(crate) groups: BTreeMap<GroupId, GroupPlacement>,
+    pub(crate) nodes: BTreeMap<NodeId, Node>,
     /// The incarnation of the first node that the catalogue registered. It identifies the cluster.
-    pub(super) origin: Option<Incarnation>,
+    pub(crate) origin: Option<Incarnation>,
     /// Incarnations that may never rejoin.
-    pub(super) retired: BTreeSet<Incarnation>,
+    pub(crate) retired: BTreeSet<Incarnation>,
     /// The zones that nodes may be in.
-    zones: BTreeSet<String>,
-    pub(super) channels: PersistentMap<Generation, Channel>,
+    pub(crate) zones: BTreeSet<String>,
+    pub(crate) channels: PersistentMap<Generation, Channel>,
     /// Channels by name. Derived from `channels`.
-    pub(super) names: PersistentMap<String, Generation>,
+    pub(crate) names: PersistentMap<String, Generation>,
     /// Channels by UUID. Derived from `channels`.
-    pub(super) uuids: PersistentMap<ChannelUuid, Generation>,
+    pub(crate) uuids: PersistentMap<ChannelUuid, Generation>,
     /// Channels whose report from a group is missing, by group. Derived from `channels`.
-    pub(super) pending_reports: BTreeMap<GroupId, BTreeSet<Generation>>,
+    pub(crate) pending_reports: BTreeMap<GroupId, BTreeSet<Generation>>,
     /// Number of logs on each data group. Derived from `channels`.
-    pub(super) load: BTreeMap<GroupId, u32>,
-    pub(super) next_generation: Generation,
-    pub(super) next_producer: ProducerId,
-    pub(super) next_group: GroupId,
-    pub(super) next_replica: ReplicaId,
+    pub(crate) load: BTreeMap<GroupId, u32>,
+    pub(crate) next_generation: Generation,
+    pub(crate) next_producer: ProducerId,
+    pub(crate) next_group: GroupId,
+    pub(crate) next_replica: ReplicaId,
     /// Deleted channels.
-    pub(super) ended: PersistentMap<Generation, EndedGeneration>,
+    pub(crate) ended: PersistentMap<Generation, EndedGeneration>,
     /// Where the next generations of deleted names begin.
-    pub(super) ends: RecentEnds<String>,
+    pub(crate) ends: RecentEnds<String>,
     /// The newest generation of each name in `ended`. Derived from `ended`.
-    pub(super) last_generations: PersistentMap<String, Generation>,
+    pub(crate) last_generations: PersistentMap<String, Generation>,
     /// Highest last epoch of the generations that were dropped from `ended`.
-    pub(super) epoch_floor: LeaderEpoch,
-    pub(super) users: Arc<BTreeMap<String, UserKeys>>,
-    pub(super) acls: Arc<Acls>,
-    pub(super) revoked: Arc<Revocations>,
-    quotas: Arc<Quotas>,
+    pub(crate) epoch_floor: LeaderEpoch,
+    pub(crate) users: Arc<BTreeMap<String, UserKeys>>,
+    pub(crate) acls: Arc<Acls>,
+    pub(crate) revoked: Arc<Revocations>,
+    pub(crate) quotas: Arc<Quotas>,
     /// `None` until the first restore of access.
-    tombstones: Option<access::Tombstones>,
+    pub(crate) tombstones: Option<access::Tombstones>,
     /// Default settings, by name prefix.
-    pub(super) defaults: Arc<BTreeMap<String, Settings>>,
+    pub(crate) defaults: Arc<BTreeMap<String, Settings>>,
     /// The coordinator group of each consumer group.
-    pub(super) claims: PersistentMap<String, Claim>,
+    pub(crate) claims: PersistentMap<String, Claim>,
     /// The number of the newest claim.
-    pub(super) last_claim: u64,
-    share_groups: ShareGroups,
-    events: events::Events,
-    losses: losses::Losses,
+    pub(crate) last_claim: u64,
+    pub(crate) share_groups: ShareGroups,
+    pub(crate) events: events::Events,
+    pub(crate) losses: events::Losses,
     /// The failed restore drills whose records nobody has verified since.
-    failed_drills: PersistentMap<LogId, FailedDrill>,
+    pub(crate) failed_drills: PersistentMap<LogId, FailedDrill>,
     /// The URLs of the directories in which the cluster has archived.
-    archives: BTreeSet<String>,
-}
-
-/// A node in the catalogue.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
-    /// Its state in the cluster.
-    pub state: NodeState,
-    /// The incarnation of its data directory, or [`UNBOUND`].
-    pub incarnation: Incarnation,
-    /// The record that the node registered, if it has.
-    pub record: Option<NodeRecord>,
-}
-
-impl Node {
-    /// Whether the node may get replicas.
-    #[must_use]
-    pub fn takes_part(&self) -> bool {
-        self.state == NodeState::Active
-    }
+    pub(crate) archives: BTreeSet<String>,
 }
 
 impl Catalogue {
@@ -211,7 +143,7 @@ impl Catalogue {
             last_claim: 0,
             share_groups: ShareGroups::default(),
             events: events::Events::default(),
-            losses: losses::Losses::default(),
+            losses: events::Losses::default(),
             failed_drills: PersistentMap::default(),
             archives: BTreeSet::new(),
         }
@@ -290,7 +222,7 @@ impl Catalogue {
         check(newest < group, GroupInvariant::IdsRise, newest, group)
     }
 
-    fn mint_replica(&mut self) -> Result<ReplicaId, Refusal> {
+    pub(crate) fn mint_replica(&mut self) -> Result<ReplicaId, Refusal> {
         let minted = self.next_replica;
         self.next_replica = ReplicaId(next_id(minted.get(), "replica ids")?);
         Ok(minted)
@@ -299,15 +231,15 @@ impl Catalogue {
 
 /// The members of each group after a bootstrap: one replica on each node. Its id is the node's
 /// number plus one.
-pub(super) fn genesis_members(nodes: impl Iterator<Item = NodeId>) -> Vec<(ReplicaId, NodeId)> {
+pub(crate) fn genesis_members(nodes: impl Iterator<Item = NodeId>) -> Vec<(ReplicaId, NodeId)> {
     nodes.map(|node| (ReplicaId(node.get().saturating_add(1)), node)).collect()
 }
 
 /// The id after `last`. `counter` names these ids if there is none.
-fn next_id(last: u64, counter: &str) -> Result<u64, Refusal> {
+pub(crate) fn next_id(last: u64, counter: &str) -> Result<u64, Refusal> {
     last.checked_add(1).ok_or_else(|| Refusal::Exhausted { counter: counter.to_owned() })
 }
 
-fn count(len: usize) -> u32 {
+pub(crate) fn count(len: usize) -> u32 {
     u32::try_from(len).unwrap_or(u32::MAX)
 }

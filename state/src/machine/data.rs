@@ -6,7 +6,7 @@
 //!   decreases within the log. Its frame is written without a sync: until the next checkpoint, the
 //!   raft log is the durable copy.
 //! - A cursor is a named position in a log. It is deleted with the log.
-//! - The offsets of a consumer group may be of any log in the cluster ([`consumers`]).
+//! - The offsets of a consumer group may be of any log in the cluster ([`crate::groups`]).
 //! - A closed log leaves its end offset and the names of its cursors. The name's next generation
 //!   continues there, on this group or on another one.
 //! - Opening, closing, trimming, expiring producers and setting cursors are idempotent.
@@ -14,71 +14,37 @@
 //! After a restart, the entries after the checkpoint are applied again. The engine finds their
 //! frames in the files, compares them, and writes only the missing ones: same entries, same bytes.
 //!
-//! | file | content |
-//! |---|---|
-//! | `appends` | batches are appended |
-//! | `ahead` | frames of large batches are written before their entries are committed |
-//! | `log_commands` | all other changes of one log |
-//! | `marks` | cursors and other positions in a log |
-//! | `consumers` | offsets of consumer groups |
-//! | `transactions` | the commands of transactions |
-//! | `home`, `participant`, `transaction_state` | the two roles of a group in transactions |
-//! | `queues` | the work queues of the logs |
-//! | `former_ids` | the last runs of removed transactional ids |
-//! | `producers` | whose the idempotent producers are, and which are evicted |
-//! | `group_producers` | their limit for all logs together |
-//! | `expiry` | which idempotent producers have expired |
-//! | `closed` | which generations are closed permanently |
-//! | `encoding` | this state in a checkpoint |
+//! This file opens and closes logs, and passes every other command to its feature: [`crate::logs`],
+//! [`crate::groups`], [`crate::transactions`] or [`crate::queues`].
 //!
-//! Not here: deleting the files of closed logs ([`super::Machines::checkpoint_done`]).
-
-mod ahead;
-mod appends;
-pub(super) mod closed;
-pub(super) mod consumers;
-pub(super) mod encoding;
-pub(super) mod expiry;
-pub(super) mod former_ids;
-mod group_producers;
-pub(super) mod home;
-mod log_commands;
-pub(super) mod marks;
-pub(super) mod participant;
-pub(super) mod producers;
-pub(super) mod queues;
-pub(super) mod transaction_state;
-mod transactions;
+//! Not here: deleting the files of closed logs ([`crate::machine::Machines::checkpoint_done`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-pub(super) use appends::Append;
+use crate::channels::{CURSORS_CONTINUED_MAX, Ends, LogEnd, RecentEnds};
+use crate::checkpoint::data::{DataState, LOGS_PER_GROUP_MAX};
+use crate::checkpoint::early_syncs::{EarlySync, Unsynced};
+use crate::command::{Command, items};
+use crate::groups::{ConsumerCommand, ConsumerGroups};
+use crate::logs::{
+    Append, CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, ClosedGenerations, Expiry, GroupProducers,
+    LogCommand, Marks, OpenLog, Producers, SharedMarks, SharedProducers, expire_before,
+};
+use crate::queues::{Queues, SharedQueues};
+use crate::transactions::{SharedTransactions, TransactionState};
+use tidelog_consensus::invariants::{GroupInvariant, at_most};
 use tidelog_engine::log::{LogError, LogWriter, SyncJob};
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, LogState, LogToOpen};
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::LogTransactions;
+use tidelog_wire::fields::MalformedField;
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, Offset, Partition, TimestampMs};
 
-use super::early_syncs::{EarlySync, Unsynced};
 use super::error::ApplyError;
 use super::readers::LogReaders;
-use super::recent_ends::RecentEnds;
-use crate::entry::{
-    CURSORS_CONTINUED_MAX, Command, ConsumerCommand, Ends, LogCommand, LogEnd, MalformedField, OpenLog, items,
-};
-use crate::invariants::{GroupInvariant, at_most};
 use crate::outcome::{Outcome, Refusal};
-use closed::ClosedGenerations;
-use consumers::ConsumerGroups;
-use encoding::{DataState, LOGS_PER_GROUP_MAX};
-use expiry::{Expiry, expire_before};
-use group_producers::GroupProducers;
-use marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
-use producers::{Producers, SharedProducers};
-use queues::{Queues, SharedQueues};
-use transaction_state::{SharedTransactions, TransactionState};
 
 /// The logs of a closed machine, each with the ranges that it knew to be damaged on this node.
 pub(super) type ClosedLogs = BTreeMap<LogId, Vec<Range<Offset>>>;
@@ -97,7 +63,7 @@ pub(super) fn with_damage(mut checkpoint: Checkpoint, closed: &ClosedLogs) -> Ch
     checkpoint
 }
 
-fn leader_epoch(config: LogConfig, at: EntryId) -> Option<LeaderEpoch> {
+pub(crate) fn leader_epoch(config: LogConfig, at: EntryId) -> Option<LeaderEpoch> {
     let term = i32::try_from(at.term.get()).ok()?;
     config.epoch_base.checked_add(term).map(LeaderEpoch)
 }
@@ -107,38 +73,38 @@ const SMALL_TASK_BYTES: u64 = 1 << 20;
 
 /// The state machine of one data group. See the module documentation.
 #[derive(Debug)]
-pub(super) struct DataMachine {
-    group: GroupId,
-    engine: Arc<Engine>,
-    readers: LogReaders,
-    logs: BTreeMap<LogId, OpenedLog>,
+pub(crate) struct DataMachine {
+    pub(crate) group: GroupId,
+    pub(crate) engine: Arc<Engine>,
+    pub(crate) readers: LogReaders,
+    pub(crate) logs: BTreeMap<LogId, OpenedLog>,
     closed: ClosedGenerations,
     /// The ends of closed logs, for the name's next generation.
     ends: RecentEnds<Generation>,
     /// Logs that were closed after the last checkpoint was taken. That checkpoint still names them.
     leaving: BTreeSet<LogId>,
     /// The consumer groups whose offsets this group stores.
-    consumers: ConsumerGroups,
-    transactions: SharedTransactions,
+    pub(crate) consumers: ConsumerGroups,
+    pub(crate) transactions: SharedTransactions,
     queues: SharedQueues,
     /// Number of cursors in all logs.
-    cursors: usize,
+    pub(crate) cursors: usize,
     /// Logs with producers to expire.
-    expiring: BTreeSet<LogId>,
-    producers: GroupProducers,
+    pub(crate) expiring: BTreeSet<LogId>,
+    pub(crate) producers: GroupProducers,
     /// Logs to be synced before the next checkpoint.
-    to_sync: BTreeSet<LogId>,
+    pub(crate) to_sync: BTreeSet<LogId>,
 }
 
 #[derive(Debug)]
-struct OpenedLog {
-    writer: LogWriter,
-    producers: SharedProducers,
-    expiry: Expiry,
-    marks: SharedMarks,
+pub(crate) struct OpenedLog {
+    pub(crate) writer: LogWriter,
+    pub(crate) producers: SharedProducers,
+    pub(crate) expiry: Expiry,
+    pub(crate) marks: SharedMarks,
     /// Append time of the last batch. It never decreases.
-    append_time: TimestampMs,
-    unsynced: Unsynced,
+    pub(crate) append_time: TimestampMs,
+    pub(crate) unsynced: Unsynced,
 }
 
 impl DataMachine {
@@ -227,7 +193,7 @@ impl DataMachine {
     }
 
     /// Notes whether a log has producers to expire.
-    fn watch_producers(&mut self, log: LogId) {
+    pub(crate) fn watch_producers(&mut self, log: LogId) {
         let Some(opened) = self.logs.get_mut(&log) else { return };
         let producers = opened.producers.read();
         if !self.expiring.contains(&log) && opened.expiry.is_due(&producers, opened.append_time) {
@@ -236,7 +202,7 @@ impl DataMachine {
     }
 
     /// Subtracts the cursors that the entry `at` has deleted from the count.
-    fn uncount_cursors(&mut self, at: EntryId, deleted: usize) -> Result<(), ApplyError> {
+    pub(crate) fn uncount_cursors(&mut self, at: EntryId, deleted: usize) -> Result<(), ApplyError> {
         let counted = at_most(GroupInvariant::CursorsCounted, deleted, self.cursors);
         counted.map_err(|found| found.of(self.group, at.index))?;
         self.cursors -= deleted;
@@ -244,7 +210,7 @@ impl DataMachine {
     }
 
     /// Whether the log is open.
-    pub(super) fn is_open(&self, log: LogId) -> bool {
+    pub(crate) fn is_open(&self, log: LogId) -> bool {
         self.logs.contains_key(&log)
     }
 
@@ -336,7 +302,7 @@ impl DataMachine {
         )
     }
 
-    fn not_open(&self, log: LogId) -> Outcome {
+    pub(crate) fn not_open(&self, log: LogId) -> Outcome {
         Outcome::Refused(match self.closed.last_epoch(log.generation) {
             Some(_) => Refusal::LogClosed { log },
             None => Refusal::LogUnknown { log },
@@ -348,12 +314,12 @@ impl DataMachine {
     }
 
     /// The machine's count of the cursors in all logs.
-    pub(super) const fn cursors(&self) -> usize {
+    pub(crate) const fn cursors(&self) -> usize {
         self.cursors
     }
 
     /// The part of the machine's state that the checkpoint does not store with its logs.
-    pub(super) fn state(&self) -> DataState {
+    pub(crate) fn state(&self) -> DataState {
         let marks = self.logs.iter().map(|(log, opened)| (*log, opened.marks.read(Marks::clone)));
         let marks = marks.filter(|(_, marks)| *marks != Marks::default()).collect();
         let (closed, ends) = (self.closed.clone(), self.ends.clone());
@@ -369,7 +335,7 @@ impl DataMachine {
     }
 
     /// The logs for a checkpoint, and the syncs that must finish before it is written.
-    pub(super) fn checkpoint(&self) -> (Vec<LogCheckpoint>, Vec<(LogId, SyncJob)>) {
+    pub(crate) fn checkpoint(&self) -> (Vec<LogCheckpoint>, Vec<(LogId, SyncJob)>) {
         let logs = self.logs.iter().map(|(log, opened)| LogCheckpoint {
             log: *log,
             config: opened.writer.config(),
@@ -384,7 +350,7 @@ impl DataMachine {
     }
 
     /// Syncs for the logs that have written a full piece since the last call.
-    pub(super) fn early_syncs(&mut self) -> Vec<EarlySync> {
+    pub(crate) fn early_syncs(&mut self) -> Vec<EarlySync> {
         let due = std::mem::take(&mut self.to_sync).into_iter();
         let sync = |log| {
             let job = self.logs.get(&log)?.writer.sync_target();
@@ -395,7 +361,7 @@ impl DataMachine {
 
     /// All logs that may have files here: open logs, and closed ones whose files are not deleted
     /// yet.
-    pub(super) fn all_logs(&self) -> ClosedLogs {
+    pub(crate) fn all_logs(&self) -> ClosedLogs {
         let open = self.logs.iter().map(|(log, opened)| (*log, opened.writer.file_damage()));
         self.leaving.iter().map(|log| (*log, Vec::new())).chain(open).collect()
     }
@@ -408,7 +374,7 @@ impl DataMachine {
 
     /// Deletes the files of closed logs. The engine unlinks a file once no kept checkpoint names
     /// it.
-    pub(super) fn remove_closed(&mut self) -> Result<(), ApplyError> {
+    pub(crate) fn remove_closed(&mut self) -> Result<(), ApplyError> {
         while let Some(log) = self.leaving.first().copied() {
             self.engine
                 .remove_log(log)

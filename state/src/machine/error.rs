@@ -1,14 +1,17 @@
 //! Errors that stop apply on this replica. They are not outcomes: they depend on this replica and
 //! not on the entry. The entry is still to be applied.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use tidelog_consensus::invariants::BrokenGroup;
 use tidelog_engine::log::{AppendError, LogError, SyncError};
 use tidelog_engine::replica::{CheckpointError, EntryId};
 use tidelog_engine::seeded;
 use tidelog_wire::batch::BatchError;
+use tidelog_wire::fields::MalformedField;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex};
 
-use crate::entry::{EntryError, MalformedField};
-use crate::invariants::BrokenGroup;
+use crate::command::EntryError;
 
 /// Apply of a group has stopped on this replica. It never skips the entry. It continues only after
 /// the replica is restarted, by the node itself or with the node.
@@ -155,4 +158,16 @@ impl ApplyError {
             | Self::Stopped { .. } => false,
         }
     }
+}
+
+/// Runs `work` for one group. A panic becomes an error of the group. Otherwise a bug that one entry
+/// causes would end the process at each restart.
+///
+/// After an error the caller uses the group's state only to drop it, and a restart of the replica
+/// restores it from the disk. So it may be inconsistent.
+pub(crate) fn contain<T>(
+    group: GroupId,
+    work: impl FnOnce() -> Result<T, ApplyError>,
+) -> Result<T, ApplyError> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or(Err(ApplyError::Panicked { group }))
 }

@@ -12,11 +12,10 @@ use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 
-use super::data::consumers::ConsumerGroups;
-use super::data::marks::SharedMarks;
-use super::data::producers::{Producers, SharedProducers};
-use super::data::queues::SharedQueues;
-use super::data::transaction_state::SharedTransactions;
+use crate::groups::ConsumerGroups;
+use crate::logs::{Producers, SharedMarks, SharedProducers};
+use crate::queues::SharedQueues;
+use crate::transactions::SharedTransactions;
 
 /// What readers know of an open log.
 #[derive(Clone, Debug)]
@@ -171,7 +170,7 @@ impl LogReaders {
     }
 
     /// Notes that an open log has a compaction goal. It keeps one until it is closed.
-    pub(super) fn note_goal(&self, log: LogId) {
+    pub(crate) fn note_goal(&self, log: LogId) {
         self.with_goal.write().unwrap_or_else(PoisonError::into_inner).insert(log);
     }
 

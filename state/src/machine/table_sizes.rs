@@ -15,9 +15,9 @@ const GROUP_PRODUCERS_MAX: usize = 2_097_152;
 /// 256 bytes, and its logs.
 pub const HOME_BYTES_MAX: usize = 16 << 20;
 /// Number of removed ids whose last run a home remembers.
-pub(super) const FORMER_IDS_KEPT: usize = 32_768;
+pub(crate) const FORMER_IDS_KEPT: usize = 32_768;
 /// Number of producers whose last finished transaction a raft group remembers.
-pub(super) const FINISHED_KEPT: usize = 4096;
+pub(crate) const FINISHED_KEPT: usize = 4096;
 
 /// The sizes of the tables. None may exceed that of [`TableSizes::REAL`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl Drop for SimulatedSizes {
 }
 
 /// The share of one principal in a table of size `max`: three quarters of what the `others` leave.
-pub(super) const fn share(max: usize, others: usize) -> usize {
+pub(crate) const fn share(max: usize, others: usize) -> usize {
     let left = max.saturating_sub(others);
     left - left / 4
 }

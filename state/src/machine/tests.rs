@@ -1,25 +1,17 @@
 //! Group machines on a simulated disk: determinism, restarts, producers, and the generations of a
 //! channel.
 
-mod added;
-mod ahead;
-mod consumers;
-mod continued;
-mod cursors;
 mod invariants;
-mod log_starts;
 mod many;
-mod owners;
-mod producers;
 mod random;
-mod restored;
-mod transactional_ids;
-mod transactions;
-mod versions;
-mod world;
+pub(crate) mod world;
 
 use std::path::Path;
 
+use super::*;
+use crate::channels::{self, NewChannel};
+use crate::command::{self, MetaCommand};
+use crate::logs::{self, LogCommand};
 use bytes::Bytes;
 use tidelog_engine::log::LogError;
 use tidelog_engine::storage::Position;
@@ -27,10 +19,7 @@ use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operatio
 use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, Offset, ProducerId, TimestampMs};
 use world::{DATA_GROUP, World, append, close, log, open, plain};
 
-use super::*;
-use crate::entry::{ChannelStart, LogCommand, MetaCommand, NewChannel};
-
-fn offsets(outcome: &Outcome) -> (u64, u64, bool) {
+pub(crate) fn offsets(outcome: &Outcome) -> (u64, u64, bool) {
     let Outcome::Appended { base_offset, last_offset, duplicate, .. } = outcome else {
         panic!("{outcome:?}")
     };
@@ -244,7 +233,7 @@ fn unknown_and_misplaced_entries_stop_apply() {
     let mut task = world.next_task(plain(1, 1, 1));
     task.entries[0].entry.set_context(Bytes::from_static(&[9, 0, 1, 0]));
     let applied = world.machines.apply(task);
-    assert!(matches!(applied.stopped, Some(ApplyError::Entry(entry::EntryError::UnknownVersion { .. }))));
+    assert!(matches!(applied.stopped, Some(ApplyError::Entry(command::EntryError::UnknownVersion { .. }))));
 
     let mut world = World::new(2);
     let mut task = world.next_task(open(1));
@@ -288,10 +277,7 @@ fn reconcile_brings_logs_to_what_the_catalogue_intends() {
     let Outcome::ChannelsCreated(created) = created else { panic!("{created:?}") };
     let generation = created[0].clone().unwrap();
     world.reconcile();
-    assert_eq!(
-        world.machines.catalogue().channel("orders").unwrap().state,
-        catalogue::channel::ChannelState::Active
-    );
+    assert_eq!(world.machines.catalogue().channel("orders").unwrap().state, channels::ChannelState::Active);
     assert_eq!(world.machines.readers().logs().len(), 2);
     world.apply_meta(Command::Meta(MetaCommand::DeleteChannels(vec![generation])));
     world.reconcile();
@@ -322,7 +308,7 @@ fn files_of_a_closed_log_go_when_no_kept_checkpoint_names_them() {
 fn the_term_of_an_entry_decides_the_leader_epoch() {
     let mut world = World::new(1);
     world.apply(Command::OpenLogs {
-        logs: vec![entry::OpenLog { epoch_base: 40, ..entry::OpenLog::first(log(1), 1 << 20) }],
+        logs: vec![logs::OpenLog { epoch_base: 40, ..logs::OpenLog::first(log(1), 1 << 20) }],
     });
     world.term = 3;
     world.apply(plain(1, 2, 1));

@@ -8,7 +8,7 @@ use tidelog_wire::ids::{LogId, Offset, ProducerId, QueueId, RaftIndex, Timestamp
 use tidelog_wire::protocol::FailureReport;
 use tidelog_wire::{encode_enum, encode_struct};
 
-use super::Owner;
+use crate::command::Owner;
 
 /// Most unfinished records of one queue, besides delayed ones.
 pub const UNFINISHED_MAX: usize = 65_536;
@@ -22,6 +22,12 @@ pub const LETTERS_MAX: usize = 500;
 pub const DEAD_LETTERS_MAX: usize = 1 << 18;
 /// Most reports of workers that wait for their letters in one queue.
 pub const REPORTS_MAX: usize = 2_048;
+/// Most share groups in a cluster.
+pub const SHARE_GROUPS_MAX: usize = 10_000;
+/// Most subscriptions in a cluster.
+pub const SUBSCRIPTIONS_MAX: usize = 65_536;
+/// Most subscriptions of one group.
+pub const GROUP_SUBSCRIPTIONS_MAX: usize = 4096;
 /// Most settings of a share group.
 pub const SHARE_SETTINGS_MAX: usize = 32;
 /// The setting of a share group that names the channel for dead letters.
@@ -38,14 +44,14 @@ encode_enum! {
     pub enum QueueCommand {
         /// Opens queues at these offsets. An existing one stays as it is, unless the command `replaces` it. That is
         /// refused while one of them has locked or dead records.
-        1 = Open { queue: QueueId, starts: Vec<(LogId, Opening)>, replaces: bool, time: TimestampMs },
+        1 = Open { queue: QueueId, starts: Vec<(LogId, Opening)>, replaces: bool, time: TimestampMs } since 2,
         /// Stores what the leader has decided for one queue.
-        2 = Change { key: QueueKey, change: Box<QueueChange> },
+        2 = Change { key: QueueKey, change: Box<QueueChange> } since 2,
         /// Deletes queues. A missing one is not an error.
-        3 = Delete { keys: Vec<QueueKey> },
+        3 = Delete { keys: Vec<QueueKey> } since 2,
         /// Replaces a queue by one of another cluster, as the change that makes it from nothing. Refused if it [is
         /// used](Progress::is_used).
-        4 = Restore { key: QueueKey, change: Box<QueueChange> },
+        4 = Restore { key: QueueKey, change: Box<QueueChange> } since 2,
     }
 }
 
@@ -55,13 +61,16 @@ encode_enum! {
     #[expect(missing_docs, reason = "the comments of the changes explain the fields")]
     pub enum ShareChange {
         /// Sets settings, or with `None` resets them. With `only_new`, an existing group stays as it is.
-        1 = Configure { changes: BTreeMap<String, Option<String>> as map SHARE_SETTINGS_MAX, only_new: bool },
+        1 = Configure {
+            changes: BTreeMap<String, Option<String>> as map SHARE_SETTINGS_MAX,
+            only_new: bool,
+        } since 2,
         /// Gives the queues of a channel name their number, unless they have one. They use the share of `tenant`.
-        2 = Subscribe { channel: String, tenant: Owner },
+        2 = Subscribe { channel: String, tenant: Owner } since 2,
         /// The queues with this number are open, so workers may use them.
-        3 = Activate { channel: String, queue: QueueId },
+        3 = Activate { channel: String, queue: QueueId } since 2,
         /// Removes the subscriptions with these numbers. If none is left and `with_group`, removes the group.
-        4 = Delete { queues: Vec<QueueId>, with_group: bool },
+        4 = Delete { queues: Vec<QueueId>, with_group: bool } since 2,
     }
 }
 

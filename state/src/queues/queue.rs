@@ -14,7 +14,7 @@ use tidelog_wire::ids::{LogId, Offset, RaftIndex, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::FailureReport;
 
-use crate::entry::queues::{
+use super::command::{
     CHANGED_MAX, DEAD_LETTERS_MAX, DeadLetter, Letter, Outbox, Progress, QueueChange, REPORTS_MAX,
     RecordState, SPANS_MAX, Span, UNFINISHED_MAX, Unfinished,
 };

@@ -17,18 +17,15 @@ use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{Offset, QueueId};
 
-use super::Catalogue;
-use super::channel::{Channel, check_name};
-use crate::entry::Owner;
-use crate::entry::queues::{COPIES, DEAD_LETTERS, DeadLetter, QueueKey, SHARE_SETTINGS_MAX, ShareChange};
-use crate::outcome::{Outcome, QueueRefusal, Refusal};
-
-/// Most share groups in a cluster.
-pub const SHARE_GROUPS_MAX: usize = 10_000;
-/// Most subscriptions in a cluster.
-pub const SUBSCRIPTIONS_MAX: usize = 65_536;
-/// Most subscriptions of one group.
-pub const GROUP_SUBSCRIPTIONS_MAX: usize = 4096;
+use super::command::{
+    COPIES, DEAD_LETTERS, DeadLetter, GROUP_SUBSCRIPTIONS_MAX, QueueKey, SHARE_GROUPS_MAX,
+    SHARE_SETTINGS_MAX, SUBSCRIPTIONS_MAX, ShareChange,
+};
+use super::refusal::QueueRefusal;
+use crate::channels::{Channel, check_name};
+use crate::command::Owner;
+use crate::machine::catalogue::Catalogue;
+use crate::outcome::{Outcome, Refusal};
 
 /// One share group. Before its first subscription, its name is still free for a consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -219,7 +216,7 @@ impl Catalogue {
         dead_letters.range(log_start..).find(|(_, dead)| !has_copy(dead)).map(|(offset, _)| *offset)
     }
 
-    pub(super) fn change_share_group(&mut self, name: &str, change: ShareChange) -> Result<Outcome, Refusal> {
+    pub(crate) fn change_share_group(&mut self, name: &str, change: ShareChange) -> Result<Outcome, Refusal> {
         let known = self.share_groups.get(name).cloned();
         let is_full = known.is_none() && self.share_groups.groups.size() >= SHARE_GROUPS_MAX;
         let mut group = known.as_deref().cloned().unwrap_or_default();
@@ -291,7 +288,7 @@ mod tests {
         let bytes = catalogue.encode();
         assert!(
             bytes.starts_with(&[3, 0])
-                && bytes.ends_with(include_bytes!("../../../testdata/format-2/share-groups.bin"))
+                && bytes.ends_with(include_bytes!("../../testdata/format-2/share-groups.bin"))
         );
         assert_eq!(Catalogue::decode(&bytes), Ok(catalogue));
     }

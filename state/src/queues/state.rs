@@ -6,9 +6,7 @@
 //! A leader lets a tenant use half of what the others leave. Its queues decide at the same time, so together they could take
 //! more. Apply refuses growth beyond three quarters. A restore may use all, because it may return the largest tenant last.
 //!
-//! Not here: the decisions (`tidelog-broker`), and which queues should exist ([`crate::apply::catalogue`]).
-
-mod queue;
+//! Not here: the decisions (`tidelog-broker`), and which queues should exist (`super::share_groups`).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -17,11 +15,11 @@ use tidelog_engine::seeded;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{LogId, Offset, ProducerId, QueueId, RaftIndex, TimestampMs};
 
-use crate::entry::Owner;
-use crate::entry::queues::{Opening, QueueChange, QueueCommand, QueueKey};
-use crate::outcome::{Outcome, QueueRefusal};
-use queue::EMPTY_WEIGHT;
-pub use queue::{Queue, REPORT_WEIGHT, RecordCounts, Weight};
+use super::command::{Opening, QueueChange, QueueCommand, QueueKey};
+use super::queue::{EMPTY_WEIGHT, Queue, Weight};
+use super::refusal::QueueRefusal;
+use crate::command::Owner;
+use crate::outcome::Outcome;
 
 /// The limit for each part of the [`Weight`] of a raft group. A unit needs about 100 bytes of memory and 35 in a checkpoint.
 pub const QUEUE_WEIGHT_MAX: usize = 1 << 20;
@@ -65,7 +63,7 @@ impl Queues {
     }
 
     /// Applies the command of the entry `at`. `end_of` returns the end of a log, if that is open.
-    pub(super) fn apply(
+    pub(crate) fn apply(
         &mut self,
         at: RaftIndex,
         command: QueueCommand,
@@ -206,7 +204,7 @@ impl Queues {
     }
 
     /// Removes the queues of all logs for which `kept` is false.
-    pub(in crate::apply) fn retain(&mut self, kept: impl Fn(LogId) -> bool) {
+    pub(crate) fn retain(&mut self, kept: impl Fn(LogId) -> bool) {
         self.all.retain(|key, _| kept(key.log));
         *self = Self::of(std::mem::take(&mut self.all));
     }
@@ -215,7 +213,7 @@ impl Queues {
     ///
     /// A lost entry may have used the next sequence numbers for dead letters, and the target would take other letters for
     /// their repetition. So the next batch gets a new producer. It may repeat letters, but hides none.
-    pub(in crate::apply) fn continue_after_loss(&mut self, end_of: impl Fn(LogId) -> Option<Offset>) {
+    pub(crate) fn continue_after_loss(&mut self, end_of: impl Fn(LogId) -> Option<Offset>) {
         for (key, queue) in &mut self.all {
             queue.truncate(end_of(key.log).unwrap_or(queue.progress.next));
             if let Some(outbox) = &mut queue.outbox {
@@ -241,7 +239,7 @@ impl Field for Queues {
 pub struct SharedQueues(Arc<RwLock<Queues>>);
 
 impl SharedQueues {
-    pub(super) fn new(queues: Queues) -> Self {
+    pub(crate) fn new(queues: Queues) -> Self {
         Self(Arc::new(RwLock::new(queues)))
     }
 
@@ -250,7 +248,7 @@ impl SharedQueues {
         read(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(super) fn change<T>(&self, change: impl FnOnce(&mut Queues) -> T) -> T {
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Queues) -> T) -> T {
         change(&mut self.0.write().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -260,8 +258,8 @@ mod tests {
     use tidelog_wire::ids::{Generation, Partition};
 
     use super::*;
-    use crate::apply::data::encoding::DataState;
-    use crate::entry::queues::{DeadLetter, Failure, Holder, Outbox, Progress, RecordState, Unfinished};
+    use crate::checkpoint::data::DataState;
+    use crate::queues::command::{DeadLetter, Failure, Holder, Outbox, Progress, RecordState, Unfinished};
 
     const KEY: QueueKey =
         QueueKey { log: LogId { generation: Generation(4), partition: Partition(1) }, queue: QueueId(6) };
@@ -400,7 +398,7 @@ mod tests {
 
     #[test]
     fn the_bytes_of_queues_in_a_checkpoint_never_change() {
-        let (queues, golden) = (with_dead_records(), include_bytes!("../../../testdata/format-2/queues.bin"));
+        let (queues, golden) = (with_dead_records(), include_bytes!("../../testdata/format-2/queues.bin"));
         let state = DataState { queues, ..DataState::default() };
         let bytes = state.encode();
         assert!(bytes.starts_with(&[3, 0]) && bytes.ends_with(golden));

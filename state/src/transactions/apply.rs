@@ -13,16 +13,17 @@ use tidelog_engine::transactions::OPEN_TRANSACTIONS_MAX;
 use tidelog_wire::ids::{LeaderEpoch, LogId, ProducerId, TimestampMs};
 use tidelog_wire::records::TransactionEnd;
 
-use super::appends::{Append, Candidate, Judged, Source, judge};
-use super::group_producers::GroupProducers;
+use super::command::{Decision, Permit, TRANSACTION_LOGS_MAX, TransactionCommand};
 use super::home::{Next, Phase, opening};
-use super::{DataMachine, OpenedLog, leader_epoch};
-use crate::apply::ApplyError;
-use crate::entry::{ConsumerOffset, Decision, Permit, TRANSACTION_LOGS_MAX, TransactionCommand};
-use crate::outcome::{Outcome, Refusal, TransactionRefusal};
+use super::refusal::TransactionRefusal;
+use crate::groups::ConsumerOffset;
+use crate::logs::{Append, Candidate, GroupProducers, Judged, Source, judge};
+use crate::machine::data::{DataMachine, OpenedLog, leader_epoch};
+use crate::machine::error::ApplyError;
+use crate::outcome::{Outcome, Refusal};
 
 impl DataMachine {
-    pub(super) fn apply_transactions(
+    pub(crate) fn apply_transactions(
         &mut self,
         at: EntryId,
         command: TransactionCommand,
@@ -185,7 +186,7 @@ impl DataMachine {
         }
     }
 
-    pub(super) fn append_in_transaction(
+    pub(crate) fn append_in_transaction(
         &mut self,
         log: LogId,
         (permit, resumes): (&Permit, Option<bool>),
@@ -230,7 +231,7 @@ impl DataMachine {
         Ok(outcome)
     }
 
-    pub(super) fn stage(
+    pub(crate) fn stage(
         &mut self,
         at: EntryId,
         (name, claim): (String, u64),

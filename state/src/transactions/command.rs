@@ -31,9 +31,9 @@ encode_enum! {
             timeout_ms: u32,
             spare: Option<ProducerId>,
             time: TimestampMs,
-        },
+        } since 2,
         /// Adds logs and consumer groups to the open transaction of `id`. Opens one if there is none.
-        2 = Join { id: String, producer: ProducerEpoch, joined: Joined, time: TimestampMs },
+        2 = Join { id: String, producer: ProducerEpoch, joined: Joined, time: TimestampMs } since 2,
         /// The decision of the producer. The home finishes its own part in the same entry.
         3 = End {
             id: String,
@@ -42,21 +42,21 @@ encode_enum! {
             rule: EndRule,
             spare: Option<ProducerId>,
             time: TimestampMs,
-        },
+        } since 2,
         /// Aborts the transaction `number` of `id` if it is still open, and raises the epoch.
-        4 = Abort { id: String, number: u64, spare: Option<ProducerId>, time: TimestampMs },
+        4 = Abort { id: String, number: u64, spare: Option<ProducerId>, time: TimestampMs } since 2,
         /// All participants have finished the transaction `number` of `id`.
-        5 = Done { id: String, number: u64 },
+        5 = Done { id: String, number: u64 } since 2,
         /// Carries out a decision in the logs and offsets of this group. Never refused.
-        6 = Finish(decision: Decision),
+        6 = Finish(decision: Decision) since 2,
         /// Ends a transaction that a restore has copied into `log`. It has no home here.
-        7 = EndCopied { log: LogId, producer: ProducerId, end: TransactionEnd, time: TimestampMs },
+        7 = EndCopied { log: LogId, producer: ProducerId, end: TransactionEnd, time: TimestampMs } since 2,
         /// Counts hours, and removes the ids that were idle for `hours_kept`. The number `hour` never decreases.
-        8 = Age { hour: u64, hours_kept: u32 },
+        8 = Age { hour: u64, hours_kept: u32 } since 2,
         /// Refuses commits until the `Release` with the same token. A backup takes its cut meanwhile.
-        9 = Hold { token: u64 },
+        9 = Hold { token: u64 } since 2,
         /// Ends a `Hold`. Refused if that has ended before.
-        10 = Release { token: u64 },
+        10 = Release { token: u64 } since 2,
     }
 }
 

@@ -16,8 +16,8 @@ use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{ProducerEpoch, RaftIndex};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::apply::table_sizes::{FORMER_IDS_KEPT, TableSizes};
-use crate::entry::EndRule;
+use super::command::EndRule;
+use crate::machine::table_sizes::{FORMER_IDS_KEPT, TableSizes};
 
 /// What the last producer of an id may name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

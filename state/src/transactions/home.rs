@@ -29,10 +29,10 @@ use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex, Ti
 use tidelog_wire::records::TransactionEnd;
 use tidelog_wire::{encode_enum, encode_struct};
 
+use super::command::{Decision, EndRule, Joined, TRANSACTION_LOGS_MAX, Transaction};
 use super::former_ids::{FormerIds, LastRun};
-use crate::apply::table_sizes::{HOME_BYTES_MAX, TableSizes, share};
-use crate::entry::{Decision, EndRule, Joined, TRANSACTION_LOGS_MAX, Transaction};
-use crate::outcome::TransactionRefusal;
+use super::refusal::TransactionRefusal;
+use crate::machine::table_sizes::{HOME_BYTES_MAX, TableSizes, share};
 
 /// The size that an id counts besides its name. It covers the name of its owner.
 const ID_BYTES: usize = 256;
@@ -460,7 +460,7 @@ impl Home {
     }
 
     /// Uses up the epochs of every id, so that its next run gets a new producer id.
-    pub(in crate::apply) fn fence_all(&mut self) {
+    pub(crate) fn fence_all(&mut self) {
         self.former = FormerIds::default();
         for known in self.ids.values_mut() {
             (known.producer.epoch, known.previous) = (i16::MAX, None);

@@ -16,9 +16,9 @@ use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, LogId, ProducerId, RaftIndex};
 
-use crate::apply::table_sizes::{FINISHED_KEPT, TableSizes};
-use crate::entry::{Decision, Permit, TRANSACTION_LOGS_MAX, Transaction};
-use crate::outcome::TransactionRefusal;
+use super::command::{Decision, Permit, TRANSACTION_LOGS_MAX, Transaction};
+use super::refusal::TransactionRefusal;
+use crate::machine::table_sizes::{FINISHED_KEPT, TableSizes};
 
 /// Most open transactions in which one raft group takes part.
 pub const PARTS_MAX: usize = 16_384;
@@ -111,7 +111,7 @@ impl Participant {
     }
 
     /// The part of a transaction that was admitted. Opens it if necessary.
-    pub(in crate::apply) fn open(&mut self, transaction: &Transaction) -> &mut Part {
+    pub(super) fn open(&mut self, transaction: &Transaction) -> &mut Part {
         let new =
             || Part { transaction: transaction.clone(), logs: BTreeMap::new(), consumers: BTreeSet::new() };
         self.parts.entry(transaction.producer.id).or_insert_with(new)
@@ -119,7 +119,7 @@ impl Participant {
 
     /// Gives the records in `logs`, and the staged offsets of its producer, to `transaction`. Beyond the limits, the
     /// records have no part, like those that a restore has copied.
-    pub(in crate::apply) fn replace(&mut self, transaction: Transaction, logs: BTreeSet<LogId>) {
+    pub(crate) fn replace(&mut self, transaction: Transaction, logs: BTreeSet<LogId>) {
         let producer = transaction.producer.id;
         let consumers = self.parts.remove(&producer).map(|part| part.consumers).unwrap_or_default();
         if self.parts.len() < PARTS_MAX {

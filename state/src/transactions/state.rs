@@ -23,7 +23,7 @@ encode_struct!(TransactionState { home, participant });
 pub struct SharedTransactions(Arc<RwLock<TransactionState>>);
 
 impl SharedTransactions {
-    pub(super) fn new(state: TransactionState) -> Self {
+    pub(crate) fn new(state: TransactionState) -> Self {
         Self(Arc::new(RwLock::new(state)))
     }
 

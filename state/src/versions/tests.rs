@@ -1,9 +1,18 @@
 //! Upgrades, with the apply version that only tests have.
 
-use tidelog_wire::ids::NodeId;
+use std::sync::Arc;
 
-use super::*;
-use crate::apply::versions::{TEST_APPLY_VERSION, TEST_CURSOR, refuse_new};
+use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_wire::ids::{GroupId, NodeId, Offset};
+
+use super::{TEST_APPLY_VERSION, TEST_CURSOR, refuse_new};
+use crate::access;
+use crate::command::{Command, MetaCommand};
+use crate::logs::LogCommand;
+use crate::machine::Machines;
+use crate::machine::error::ApplyError;
+use crate::machine::tests::world::{DATA_GROUP, World, log, open};
+use crate::outcome::{Outcome, Refusal};
 
 /// A command of the next release.
 fn new_command() -> Command {
@@ -110,7 +119,7 @@ fn a_rule_for_transactional_ids_waits_until_all_nodes_support_it() {
             resource,
             operations: tidelog_wire::access::Operations::new(),
         };
-        let allow = MetaCommand::ChangeAccess(entry::AccessChange::Allow(rule));
+        let allow = MetaCommand::ChangeAccess(access::AccessChange::Allow(rule));
         refuse_new(&Command::Meta(allow), || world.machines.catalogue())
     };
     world.register(1);

@@ -9,17 +9,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::group_placement::Replica;
-use tidelog_consensus::apply::catalogue::node_state::NodeState;
-use tidelog_consensus::apply::versions::TEST_APPLY_VERSION;
-use tidelog_consensus::entry::{Replication, Want};
-use tidelog_consensus::placement::{Step, next_step, plan};
-use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, EntryId};
 use tidelog_engine::storage::read_whole;
 use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_node::placement::{Step, next_step, plan};
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::cluster::{NodeState, Replica, Replication, Want};
+use tidelog_state::machine::Catalogue;
+use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 
 use crate::coverage::Seen;

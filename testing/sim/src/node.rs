@@ -17,22 +17,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_broker::{Broker, Effects, GroupSettings, Limits, Principal, Random};
-use tidelog_consensus::Node;
-use tidelog_consensus::apply::versions::TEST_APPLY_VERSION;
-use tidelog_consensus::apply::{Catalogue, Machines};
 use tidelog_consensus::core::{Committed, CoreLimits, GroupStatus, Input, Persist};
-use tidelog_consensus::metrics::NodeMetrics;
-use tidelog_consensus::outcome::Outcome;
 use tidelog_consensus::raft_log::{RaftLog, RaftLogError, Resolved, SimLog, SimLogOptions};
-use tidelog_consensus::runtime::{
-    Addresses, ArchiveConfig, CheckpointPace, Executor, Fatal, NodeConfig, NodeHandle, NodeTuning, Readiness,
-    Reformat, Start, StartError, WhenDiskFull,
-};
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::{Checkpoint, Engine};
 use tidelog_engine::segment::file_name;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
+use tidelog_node::Node;
+use tidelog_node::metrics::NodeMetrics;
+use tidelog_node::runtime::{
+    Addresses, ArchiveConfig, CheckpointPace, Executor, Fatal, NodeConfig, NodeHandle, NodeTuning, Readiness,
+    Reformat, Start, StartError, WhenDiskFull,
+};
+use tidelog_state::machine::{Catalogue, Machines};
+use tidelog_state::outcome::Outcome;
+use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::ids::{ClusterId, GroupId, Incarnation, LogId, NodeId, Offset, ReplicaId, TimestampMs};
 use tokio::sync::mpsc::UnboundedSender;
 

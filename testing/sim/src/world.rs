@@ -12,9 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use tidelog_consensus::apply::versions::TEST_APPLY_VERSION;
-use tidelog_consensus::runtime::{NodeHandle, Start, StartError};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_node::runtime::{NodeHandle, Start, StartError};
+use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::ids::{ChannelUuid, GroupId, NodeId, Term};
 
 use crate::chance::Chance;

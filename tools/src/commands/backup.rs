@@ -12,7 +12,7 @@
 //!
 //! Listing and deleting use the store directly, so they also work after the cluster is lost.
 //!
-//! Not here: what the nodes check (`tidelog_consensus::runtime`).
+//! Not here: what the nodes check (`tidelog_node::runtime`).
 
 mod cut;
 mod list;

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde_json::Value;
-use tidelog_consensus::recover::survey::{self, SURVEYED, Survey};
 use tidelog_engine::directory::raft_volume;
 use tidelog_engine::offline::{self, Finding, Target};
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_node::unsafe_recovery::survey::{self, SURVEYED, Survey};
 use tidelog_wire::ids::{GroupId, LogId};
 use tidelog_wire::protocol::Level;
 

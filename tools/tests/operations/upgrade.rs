@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-use tidelog_consensus::apply::versions::{APPLY_VERSION, TEST_APPLY_VERSION, TEST_CURSOR};
 use tidelog_engine::replica::{Checkpoint, Engine};
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_state::versions::{APPLY_VERSION, TEST_APPLY_VERSION, TEST_CURSOR};
 
 use super::{Stream, failed_with};
 use crate::cluster::{Cluster, flights, output, tidelog};

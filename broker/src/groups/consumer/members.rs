@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidelog_consensus::entry::Opaque;
 use tidelog_engine::seeded;
+use tidelog_state::groups::Opaque;
 use tidelog_wire::access::Principal;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::LogId;

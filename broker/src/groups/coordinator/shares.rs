@@ -6,12 +6,11 @@
 
 use std::sync::Arc;
 
-use tidelog_consensus::apply::catalogue::CLAIMS_MAX;
-use tidelog_consensus::apply::{
-    ALL_MEMBERSHIP_BYTES_MAX, CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, Catalogue, ConsumerGroup,
-    ConsumerState, offset_bytes,
+use tidelog_state::groups::{
+    ALL_MEMBERSHIP_BYTES_MAX, CLAIMS_MAX, CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerCommand,
+    ConsumerGroup, ConsumerState, offset_bytes,
 };
-use tidelog_consensus::entry::ConsumerCommand;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::kafka::ErrorCode;
 use tidelog_wire::lengths::wide;

@@ -10,8 +10,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidelog_consensus::apply::ConsumerGroup;
-use tidelog_consensus::entry::{ConsumerCommand, Joined, LOGS_PER_ENTRY_MAX};
+use tidelog_state::command::LOGS_PER_ENTRY_MAX;
+use tidelog_state::groups::{ConsumerCommand, ConsumerGroup};
+use tidelog_state::transactions::Joined;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, ProducerEpoch, ProducerId};
 use tidelog_wire::kafka::{

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proptest::prelude::*;
-use tidelog_consensus::apply::Membership;
+use tidelog_state::groups::Membership;
 use tidelog_wire::ids::{Generation, LogId};
 use tidelog_wire::kafka::ErrorCode;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use tidelog_consensus::apply::Membership;
+use tidelog_state::groups::Membership;
 use tidelog_wire::kafka::ErrorCode;
 
 use super::{LIMITS, join, save, sender};

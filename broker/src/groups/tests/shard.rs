@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidelog_consensus::apply::{MEMBERSHIP_BYTES_MAX, Membership};
-use tidelog_consensus::entry::Opaque;
+use tidelog_state::groups::{MEMBERSHIP_BYTES_MAX, Membership, Opaque};
 use tidelog_wire::kafka::ErrorCode;
 
 use super::{LIMITS, join, sender};

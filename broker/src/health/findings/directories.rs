@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_consensus::runtime::OtherDirectory;
+use tidelog_node::runtime::OtherDirectory;
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::{Finding, FindingKind, Level};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_consensus::runtime::{CLOCK_TOLERANCE_MS, TimeDoubt};
+use tidelog_node::runtime::{CLOCK_TOLERANCE_MS, TimeDoubt};
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::{Finding, FindingKind, Level, NodeHealth, NodeState, Presence};
 

@@ -6,8 +6,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::apply::catalogue::channel::Channel;
-use tidelog_consensus::entry::events::quoted;
+use tidelog_state::channels::Channel;
+use tidelog_state::cluster::events::quoted;
 use tidelog_wire::ids::{LogId, QueueId};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{Finding, FindingKind, Level, NextStep, QueueTotals, StuckCause, StuckQueues};

@@ -1,6 +1,6 @@
 //! Findings about threads and background tasks that make no progress.
 
-use tidelog_consensus::runtime::BATCH_COMPACTION;
+use tidelog_node::runtime::BATCH_COMPACTION;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{Finding, FindingKind, GroupHealth, Level, NodeReport};
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_consensus::entry::events::quoted;
+use tidelog_state::cluster::events::quoted;
 use tidelog_wire::protocol::{Finding, FindingKind, Level, OpenRecords, Owner};
 
 use super::draft::{LISTED_MAX, NOTICE, counted, duration, finding, person, wait};

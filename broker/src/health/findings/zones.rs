@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::entry::Replication;
+use tidelog_state::cluster::Replication;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::{Finding, FindingKind, GroupHealth, Level, NextStep};
 

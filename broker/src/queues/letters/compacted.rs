@@ -11,9 +11,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::apply::catalogue::channel::Channel;
-use tidelog_consensus::entry::queues::{DeadLetter, Letter, QueueKey};
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::channels::Channel;
+use tidelog_state::queues::{DeadLetter, Letter, QueueKey};
 use tidelog_wire::ids::{GroupId, Offset};
 
 use crate::queues::jobs::Job;

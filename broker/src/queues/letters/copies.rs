@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidelog_consensus::entry::Owner;
-use tidelog_consensus::entry::queues::Letter;
+use tidelog_state::command::Owner;
+use tidelog_state::queues::Letter;
 use tidelog_wire::batch::AnyBatch;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::records::{EncodedRecord, EncodedRecords};

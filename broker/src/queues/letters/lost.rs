@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::apply::catalogue::channel::Channel;
-use tidelog_consensus::entry::queues::QueueKey;
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::channels::Channel;
+use tidelog_state::queues::QueueKey;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tidelog_wire::protocol::{Answer, OffsetSpec, Request};
 use tokio::sync::Semaphore;

@@ -3,8 +3,8 @@
 //! The first six headers of a notice are those of KIP-1191. Only a letter with the whole record has the record's time.
 
 use bytes::Bytes;
-use tidelog_consensus::apply::catalogue::channel::Channel;
-use tidelog_consensus::entry::queues::Failure;
+use tidelog_state::channels::Channel;
+use tidelog_state::queues::Failure;
 use tidelog_wire::batch::{AnyBatch, BatchLimits, Codec};
 use tidelog_wire::ids::{LeaderEpoch, Offset, Partition, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;

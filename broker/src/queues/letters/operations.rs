@@ -9,9 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tidelog_consensus::apply::{Catalogue, Queue};
-use tidelog_consensus::entry::events::quoted;
-use tidelog_consensus::entry::queues::{DeadLetter, Letter, QueueKey, RecordState};
+use tidelog_state::cluster::events::quoted;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::queues::{DeadLetter, Letter, Queue, QueueKey, RecordState};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{GroupId, LogId, Offset};

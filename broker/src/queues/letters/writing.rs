@@ -18,10 +18,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::channel::Channel;
-use tidelog_consensus::entry::queues::{LETTERS_MAX, Letter, Outbox, QueueKey};
 use tidelog_engine::seeded;
+use tidelog_state::channels::Channel;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::queues::{LETTERS_MAX, Letter, Outbox, QueueKey};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::batch::{HEADER_BYTES, ProducerStamp};
 use tidelog_wire::ids::{LogId, Offset, Partition, ProducerId, TimestampMs};

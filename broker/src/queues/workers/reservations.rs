@@ -15,9 +15,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidelog_consensus::apply::Queues;
-use tidelog_consensus::entry::queues::{Holder, QueueKey, RecordState};
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::queues::{Holder, QueueKey, Queues, RecordState};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
 use tidelog_wire::protocol::{Answer, QueueAnswer, QueueRequest, Request, Reservation};

@@ -1,11 +1,10 @@
 //! Dead letters: their reports, their copies, and what operators do with them.
 
-use tidelog_consensus::entry::queues::{
-    Failure, Outbox, QueueChange, QueueCommand, QueueKey, RecordState, Unfinished,
-};
-use tidelog_consensus::entry::{Command, LogCommand};
-use tidelog_consensus::outcome::Outcome;
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_state::command::Command;
+use tidelog_state::logs::LogCommand;
+use tidelog_state::outcome::Outcome;
+use tidelog_state::queues::{Failure, Outbox, QueueChange, QueueCommand, QueueKey, RecordState, Unfinished};
 use tidelog_wire::protocol::FailureReport;
 
 use super::*;

@@ -1,7 +1,6 @@
 //! What one tenant can do to the queues and channels of another.
 
-use tidelog_consensus::apply::Queue;
-use tidelog_consensus::entry::queues::{NEVER, RecordState, Unfinished};
+use tidelog_state::queues::{NEVER, Queue, RecordState, Unfinished};
 use tidelog_wire::fields::Field as _;
 
 use super::*;

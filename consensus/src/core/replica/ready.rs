@@ -35,7 +35,6 @@ use crate::core::propose_error::ProposeError;
 use crate::core::snapshot_metadata::SnapshotData;
 use crate::core::start::entry_id;
 use crate::core::store::tail::entry_bytes;
-use crate::entry::routed_log;
 use crate::raft_log::{GroupWrite, InstallChange};
 use crate::votes::Vote;
 
@@ -154,7 +153,7 @@ impl Replica {
         let bytes_min = self.raft.limits.write_ahead_bytes?;
         let mut bytes: BTreeMap<LogId, u64> = BTreeMap::new();
         for entry in write.entries.iter().filter(|entry| entry.get_entry_type() == EntryType::EntryNormal) {
-            if let Some(log) = routed_log(&entry.context) {
+            if let Some(log) = (self.routed_log)(&entry.context) {
                 *bytes.entry(log).or_default() += entry_bytes(entry);
             }
         }

@@ -164,6 +164,7 @@ impl Cluster {
             ticks: Ticks::default(),
             limits: self.limits,
             seed: self.seed + machine.boot * 100,
+            routed_log: |_| None,
         };
         let log: Arc<dyn RaftLog> = Arc::new(machine.log.clone());
         machine.core = Some(NodeCore::new(config, &log).unwrap());

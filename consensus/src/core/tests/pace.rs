@@ -49,6 +49,7 @@ impl Alone {
             ticks: Ticks::default(),
             limits,
             seed: 5,
+            routed_log: |_| None,
         };
         let raft_log: Arc<dyn RaftLog> = Arc::new(log.clone());
         let core = NodeCore::new(config, &raft_log).unwrap();

@@ -95,6 +95,7 @@ fn settings_out_of_range_are_named() {
         ticks: Ticks { election_min: 1, ..Ticks::default() },
         limits: CoreLimits::default(),
         seed: 0,
+        routed_log: |_| None,
     };
     assert!(matches!(NodeCore::new(config, &log), Err(CoreError::BadSetting { found: 1, .. })));
 }

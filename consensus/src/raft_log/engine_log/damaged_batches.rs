@@ -35,7 +35,7 @@ const NOTES_BYTES: usize = MIB;
 /// # Errors
 /// The disk refuses a read or a write. Each byte is still in the log or in quarantine. If the disk is too full
 /// even without its reserve, nothing has changed.
-pub(crate) fn begin_after_damage(engine: &Engine, dir: &Path, why: &str) -> io::Result<Vec<PathBuf>> {
+pub fn begin_after_damage(engine: &Engine, dir: &Path, why: &str) -> io::Result<Vec<PathBuf>> {
     engine.with_raft_reserve(|| shorten(engine, dir, why), |error| error.kind() == io::ErrorKind::StorageFull)
 }
 

@@ -19,7 +19,7 @@
 //! So [`Compacted`] stays true, and the next runs end with the same files as on all other replicas. Transactions need no
 //! rule: each abort marker stays, and a batch counts as committed without its commit marker.
 //!
-//! Not here: when to merge, and with which replica (`consensus`).
+//! Not here: when to merge, and with which replica (`node`).
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;

@@ -506,7 +506,7 @@ impl LogReader {
 // scrub does not displace what clients read. A segment with unsynced writes is read as it is: a
 // later scrub finds it synced.
 //
-// Not here: how a batch is verified (`super::verify`), and when a segment is due (`consensus`).
+// Not here: how a batch is verified (`super::verify`), and when a segment is due (`node`).
 
 /// Where a segment begins and ends, and the size of its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,7 +14,7 @@
 //!
 //! Bytes in the page cache are not read from the disk again, except by the regular scrubs (`LogReader::scrub`).
 //!
-//! Not here: when to verify, and the repair of damage (`consensus`).
+//! Not here: when to verify, and the repair of damage (`node`).
 
 use std::io;
 use std::ops::Range;

@@ -10,7 +10,7 @@
 //!
 //! After a restart these frames are like all others above the checkpoint (`super::replay`).
 //!
-//! Not here: which batches are certain to be appended (`consensus`).
+//! Not here: which batches are certain to be appended (`state`).
 
 use std::collections::VecDeque;
 use std::io;

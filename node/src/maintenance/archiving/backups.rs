@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_state::cluster::events::quoted;
 use tidelog_wire::ids::GroupId;
 use tidelog_wire::protocol::{BackupProgress, BackupStep, EventKind};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
 use super::saving::Saving;
 use super::uploading::Uploader;
-use crate::entry::events::quoted;
 use crate::runtime::{ABANDONED_AFTER, BackupRequest};
 
 /// Steps that a node remembers. Further ones wait.

@@ -21,12 +21,11 @@ use std::time::Duration;
 
 use tidelog_archive::{ArchiveError, ArchivedSegment, Check, download};
 use tidelog_engine::log::LogError;
+use tidelog_state::cluster::events::{FailedDrill, Topic};
 use tidelog_wire::ids::{Chain, LogId, Offset};
 use tidelog_wire::protocol::{Drill, EventKind};
 
 use super::Archiving;
-use crate::apply::catalogue::FailedDrill;
-use crate::entry::events::Topic;
 use crate::maintenance::scheduler::Led;
 use crate::runtime::ReplicaError;
 

@@ -11,14 +11,15 @@
 //! records on the nodes count, and those that the archive keeps before a gap.
 
 use tidelog_archive::ArchivedSegment;
+use tidelog_state::channels::settings::Setting;
+use tidelog_state::logs::LogCommand;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::Offset;
 
 use super::Archiving;
 use super::archived_logs::Details;
-use crate::entry::{LogCommand, Setting};
 use crate::maintenance::limits::{Limits, Removal, remover};
 use crate::maintenance::scheduler::Led;
-use crate::outcome::Outcome;
 use crate::runtime::ReplicaError;
 
 impl Archiving {

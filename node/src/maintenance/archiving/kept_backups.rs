@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_archive::{Archive, ArchiveError, BackupName, StoredBackup, StoredCheckpoint};
+use tidelog_state::archived::ArchivedState;
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 
-use crate::archived::ArchivedState;
 use crate::runtime::InBackup;
 
 /// An unfinished backup has failed if it saves no group for this long. No restore can use it.

@@ -8,10 +8,10 @@
 
 use std::time::Duration;
 
+use tidelog_state::cluster::events::one_line;
+use tidelog_state::command::MetaCommand;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 
-use crate::entry::MetaCommand;
-use crate::entry::events::one_line;
 use crate::maintenance::scheduler::Scheduler;
 use crate::runtime::{ArchiveConfig, NodeHandle};
 

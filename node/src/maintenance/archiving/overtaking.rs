@@ -10,10 +10,10 @@
 use std::ops::Range;
 
 use tidelog_archive::Check;
+use tidelog_state::archived::ArchivedState;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term};
 
 use super::uploading::Uploader;
-use crate::archived::ArchivedState;
 use crate::runtime::ReplicaError;
 
 impl Uploader {

@@ -8,14 +8,14 @@
 //! So no removal relies on an upload that was verified long ago.
 
 use tidelog_archive::Check;
+use tidelog_state::logs::LogCommand;
+use tidelog_state::outcome::Outcome;
 
 use super::failures::Part;
 use super::uploading::UPLOADS_MAX;
 use super::{Archiving, SEGMENTS_OF_LOG_MAX, starting_after};
-use crate::entry::LogCommand;
 use crate::maintenance::limits::{Limits, Removal};
 use crate::maintenance::scheduler::Led;
-use crate::outcome::Outcome;
 use crate::runtime::{ReplicaError, note_attempt};
 
 /// Logs from which one pass removes records.

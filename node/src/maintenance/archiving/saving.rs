@@ -26,14 +26,15 @@ use std::time::Duration;
 use tidelog_archive::{Archive, ArchiveError, Backup, BackupLog, BackupName, Check, ObjectError};
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, EntryId, LogCheckpoint};
+use tidelog_state::archived::{ArchivedState, UnknownCheckpoint, is_wanted};
+use tidelog_state::cluster::events::{Topic, quoted};
+use tidelog_state::command::Command;
+use tidelog_state::logs::LogCommand;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term, TimestampMs};
 use tidelog_wire::protocol::{BackupProgress, BackupStep, EventKind};
 use tokio::sync::watch;
 
 use super::uploading::Uploader;
-use crate::archived::{ArchivedState, UnknownCheckpoint, is_wanted};
-use crate::entry::events::{Topic, quoted};
-use crate::entry::{Command, LogCommand};
 use crate::maintenance::scheduler::{ANSWER_MAX, PROPOSALS_MAX};
 use crate::runtime::ReplicaError;
 

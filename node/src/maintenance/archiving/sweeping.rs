@@ -15,13 +15,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidelog_archive::{ArchivedSegment, BackupName};
+use tidelog_state::cluster::events::one_line;
 use tidelog_wire::ids::{GroupId, Offset};
 use tidelog_wire::protocol::{Drill, EVENT_TEXT_BYTES_MAX, EventKind, Holder};
 
 use super::Archiving;
 use super::failures::Part;
 use super::kept_backups::KeptBackups;
-use crate::entry::events::one_line;
 use crate::maintenance::scheduler::{Led, LedLogs};
 use crate::runtime::{Holds, Remover, ReplicaError, note_attempt};
 

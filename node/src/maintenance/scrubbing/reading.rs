@@ -15,13 +15,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
+use tidelog_consensus::raft_log::{RaftLog, RaftLogError};
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::{OpenMode, Storage};
 use tidelog_wire::ids::{GroupId, LogId, Offset, RaftIndex};
 
 use super::schedule::{Outcome, Part, rest};
-use crate::raft_log::{RaftLog, RaftLogError};
 use crate::runtime::{NodeHandle, ReplicaError, ScrubPace, new_damage, note_attempt};
 
 /// Bytes that are read and verified at once.

@@ -1,9 +1,12 @@
 //! Nodes that lose their disk: their replicas are replaced, or their groups are lost.
 
-use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_state::cluster::{Replication, Want};
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
+use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 
 use super::model::{Model, nodes};
-use crate::entry::{MetaCommand, Replication, Want};
+use crate::placement::plan;
 
 /// A node that lost its data directory rejoins with new replica ids. The new replicas catch up and
 /// are promoted, and the same change removes the old ones.
@@ -55,4 +58,24 @@ fn replicas_without_data_do_not_wait_for_a_lost_disk() {
         assert!(model.catalogue.is_group_lost(group));
         assert!(model.catalogue.group(group).unwrap().replicas.is_empty());
     }
+}
+
+/// Past bug: an unsafe recovery had removed the nodes with all replicas of one group. The remaining nodes got new
+/// replicas of it, which waited for a leader forever.
+#[test]
+fn a_lost_group_gets_no_new_replicas() {
+    let (here, there, ours, group) = (NodeId(0), NodeId(1), GroupId(1), GroupId(2));
+    let mut catalogue = Catalogue::genesis(&[ours, group], &[here, there]);
+    catalogue.apply(MetaCommand::RetireReplica { group, replica: ReplicaId(1) });
+    let (index, voters) = (RaftIndex(5), vec![ReplicaId(2)]);
+    catalogue.apply(MetaCommand::ReportMembers {
+        group,
+        index,
+        voters,
+        outgoing: Vec::new(),
+        learners: Vec::new(),
+    });
+    catalogue.remove_lost_nodes(&[there].into());
+    assert!(catalogue.is_group_lost(group) && !catalogue.is_group_lost(ours));
+    assert_eq!(plan(&catalogue, &[here].into()), []);
 }

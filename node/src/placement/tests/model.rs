@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_consensus::core::{EntryId, GroupStatus, MemberChange, PeerStatus, Role, SnapshotPhase};
 use tidelog_engine::replica::Members;
+use tidelog_state::cluster::{NodeRecord, NodeState, Replica};
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::Outcome;
+use tidelog_state::versions::APPLY_VERSION;
 use tidelog_wire::ids::{BootEpoch, GroupId, Incarnation, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::super::*;
-use crate::apply::catalogue::group_placement::Replica;
-use crate::apply::catalogue::node_state::NodeState;
-use crate::apply::{APPLY_VERSION, Catalogue};
-use crate::core::{EntryId, GroupStatus, MemberChange, PeerStatus, Role, SnapshotPhase};
-use crate::entry::{MetaCommand, NodeRecord};
-use crate::outcome::Outcome;
 
 /// More steps than any of these clusters needs.
 const STEPS_MAX: usize = 20_000;

@@ -1,13 +1,14 @@
 //! Readiness of replicas: depends on the catalogue, the leaders' reports, and the entries on the
 //! node.
 
+use tidelog_consensus::core::{EntryId, GroupStatus, Role};
 use tidelog_engine::directory::identity::Identity;
+use tidelog_state::cluster::{Replication, Want};
+use tidelog_state::command::MetaCommand;
 use tidelog_wire::ids::{ClusterId, GroupId, NodeId, RaftIndex};
 
 use super::super::{Missing, ReplicaReadiness, replicas_ready, reports};
 use super::model::Model;
-use crate::core::{EntryId, GroupStatus, Role};
-use crate::entry::{MetaCommand, Replication, Want};
 
 const GROUP: GroupId = GroupId(1);
 

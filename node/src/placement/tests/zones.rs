@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use tidelog_state::outcome::Refusal;
+
 use super::*;
-use crate::outcome::Refusal;
 
 fn settled(layout: &str, seed: u64) -> Model {
     let mut model = Model::in_zones(layout, layout.len().try_into().unwrap(), 3, seed);
@@ -88,8 +89,9 @@ fn a_voter_whose_successor_fails_keeps_its_vote() {
     model.join(NodeId(4));
     let is_swapping = |model: &Model| {
         let mut groups = model.catalogue.groups();
-        groups
-            .any(|(_, placement)| placement.replicas.values().any(|one| one.want == crate::entry::Want::Gone))
+        groups.any(|(_, placement)| {
+            placement.replicas.values().any(|one| one.want == tidelog_state::cluster::Want::Gone)
+        })
     };
     for _ in 0..1_000 {
         if is_swapping(&model) {

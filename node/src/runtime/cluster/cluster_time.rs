@@ -25,12 +25,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use raft::eraftpb::{EntryType, Message};
 use tidelog_engine::directory::Clock;
+use tidelog_state::command::append_time;
 use tidelog_wire::ids::TimestampMs;
 
 use memory::Memory;
 use rule::{Moment, TimeState};
-
-use crate::entry::append_time;
 
 /// What one node knows about the time, with its clock.
 #[derive(Debug)]

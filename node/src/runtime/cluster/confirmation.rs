@@ -21,11 +21,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use tidelog_consensus::core::{Input, Role};
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
 use super::member_state::RECENT;
 use super::question::Question;
-use crate::core::{Input, Role};
 use crate::runtime::handle::NodeHandle;
 
 /// A confirmation expires after this time. It is ten times as long as an election may take.

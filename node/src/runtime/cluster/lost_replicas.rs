@@ -1,6 +1,6 @@
 //! Replicas on this node that have lost votes or entries.
 //!
-//! 1. The status of each shows the last entry that its files still have (`crate::recover`). If its group has
+//! 1. The status of each shows the last entry that its files still have (`crate::unsafe_recovery`). If its group has
 //!    no majority, `tidelog cluster recover` compares that with the other replicas.
 //! 2. Each requests its replacement, but only after the leader of its group has confirmed a majority without
 //!    it. Until then, its files may have the only copy of acknowledged records.
@@ -11,14 +11,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_consensus::core::{GroupStatus, HaltReason};
+use tidelog_state::cluster::UNBOUND;
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId};
 use tokio::sync::{Mutex, oneshot};
 
 use super::meta_requests::ask_leader;
-use crate::apply::Catalogue;
-use crate::apply::catalogue::group_placement::UNBOUND;
-use crate::core::{GroupStatus, HaltReason};
-use crate::entry::MetaCommand;
 use crate::runtime::executor::is_running;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::replicas::Replicas;

@@ -9,11 +9,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_consensus::transport::Later;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId};
 
 use crate::placement::ReplicaReadiness;
-use crate::transport::Later;
 
 /// A confirmation is recent for this time.
 pub(super) const RECENT: Duration = Duration::from_secs(2);

@@ -25,18 +25,18 @@ use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_consensus::core::{GroupStatus, Input, MemberChange, Members, Role};
+use tidelog_consensus::transport::{Directory, KnownIncarnation, KnownNode, Network, Seen};
 use tidelog_engine::directory::identity::Identity;
+use tidelog_state::cluster::{NodeState, UNBOUND};
+use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, RaftIndex, ReplicaId};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::lost_replicas::LostReplicas;
 use super::meta_requests::ask_leader;
 use super::question::Question;
-use crate::apply::Catalogue;
-use crate::apply::catalogue::group_placement::UNBOUND;
-use crate::apply::catalogue::node_state::NodeState;
-use crate::core::{GroupStatus, Input, MemberChange, Members, Role};
-use crate::entry::{Command, MetaCommand};
 use crate::placement::{self, StartAs, Step};
 use crate::runtime::executor::is_running;
 use crate::runtime::executor::watchdog::failures::note_attempt;
@@ -44,7 +44,6 @@ use crate::runtime::handle::NodeHandle;
 use crate::runtime::replicas::Replicas;
 use crate::runtime::replicas::repair::Repairs;
 use crate::runtime::replicas::resuming::{Help, Stopped};
-use crate::transport::{Directory, KnownIncarnation, KnownNode, Network, Seen};
 
 /// Minimum time between two passes.
 const PACE: Duration = Duration::from_millis(50);
@@ -424,7 +423,7 @@ impl Membership {
 pub fn directory(identity: Identity, index: RaftIndex, catalogue: &Catalogue) -> Directory {
     let named =
         catalogue.member(identity.node).is_some_and(|known| known.incarnation == identity.incarnation);
-    let known = |(id, known): (NodeId, &crate::apply::catalogue::Node)| {
+    let known = |(id, known): (NodeId, &tidelog_state::cluster::Node)| {
         let registration = match (known.state, known.incarnation, &known.record) {
             (NodeState::Removed, incarnation, _) => KnownIncarnation::Removed(incarnation),
             (_, UNBOUND, _) => KnownIncarnation::Unbound,

@@ -15,23 +15,25 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::transport::{
+    ANSWER_BYTES_MAX, AskSource, Asker, LaterAnswer, Network, TransportError,
+};
 use tidelog_engine::seeded;
+use tidelog_state::cluster::{LOST_STATE, NodeRecord, NodeState, UNBOUND};
+use tidelog_state::command::{Command, MetaCommand, Proposer};
+use tidelog_state::groups::Opaque;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::{Outcome, Refusal};
+use tidelog_state::versions::refuse_new;
 use tidelog_wire::encode_enum;
 use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 
 use super::question::{AskRefusal, Question};
 use super::readiness;
-use crate::apply::Catalogue;
-use crate::apply::catalogue::group_placement::{LOST_STATE, UNBOUND};
-use crate::apply::catalogue::node_state::NodeState;
-use crate::apply::versions::refuse_new;
-use crate::core::ProposeError;
-use crate::entry::{Command, MetaCommand, NodeRecord, Opaque, Proposer};
-use crate::outcome::{Outcome, Refusal};
 use crate::placement::{may_start, reports};
 use crate::runtime::handle::{NodeHandle, WeakHandle};
-use crate::transport::{ANSWER_BYTES_MAX, AskSource, Asker, LaterAnswer, Network, TransportError};
 
 /// How long the leader waits until a command is applied.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -15,12 +15,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tidelog_consensus::core::GroupStatus;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::confirmation::Confirmation;
 use super::member_state::{GONE, LISTED_MAX, View};
 use super::question::Question;
-use crate::core::GroupStatus;
 use crate::runtime::handle::NodeHandle;
 
 /// Time between two questions.
@@ -141,10 +141,10 @@ impl NodeHandle {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_consensus::transport::ANSWER_BYTES_MAX;
     use tidelog_wire::fields::Field;
 
     use super::*;
-    use crate::transport::ANSWER_BYTES_MAX;
 
     #[test]
     fn the_largest_view_fits_into_an_answer_and_damaged_ones_are_refused() {

@@ -4,7 +4,7 @@
 //! message is dropped. For raft that is the same as a loss in the network: it sends the message
 //! again.
 //!
-//! Not here: raft's messages (`crate::core`), connections (`crate::transport`), requests of peers
+//! Not here: raft's messages (`tidelog_consensus::core`), connections (`tidelog_consensus::transport`), requests of peers
 //! (`super::meta_requests`).
 
 use std::sync::Arc;
@@ -12,17 +12,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use protobuf::{Message as _, ProtobufError};
 use raft::eraftpb::Message;
+use tidelog_consensus::core::{ENTRIES_MAX, ExportRequest, FetchSnapshot, Input, Lane};
+use tidelog_consensus::transport::{Fullness, Identity, Network, PeerEvents, Pieces, TransportError};
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::cluster_time::ClusterTime;
 use super::recent_peers::RecentPeers;
-use crate::core::{ENTRIES_MAX, ExportRequest, FetchSnapshot, Input, Lane};
 use crate::metrics::NodeMetrics;
 use crate::runtime::full_disks::FullDisks;
 use crate::runtime::snapshots::SnapshotManager;
 use crate::runtime::threads::deferred::Peers;
 use crate::runtime::threads::inbox::Inbox;
-use crate::transport::{Fullness, Identity, Network, PeerEvents, Pieces, TransportError};
 
 /// Smaller messages are decoded without a check of their fields.
 const SMALL_BYTES: usize = 256 << 10;

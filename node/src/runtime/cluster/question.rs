@@ -11,14 +11,15 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_consensus::transport::TransportError;
+use tidelog_state::command::MetaCommand;
+use tidelog_state::groups::Opaque;
 use tidelog_wire::encode_enum;
 use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::member_state::{BrokerService, LISTED_MAX};
-use crate::entry::{MetaCommand, Opaque};
 use crate::runtime::handle::NodeHandle;
-use crate::transport::TransportError;
 
 /// Why this node refuses a request of another node. The other node gets the text.
 #[derive(Debug, thiserror::Error)]
@@ -103,7 +104,7 @@ impl NodeHandle {
     /// yet. Only 8 RPCs to one node are open at a time, and the node's own questions need some of them.
     ///
     /// # Errors
-    /// As [`Network::ask`](crate::transport::Network::ask).
+    /// As [`Network::ask`](tidelog_consensus::transport::Network::ask).
     pub async fn ask_broker(&self, peer: NodeId, request: Bytes) -> Result<Bytes, TransportError> {
         let transport = self.transport().ok_or(TransportError::UnknownNode { node: peer })?;
         transport.ask(peer, Question::Broker(Opaque(request)).to_bytes()).await

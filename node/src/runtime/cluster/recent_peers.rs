@@ -8,7 +8,7 @@
 //! Each node judges by its own connections. After a start it has not seen any other node yet, so it
 //! also waits for 5 s.
 //!
-//! Not here: how a connection proves the id of a peer (`crate::transport`).
+//! Not here: how a connection proves the id of a peer (`tidelog_consensus::transport`).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

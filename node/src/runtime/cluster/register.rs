@@ -17,19 +17,20 @@
 //! (`super::founding_rounds`). No join gives up a directory that a group needs, unless an operator has asked for
 //! it (`super::replacement`). The task ends if this directory is retired (`super::retirement`).
 //!
-//! Not here: the effect of a registration on the catalogue (`crate::apply`).
+//! Not here: the effect of a registration on the catalogue (`tidelog_state::cluster`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_state::cluster::NodeRecord;
+use tidelog_state::command::MetaCommand;
+use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 use tokio::sync::Mutex;
 
 use super::founding_rounds::{self, Next};
 use super::meta_requests::{ForwardOutcome, ask_leader};
 use super::registration_step::{NextAction, NotRegistered, RegistrationStep};
-use crate::entry::{MetaCommand, NodeRecord};
-use crate::outcome::{Outcome, Refusal};
 use crate::runtime::config::{GivenUp, Reformat, Start};
 use crate::runtime::founding::Waiting;
 use crate::runtime::handle::NodeHandle;

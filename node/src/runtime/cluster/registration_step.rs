@@ -16,14 +16,14 @@
 //! or another directory of this node. Then this directory is an old copy or was wiped, and lacks
 //! votes and entries that the node has acknowledged since. So it needs a new incarnation.
 
+use tidelog_consensus::core::{GroupStatus, HaltReason};
+use tidelog_state::cluster::{NodeRecord, UNBOUND};
+use tidelog_state::command::MetaCommand;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::ids::{GroupId, ReplicaId};
 
 use super::meta_requests::ForwardOutcome;
-use crate::apply::Catalogue;
-use crate::apply::catalogue::group_placement::UNBOUND;
-use crate::core::{GroupStatus, HaltReason};
-use crate::entry::{MetaCommand, NodeRecord};
-use crate::outcome::{Outcome, Refusal};
 use crate::runtime::founding::Waiting;
 
 /// A request of the node to the leader of the meta group.

@@ -23,14 +23,15 @@ use std::time::Duration;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::seeded;
 use tidelog_engine::storage::bytes_below;
+use tidelog_state::groups::Opaque;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::versions::GENESIS_VERSION;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::member_state::LISTED_MAX;
 use super::question::Question;
 use super::registration_step::NotRegistered;
-use crate::apply::{Catalogue, GENESIS_VERSION};
-use crate::entry::Opaque;
 use crate::runtime::handle::NodeHandle;
 
 /// How long a member tries to confirm its catalogue.

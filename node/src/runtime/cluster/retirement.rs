@@ -12,21 +12,21 @@
 //! (`crate::runtime::handle`). That does not help if retired directories are a majority of their old meta group, and
 //! reach no member: they register each other.
 //!
-//! Not here: when a directory is retired (`super::replacement`, `crate::apply`).
+//! Not here: when a directory is retired (`super::replacement`, `tidelog_state::cluster`).
 
 use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tidelog_consensus::core::{HaltReason, Input};
 use tidelog_engine::replica::Engine;
 use tidelog_engine::seeded;
 use tidelog_engine::storage::{OpenMode, is_gone, replace_file};
 
 use super::question::Question;
-use crate::core::{HaltReason, Input};
-use crate::recover::retirement_path;
 use crate::runtime::founding::FoundingError;
 use crate::runtime::handle::NodeHandle;
+use crate::unsafe_recovery::retirement_path;
 
 /// How long the node waits for its peers. A silent one delays the registration by this time.
 const ANSWER_MAX: Duration = Duration::from_millis(500);

@@ -5,14 +5,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tidelog_consensus::core::ProposeError;
+use tidelog_state::versions::GENESIS_VERSION;
 use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
 use tidelog_wire::protocol::EventKind;
 
 use super::cluster_time::memory::Memory;
 use super::cluster_time::rule::{OtherTime, Reading, Round, TimeDoubt, TimeReport};
 use super::question::Question;
-use crate::apply::GENESIS_VERSION;
-use crate::core::ProposeError;
 use crate::runtime::executor::watchdog::failures::note_attempt;
 use crate::runtime::handle::NodeHandle;
 

@@ -5,11 +5,10 @@
 
 use std::collections::VecDeque;
 
+use tidelog_state::cluster::events::{NOTES_PER_ENTRY_MAX, Note, Topic};
 use tidelog_wire::fields::Field;
 use tidelog_wire::lengths::wide;
 use tokio::sync::watch;
-
-use crate::entry::events::{NOTES_PER_ENTRY_MAX, Note, Topic};
 
 /// An event is dropped if so many notes wait.
 const EVENTS_MAX: usize = 1024;

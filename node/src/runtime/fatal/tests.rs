@@ -4,12 +4,12 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use tidelog_state::command::{Command, MetaCommand};
 use tidelog_wire::ids::{GroupId, TimestampMs};
 use tokio::sync::watch;
 
 use super::*;
 use crate::Node;
-use crate::entry::{Command, MetaCommand};
 use crate::runtime::SystemClock;
 use crate::runtime::one_node::{TIMEOUT, config, serves};
 

@@ -12,15 +12,15 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
 use raft::eraftpb::HardState;
+use tidelog_consensus::raft_log::{GroupWrite, RaftLog, RaftLogError};
 use tidelog_engine::replica::{CheckpointError, Engine};
 use tidelog_engine::storage::{is_gone, read_whole, replace_file};
+use tidelog_state::checkpoint::founded_checkpoint;
 use tidelog_wire::encode_enum;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, Incarnation, ReplicaId};
 
 use super::rule::Genesis;
-use crate::apply::founded_checkpoint;
-use crate::raft_log::{GroupWrite, RaftLog, RaftLogError};
 
 const NAME: &str = "founding";
 const FORMAT: u16 = 1;

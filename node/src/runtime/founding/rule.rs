@@ -15,12 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tidelog_engine::seeded;
+use tidelog_state::groups::Opaque;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::encode_enum;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{Incarnation, NodeId};
-
-use crate::apply::Catalogue;
-use crate::entry::Opaque;
 
 /// The first catalogue of a cluster. Founders copy its bytes, so their configurations and releases may differ.
 #[derive(Clone, Debug, PartialEq, Eq)]

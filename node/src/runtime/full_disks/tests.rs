@@ -1,9 +1,9 @@
 //! Which full disks make a leader refuse appends, and which node leads instead.
 
+use tidelog_consensus::core::{HaltReason, PeerStatus, Role};
 use tidelog_wire::ids::{GroupId, RaftIndex, TimestampMs};
 
 use super::*;
-use crate::core::{HaltReason, PeerStatus, Role};
 
 const FULL: Fullness = Fullness::Full { letter_bytes: 0 };
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tidelog_archive::{ArchiveId, ArchiveReader};
 use tidelog_engine::replica::EntryId;
+use tidelog_state::cluster::events::FailedDrill;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tidelog_wire::protocol::{ArchiveReport, BackupProgress, BackupStep, Drill, HOLD_MAX};
 use tokio::sync::oneshot;
 
 use super::NodeHandle;
-use crate::apply::catalogue::FailedDrill;
 use crate::runtime::archive_link::{ArchiveContents, ArchiveState, BackupRequest, Leases, Moment, Noted};
 use crate::runtime::threads::apply_queue::ApplyInput;
 

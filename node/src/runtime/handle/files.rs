@@ -6,14 +6,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use tidelog_consensus::core::{Input, Members};
+use tidelog_consensus::raft_log::RaftLog;
 use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 use tidelog_wire::protocol::Transfer;
 use tokio::sync::MutexGuard;
 
 use super::NodeHandle;
-use crate::core::{Input, Members};
-use crate::raft_log::RaftLog;
 use crate::runtime::executor::watchdog::behind_other_task;
 use crate::runtime::replicas::error::ReplicaError;
 use crate::runtime::replicas::repair::group_of;

@@ -25,12 +25,11 @@ use std::time::Duration;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::LogTransactions;
+use tidelog_state::queues::{Queue, QueueKey};
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tidelog_wire::protocol::{HOLD_MAX, Holder};
 
 use super::NodeHandle;
-use crate::apply::Queue;
-use crate::entry::queues::QueueKey;
 
 /// Beyond the end of every log.
 const ENDLESS: Offset = Offset(u64::MAX);

@@ -10,19 +10,18 @@
 //!    any data. So a crash between the name and the checkpoint does no harm: the next start writes
 //!    the checkpoint.
 //!
-//! Not here: whether the replica has lost votes or entries (`crate::core`), and stopping its
+//! Not here: whether the replica has lost votes or entries (`tidelog_consensus::core`), and stopping its
 //! predecessor (`crate::runtime::replicas`).
 
 use raft::eraftpb::HardState;
+use tidelog_consensus::core::{CheckpointFacts, ReplicaStart};
+use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, RaftLogError};
+use tidelog_consensus::votes::Vote;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId};
 use tidelog_engine::seeded;
+use tidelog_state::checkpoint::group_genesis;
+use tidelog_state::cluster::GroupPlacement;
 use tidelog_wire::ids::{GroupId, ReplicaId};
-
-use crate::apply::catalogue::group_placement::GroupPlacement;
-use crate::apply::group_genesis;
-use crate::core::{CheckpointFacts, ReplicaStart};
-use crate::raft_log::{GroupLog, GroupWrite, RaftLog, RaftLogError};
-use crate::votes::Vote;
 
 /// What the disk has of one group.
 #[derive(Clone, Debug, Default)]
@@ -123,12 +122,12 @@ fn holds_nothing(start: &ReplicaStart) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_consensus::raft_log::{Span, TermRun};
     use tidelog_engine::replica::Members;
+    use tidelog_state::machine::Catalogue;
     use tidelog_wire::ids::{NodeId, RaftIndex, Term};
 
     use super::*;
-    use crate::apply::Catalogue;
-    use crate::raft_log::{Span, TermRun};
 
     const GROUP: GroupId = GroupId(1);
     const REPLICA: ReplicaId = ReplicaId(2);

@@ -6,16 +6,15 @@
 use std::time::Duration;
 
 use tidelog_archive::ArchiveError;
+use tidelog_consensus::core::{HaltReason, Remedy};
+use tidelog_consensus::raft_log::RaftLogError;
+use tidelog_consensus::snapshot::SnapshotError;
+use tidelog_consensus::transport::TransportError;
 use tidelog_engine::log::LogError;
 use tidelog_engine::replica::CheckpointError;
 use tidelog_engine::seeded;
+use tidelog_state::machine::ApplyError;
 use tidelog_wire::ids::{Chain, GroupId, LogId, Offset, RaftIndex, ReplicaId};
-
-use crate::apply::ApplyError;
-use crate::core::{HaltReason, Remedy};
-use crate::raft_log::RaftLogError;
-use crate::snapshot::SnapshotError;
-use crate::transport::TransportError;
 
 /// Why an operation on a replica of this node failed.
 #[derive(Debug, thiserror::Error)]

@@ -15,16 +15,16 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_consensus::core::GroupStatus;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::seeded;
+use tidelog_state::machine::{Catalogue, LogReaders};
 use tidelog_wire::ids::{GroupId, LogId, Offset, ReplicaId};
 use tokio::sync::{Mutex, oneshot};
 
 use super::Replicas;
 use super::error::ReplicaError;
 use super::scrubbing::{Damage, Scrubs};
-use crate::apply::{Catalogue, LogReaders};
-use crate::core::GroupStatus;
 use crate::runtime::executor::watchdog::{Pace, name_task};
 use crate::runtime::executor::{Executor, is_running};
 
@@ -163,10 +163,10 @@ pub(in crate::runtime) fn group_of(log: LogId, catalogue: &Catalogue) -> Option<
 
 #[cfg(test)]
 mod tests {
+    use tidelog_consensus::core::{HaltReason, Members};
     use tidelog_wire::ids::{Generation, NodeId, Partition, RaftIndex};
 
     use super::*;
-    use crate::core::{HaltReason, Members};
 
     fn status(group: u64, replicas: u64, halted: bool) -> Arc<GroupStatus> {
         let group = GroupId(group);

@@ -12,7 +12,7 @@
 //! - Two committed histories differ. An operator must decide.
 //! - A sync has failed. That ends the process.
 //!
-//! **Bugs.** If an invariant did not hold (`crate::invariants`), one restart helps if the memory was
+//! **Bugs.** If an invariant did not hold (`tidelog_consensus::invariants`), one restart helps if the memory was
 //! damaged. After that, the same entries would lead to the same error. So the replica stays halted,
 //! until the cluster can replace it or the node runs another release. It has all votes and entries.
 //! The group may need them, so the cluster replaces it only while the group has a leader and a
@@ -25,10 +25,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_consensus::core::{GroupStatus, HaltReason, Remedy};
 use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, ReplicaId};
-
-use crate::core::{GroupStatus, HaltReason, Remedy};
 
 /// The shortest and the longest pause.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_engine::log::{BadRange, Verified};
+use tidelog_state::machine::LogReaders;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::lengths::wide;
 use tokio::sync::oneshot::error::TryRecvError;
@@ -34,7 +35,6 @@ use tokio::sync::{Mutex, oneshot};
 
 use super::Replicas;
 use super::error::ReplicaError;
-use crate::apply::LogReaders;
 use crate::runtime::executor::Executor;
 use crate::runtime::executor::watchdog::{Pace, name_task};
 use crate::runtime::snapshots::SnapshotManager;

@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
+use tidelog_consensus::core::{HaltReason, Remedy};
+use tidelog_consensus::raft_log::{SimLog, SimLogOptions};
 use tidelog_engine::directory::SystemClock;
 use tidelog_engine::storage::sim_disk::SimDisk;
+use tidelog_state::machine::Catalogue;
 
 use super::super::fatal::Fatal;
 use super::super::one_log::{GROUP, machines_with_a_batch};
 use super::super::one_node::executor;
 use super::super::snapshots::SnapshotWiring;
 use super::*;
-use crate::apply::Catalogue;
-use crate::core::{HaltReason, Remedy};
-use crate::raft_log::{SimLog, SimLogOptions};
 
 /// Regression: a replica of the meta group had lost its votes, and its replacement was just
 /// starting on this node. Another task had an older list of replicas, without either of them. It

@@ -21,15 +21,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use tidelog_consensus::core::{FetchSnapshot, Input, MANIFEST_BYTES_MAX};
+use tidelog_consensus::snapshot::{Manifest, SnapshotError, SnapshotPart, SnapshotRequest, digest, repair};
+use tidelog_consensus::transport::{Network, TransportError};
 use tidelog_engine::replica::{EntryId, Pin};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::Mutex;
 
 use super::{FETCH_PAUSE, Open, SnapshotManager, locked, logs_named, remove_deleted};
-use crate::core::{FetchSnapshot, Input, MANIFEST_BYTES_MAX};
 use crate::runtime::replicas::error::ReplicaError;
-use crate::snapshot::{Manifest, SnapshotError, SnapshotPart, SnapshotRequest, digest, repair};
-use crate::transport::{Network, TransportError};
 
 /// A repair logs at most this many of its ranges.
 const RANGES_SHOWN: usize = 100;

@@ -4,7 +4,11 @@
 use std::io::Error;
 use std::path::Path;
 
+use tidelog_consensus::core::EntryId;
+use tidelog_consensus::raft_log::{GroupWrite, InstallChange, InstallMark, SimLog, SimLogOptions};
+use tidelog_consensus::snapshot::{FetchLimits, Fetcher, Manifest, staged_groups};
 use tidelog_engine::storage::sim_disk::SimDisk;
+use tidelog_state::machine::Machines;
 
 use tidelog_engine::directory::SystemClock;
 use tidelog_wire::ids::{ClusterId, RaftIndex, Term};
@@ -12,11 +16,7 @@ use tidelog_wire::ids::{ClusterId, RaftIndex, Term};
 use super::super::one_log::{GROUP, machines_with_a_batch};
 use super::super::one_node::executor;
 use super::*;
-use crate::apply::Machines;
-use crate::core::EntryId;
-use crate::raft_log::{GroupWrite, InstallChange, InstallMark, SimLog, SimLogOptions};
 use crate::runtime::threads::apply_queue::ApplyInput;
-use crate::snapshot::{FetchLimits, Fetcher, Manifest, staged_groups};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

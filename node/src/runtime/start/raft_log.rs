@@ -13,14 +13,16 @@
 //! Each combination matches exactly one row, and each row has a test. `docs/recovery.md` shows the
 //! same rows.
 //!
-//! Not here: whether the raft log continues the checkpoint (`crate::core`).
+//! Not here: whether the raft log continues the checkpoint (`tidelog_consensus::core`).
 
 use std::sync::Arc;
 
+use tidelog_consensus::raft_log::{
+    EngineLogOptions, GroupLog, RaftLog, RaftLogError, Resolved, begin_after_damage,
+};
 use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::GroupId;
 
-use crate::raft_log::{EngineLogOptions, GroupLog, RaftLog, RaftLogError, Resolved, begin_after_damage};
 use crate::runtime::config::{NodeConfig, StartError};
 use crate::runtime::fatal::TimedSyncs;
 

@@ -26,33 +26,34 @@
 //!   incarnation at once. It has nothing left to lose, and must not run a replica whose votes it no
 //!   longer knows. The exception is a directory that the founding rule knows to be empty.
 //!
-//! Not here: whether the raft log continues a replica's checkpoint (`crate::core`).
+//! Not here: whether the raft log continues a replica's checkpoint (`tidelog_consensus::core`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raft::eraftpb::HardState;
+use tidelog_consensus::core::{
+    CheckpointFacts, CoreConfig, GroupStatus, HaltReason, Members, NodeCore, Remedy, ReplicaStart,
+};
+use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, store_batches};
+use tidelog_consensus::votes::{Vote, Votes, VotesFound};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::{Checkpoint, Engine};
 use tidelog_engine::seeded;
+use tidelog_state::checkpoint::genesis_checkpoint;
+use tidelog_state::cluster::{GroupPlacement, UNBOUND};
+use tidelog_state::command::routed_log;
+use tidelog_state::machine::{Catalogue, Machines};
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, ReplicaId, Term};
 
 use super::{directory, raft_log};
-use crate::apply::catalogue::group_placement::{GroupPlacement, UNBOUND};
-use crate::apply::{Catalogue, Machines, genesis_checkpoint};
-use crate::core::{
-    CheckpointFacts, CoreConfig, GroupStatus, HaltReason, Members, NodeCore, Remedy, ReplicaStart,
-};
-use crate::raft_log::GroupLog;
-use crate::raft_log::{GroupWrite, RaftLog, store_batches};
-use crate::recover::only_voter;
 use crate::runtime::cluster::retirement;
 use crate::runtime::config::{NodeConfig, Start, StartError};
 use crate::runtime::founding::{self, Founding, Stage};
 use crate::runtime::replicas::beginning::{Beginning, Held};
 use crate::runtime::replicas::error::ReplicaError;
 use crate::runtime::snapshots::finish_installs;
-use crate::votes::{Vote, Votes, VotesFound};
+use crate::unsafe_recovery::only_voter;
 
 /// What to do about a lost replica if its group cannot continue without it.
 const ALONE: &str = "no other node can replace it: the group is readable up to its last checkpoint; to \
@@ -181,7 +182,7 @@ fn core(
 ) -> Result<NodeCore, StartError> {
     let (ticks, limits) = (config.tuning.ticks, config.tuning.limits);
     let (node, boot, seed) = (config.node, identity.boot_epoch, config.seed);
-    Ok(NodeCore::new(CoreConfig { node, boot, groups, ticks, limits, seed }, raft_log)?)
+    Ok(NodeCore::new(CoreConfig { node, boot, groups, ticks, limits, seed, routed_log }, raft_log)?)
 }
 
 /// Opens the engine and the raft log. If the directory was started before and has lost everything,

@@ -6,17 +6,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use raft::eraftpb::HardState;
+use tidelog_consensus::core::{CheckpointFacts, Members, ReplicaStart};
+use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, SimLog, SimLogOptions};
+use tidelog_consensus::votes::Vote;
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::{Engine, EntryId};
 use tidelog_engine::storage::sim_disk::SimDisk;
+use tidelog_state::checkpoint::genesis_checkpoint;
+use tidelog_state::machine::Machines;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, RaftIndex, ReplicaId, Term, TimestampMs};
 
 use super::recover::{Disk, Found, votes_behind};
-use crate::apply::{Machines, genesis_checkpoint};
-use crate::core::{CheckpointFacts, Members, ReplicaStart};
-use crate::raft_log::{GroupLog, GroupWrite, RaftLog, SimLog, SimLogOptions};
 use crate::runtime::one_log::{GROUP, machines_with_a_batch};
-use crate::votes::Vote;
 
 /// Regression test. After a crash between the two syncs of a vote, the votes file had the term but
 /// not the vote. No start copied the vote. If the raft log had lost its end afterwards, the replica

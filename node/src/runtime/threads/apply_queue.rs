@@ -18,14 +18,15 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use tidelog_consensus::core::{ApplyTask, InstallSnapshot, WriteAhead};
+use tidelog_consensus::raft_log::WrittenAhead;
 use tidelog_engine::replica::Checkpoint;
+use tidelog_state::checkpoint::CheckpointDone;
+use tidelog_state::machine::ApplyError;
 use tidelog_wire::ids::{GroupId, LogId};
 use tokio::sync::oneshot;
 
 use super::combining_queue::{CombiningQueue, Worked, Worker};
-use crate::apply::{ApplyError, CheckpointDone};
-use crate::core::{ApplyTask, InstallSnapshot, WriteAhead};
-use crate::raft_log::WrittenAhead;
 use crate::runtime::replicas::error::ReplicaError;
 
 /// Maximum bytes of entries that a thread other than the apply thread applies at once.

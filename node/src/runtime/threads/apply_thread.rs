@@ -15,7 +15,7 @@
 //! If a committed entry is not applied here, only the other replicas know its outcome. Its proposer
 //! gets an answer at once ([`Waiters::release`]), so it need not wait for its deadline.
 //!
-//! Not here: which thread applies (`super::apply_queue`), what entries mean (`crate::apply`), when
+//! Not here: which thread applies (`super::apply_queue`), what entries mean (`tidelog_state::machine`), when
 //! a checkpoint is due (`super::checkpoint_pace`), and writing it (`super::checkpointer`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
+use tidelog_consensus::core::{ApplyTask, Committed, Input, InstallSnapshot, Token, WriteAhead};
+use tidelog_consensus::raft_log::WrittenAhead;
 use tidelog_engine::directory::Clock;
+use tidelog_state::checkpoint::CheckpointDone;
+use tidelog_state::command::MetaCommand;
+use tidelog_state::logs::Expiries;
+use tidelog_state::machine::{ApplyError, Machines};
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId};
 use tokio::sync::{mpsc, oneshot};
 
@@ -36,11 +43,6 @@ use super::combining_queue::{Worked, Worker};
 use super::inbox::Inbox;
 use super::published::Published;
 use super::waiters::Waiters;
-use crate::apply::{ApplyError, CheckpointDone, Expiries, Machines};
-use crate::core::{ApplyTask, Committed, Input, InstallSnapshot, Token, WriteAhead};
-use crate::entry::MetaCommand;
-use crate::outcome::Outcome;
-use crate::raft_log::WrittenAhead;
 use crate::runtime::config::NodeTuning;
 use crate::runtime::executor::watchdog::failures::note_attempt;
 use crate::runtime::executor::{NextStep, NodeThread};
@@ -421,7 +423,8 @@ impl ApplyThread {
 
     fn installed(&mut self, install: &InstallSnapshot, result: Result<(), ReplicaError>) {
         let group = install.group;
-        let snapshot = crate::core::EntryId { index: install.mark.index, term: install.mark.term };
+        let snapshot =
+            tidelog_consensus::core::EntryId { index: install.mark.index, term: install.mark.term };
         let closing = self.state.switching.remove(&group).unwrap_or_default();
         match result.and_then(|()| Ok(self.machines.reopen(group)?)) {
             Ok(()) => {

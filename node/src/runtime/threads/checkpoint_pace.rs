@@ -4,7 +4,7 @@
 //! Before a stop, each group takes exactly one last checkpoint. Later entries are in the raft log,
 //! and a failed checkpoint is not retried. So a stop ends, no matter how fast entries arrive.
 //!
-//! Not here: the content of a checkpoint (`crate::apply`), and writing it (`super::checkpointer`).
+//! Not here: the content of a checkpoint (`tidelog_state::checkpoint`), and writing it (`super::checkpointer`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -6,32 +6,34 @@
 //! - It measures the free disk space.
 //! - Each second it checks that the data directory is still the one that was opened. If somebody
 //!   has deleted or moved it, the node ends, because its writes would be lost
-//!   (`crate::raft_log::NotInPlace`).
+//!   (`tidelog_consensus::raft_log::NotInPlace`).
 //!
 //! A failed sync of a segment ends the process: the content on disk is unknown, and a second sync
 //! could report success although data was lost. After any other error only this checkpoint is
 //! missing. The older ones are still valid, and the raft log has all later entries.
 //!
 //! Not here: when to take a checkpoint (`super::apply_thread`), and how far to compact
-//! (`crate::core`).
+//! (`tidelog_consensus::core`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, TryRecvError};
+use tidelog_consensus::core::{Compaction, InstallSnapshot};
+use tidelog_consensus::raft_log::{NotInPlace, RaftLog, RaftLogError};
+use tidelog_consensus::transport::Fullness;
 use tidelog_engine::directory::Clock;
 use tidelog_engine::directory::raft_volume::RaftVolume;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::bytes_below;
+use tidelog_state::checkpoint::{CheckpointJob, EarlySync};
+use tidelog_state::machine::ApplyError;
 use tidelog_wire::ids::LogId;
 use tokio::sync::oneshot;
 
 use super::apply_queue::{ApplyBox, ApplyInput};
-use crate::apply::{ApplyError, CheckpointJob, EarlySync};
-use crate::core::{Compaction, InstallSnapshot};
 use crate::metrics::NodeMetrics;
-use crate::raft_log::{NotInPlace, RaftLog, RaftLogError};
 use crate::runtime::disk_forecast::DiskForecast;
 use crate::runtime::executor::watchdog::failures::note_attempt;
 use crate::runtime::executor::watchdog::note_progress;
@@ -39,7 +41,6 @@ use crate::runtime::executor::{NextStep, NodeThread, wait_for_input};
 use crate::runtime::fatal::Fatal;
 use crate::runtime::full_disks::FullDisks;
 use crate::runtime::snapshots::SnapshotManager;
-use crate::transport::Fullness;
 
 #[cfg(test)]
 mod tests;

@@ -4,13 +4,13 @@
 
 use std::sync::Arc;
 
+use tidelog_consensus::core::{ExportRequest, FetchSnapshot, Lane, Outgoing};
+use tidelog_consensus::transport::Pieces;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::apply_queue::ApplyBox;
 use super::writer_queue::ToWriter;
-use crate::core::{ExportRequest, FetchSnapshot, Lane, Outgoing};
 use crate::runtime::executor::Executor;
-use crate::transport::Pieces;
 
 /// The work that remains after the core's lock is released.
 pub(super) struct Rest {

@@ -8,11 +8,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tidelog_consensus::core::{Input, Token};
+use tidelog_state::outcome::Outcome;
+
 use super::combining_queue::{CombiningQueue, NotTaken, Worked, Worker};
 use super::deferred::{Rest, after};
 use super::waiters::Waiters;
-use crate::core::{Input, Token};
-use crate::outcome::Outcome;
 use crate::runtime::executor::Executor;
 
 /// Maximum number of messages and proposals that wait for the core.

@@ -6,16 +6,16 @@
 //! If a read fails, the core gets the error. It decides, because it may no longer need the entries.
 //! When the node ends, the remaining reads are dropped.
 //!
-//! Not here: which follower gets which entries, and how many in a tick (`crate::core`).
+//! Not here: which follower gets which entries, and how many in a tick (`tidelog_consensus::core`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, TryRecvError};
+use tidelog_consensus::core::{Input, LogRead};
+use tidelog_consensus::raft_log::RaftLog;
 
 use super::inbox::Inbox;
-use crate::core::{Input, LogRead};
-use crate::raft_log::RaftLog;
 use crate::runtime::executor::{Ending, NextStep, NodeThread, wait_for_input};
 
 /// The connections of the log reader.
@@ -55,11 +55,11 @@ mod tests {
 
     use crossbeam_channel::{Sender, bounded, unbounded};
     use raft::eraftpb::Entry;
+    use tidelog_consensus::raft_log::{GroupWrite, SimLog, SimLogOptions};
     use tidelog_engine::storage::sim_disk::SimDisk;
     use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 
     use super::*;
-    use crate::raft_log::{GroupWrite, SimLog, SimLogOptions};
     use crate::runtime::executor::run;
     use crate::runtime::one_node::executor;
 

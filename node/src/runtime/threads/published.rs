@@ -4,18 +4,17 @@
 //! A node may have hundreds of replicas, most of them idle. So the raft thread publishes only the
 //! replicas with new events, and all readers share each status.
 //!
-//! Not here: what the published values mean (`crate::core`, `crate::apply`).
+//! Not here: what the published values mean (`tidelog_consensus::core`, `tidelog_state::machine`).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tidelog_consensus::core::GroupStatus;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex};
 use tokio::sync::watch;
-
-use crate::apply::Catalogue;
-use crate::core::GroupStatus;
 
 /// The replicas of a node, by group.
 pub(in crate::runtime) type Statuses = Arc<Vec<Arc<GroupStatus>>>;
@@ -145,10 +144,10 @@ impl Published {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_consensus::core::{HaltReason, Remedy};
     use tidelog_wire::ids::ReplicaId;
 
     use super::*;
-    use crate::core::{HaltReason, Remedy};
 
     fn status(replica: u64) -> GroupStatus {
         let group = GroupId(1);

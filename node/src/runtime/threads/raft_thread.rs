@@ -17,7 +17,7 @@
 //!
 //! An installation waits here until the persist with its mark is durable.
 //!
-//! Not here: what the effects mean (`crate::core`), and the work of the other threads.
+//! Not here: what the effects mean (`tidelog_consensus::core`), and the work of the other threads.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 use raft::eraftpb::MessageType;
+use tidelog_consensus::core::{Answer, Effects, Input, InstallSnapshot, LogRead, NodeCore, Outgoing, Role};
 use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::GroupId;
 
@@ -36,7 +37,6 @@ use super::inbox::Inbox;
 use super::published::Published;
 use super::waiters::{Reply, Waiters};
 use super::writer_queue::{ToWriter, WriterInput};
-use crate::core::{Answer, Effects, Input, InstallSnapshot, LogRead, NodeCore, Outgoing, Role};
 use crate::metrics::NodeMetrics;
 use crate::runtime::executor::{NextStep, NodeThread};
 use crate::runtime::observer::Observer;

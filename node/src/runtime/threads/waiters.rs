@@ -7,7 +7,7 @@
 //! [`Waiters::admit`] limits the number of waiting appends. Under overload this bounds latency and
 //! memory.
 //!
-//! Not here: the decision about a proposal (`crate::core`).
+//! Not here: the decision about a proposal (`tidelog_consensus::core`).
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -15,12 +15,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tidelog_consensus::core::{Committed, ProposeError, RETRY_MS, Token};
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, RaftIndex};
 use tidelog_wire::lengths::wide;
 use tokio::sync::oneshot;
-
-use crate::core::{Committed, ProposeError, RETRY_MS, Token};
-use crate::outcome::Outcome;
 
 /// The answer to a waiter.
 #[derive(Debug, PartialEq, Eq)]

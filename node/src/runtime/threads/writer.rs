@@ -8,28 +8,28 @@
 //! raft log prove that the raft log has lost data.
 //!
 //! Before step 1, it writes large batches into their segments and syncs these, if the core asks for that. The raft log
-//! then gets only references ([`WrittenAhead`](crate::raft_log::WrittenAhead)).
+//! then gets only references ([`WrittenAhead`](tidelog_consensus::raft_log::WrittenAhead)).
 //!
 //! The raft thread continues while the log writer waits for the disk, so heartbeats never wait.
 //!
-//! Not here: what has to be persisted (`crate::core`).
+//! Not here: what has to be persisted (`tidelog_consensus::core`).
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, TryRecvError};
+use tidelog_consensus::core::{Input, WriteAhead};
+use tidelog_consensus::raft_log::{GroupWrite, RaftLog, RaftLogError};
+use tidelog_consensus::votes::{Vote, Votes, VotesError};
 use tidelog_engine::replica::Engine;
 use tokio::sync::oneshot;
 
 use super::apply_queue::ApplyBox;
 use super::inbox::Inbox;
 use super::writer_queue::{WriterInput, WriterInputs};
-use crate::core::{Input, WriteAhead};
 use crate::metrics::NodeMetrics;
-use crate::raft_log::{GroupWrite, RaftLog, RaftLogError};
 use crate::runtime::executor::{Ending, NextStep, NodeThread};
 use crate::runtime::fatal::Fatal;
-use crate::votes::{Vote, Votes, VotesError};
 
 /// Pause before a write to a full disk is retried.
 const FULL_PAUSE: Duration = Duration::from_millis(200);
@@ -213,13 +213,13 @@ mod tests {
 
     use crossbeam_channel::{Sender, bounded};
     use raft::eraftpb::Entry;
+    use tidelog_consensus::core::Persist;
+    use tidelog_consensus::raft_log::{GroupLog, SimLog, SimLogOptions};
     use tidelog_engine::storage::sim_disk::SimDisk;
     use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
     use super::super::writer_queue::ToWriter;
     use super::*;
-    use crate::core::Persist;
-    use crate::raft_log::{GroupLog, SimLog, SimLogOptions};
     use crate::runtime::executor::run;
     use crate::runtime::one_node::executor;
 

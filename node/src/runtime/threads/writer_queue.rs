@@ -12,10 +12,9 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use tidelog_consensus::core::Persist;
+use tidelog_consensus::raft_log::GroupWrite;
 use tokio::sync::oneshot;
-
-use crate::core::Persist;
-use crate::raft_log::GroupWrite;
 
 /// Sends inputs to the log writer. The core limits the bytes of entries that are not durable.
 #[derive(Clone, Debug)]

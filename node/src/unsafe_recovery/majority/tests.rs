@@ -3,12 +3,13 @@
 use tempfile::TempDir;
 use tidelog_engine::directory::{NewIdentity, Options};
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_state::channels::NewChannel;
+use tidelog_state::checkpoint::genesis_checkpoint;
+use tidelog_state::cluster::{NodeRecord, NodeState};
+use tidelog_state::command::{self, Command, MetaCommand};
 use tidelog_wire::ids::{BootEpoch, ChannelUuid, ClusterId, Incarnation, Term};
 
 use super::*;
-use crate::apply::catalogue::node_state::NodeState;
-use crate::apply::genesis_checkpoint;
-use crate::entry::{self, Command, MetaCommand, NewChannel, NodeRecord};
 
 const NOW: TimestampMs = TimestampMs(0);
 const NODE: NodeId = NodeId(0);
@@ -80,7 +81,7 @@ fn entries_that_may_be_committed_are_kept() {
     let raft_log = open_raft_log(&storage, &engine).unwrap();
     let (name, uuid) = ("flights".to_owned(), ChannelUuid(9));
     let channel = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 1 << 20 };
-    let (context, bytes) = entry::encode(Command::Meta(MetaCommand::create(vec![channel])));
+    let (context, bytes) = command::encode(Command::Meta(MetaCommand::create(vec![channel])));
     let mut created = raft::eraftpb::Entry { index: 3, term: 1, ..raft::eraftpb::Entry::default() };
     (created.context, created.data) = (context.into(), bytes);
     let write = GroupWrite { entries: vec![created], ..GroupWrite::new(GroupId::META) };
@@ -210,7 +211,7 @@ fn if_the_meta_group_continues_a_group_is_recovered_only_after_the_lost_director
 #[test]
 fn a_recovery_of_the_meta_group_ends_a_retirement() {
     let (_dir, data, storage) = left_alone(&THREE, |_| {});
-    let mark = crate::recover::retirement_path(
+    let mark = crate::unsafe_recovery::retirement_path(
         &Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap(),
     );
     tidelog_engine::storage::replace_file(storage.as_ref(), &mark, &[]).unwrap();

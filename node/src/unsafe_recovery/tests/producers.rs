@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use raft::eraftpb::Entry;
+use tidelog_state::command::Owner;
+use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{Chain, ProducerId};
 
 use super::transactions::{LOG, apply, commit, damage_checkpoints, with_channel};
 use super::*;
-use crate::entry::Owner;
-use crate::outcome::{Outcome, Refusal};
 
 const BOB: Owner = Owner(1);
 const EVE: Owner = Owner(2);
@@ -45,7 +45,7 @@ fn after_recoveries(history: &[Command], next: &Command) -> [Outcome; 2] {
 
         let mut machines = Machines::open(engine(), &[GROUP]).unwrap();
         let EntryId { index, term } = machines.applied(GROUP).unwrap();
-        let (index, (context, data)) = (index.get() + 1, entry::encode(next.clone()));
+        let (index, (context, data)) = (index.get() + 1, command::encode(next.clone()));
         let entry = Entry { index, term: term.get(), context: context.into(), data, ..Entry::default() };
         let entries = vec![Committed { index: RaftIndex(index), term, token: None, members: None, entry }];
         machines.apply(ApplyTask { group: GROUP, entries }).outcomes.pop().unwrap().1

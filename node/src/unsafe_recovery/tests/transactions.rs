@@ -1,15 +1,16 @@
 //! Recovery of a single node with transactions.
 
 use raft::eraftpb::{Entry, HardState};
+use tidelog_consensus::raft_log::{GroupWrite, RaftLog as _};
 use tidelog_engine::replica::{Checkpoint, ProducerStamp, ProducerVerdict};
 use tidelog_engine::storage::Position;
+use tidelog_state::command::Owner;
+use tidelog_state::transactions::Permit;
+use tidelog_state::versions::APPLY_VERSION;
 use tidelog_wire::ids::ProducerId;
 use tidelog_wire::records::TransactionEnd::{self, Aborted, Committed as Commit};
 
 use super::*;
-use crate::apply::APPLY_VERSION;
-use crate::entry::{Owner, Permit};
-use crate::raft_log::{GroupWrite, RaftLog as _};
 use crate::test_transactions::{append, finish, permit};
 
 pub(super) const LOG: LogId = LogId { generation: Generation(1), partition: Partition(0) };
@@ -18,7 +19,7 @@ pub(super) const LOG: LogId = LogId { generation: Generation(1), partition: Part
 pub(super) fn apply(machines: &mut Machines, commands: Vec<Command>) -> Vec<Entry> {
     let EntryId { index, term } = machines.applied(GROUP).unwrap();
     let entry = |(index, command)| {
-        let (context, data) = entry::encode(command);
+        let (context, data) = command::encode(command);
         Entry { index, term: term.get(), context: context.into(), data, ..Entry::default() }
     };
     let entries: Vec<_> = (index.get() + 1..).zip(commands).map(entry).collect();

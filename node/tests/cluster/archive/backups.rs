@@ -1,6 +1,6 @@
 //! A backup keeps its segments in the archive, and not on the node.
 
-use tidelog_consensus::entry::LogCommand;
+use tidelog_state::logs::LogCommand;
 use tidelog_wire::ids::RaftIndex;
 use tidelog_wire::protocol::{HOLD_MAX, Holder, LogStarts};
 

@@ -1,8 +1,8 @@
 //! The store loses objects that the node had verified, or fails for one channel.
 
 use tidelog_archive::{ArchivedSegment, Check};
-use tidelog_consensus::entry::LogCommand;
-use tidelog_consensus::entry::settings::COMPACT;
+use tidelog_state::channels::settings::COMPACT;
+use tidelog_state::logs::LogCommand;
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use tidelog_consensus::runtime::{Clock, SystemClock};
+use tidelog_node::runtime::{Clock, SystemClock};
 use tidelog_wire::ids::TimestampMs;
 
 /// A clock that can be stopped.

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::Command;
-use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::log::{LogReader, ReadError};
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::command::Command;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::batch::{Batch, BatchLimits, Codec, ProducerStamp};
 use tidelog_wire::ids::{GroupId, LogId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};

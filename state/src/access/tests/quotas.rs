@@ -1,11 +1,14 @@
 //! Quotas.
 
-use tidelog_wire::ids::TimestampMs;
+use tidelog_wire::ids::{NodeId, TimestampMs};
 use tidelog_wire::quotas::{Entity, QUOTAS_MAX, QuotaChange, Rates};
 
-use super::*;
-use crate::entry::AccessChange;
-use crate::entry::events::Cause;
+use crate::access::command::AccessChange;
+use crate::cluster::events::Cause;
+use crate::command::MetaCommand;
+use crate::machine::catalogue::Catalogue;
+use crate::machine::catalogue::tests::{catalogue, golden_catalogue};
+use crate::outcome::{Outcome, Refusal};
 
 const WRITING: Rates = Rates { produce: Some(1000), consume: None };
 const READING: Rates = Rates { produce: None, consume: Some(2000) };
@@ -21,7 +24,7 @@ fn command(change: QuotaChange) -> MetaCommand {
 /// Release 0.1 reads the checkpoints of a cluster that has no quota.
 #[test]
 fn only_a_catalogue_with_quotas_has_format_2() {
-    let golden = include_bytes!("../../../../testdata/format-2/catalogue-quotas.bin");
+    let golden = include_bytes!("../../../testdata/format-2/catalogue-quotas.bin");
     let mut catalogue = golden_catalogue();
     catalogue.apply(command(QuotaChange::set(alice(), WRITING)));
     assert_eq!(catalogue.encode(), golden);
@@ -73,7 +76,7 @@ fn a_dry_run_is_refused_until_every_node_supports_quotas() {
 /// A checkpoint has only the hashes, so they must never change.
 #[test]
 fn the_tombstones_of_a_restored_catalogue_have_golden_bytes() {
-    let golden = include_bytes!("../../../../testdata/format-2/catalogue-tombstones.bin");
+    let golden = include_bytes!("../../../testdata/format-2/catalogue-tombstones.bin");
     let mut catalogue = golden_catalogue();
     let rule = tidelog_wire::access::Acl {
         principal: "user:leaver".parse().unwrap(),

@@ -1,11 +1,18 @@
 //! Users and permissions.
 
+use std::collections::BTreeSet;
+
 use tidelog_wire::access::{
     Acl, KeysChange, KeysChanges, Operation, Operations, PasswordKeys, Principal, Resource, UserKeys,
 };
+use tidelog_wire::ids::{GroupId, Incarnation, NodeId};
 
-use super::*;
-use crate::entry::AccessChange;
+use crate::access::catalogue::{ACLS_MAX, USERS_MAX};
+use crate::access::command::AccessChange;
+use crate::command::MetaCommand;
+use crate::machine::catalogue::Catalogue;
+use crate::machine::catalogue::tests::catalogue;
+use crate::outcome::{Outcome, Refusal};
 
 fn keys(salt: &[u8]) -> UserKeys {
     let keys = |bytes| PasswordKeys {
@@ -17,7 +24,7 @@ fn keys(salt: &[u8]) -> UserKeys {
     UserKeys { sha256: Some(keys(32)), sha512: Some(keys(64)) }
 }
 
-pub(super) fn set_user(name: &str) -> MetaCommand {
+pub(crate) fn set_user(name: &str) -> MetaCommand {
     MetaCommand::ChangeAccess(AccessChange::SetUser { name: name.to_owned(), keys: keys(b"eight or more") })
 }
 
@@ -33,11 +40,11 @@ fn acl(principal: &str, operations: &str, resource: &str) -> Acl {
     }
 }
 
-pub(super) fn allow(principal: &str, operations: &str, resource: &str) -> MetaCommand {
+pub(crate) fn allow(principal: &str, operations: &str, resource: &str) -> MetaCommand {
     MetaCommand::ChangeAccess(AccessChange::Allow(acl(principal, operations, resource)))
 }
 
-pub(super) fn withdraw(principal: &str, operations: &str, resource: &str) -> MetaCommand {
+pub(crate) fn withdraw(principal: &str, operations: &str, resource: &str) -> MetaCommand {
     MetaCommand::ChangeAccess(AccessChange::Withdraw(acl(principal, operations, resource)))
 }
 

@@ -3,7 +3,8 @@ use std::collections::BTreeMap;
 use tidelog_wire::ids::{ChannelUuid, NodeId, Offset, Partition};
 
 use super::*;
-use crate::entry::{ChannelChange, LogEnd, NewChannel};
+use crate::channels::command::{ChannelChange, NewChannel};
+use crate::channels::ends::LogEnd;
 use crate::outcome::Outcome;
 
 #[derive(Default)]

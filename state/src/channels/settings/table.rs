@@ -1,8 +1,8 @@
 //! The table of all settings.
 //!
-//! A row has the description, the number in files and entries, the name, the allowed values, the
-//! default, and what the nodes do with the value. Parsing, checks, Kafka's description and the page
-//! `docs/operations/settings.md` all come from it.
+//! A row has the description, the number in files and entries, the name, the apply version that
+//! introduced it, the allowed values, the default, and what the nodes do with the value. Parsing, checks,
+//! Kafka's description and the page `docs/operations/settings.md` all come from it.
 //!
 //! To add a setting, append a row with the next number, and read the value where it has its effect.
 //! A test then prints the new tables of the page. Numbers and the meaning of stored values never change.
@@ -40,6 +40,7 @@ enum Preset {
 /// One row of the table.
 struct Row {
     name: &'static str,
+    since: u16,
     values: Values,
     default: Preset,
     support: Support,
@@ -49,7 +50,8 @@ struct Row {
 macro_rules! settings {
     ($(
         $(#[doc = $doc:literal])+
-        $number:literal $variant:ident $name:literal: $values:expr, $default:expr, $support:ident;
+        $number:literal $variant:ident $name:literal since $since:literal:
+            $values:expr, $default:expr, $support:ident;
     )+) => {
         /// A setting of a channel.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,6 +69,7 @@ macro_rules! settings {
                 match self {
                     $(Self::$variant => &Row {
                         name: $name,
+                        since: $since,
                         values: $values,
                         default: $default,
                         support: Support::$support,
@@ -89,97 +92,97 @@ pub const UNUSED_MS_MIN: i64 = 300_000;
 settings! {
     /// With `delete`, the retention limits remove old records. With `compact`, the nodes keep the last
     /// record of each key, and take only records with a key.
-    1 CleanupPolicy "cleanup.policy": ListOf(&["delete", "compact"]), Is("delete"), Honoured;
+    1 CleanupPolicy "cleanup.policy" since 1: ListOf(&["delete", "compact"]), Is("delete"), Honoured;
     /// Largest batch, in bytes. It may be above or below the default.
-    2 MaxMessageBytes "max.message.bytes":
+    2 MaxMessageBytes "max.message.bytes" since 1:
         Int(0, BATCH_BYTES_MAX), Depends("`limits.batch_bytes` of the node"), Honoured;
     /// With `LogAppendTime`, the leader replaces the times of records by the time of their append.
-    3 TimestampType "message.timestamp.type":
+    3 TimestampType "message.timestamp.type" since 1:
         OneOf(&["CreateTime", "LogAppendTime"]), Is("CreateTime"), Honoured;
     /// Removes the oldest segments of a partition if the others have this many bytes.
-    4 RetentionBytes "retention.bytes": Limit(0), NO_LIMIT, Honoured;
+    4 RetentionBytes "retention.bytes" since 1: Limit(0), NO_LIMIT, Honoured;
     /// Removes records at this time after their append.
-    5 RetentionMs "retention.ms": Limit(0), NO_LIMIT, Honoured;
+    5 RetentionMs "retention.ms" since 1: Limit(0), NO_LIMIT, Honoured;
     /// Removes the oldest segments of a partition if the others have this many records. Kafka has no such
     /// setting.
-    6 RetentionRecords "retention.records": Limit(0), NO_LIMIT, Honoured;
+    6 RetentionRecords "retention.records" since 1: Limit(0), NO_LIMIT, Honoured;
     /// Seals a segment at this age. An eighth of `retention.ms` seals it, too.
-    7 SegmentMs "segment.ms": Limit(0), NO_LIMIT, Honoured;
+    7 SegmentMs "segment.ms" since 1: Limit(0), NO_LIMIT, Honoured;
     /// Deletes the channel after this time without appends and fetches. Kafka has no such setting.
-    8 DeleteUnusedMs "delete.unused.ms": Limit(UNUSED_MS_MIN), NO_LIMIT, Honoured;
+    8 DeleteUnusedMs "delete.unused.ms" since 1: Limit(UNUSED_MS_MIN), NO_LIMIT, Honoured;
     /// When the nodes last noticed an append or a fetch, in ms since 1970. Only channels with
     /// `delete.unused.ms` have it.
-    9 LastUsedMs "last.used.ms": Long(-1), Depends("none"), ReadOnly;
+    9 LastUsedMs "last.used.ms" since 1: Long(-1), Depends("none"), ReadOnly;
     /// As `retention.bytes`, for the records on the nodes. The archive keeps the others. No effect if
     /// negative, or without an archive.
-    10 LocalRetentionBytes "local.retention.bytes": Long(-2), NO_LIMIT, Honoured;
+    10 LocalRetentionBytes "local.retention.bytes" since 1: Long(-2), NO_LIMIT, Honoured;
     /// As `retention.ms`, for the records on the nodes. The archive keeps the others. No effect if
     /// negative, or without an archive.
-    11 LocalRetentionMs "local.retention.ms": Long(-2), NO_LIMIT, Honoured;
+    11 LocalRetentionMs "local.retention.ms" since 1: Long(-2), NO_LIMIT, Honoured;
     /// How long a tombstone stays after compaction has removed the older records of its key.
-    12 DeleteRetentionMs "delete.retention.ms": Long(0), Is("86400000"), Honoured;
+    12 DeleteRetentionMs "delete.retention.ms" since 1: Long(0), Is("86400000"), Honoured;
     /// Compacts a log again once this part of it is new. The nodes round it to thousandths.
-    13 DirtyRatio "min.cleanable.dirty.ratio": Ratio, Is("0.5"), Honoured;
+    13 DirtyRatio "min.cleanable.dirty.ratio" since 1: Ratio, Is("0.5"), Honoured;
     /// Younger records are not compacted.
-    14 MinCompactionLagMs "min.compaction.lag.ms": Long(0), Is("0"), Honoured;
+    14 MinCompactionLagMs "min.compaction.lag.ms" since 1: Long(0), Is("0"), Honoured;
     /// Older records are compacted, however few they are.
-    15 MaxCompactionLagMs "max.compaction.lag.ms": Long(0), LARGEST, Honoured;
+    15 MaxCompactionLagMs "max.compaction.lag.ms" since 1: Long(0), LARGEST, Honoured;
     /// Seals a segment at this size. A change takes effect within seconds, and rewrites no segment.
-    16 SegmentBytes "segment.bytes": Int(4 << 10, 4 << 30),
+    16 SegmentBytes "segment.bytes" since 1: Int(4 << 10, 4 << 30),
         Depends("`segment_bytes` of the node, or an eighth of a size limit if that is less"), Honoured;
     /// Refuses a batch with a record whose time is further ahead of the leader's clock. No effect with
     /// `LogAppendTime`.
-    17 TimestampAfterMaxMs "message.timestamp.after.max.ms": Long(0), LARGEST, Honoured;
+    17 TimestampAfterMaxMs "message.timestamp.after.max.ms" since 1: Long(0), LARGEST, Honoured;
     /// Refuses a batch with a record whose time is further behind the leader's clock. No effect with
     /// `LogAppendTime`.
-    18 TimestampBeforeMaxMs "message.timestamp.before.max.ms": Long(0), LARGEST, Honoured;
+    18 TimestampBeforeMaxMs "message.timestamp.before.max.ms" since 1: Long(0), LARGEST, Honoured;
 
     /// A majority syncs each batch before the acknowledgement, which meets every value.
-    19 FlushMessages "flush.messages": Long(1), LARGEST, Stored;
+    19 FlushMessages "flush.messages" since 1: Long(1), LARGEST, Stored;
     /// A majority syncs each batch before the acknowledgement, which meets every value.
-    20 FlushMs "flush.ms": Long(0), LARGEST, Stored;
+    20 FlushMs "flush.ms" since 1: Long(0), LARGEST, Stored;
     /// Raft never elects a replica that lacks acknowledged records.
-    21 UncleanLeaderElection "unclean.leader.election.enable": Boolean, Is("false"), Stored;
+    21 UncleanLeaderElection "unclean.leader.election.enable" since 1: Boolean, Is("false"), Stored;
     /// The leader always waits for a majority of the replicas. A higher number is refused.
-    22 MinInsyncReplicas "min.insync.replicas": Int(1, INT_MAX), Depends("the majority"), Stored;
+    22 MinInsyncReplicas "min.insync.replicas" since 1: Int(1, INT_MAX), Depends("the majority"), Stored;
     /// Tunes Kafka's files. Clients read the same records.
-    23 IndexIntervalBytes "index.interval.bytes": Int(0, INT_MAX), Is("4096"), Stored;
+    23 IndexIntervalBytes "index.interval.bytes" since 1: Int(0, INT_MAX), Is("4096"), Stored;
     /// Tunes Kafka's files. Clients read the same records.
-    24 SegmentIndexBytes "segment.index.bytes": Int(4, INT_MAX), Is("10485760"), Stored;
+    24 SegmentIndexBytes "segment.index.bytes" since 1: Int(4, INT_MAX), Is("10485760"), Stored;
     /// Tunes Kafka's files. Clients read the same records.
-    25 SegmentJitterMs "segment.jitter.ms": Long(0), Is("0"), Stored;
+    25 SegmentJitterMs "segment.jitter.ms" since 1: Long(0), Is("0"), Stored;
     /// Tunes Kafka's files. Clients read the same records.
-    26 Preallocate "preallocate": Boolean, Is("false"), Stored;
+    26 Preallocate "preallocate" since 1: Boolean, Is("false"), Stored;
     /// Tunes Kafka's files. Clients read the same records.
-    27 FileDeleteDelayMs "file.delete.delay.ms": Long(0), Is("60000"), Stored;
+    27 FileDeleteDelayMs "file.delete.delay.ms" since 1: Long(0), Is("60000"), Stored;
     /// Only slows down Kafka's moves of replicas.
-    28 LeaderThrottledReplicas "leader.replication.throttled.replicas": Replicas, Is(""), Stored;
+    28 LeaderThrottledReplicas "leader.replication.throttled.replicas" since 1: Replicas, Is(""), Stored;
     /// Only slows down Kafka's moves of replicas.
-    29 FollowerThrottledReplicas "follower.replication.throttled.replicas": Replicas, Is(""), Stored;
+    29 FollowerThrottledReplicas "follower.replication.throttled.replicas" since 1: Replicas, Is(""), Stored;
     /// The nodes store each batch as it was sent. So uncompressed batches take more disk space than in
     /// Kafka, and consumers need the codec of the producer.
-    30 CompressionType "compression.type":
+    30 CompressionType "compression.type" since 1:
         OneOf(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]), Is("producer"), Stored;
     /// The nodes store each batch as it was sent.
-    31 GzipLevel "compression.gzip.level": Int(-1, 9), Is("-1"), Stored;
+    31 GzipLevel "compression.gzip.level" since 1: Int(-1, 9), Is("-1"), Stored;
     /// The nodes store each batch as it was sent.
-    32 Lz4Level "compression.lz4.level": Int(1, 17), Is("9"), Stored;
+    32 Lz4Level "compression.lz4.level" since 1: Int(1, 17), Is("9"), Stored;
     /// The nodes store each batch as it was sent.
-    33 ZstdLevel "compression.zstd.level": Int(-131_072, 22), Is("3"), Stored;
+    33 ZstdLevel "compression.zstd.level" since 1: Int(-131_072, 22), Is("3"), Stored;
     /// An archive copies every channel, also with `false`. Without an archive, `true` is refused.
-    34 RemoteStorage "remote.storage.enable": Boolean, Is("false"), Stored;
+    34 RemoteStorage "remote.storage.enable" since 1: Boolean, Is("false"), Stored;
     /// An archive never stops copying a channel.
-    35 RemoteCopyDisable "remote.log.copy.disable": OnlyFalse, Is("false"), Stored;
+    35 RemoteCopyDisable "remote.log.copy.disable" since 1: OnlyFalse, Is("false"), Stored;
     /// An archive deletes no copies because of `remote.storage.enable`.
-    36 RemoteDeleteOnDisable "remote.log.delete.on.disable": OnlyFalse, Is("false"), Stored;
+    36 RemoteDeleteOnDisable "remote.log.delete.on.disable" since 1: OnlyFalse, Is("false"), Stored;
 
     /// Work queues deliver a record with the header `tidelog-deliver-at` only from that time on. Only a new channel can get
     /// this setting, and it never changes. Kafka has no such setting.
-    37 DeliveryDelay "delivery.delay.enable": Boolean, Is("false"), Honoured;
+    37 DeliveryDelay "delivery.delay.enable" since 2: Boolean, Is("false"), Honoured;
     /// Also removes the segments that all work queues have finished, if the channel has one. Kafka has no such setting.
-    38 RetentionFinished "retention.finished": Boolean, Is("false"), Honoured;
+    38 RetentionFinished "retention.finished" since 2: Boolean, Is("false"), Honoured;
     /// The permission to write to a channel decides whether it may get dead letters.
-    39 DeadLetterGroups "errors.deadletterqueue.group.enable": Boolean, Is("false"), Stored;
+    39 DeadLetterGroups "errors.deadletterqueue.group.enable" since 2: Boolean, Is("false"), Stored;
 }
 
 impl Setting {
@@ -260,6 +263,11 @@ impl Setting {
     #[must_use]
     pub fn allowed(self) -> String {
         self.values().allowed()
+    }
+
+    /// The first apply version that can decode it.
+    pub(super) const fn since(self) -> u16 {
+        self.row().since
     }
 
     pub(super) const fn values(self) -> Values {

@@ -1,11 +1,13 @@
 //! Partitions that are added to a channel with records.
 
-use tidelog_wire::ids::Partition;
+use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_wire::ids::{ChannelUuid, Generation, LogId, Offset, Partition};
 
-use super::world::{World, plain};
-use super::*;
-use crate::apply::data::closed::CLOSED_MAX;
-use crate::entry::{ChannelChange, LOGS_PER_ENTRY_MAX};
+use crate::channels::command::{ChannelChange, NewChannel};
+use crate::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand};
+use crate::logs::CLOSED_MAX;
+use crate::machine::tests::world::{World, plain};
+use crate::versions::APPLY_VERSION;
 
 /// The group has closed so many channels that it treats the old generation as closed, too. Only its
 /// open log proves the opposite.

@@ -1,9 +1,16 @@
 //! Settings and added partitions of a channel that exists.
 
-use super::*;
-use crate::apply::data::closed::CLOSED_MAX;
-use crate::entry::settings::{COMPACT, DELETE};
-use crate::entry::{ChannelChange, LogEnd, Setting};
+use tidelog_wire::ids::{Generation, LeaderEpoch, Offset, Partition};
+
+use crate::channels::channel::{ChannelState, PARTITIONS_PER_CHANNEL_MAX};
+use crate::channels::command::{ChannelChange, ChannelStart};
+use crate::channels::ends::{ClosedLogs, Ends, LogEnd};
+use crate::channels::settings::{COMPACT, DELETE, Setting, Settings};
+use crate::command::MetaCommand;
+use crate::logs::CLOSED_MAX;
+use crate::machine::catalogue::Catalogue;
+use crate::machine::catalogue::tests::{catalogue, created, creation, delete, end, opened};
+use crate::outcome::{Outcome, Refusal};
 
 fn change(catalogue: &mut Catalogue, generation: Generation, change: ChannelChange) -> Outcome {
     catalogue.apply(MetaCommand::ChangeChannel { generation, change })

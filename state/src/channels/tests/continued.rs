@@ -1,9 +1,16 @@
 //! A channel that is created again continues the offsets and cursors of its name.
 
-use super::world::{World, log, plain};
-use super::*;
-use crate::entry::Settings;
+use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
+
+use crate::channels::command::{ChannelStart, NewChannel};
+use crate::channels::settings::Settings;
+use crate::command::{Command, MetaCommand};
+use crate::logs::LogCommand;
+use crate::machine::tests::offsets;
+use crate::machine::tests::world::{World, log, plain};
 use crate::outcome::Outcome;
+use crate::versions::APPLY_VERSION;
 
 fn create(world: &mut World, command: impl Fn(Vec<NewChannel>) -> MetaCommand, uuid: u128) -> LogId {
     let (name, uuid) = ("orders".to_owned(), ChannelUuid(uuid));

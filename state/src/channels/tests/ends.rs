@@ -1,10 +1,16 @@
 //! The catalogue passes the ends of a deleted channel to the name's next generation.
 
-use super::access::{allow, set_user};
-use super::*;
-use crate::apply::catalogue::START_OFFSET_MAX;
-use crate::entry::settings::LOG_APPEND_TIME;
-use crate::entry::{Beginning, LogEnd, Setting};
+use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, NodeId, Offset, Partition};
+
+use crate::access::tests::users::{allow, set_user};
+use crate::channels::command::ChannelStart;
+use crate::channels::ends::{Beginning, ClosedLogs, Ends, LogEnd};
+use crate::channels::generations::START_OFFSET_MAX;
+use crate::channels::settings::{LOG_APPEND_TIME, Setting, Settings};
+use crate::command::MetaCommand;
+use crate::machine::catalogue::Catalogue;
+use crate::machine::catalogue::tests::{catalogue, created, creation, delete, opened};
+use crate::outcome::{Outcome, Refusal};
 
 fn ends(offsets: &[u64]) -> Ends {
     (0..).map(Partition).zip(offsets.iter().map(|offset| LogEnd::at(Offset(*offset)))).collect()
@@ -96,7 +102,7 @@ fn golden() -> Catalogue {
 
 #[test]
 fn format_1_bytes_of_ends_settings_and_access_never_change() {
-    let bytes = include_bytes!("../../../../testdata/format-1/catalogue-ends.bin");
+    let bytes = include_bytes!("../../../testdata/format-1/catalogue-ends.bin");
     assert_eq!(golden().encode(), bytes);
     assert_eq!(Catalogue::decode(bytes), Ok(golden()));
 }

@@ -1,11 +1,17 @@
 //! A restored log has the offsets and the chains of its source.
 
-use tidelog_wire::ids::Chain;
+use bytes::Bytes;
+use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_wire::ids::{Chain, ChannelUuid, LogId, Offset, TimestampMs};
 
-use super::world::{World, log, open, plain};
-use super::*;
-use crate::entry::{Beginning, Settings};
-use crate::outcome::Refusal;
+use crate::channels::command::{ChannelStart, NewChannel};
+use crate::channels::ends::Beginning;
+use crate::channels::settings::Settings;
+use crate::command::{Command, MetaCommand};
+use crate::machine::tests::offsets;
+use crate::machine::tests::world::{World, append, log, open, plain};
+use crate::outcome::{Outcome, Refusal};
+use crate::versions::APPLY_VERSION;
 
 /// A batch of the source, with the end and the chain of the log before it.
 struct Copied {

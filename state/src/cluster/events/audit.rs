@@ -3,7 +3,7 @@
 //! The entry of the change has its cause, so there is never one without the other. The text comes from a comparison of
 //! the catalogue before and after. So a command that is refused or repeated makes no event.
 //!
-//! The texts are a part of the replicated state. Other words need a new apply version (`crate::apply::versions`).
+//! The texts are a part of the replicated state. Other words need a new apply version (`crate::versions`).
 
 use std::collections::BTreeSet;
 
@@ -12,16 +12,18 @@ use tidelog_wire::ids::{Generation, NodeId};
 use tidelog_wire::protocol::{Event, EventKind};
 use tidelog_wire::quotas::{Direction, Entity};
 
-use super::Catalogue;
-use super::channel::Channel;
-use crate::entry::events::{Cause, listed, quoted};
-use crate::entry::{AccessChange, ChannelStart, MetaCommand, Setting, Settings};
+use super::command::{Cause, listed, quoted};
+use crate::access::AccessChange;
+use crate::channels::settings::{Setting, Settings};
+use crate::channels::{Channel, ChannelStart};
+use crate::command::MetaCommand;
+use crate::machine::catalogue::Catalogue;
 use crate::outcome::Outcome;
 
 impl Catalogue {
     /// Adds the event for what `command` has changed since the catalogue `before`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "other commands cannot have a cause")]
-    pub(super) fn audit(
+    pub(crate) fn audit(
         &mut self,
         before: &Self,
         (command, outcome): (&MetaCommand, &Outcome),

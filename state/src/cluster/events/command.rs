@@ -1,6 +1,6 @@
 //! What nodes tell the meta group for its list of events.
 //!
-//! Not here: the list (`crate::apply::catalogue`), and how a node sends its notes (`crate::runtime`).
+//! Not here: the list (`super::list`), and how a node sends its notes (`tidelog_node::runtime`).
 
 use std::ops::Range;
 
@@ -80,7 +80,8 @@ impl Note {
 }
 
 /// The name of an actor as one line that fits into an entry.
-pub(crate) fn actor_name(actor: Option<String>) -> Option<String> {
+#[must_use]
+pub fn actor_name(actor: Option<String>) -> Option<String> {
     actor.map(|actor| one_line(&actor, TEXT_BYTES_MAX))
 }
 

@@ -8,11 +8,11 @@ use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 use tidelog_wire::protocol::EVENT_TEXT_BYTES_MAX;
 
-use super::Catalogue;
-use super::channel::Channel;
+use crate::channels::Channel;
+use crate::machine::catalogue::Catalogue;
 
 /// Most logs with a failed drill. Further failures are only events, until a later drill finds them again.
-pub(super) const FAILED_DRILLS_MAX: usize = 256;
+pub(crate) const FAILED_DRILLS_MAX: usize = 256;
 
 /// The records of a log that a drill could not restore.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField, TEXT
 use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId};
 use tidelog_wire::protocol::{EVENT_TEXT_BYTES_MAX, Event, EventKind};
 
-use crate::entry::events::one_line;
+use super::command::one_line;
 
 /// Most events of one kind.
 pub const EVENTS_PER_KIND_MAX: usize = 1000;
@@ -24,7 +24,7 @@ const EVENTS_MAX: usize = EVENTS_PER_KIND_MAX * EventKind::ALL.len();
 
 /// The newest events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Events {
+pub(crate) struct Events {
     kinds: BTreeMap<EventKind, OfKind>,
     /// The start of each node that has sent notes last, and the number of its next note.
     pub(super) senders: BTreeMap<NodeId, ((Incarnation, BootEpoch), u64)>,

@@ -15,7 +15,7 @@ use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{AFFECTED_LISTED_MAX, Affected, EVENT_TEXT_BYTES_MAX};
 
-use crate::entry::events::one_line;
+use super::command::one_line;
 
 /// Most losses in the catalogue.
 pub const LOSSES_MAX: usize = 128;
@@ -44,7 +44,7 @@ pub struct Loss {
 encode_struct!(Loss { number, first, key, time, text: text EVENT_TEXT_BYTES_MAX, affected, acknowledged });
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Losses {
+pub(crate) struct Losses {
     /// By number. The newest one never leaves.
     pub(super) list: PersistentMap<u64, Loss>,
     /// The number that each key got.

@@ -3,7 +3,7 @@
 //! **No note counts twice.** Each start of a node numbers its notes, and the catalogue knows the next number. It
 //! refuses the notes of a start that it does not list, because it has forgotten their numbers.
 //!
-//! Not here: the limits of the lists (`super::events`, `super::losses`).
+//! Not here: the limits of the lists (`super::list`, `super::losses`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +11,9 @@ use tidelog_wire::ids::{LogId, NodeId};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{AFFECTED_LISTED_MAX, Affected, AffectedChannel, Event, EventKind};
 
-use super::Catalogue;
+use super::command::{Note, Sender, Topic};
 use super::losses::Loss;
-use crate::entry::events::{Note, Sender, Topic};
+use crate::machine::catalogue::Catalogue;
 use crate::outcome::{Outcome, Refusal};
 
 impl Catalogue {
@@ -37,7 +37,7 @@ impl Catalogue {
         (found.into_iter().cloned().collect(), dropped)
     }
 
-    pub(super) fn record(
+    pub(crate) fn record(
         &mut self,
         sender: Sender,
         first: u64,
@@ -104,7 +104,7 @@ impl Catalogue {
         }
     }
 
-    pub(super) fn acknowledge_loss(&mut self, number: u64) -> Outcome {
+    pub(crate) fn acknowledge_loss(&mut self, number: u64) -> Outcome {
         if let Some(loss) = self.losses.list.get_mut(&number) {
             loss.acknowledged = true;
         }

@@ -1,13 +1,19 @@
 //! Events, losses and failed drills.
 
-use tidelog_wire::ids::TimestampMs;
+use tidelog_wire::ids::{BootEpoch, Generation, Incarnation, LogId, NodeId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::EventKind;
 
-use super::access::set_user;
-use super::*;
-use crate::entry::events::{Cause, Note, Sender, Topic};
-use crate::entry::{ChannelChange, Setting};
+use super::command::{Cause, Note, Sender, Topic};
+use super::list::EVENT_BYTES_PER_KIND_MAX;
+use super::losses::LOSSES_MAX;
+use crate::access::tests::users::set_user;
+use crate::channels::ChannelChange;
+use crate::channels::settings::{Setting, Settings};
+use crate::command::MetaCommand;
+use crate::machine::catalogue::Catalogue;
+use crate::machine::catalogue::tests::{catalogue, created, creation, delete, node, opened};
+use crate::outcome::Outcome;
 
 const TIME: TimestampMs = TimestampMs(1000);
 const ORDERS: LogId = LogId { generation: Generation(1), partition: Partition(0) };
@@ -169,7 +175,7 @@ fn a_failed_drill_stays_until_that_failure_is_verified_or_its_channel_is_deleted
 #[test]
 fn format_1_bytes_of_events_losses_and_drills_never_change() {
     let (mut catalogue, golden) =
-        (started(), include_bytes!("../../../../testdata/format-1/catalogue-events.bin"));
+        (started(), include_bytes!("../../../testdata/format-1/catalogue-events.bin"));
     // Five empty lists end a catalogue without events.
     let before = catalogue.encode().len() - 5 * 4;
     let failed = (Topic::DrillFailed { log: ORDERS, records: Offset(5)..Offset(8) }, "failed");

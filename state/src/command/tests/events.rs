@@ -3,9 +3,10 @@
 use tidelog_wire::protocol::{Affected, AffectedChannel, EventKind};
 
 use super::*;
-use crate::entry::events::{Cause, Note, Sender, Topic, listed, one_line, quoted};
+use crate::cluster::events::{Cause, Note, Sender, Topic, listed, one_line, quoted};
+use crate::command::meta::Proposer;
 
-fn cause() -> Cause {
+pub(super) fn cause() -> Cause {
     let (actor, reason) = (Some("user:ann".to_owned()), Some("why".to_owned()));
     Cause { node: NodeId(2), time: TimestampMs(1000), actor, reason }
 }

@@ -4,7 +4,11 @@ use tidelog_wire::ids::{ProducerId, QueueId};
 use tidelog_wire::protocol::FailureReport;
 
 use super::*;
-use crate::entry::queues::*;
+use crate::channels::settings::Settings;
+use crate::queues::{
+    DeadLetter, Failure, Holder, Opening, Outbox, Progress, QueueChange, QueueKey, RecordState, ShareChange,
+    Span, Unfinished,
+};
 
 fn change(time: TimestampMs) -> QueueChange {
     let record = |state| {
@@ -115,10 +119,7 @@ fn queues_and_their_settings_wait_for_apply_version_2() {
         defaults(Settings::new(), vec![Setting::DeadLetterGroups]),
     ];
     for command in golden().into_iter().map(|(_, _, command)| command).chain(others) {
-        assert_eq!(crate::apply::versions::since(&command), 2, "{command:?}");
+        assert_eq!(command.since(), 2, "{command:?}");
     }
-    assert_eq!(
-        crate::apply::versions::since(&defaults(Settings::new(), vec![Setting::RemoteDeleteOnDisable])),
-        1
-    );
+    assert_eq!(defaults(Settings::new(), vec![Setting::RemoteDeleteOnDisable]).since(), 1);
 }

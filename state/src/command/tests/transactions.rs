@@ -7,6 +7,7 @@ use tidelog_wire::records::TransactionEnd::{Aborted, Committed};
 
 use super::*;
 use crate::test_transactions::{TIME, permit, run};
+use crate::transactions::{EndRule, Joined};
 
 pub(super) fn golden() -> Vec<Golden> {
     let permit = Box::new(Permit { follows_abort: true, confirmed_at: RaftIndex(40), ..permit(7, 10) });
@@ -99,6 +100,6 @@ fn golden_of_homes() -> Vec<Golden> {
 #[test]
 fn each_new_command_waits_for_apply_version_2() {
     for (name, _, command) in golden() {
-        assert_eq!(crate::apply::versions::since(&command), 2, "{name}");
+        assert_eq!(command.since(), 2, "{name}");
     }
 }

@@ -1,10 +1,16 @@
 //! Frames that are written before their entries are committed: which ones, and that they change no result.
 
-use tidelog_wire::ids::NodeId;
+use tidelog_consensus::core::WriteAhead;
+use tidelog_consensus::raft_log::{GroupWrite, WrittenAhead};
+use tidelog_wire::ids::{NodeId, Offset};
 
-use super::*;
-use crate::raft_log::GroupWrite;
+use super::owners;
+use crate::command::Command;
+use crate::logs::command::LogCommand;
+use crate::machine::table_sizes::TableSizes;
+use crate::machine::tests::world::{DATA_GROUP, World, append, log, open, plain};
 use crate::test_transactions::{self, permit};
+use crate::versions::APPLY_VERSION;
 
 const VOTERS: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 

@@ -1,9 +1,17 @@
 //! Cursors, and the expiry of producers.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::world::{World, append, close, log, open, plain};
-use super::*;
+use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_wire::ids::{GroupId, Offset, TimestampMs};
+
+use crate::command::Command;
+use crate::logs::command::LogCommand;
+use crate::logs::expiry_commands::Expiries;
+use crate::logs::marks::CURSORS_PER_LOG_MAX;
+use crate::machine::tests::world::{DATA_GROUP, World, append, close, log, open, plain};
+use crate::outcome::{Outcome, Refusal};
 
 fn set(generation: u64, name: &str, offset: u64) -> Command {
     Command::Log {

@@ -1,9 +1,14 @@
 //! The marks of a log: its start if only the archive has the oldest records, and its compaction goal.
 
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_wire::ids::Offset;
 
-use super::world::{World, close, log, open, plain};
-use super::*;
+use crate::command::Command;
+use crate::logs::command::LogCommand;
+use crate::machine::tests::world::{World, close, log, open, plain};
+use crate::outcome::{Outcome, Refusal};
+use crate::versions::APPLY_VERSION;
 
 fn local_start(start: u64) -> Command {
     Command::Log { log: log(1), command: LogCommand::SetLocalStart { start: Offset(start) } }

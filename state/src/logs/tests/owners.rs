@@ -3,18 +3,25 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
+use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_wire::ids::{ProducerId, TimestampMs};
 use tidelog_wire::records::TransactionEnd;
 
-use super::*;
-use crate::entry::Owner;
+use crate::command::{Command, Owner};
+use crate::logs::expiry_commands::Expiries;
+use crate::machine::table_sizes::TableSizes;
+use crate::machine::tests::offsets;
+use crate::machine::tests::world::{self, DATA_GROUP, World, append, log, open};
+use crate::outcome::{Outcome, Refusal};
 use crate::test_transactions::{self, finish, permit};
+use crate::versions::{GENESIS_VERSION, OWNERS_VERSION};
 
 const BOB: &str = "user:bob";
 const EVE: &str = "user:eve";
 const SMALL: TableSizes = TableSizes { producers_kept: 4, producers_max: 16, ..TableSizes::REAL };
 
 /// A batch with one record for log 1.
-pub(super) fn append_as(principal: &str, producer: i64, epoch: i16, sequence: i32) -> Command {
+pub(crate) fn append_as(principal: &str, producer: i64, epoch: i16, sequence: i32) -> Command {
     let (owner, batch) =
         (Owner::of(&principal.parse().unwrap()), world::batch_bytes(producer, epoch, sequence, 1));
     Command::AppendAs { log: log(1), append_time: TimestampMs(5), owner, resumes: None, batch }
@@ -173,6 +180,8 @@ fn ever_new_transactional_producers_replace_only_finished_ones_of_their_principa
 #[test]
 fn each_seeded_defect_of_producers_fails_its_test() {
     use tidelog_engine::defects::{Defect, play};
+
+    use crate::transactions::tests::transactional_ids;
     let cases: [(Defect, fn()); 5] = [
         (Defect::IgnoreProducerOwner, forged_batches_change_nothing_for_the_owner_also_after_a_restart),
         (

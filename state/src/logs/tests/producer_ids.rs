@@ -1,6 +1,11 @@
 //! Producer ids across generations, recoveries and clusters.
 
-use super::*;
+use crate::command::MetaCommand;
+use crate::machine::catalogue::Catalogue;
+use crate::machine::catalogue::tests::{created, end, node};
+use crate::outcome::Outcome;
+use std::collections::{BTreeMap, BTreeSet};
+use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ProducerId};
 
 fn cluster(origin: u128) -> Catalogue {
     let mut catalogue = Catalogue::genesis(&[GroupId(1)], &[NodeId(1)]);

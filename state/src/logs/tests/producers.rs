@@ -1,6 +1,12 @@
 //! Producers that a log does not know: new ones, and those that it has forgotten.
 
-use super::*;
+use crate::command::Command;
+use crate::logs::command::LogCommand;
+use crate::machine::tests::offsets;
+use crate::machine::tests::world::{World, append, log, open};
+use crate::outcome::{Outcome, Refusal};
+use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_wire::ids::{ProducerId, TimestampMs};
 
 fn resume(producer: i64, sequence: i32, inherited: bool) -> Command {
     let Command::Append { log, append_time, batch } = append(1, producer, 0, sequence, 1) else { panic!() };

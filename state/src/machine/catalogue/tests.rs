@@ -1,47 +1,43 @@
-mod access;
-mod changes;
 mod cost;
-mod ends;
-mod events;
-mod lost;
-mod producers;
-mod quotas;
 mod random;
 
 use tidelog_wire::ids::{BootEpoch, Incarnation, Offset, Partition, RaftIndex};
 
 use super::*;
-use crate::apply::catalogue::channel::ChannelState;
-use crate::entry::{ChannelStart, ClosedLogs, Ends, NewChannel};
+use crate::channels::{
+    ChannelState, ClosedLogs, ENDED_GENERATIONS_MAX, Ends, NewChannel, PARTITIONS_PER_CHANNEL_MAX,
+    REPLICAS_MAX,
+};
+use crate::cluster::NodeRecord;
 
-fn catalogue() -> Catalogue {
+pub(crate) fn catalogue() -> Catalogue {
     Catalogue::genesis(&[1, 2, 3, 4].map(GroupId), &[0, 1, 2].map(NodeId))
 }
 
-fn creation(name: &str, partitions: u32) -> NewChannel {
+pub(crate) fn creation(name: &str, partitions: u32) -> NewChannel {
     let uuid = name.bytes().fold(u128::from(partitions), |sum, byte| sum * 257 + u128::from(byte));
     let uuid = ChannelUuid(uuid);
     NewChannel { name: name.to_owned(), uuid, partitions, replicas: None, segment_bytes: 1 << 20 }
 }
 
-fn create(catalogue: &mut Catalogue, channel: NewChannel) -> Result<Generation, Refusal> {
+pub(crate) fn create(catalogue: &mut Catalogue, channel: NewChannel) -> Result<Generation, Refusal> {
     let outcome = catalogue.apply(MetaCommand::create(vec![channel]));
     let Outcome::ChannelsCreated(mut created) = outcome else { panic!("{outcome:?}") };
     created.pop().unwrap()
 }
 
-fn created(catalogue: &mut Catalogue, name: &str, partitions: u32) -> Generation {
+pub(crate) fn created(catalogue: &mut Catalogue, name: &str, partitions: u32) -> Generation {
     create(catalogue, creation(name, partitions)).unwrap()
 }
 
-fn delete(catalogue: &mut Catalogue, generation: Generation) -> Result<(), Refusal> {
+pub(crate) fn delete(catalogue: &mut Catalogue, generation: Generation) -> Result<(), Refusal> {
     let outcome = catalogue.apply(MetaCommand::DeleteChannels(vec![generation]));
     let Outcome::ChannelsDeleted(mut deleted) = outcome else { panic!("{outcome:?}") };
     deleted.pop().unwrap()
 }
 
 /// All groups report that the channel's logs are open.
-fn opened(catalogue: &mut Catalogue, generation: Generation) {
+pub(crate) fn opened(catalogue: &mut Catalogue, generation: Generation) {
     let partitions = catalogue.channel_of(generation).map_or(0, Channel::partitions);
     for group in catalogue.data_groups().collect::<Vec<_>>() {
         let report =
@@ -51,7 +47,7 @@ fn opened(catalogue: &mut Catalogue, generation: Generation) {
 }
 
 /// All groups report that the channel's logs are closed.
-fn closed(catalogue: &mut Catalogue, generation: Generation, last_epoch: i32) {
+pub(crate) fn closed(catalogue: &mut Catalogue, generation: Generation, last_epoch: i32) {
     for group in catalogue.data_groups().collect::<Vec<_>>() {
         let closed = vec![ClosedLogs { generation, last_epoch: LeaderEpoch(last_epoch), ends: Ends::new() }];
         let report = MetaCommand::ReportLogs { group, opened: Vec::new(), closed };
@@ -59,13 +55,13 @@ fn closed(catalogue: &mut Catalogue, generation: Generation, last_epoch: i32) {
     }
 }
 
-fn end(catalogue: &mut Catalogue, generation: Generation, last_epoch: i32) {
+pub(crate) fn end(catalogue: &mut Catalogue, generation: Generation, last_epoch: i32) {
     assert_eq!(delete(catalogue, generation), Ok(()));
     closed(catalogue, generation, last_epoch);
     assert_eq!(catalogue.channel_of(generation), None);
 }
 
-fn node(boot_epoch: u64, incarnation: u128) -> MetaCommand {
+pub(crate) fn node(boot_epoch: u64, incarnation: u128) -> MetaCommand {
     MetaCommand::RegisterNode(NodeRecord {
         node: NodeId(1),
         incarnation: Incarnation(incarnation),
@@ -456,7 +452,7 @@ fn a_new_group_starts_with_an_apply_version_that_every_node_supports() {
         catalogue.apply(said);
         let nodes = nodes.clone();
         catalogue.apply(MetaCommand::CreateGroup { group, replication: Replication::Auto, nodes });
-        let first = crate::apply::group_genesis(group, catalogue.group(group).unwrap());
+        let first = crate::checkpoint::group_genesis(group, catalogue.group(group).unwrap());
         assert_eq!((first.apply_version, first.members.voters.len()), (expected, 3), "group {group}");
     }
 }
@@ -473,7 +469,7 @@ fn the_last_voter_stays() {
     assert_eq!(catalogue.apply(demote), refused());
 }
 
-fn golden_catalogue() -> Catalogue {
+pub(crate) fn golden_catalogue() -> Catalogue {
     let mut catalogue = Catalogue::genesis(&[GroupId(1), GroupId(2)], &[0, 1, 2].map(NodeId));
     catalogue.apply(node(5, 0x1122));
     let gone = created(&mut catalogue, "gone", 1);

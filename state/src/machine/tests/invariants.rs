@@ -1,8 +1,9 @@
 //! Breaks each invariant of apply by a change in memory. The group must stop with the name of the
 //! invariant, the other group must continue, and a restart must restore everything from the disk.
 
+use tidelog_consensus::invariants::{BrokenGroup, GroupInvariant};
+
 use super::*;
-use crate::invariants::{BrokenGroup, GroupInvariant};
 
 /// A data group with a checkpoint, and one entry after it.
 fn world() -> World {

@@ -4,6 +4,7 @@ use tidelog_engine::storage::sim_disk::Call;
 
 use super::world::{World, append, log, open, plain};
 use super::*;
+use crate::logs;
 
 /// Number of segment syncs since the calls were last reset.
 fn syncs(world: &World) -> usize {
@@ -17,7 +18,7 @@ fn syncs(world: &World) -> usize {
 fn a_checkpoint_syncs_only_what_changed() {
     const LOGS: u64 = 300;
     let mut world = World::new(1);
-    let logs = (1..=LOGS).map(|generation| entry::OpenLog::first(log(generation), 1 << 20)).collect();
+    let logs = (1..=LOGS).map(|generation| logs::OpenLog::first(log(generation), 1 << 20)).collect();
     world.apply(Command::OpenLogs { logs });
     for generation in 1..=LOGS {
         world.apply(append(generation, 7, 0, 0, 1));
@@ -38,7 +39,7 @@ fn a_checkpoint_syncs_only_what_changed() {
 #[test]
 fn batches_that_are_committed_together_share_one_write() {
     let mut world = World::new(1);
-    world.apply(Command::OpenLogs { logs: vec![entry::OpenLog::first(log(1), 1 << 20)] });
+    world.apply(Command::OpenLogs { logs: vec![logs::OpenLog::first(log(1), 1 << 20)] });
     world.apply(plain(1, 1, 1));
     let batches = (0..64).map(|number| append(1, number % 16, 0, i32::try_from(number).unwrap() / 16, 1));
     world.disk.note_calls();

@@ -3,10 +3,10 @@
 
 use proptest::prelude::*;
 
-use super::consumers::commit;
 use super::world::{World, append, close, log, open, plain};
 use super::*;
-use crate::entry::ConsumerCommand;
+use crate::groups::tests::commit;
+use crate::groups::{ConsumerCommand, ConsumerState};
 
 #[derive(Clone, Debug)]
 enum Step {

@@ -1,24 +1,37 @@
 //! The machines of one node on a simulated disk, with a list as raft log.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::eraftpb::Entry;
+use tidelog_consensus::core::{ApplyTask, Committed, Token};
 use tidelog_engine::directory::{NewIdentity, Options};
+use tidelog_engine::log::LogReader;
+use tidelog_engine::replica::{Checkpoint, Engine, EntryId};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_wire::batch::{BatchHeader, MAGIC};
-use tidelog_wire::ids::{BootEpoch, ClusterId, Incarnation, NodeId, Partition, Term, TimestampMs};
+use tidelog_wire::ids::{
+    BootEpoch, ClusterId, Generation, GroupId, Incarnation, LogId, NodeId, Partition, RaftIndex, Term,
+    TimestampMs,
+};
 
-use super::super::*;
-use crate::entry::{MetaCommand, NodeRecord, OpenLog};
+use crate::checkpoint::genesis_checkpoint;
+use crate::cluster::NodeRecord;
+use crate::command::{self, Command, MetaCommand};
+use crate::logs::OpenLog;
+use crate::machine::{Applied, Machines};
+use crate::outcome::Outcome;
+use crate::versions::APPLY_VERSION;
 
-pub(super) const DATA_GROUP: GroupId = GroupId(1);
+pub(crate) const DATA_GROUP: GroupId = GroupId(1);
 const GROUPS: [GroupId; 2] = [GroupId::META, DATA_GROUP];
 
-pub(super) struct World {
-    pub(super) disk: SimDisk,
-    pub(super) machines: Machines,
-    pub(super) term: u64,
+pub(crate) struct World {
+    pub(crate) disk: SimDisk,
+    pub(crate) machines: Machines,
+    pub(crate) term: u64,
     /// Committed entries of the data group, from index 2.
     raft_log: Vec<Committed>,
     /// The last outcome of each entry.
@@ -26,17 +39,17 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self::of_version(seed, APPLY_VERSION)
     }
 
     /// A world whose groups start with this apply version.
-    pub(super) fn of_version(seed: u64, apply_version: u16) -> Self {
+    pub(crate) fn of_version(seed: u64, apply_version: u16) -> Self {
         Self::of_voters(seed, apply_version, &[NodeId(0)])
     }
 
     /// A world whose groups have a voter on each of these nodes.
-    pub(super) fn of_voters(seed: u64, apply_version: u16, voters: &[NodeId]) -> Self {
+    pub(crate) fn of_voters(seed: u64, apply_version: u16, voters: &[NodeId]) -> Self {
         let disk = SimDisk::new(seed);
         let identity = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(1) };
         Engine::format(&disk.storage(), Path::new("/data"), identity).unwrap();
@@ -49,7 +62,7 @@ impl World {
         Self { disk, machines, term: 1, raft_log: Vec::new(), outcomes: BTreeMap::new() }
     }
 
-    pub(super) fn next_task(&self, command: Command) -> ApplyTask {
+    pub(crate) fn next_task(&self, command: Command) -> ApplyTask {
         self.task(DATA_GROUP, command)
     }
 
@@ -58,7 +71,7 @@ impl World {
     }
 
     /// The next entries of a group, committed together.
-    pub(super) fn task_of(&self, group: GroupId, commands: Vec<Command>) -> ApplyTask {
+    pub(crate) fn task_of(&self, group: GroupId, commands: Vec<Command>) -> ApplyTask {
         let next = self.machines.applied(group).unwrap().index.get() + 1;
         let entries = (next..).map(RaftIndex).zip(commands);
         let entries = entries.map(|(index, command)| committed(index, Term(self.term), command));
@@ -66,7 +79,7 @@ impl World {
     }
 
     /// Applies a command to the data group.
-    pub(super) fn apply(&mut self, command: Command) -> Outcome {
+    pub(crate) fn apply(&mut self, command: Command) -> Outcome {
         let task = self.next_task(command);
         self.apply_task(task)
     }
@@ -81,13 +94,13 @@ impl World {
     }
 
     /// Adds entries to the raft log and applies them. That may stop.
-    pub(super) fn try_task(&mut self, task: ApplyTask) -> Applied {
+    pub(crate) fn try_task(&mut self, task: ApplyTask) -> Applied {
         self.raft_log.extend(task.entries.iter().cloned());
         self.machines.apply(task)
     }
 
     /// Applies the empty entry of a new leader.
-    pub(super) fn apply_nothing(&mut self) {
+    pub(crate) fn apply_nothing(&mut self) {
         let mut task = self.next_task(Command::Checkpoint);
         task.entries[0].entry.set_context(Bytes::new());
         self.raft_log.extend(task.entries.iter().cloned());
@@ -96,13 +109,13 @@ impl World {
     }
 
     /// Applies a command to the meta group.
-    pub(super) fn apply_meta(&mut self, command: Command) -> Outcome {
+    pub(crate) fn apply_meta(&mut self, command: Command) -> Outcome {
         let task = self.task(GroupId::META, command);
         self.machines.apply(task).outcomes.pop().unwrap().1
     }
 
     /// Registers the node with this apply version.
-    pub(super) fn register(&mut self, apply_version_max: u16) -> Outcome {
+    pub(crate) fn register(&mut self, apply_version_max: u16) -> Outcome {
         let at = || "127.0.0.1:1".to_owned();
         let record = NodeRecord {
             node: NodeId(0),
@@ -122,7 +135,7 @@ impl World {
     }
 
     /// Applies the proposals of `reconcile` until there are none.
-    pub(super) fn reconcile(&mut self) {
+    pub(crate) fn reconcile(&mut self) {
         for _ in 0..10 {
             let proposals = self.machines.reconcile(&GROUPS.into_iter().collect());
             if proposals.is_empty() {
@@ -139,7 +152,7 @@ impl World {
         panic!("reconcile never ends");
     }
 
-    pub(super) fn checkpoint(&mut self) {
+    pub(crate) fn checkpoint(&mut self) {
         let durable = self.machines.applied(DATA_GROUP).unwrap();
         let job = self.machines.checkpoint_job(DATA_GROUP, durable).unwrap();
         let done = job.run().unwrap();
@@ -147,7 +160,7 @@ impl World {
     }
 
     /// Crashes, opens the machines again, and applies the entries after the checkpoint, all at once.
-    pub(super) fn crash_and_replay(&mut self, crash: Crash) {
+    pub(crate) fn crash_and_replay(&mut self, crash: Crash) {
         self.disk.crash(crash);
         self.machines = Machines::open(engine(&self.disk), &GROUPS).unwrap();
         let from = self.machines.applied(DATA_GROUP).unwrap().index;
@@ -161,7 +174,7 @@ impl World {
     }
 
     /// The bytes of the checkpoint that would be written now, and of all log files.
-    pub(super) fn state_bytes(&self) -> (Option<Bytes>, Vec<(String, Vec<u8>)>) {
+    pub(crate) fn state_bytes(&self) -> (Option<Bytes>, Vec<(String, Vec<u8>)>) {
         let job = self.machines.checkpoint_job(DATA_GROUP, EntryId::default());
         let storage = self.disk.storage();
         let files = self.disk.files().into_iter().filter(|path| path.starts_with("/data/logs")).map(|path| {
@@ -171,7 +184,7 @@ impl World {
         (job.map(|job| job.checkpoint().encode()), files.collect())
     }
 
-    pub(super) fn reader(&self, generation: u64) -> LogReader {
+    pub(crate) fn reader(&self, generation: u64) -> LogReader {
         self.machines.reader(log(generation)).unwrap()
     }
 }
@@ -182,7 +195,7 @@ fn engine(disk: &SimDisk) -> Arc<Engine> {
 }
 
 pub(super) fn committed(index: RaftIndex, term: Term, command: Command) -> Committed {
-    let (context, data) = entry::encode(command);
+    let (context, data) = command::encode(command);
     let mut entry = Entry::default();
     entry.set_index(index.get());
     entry.set_term(term.get());
@@ -191,31 +204,31 @@ pub(super) fn committed(index: RaftIndex, term: Term, command: Command) -> Commi
     Committed { index, term, token: None, members: None, entry }
 }
 
-pub(super) fn log(generation: u64) -> LogId {
+pub(crate) fn log(generation: u64) -> LogId {
     LogId { generation: Generation(generation), partition: Partition(0) }
 }
 
-pub(super) fn open(generation: u64) -> Command {
+pub(crate) fn open(generation: u64) -> Command {
     Command::OpenLogs { logs: vec![OpenLog::first(log(generation), 4096)] }
 }
 
-pub(super) fn close(generation: u64) -> Command {
+pub(crate) fn close(generation: u64) -> Command {
     Command::CloseLogs { generations: vec![Generation(generation)] }
 }
 
 /// A batch without an idempotent producer.
-pub(super) fn plain(generation: u64, count: i32, time: i64) -> Command {
+pub(crate) fn plain(generation: u64, count: i32, time: i64) -> Command {
     let batch = batch_bytes(-1, -1, -1, count);
     Command::Append { log: log(generation), append_time: TimestampMs(time), batch }
 }
 
 /// A batch of an idempotent producer.
-pub(super) fn append(generation: u64, producer: i64, epoch: i16, sequence: i32, count: i32) -> Command {
+pub(crate) fn append(generation: u64, producer: i64, epoch: i16, sequence: i32, count: i32) -> Command {
     let batch = batch_bytes(producer, epoch, sequence, count);
     Command::Append { log: log(generation), append_time: TimestampMs(5), batch }
 }
 
-pub(super) fn batch_bytes(producer: i64, epoch: i16, sequence: i32, count: i32) -> Bytes {
+pub(crate) fn batch_bytes(producer: i64, epoch: i16, sequence: i32, count: i32) -> Bytes {
     let body = vec![b'r'; usize::try_from(count).unwrap() * 40];
     let mut header = BatchHeader {
         base_offset: 0,

@@ -1,18 +1,26 @@
 //! A group as a participant of transactions: permits, control batches, staged offsets, crashes and full disks.
 
+use tidelog_consensus::core::ApplyTask;
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
 use tidelog_wire::batch::{Batch, BatchLimits};
-use tidelog_wire::ids::Term;
+use tidelog_wire::ids::{GroupId, Offset, Term, TimestampMs};
 use tidelog_wire::records::ControlRecord;
 use tidelog_wire::records::TransactionEnd::{self, Aborted, Committed as Commit};
 
-use super::consumers::{commit, offset, offsets as committed_offsets};
-use super::*;
-use crate::entry::{ConsumerCommand, Permit};
-use crate::outcome::TransactionRefusal;
+use crate::command::Command;
+use crate::groups::ConsumerCommand;
+use crate::groups::tests::{commit, offset, offsets as committed_offsets};
+use crate::logs::LogCommand;
+use crate::machine::tests::offsets;
+use crate::machine::tests::world::{self, DATA_GROUP, World, close, log, open};
+use crate::outcome::{Outcome, Refusal};
 use crate::test_transactions::{append, append_value, finish, permit};
+use crate::transactions::command::Permit;
+use crate::transactions::refusal::TransactionRefusal;
+use crate::transactions::state::TransactionState;
 
 impl World {
-    pub(super) fn with_logs(generations: u64) -> Self {
+    pub(crate) fn with_logs(generations: u64) -> Self {
         let mut world = Self::new(1);
         (1..=generations).for_each(|generation| drop(world.apply(open(generation))));
         world

@@ -1,14 +1,23 @@
 //! A group as the home of transactional ids: epochs, decisions, limits, and their bytes in a checkpoint.
 
+use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_wire::access::Principal;
-use tidelog_wire::ids::{ProducerEpoch, Term};
+use tidelog_wire::ids::{GroupId, ProducerEpoch, ProducerId, Term};
 use tidelog_wire::records::TransactionEnd::{self, Aborted, Committed as Commit};
 
-use super::consumers::offset;
-use super::*;
-use crate::entry::{ConsumerCommand, EndRule, Joined, Permit, TransactionCommand};
-use crate::outcome::TransactionRefusal::{self, Ending, Fenced, Held, OtherEnd, OtherOpen};
+use crate::checkpoint::data;
+use crate::checkpoint::fence_transactional_ids;
+use crate::command::Command;
+use crate::groups::ConsumerCommand;
+use crate::groups::tests::offset;
+use crate::logs::tests::owners;
+use crate::machine::table_sizes::{HOME_BYTES_MAX, TableSizes};
+use crate::machine::tests::world::{DATA_GROUP, World, log};
+use crate::outcome::Outcome;
 use crate::test_transactions::{ELSEWHERE, TIME, append, finish, permit, run};
+use crate::transactions::command::{EndRule, Joined, Permit, TransactionCommand};
+use crate::transactions::home::Phase;
+use crate::transactions::refusal::TransactionRefusal::{self, Ending, Fenced, Held, OtherEnd, OtherOpen};
 
 const ID: &str = "billing-1";
 /// Space for 16 ids of 22 bytes.
@@ -158,7 +167,7 @@ fn an_evicted_id_confirms_the_repetition_of_its_last_commit() {
 /// Regression: other ids evicted one whose fenced producer still ran. That producer began again, committed, and fenced
 /// its successor.
 #[test]
-pub(super) fn a_fenced_producer_stays_fenced_when_its_id_is_evicted() {
+pub(crate) fn a_fenced_producer_stays_fenced_when_its_id_is_evicted() {
     let (_sizes, mut world) = (SMALL.simulate(), World::with_logs(1));
     let (zombie, successor) = (run(7, 0), run(7, 1));
     assert_eq!([7, 8].map(|spare| world.apply(init(ID, None, spare))), [zombie, successor].map(idle));
@@ -321,5 +330,5 @@ fn format_2_data_machine_bytes_never_change() {
     let state = world.machines.logs_of(DATA_GROUP).unwrap().state();
     let golden = include_bytes!("../../../testdata/format-2/data-machine-transactions.bin");
     assert_eq!(state.encode(), golden);
-    assert_eq!(data::encoding::DataState::decode(golden), Ok(state));
+    assert_eq!(data::DataState::decode(golden), Ok(state));
 }

@@ -9,13 +9,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::eraftpb::Entry;
-use tidelog_consensus::apply::{APPLY_VERSION, Machines, TransactionState, genesis_checkpoint};
 use tidelog_consensus::core::{ApplyTask, Committed};
-use tidelog_consensus::entry::{self, Command, OpenLog, Owner, Permit, Transaction, TransactionCommand};
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::Storage;
 use tidelog_engine::transactions::LogTransactions;
+use tidelog_state::checkpoint::genesis_checkpoint;
+use tidelog_state::command::{self, Command, Owner};
+use tidelog_state::logs::OpenLog;
+use tidelog_state::machine::Machines;
+use tidelog_state::transactions::{Permit, Transaction, TransactionCommand, TransactionState};
+use tidelog_state::versions::APPLY_VERSION;
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{
     GroupId, LogId, NodeId, Offset, ProducerEpoch, ProducerId, RaftIndex, Term, TimestampMs,
@@ -90,7 +94,7 @@ fn start(storage: &Arc<dyn Storage>, last: u64) -> Result<Machines> {
 
 fn apply(machines: &mut Machines, last: u64) -> Result<()> {
     let committed = |index| {
-        let (context, data) = entry::encode(command(index)?);
+        let (context, data) = command::encode(command(index)?);
         let entry = Entry { index, term: 1, context: context.into(), data, ..Entry::default() };
         Ok(Committed { index: RaftIndex(index), term: Term(1), token: None, members: None, entry })
     };

@@ -4,7 +4,7 @@
 //! read.
 
 use tidelog_broker::BrokerError;
-use tidelog_consensus::apply::versions::TEST_CURSOR;
+use tidelog_state::versions::TEST_CURSOR;
 use tidelog_wire::ids::{LogId, NodeId, Offset};
 
 use super::protocol::{Call, Request, Response, is_gone};

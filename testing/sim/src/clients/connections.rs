@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use tidelog_consensus::runtime::Executor;
+use tidelog_node::runtime::Executor;
 use tidelog_wire::ids::NodeId;
 use tokio::sync::mpsc::unbounded_channel;
 

@@ -7,7 +7,7 @@
 //! It expects nothing. The checkers of the other clients must hold all the same.
 
 use tidelog_broker::{BrokerError, Produced};
-use tidelog_consensus::apply::TableSizes;
+use tidelog_state::machine::TableSizes;
 use tidelog_wire::access::{Acl, Operation, Principal, Resource, ResourceKind};
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{NodeId, ProducerId};

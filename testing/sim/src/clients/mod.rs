@@ -44,7 +44,7 @@ mod worker;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use tidelog_consensus::apply::TableSizes;
+use tidelog_state::machine::TableSizes;
 use tidelog_wire::ids::{LogId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{ChannelInfo, ChannelState};
 

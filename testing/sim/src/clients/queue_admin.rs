@@ -7,7 +7,7 @@
 //! At the end, the description of the group must agree with what the checkers know.
 
 use tidelog_broker::Setting;
-use tidelog_consensus::entry::settings::UNUSED_MS_MIN;
+use tidelog_state::channels::settings::UNUSED_MS_MIN;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::{
     AccessRequest, DeadLetterAction, DeadLetterInfo, NewChannel, QueueInfo, ShareGroupInfo,

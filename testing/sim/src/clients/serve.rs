@@ -14,7 +14,7 @@ use tidelog_broker::{
     Broker, BrokerError, ChannelRef, ClientInfo, ConsumerGroups, Isolation, JoinOptions, Later, Meter,
     OffsetQuery, PartitionBatch, Principal, ProducePipeline, ResponseBudget, TransactionSession,
 };
-use tidelog_consensus::runtime::Clock;
+use tidelog_node::runtime::Clock;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::kafka::{

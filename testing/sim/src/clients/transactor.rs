@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tidelog_broker::{BrokerError, ProposeError, Protocol, TransactionRefusal};
-use tidelog_consensus::apply::TableSizes;
+use tidelog_state::machine::TableSizes;
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{ChannelUuid, LogId, NodeId, Offset, ProducerEpoch};
 use tidelog_wire::kafka::ErrorCode;

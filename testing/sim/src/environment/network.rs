@@ -19,10 +19,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tidelog_consensus::runtime::Executor;
 use tidelog_consensus::transport::{
     Connector, Directory, Identity, LinkFacts, Network, Receivers, Seen, TransportError, judge,
 };
+use tidelog_node::runtime::Executor;
 use tidelog_wire::ids::NodeId;
 
 use super::processes::Process;

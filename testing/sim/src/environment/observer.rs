@@ -6,8 +6,8 @@ use tidelog_consensus::core::{
     Answer, Committed, Compaction, Effects, FetchSnapshot, GroupStatus, Halt, Input, LeaderChange, NodeCore,
     Outgoing, Persist, Refusal, Token,
 };
-use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::runtime::Observer;
+use tidelog_node::runtime::Observer;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
 use super::processes::Process;

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use tidelog_consensus::runtime::{Job, NextStep, NodeThread};
+use tidelog_node::runtime::{Job, NextStep, NodeThread};
 use tidelog_wire::ids::TimestampMs;
 
 use crate::chance::Chance;

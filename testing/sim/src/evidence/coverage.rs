@@ -2,7 +2,7 @@
 //! found.
 
 use tidelog_consensus::core::{LeaderChange, MemberChange};
-use tidelog_consensus::entry::Want;
+use tidelog_state::cluster::Want;
 use tidelog_wire::ids::{GroupId, NodeId, Term};
 
 use crate::coverage::Seen;

@@ -1,9 +1,10 @@
 //! Tells the checkers about the generations of a channel: where their logs start and end.
 
-use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::core::Committed;
-use tidelog_consensus::entry::{Command, LogCommand, decode};
-use tidelog_consensus::outcome::Outcome;
+use tidelog_state::channels::Channel;
+use tidelog_state::command::{Command, decode};
+use tidelog_state::logs::LogCommand;
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ProducerId};
 

@@ -24,10 +24,10 @@ use raft::eraftpb::Message;
 use tidelog_consensus::core::{
     Committed, GroupStatus, HaltReason, Input, LeaderChange, Members, MessageRefusal, ReplicaStart, Staged,
 };
-use tidelog_consensus::entry::{Command, MetaCommand, decode};
-use tidelog_consensus::outcome::Outcome;
 use tidelog_consensus::raft_log::{RaftLog, Resolved};
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_node::runtime::NodeHandle;
+use tidelog_state::command::{Command, MetaCommand, decode};
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 use xxhash_rust::xxh3::xxh3_64;
 

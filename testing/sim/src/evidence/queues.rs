@@ -4,9 +4,11 @@
 
 use tidelog_broker::BrokerError;
 use tidelog_consensus::core::Committed;
-use tidelog_consensus::entry::queues::{QueueCommand, ShareChange};
-use tidelog_consensus::entry::{AccessChange, Command, LogCommand, MetaCommand};
-use tidelog_consensus::outcome::{Outcome, QueueRefusal, Refusal};
+use tidelog_state::access::AccessChange;
+use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::logs::LogCommand;
+use tidelog_state::outcome::{Outcome, Refusal};
+use tidelog_state::queues::{QueueCommand, QueueRefusal, ShareChange};
 use tidelog_wire::ids::NodeId;
 
 use crate::clients::protocol::{Call, QueueRequest, Response, kinds_of};

@@ -2,9 +2,12 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "the checker needs only some requests and commands")]
 
-use tidelog_consensus::entry::queues::QueueCommand;
-use tidelog_consensus::entry::{ChannelChange, Command, LogCommand, MetaCommand, Setting};
-use tidelog_consensus::outcome::Outcome;
+use tidelog_state::channels::ChannelChange;
+use tidelog_state::channels::settings::Setting;
+use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::logs::LogCommand;
+use tidelog_state::outcome::Outcome;
+use tidelog_state::queues::QueueCommand;
 use tidelog_wire::ids::LogId;
 use tidelog_wire::lengths::wide;
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidelog_broker::{BrokerError, Fetched, ProposeError};
-use tidelog_consensus::apply::catalogue::channel::ChannelState;
+use tidelog_state::channels::ChannelState;
 use tidelog_wire::access::Principal;
 use tidelog_wire::batch::CHAIN_FROM;
 use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, Partition};

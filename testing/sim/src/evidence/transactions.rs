@@ -5,8 +5,11 @@
 use std::collections::BTreeMap;
 
 use tidelog_broker::Fetched;
-use tidelog_consensus::entry::{Command, ConsumerCommand, LogCommand, Transaction, TransactionCommand};
-use tidelog_consensus::outcome::{Outcome, Refusal, TransactionRefusal};
+use tidelog_state::command::Command;
+use tidelog_state::groups::ConsumerCommand;
+use tidelog_state::logs::LogCommand;
+use tidelog_state::outcome::{Outcome, Refusal};
+use tidelog_state::transactions::{Transaction, TransactionCommand, TransactionRefusal};
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 use tidelog_wire::records::TransactionEnd;

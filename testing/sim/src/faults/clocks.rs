@@ -4,8 +4,9 @@
 
 use std::sync::atomic::Ordering;
 
-use tidelog_consensus::apply::{EXPIRY_MS, GENESIS_VERSION};
-use tidelog_consensus::runtime::{Executor, NodeHandle};
+use tidelog_node::runtime::{Executor, NodeHandle};
+use tidelog_state::logs::EXPIRY_MS;
+use tidelog_state::versions::GENESIS_VERSION;
 use tidelog_wire::ids::{LogId, NodeId, TimestampMs};
 use tidelog_wire::lengths::narrow;
 

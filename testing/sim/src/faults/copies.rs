@@ -16,9 +16,9 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_consensus::runtime::{NodeHandle, Start};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_node::runtime::{NodeHandle, Start};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use crate::coverage::Seen;

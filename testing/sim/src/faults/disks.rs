@@ -8,9 +8,9 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use tidelog_consensus::apply::catalogue::node_state::NodeState;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
 use tidelog_engine::storage::{OpenMode, Position, read_whole};
+use tidelog_state::cluster::NodeState;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ReplicaId};
 
 use super::FaultEnd;

@@ -6,11 +6,10 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::group_placement::GroupPlacement;
-use tidelog_consensus::entry::Want;
-use tidelog_consensus::placement::refuse_removal;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
+use tidelog_node::placement::refuse_removal;
+use tidelog_state::cluster::{GroupPlacement, Want};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, ReplicaId};
 
 use super::FaultEnd;

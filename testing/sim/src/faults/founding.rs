@@ -8,8 +8,8 @@
 //! A second wiped disk could take the majority of a cluster that is founded just then. A scenario in
 //! `tests/nodes/founding.rs` covers that.
 
-use tidelog_consensus::runtime::{FoundingPlan, NodeHandle, Start};
 use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_node::runtime::{FoundingPlan, NodeHandle, Start};
 use tidelog_wire::ids::NodeId;
 
 use crate::coverage::Seen;

@@ -16,8 +16,8 @@ pub(crate) mod zones;
 
 use std::sync::Arc;
 
-use tidelog_consensus::runtime::Executor;
 use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_node::runtime::Executor;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use crate::chance::Chance;

@@ -12,14 +12,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::group_placement::{GroupPlacement, UNBOUND};
-use tidelog_consensus::apply::catalogue::node_state::NodeState;
-use tidelog_consensus::apply::versions::TEST_APPLY_VERSION;
-use tidelog_consensus::entry::{Command, MetaCommand, Replication};
-use tidelog_consensus::placement::refuse_removal;
-use tidelog_consensus::runtime::{Executor, GivenUp, NodeHandle, Readiness, Reformat, Start};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_node::placement::refuse_removal;
+use tidelog_node::runtime::{Executor, GivenUp, NodeHandle, Readiness, Reformat, Start};
+use tidelog_state::cluster::{GroupPlacement, NodeState, Replication, UNBOUND};
+use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::machine::Catalogue;
+use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use crate::coverage::Seen;

@@ -4,8 +4,8 @@
 //! The cluster must refuse the second machine, because the first one still has its data. Once it is
 //! gone, the first one must be a member as before.
 
-use tidelog_consensus::runtime::{NodeHandle, Start};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_node::runtime::{NodeHandle, Start};
 use tidelog_wire::ids::{Incarnation, NodeId};
 
 use super::FaultEnd;

@@ -6,8 +6,8 @@
 
 use std::path::PathBuf;
 
-use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_node::runtime::NodeHandle;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::focus::remove_files;

@@ -12,10 +12,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidelog_consensus::entry::{Command, MetaCommand};
-use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::runtime::{FoundingPlan, NodeHandle, Start};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_node::runtime::{FoundingPlan, NodeHandle, Start};
+use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{Incarnation, NodeId};
 
 use super::operator::RETIRED;

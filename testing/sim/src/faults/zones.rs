@@ -8,8 +8,8 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_consensus::placement::{is_settled, plan};
 use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_node::placement::{is_settled, plan};
 use tidelog_wire::ids::NodeId;
 
 use crate::coverage::Seen;

@@ -178,7 +178,7 @@ mod tests {
     }
 
     fn group_genesis() -> Checkpoint {
-        tidelog_consensus::apply::genesis_checkpoint(GROUP, &[NodeId(0)], &[GROUP])
+        tidelog_state::checkpoint::genesis_checkpoint(GROUP, &[NodeId(0)], &[GROUP])
     }
 
     fn intent() -> Intent {

@@ -22,7 +22,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use tidelog_consensus::entry::{Setting, Settings};
+use tidelog_state::channels::settings::{Setting, Settings};
 use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, TimestampMs};
 
 use self::policies::Policies;

@@ -7,8 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_consensus::entry::Setting;
-use tidelog_consensus::entry::settings::UNUSED_MS_MIN;
+use tidelog_state::channels::settings::{Setting, UNUSED_MS_MIN};
 
 use super::Settings;
 use crate::chance::Chance;

@@ -7,8 +7,10 @@ use tidelog_broker::{
     Broker, BrokerError, ChannelRef, FetchLimits, Isolation, LogFetch, PartitionBatch, ProducePipeline,
     Protocol, ResponseBudget, SettingChange, TransactionSession,
 };
-use tidelog_consensus::entry::{ChannelChange, LogCommand, Setting};
 use tidelog_engine::transactions::ABORTS_LISTED;
+use tidelog_state::channels::ChannelChange;
+use tidelog_state::channels::settings::Setting;
+use tidelog_state::logs::LogCommand;
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::kafka::{

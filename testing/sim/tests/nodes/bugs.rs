@@ -1,8 +1,8 @@
 //! A bug in apply halts replicas. It never ends a process, and no acknowledged batch is lost.
 
-use tidelog_consensus::entry::LogCommand;
-use tidelog_consensus::runtime::Readiness;
 use tidelog_engine::defects::{Defect, play, play_on};
+use tidelog_node::runtime::Readiness;
+use tidelog_state::logs::LogCommand;
 use tidelog_wire::ids::ReplicaId;
 
 use super::*;

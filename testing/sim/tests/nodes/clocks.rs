@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use tidelog_consensus::entry::{ChannelChange, Setting};
+use tidelog_state::channels::ChannelChange;
+use tidelog_state::channels::settings::Setting;
 use tidelog_wire::protocol::{FindingKind, HealthRequest, Request};
 
 use super::*;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tidelog_consensus::runtime::{FoundingPlan, NodeHandle, Start};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_node::runtime::{FoundingPlan, NodeHandle, Start};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::{Cluster, NODES, PATIENCE};

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use tidelog_consensus::entry::LogCommand;
 use tidelog_engine::storage::{Position, read_whole};
+use tidelog_state::logs::LogCommand;
 
 use super::*;
 

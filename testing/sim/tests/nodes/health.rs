@@ -1,9 +1,9 @@
 //! The health verdict while nodes and links fail, and requests that one node passes to another.
 
 use tidelog_broker::Principal;
-use tidelog_consensus::apply::catalogue::node_state::NodeState;
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
 use tidelog_engine::storage::{Position, read_whole};
+use tidelog_state::cluster::NodeState;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{Answer, ErrorCode, FindingKind, Health, Level, OffsetSpec, Request};
 

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_consensus::entry::LogCommand;
-use tidelog_consensus::entry::settings::{COMPACT, DELETE};
-use tidelog_consensus::entry::{AccessChange, ChannelChange, Setting};
-use tidelog_consensus::runtime::Confirmation;
+use tidelog_node::runtime::Confirmation;
+use tidelog_state::access::AccessChange;
+use tidelog_state::channels::ChannelChange;
+use tidelog_state::channels::settings::{COMPACT, DELETE, Setting};
+use tidelog_state::logs::LogCommand;
 
 use super::*;
 

@@ -4,10 +4,10 @@ use std::future::poll_fn;
 use std::path::Path;
 
 use tidelog_consensus::core::{GroupStatus, Role};
-use tidelog_consensus::entry::LogCommand;
-use tidelog_consensus::runtime::Confirmation;
 use tidelog_engine::storage::{OpenMode, Position};
+use tidelog_node::runtime::Confirmation;
 use tidelog_sim::node::DATA;
+use tidelog_state::logs::LogCommand;
 
 use super::*;
 

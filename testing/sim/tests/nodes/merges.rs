@@ -1,8 +1,10 @@
 //! Damaged replicas that have compacted a log differently far.
 
-use tidelog_consensus::entry::{ChannelChange, LogCommand, Setting};
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::storage::{Position, read_whole};
+use tidelog_state::channels::ChannelChange;
+use tidelog_state::channels::settings::Setting;
+use tidelog_state::logs::LogCommand;
 use tidelog_wire::lengths::wide;
 
 use super::*;

@@ -4,8 +4,8 @@ use tidelog_broker::{
     Broker, BrokerError, ChannelRef, PartitionBatch, Principal, ProducePipeline, Protocol,
     TransactionRefusal, TransactionSession,
 };
-use tidelog_consensus::apply::{GENESIS_VERSION, OWNERS_VERSION, expects_owners};
 use tidelog_consensus::core::ProposeError;
+use tidelog_state::versions::{GENESIS_VERSION, OWNERS_VERSION, expects_owners};
 use tidelog_wire::access::{Acl, Operation};
 use tidelog_wire::batch::{Batch, ProducerStamp};
 use tidelog_wire::ids::ProducerEpoch;
@@ -130,7 +130,7 @@ fn a_commit_that_was_decided_before_the_loss_of_a_participant_completes() {
 /// Regression: a forwarded request ended with the "not the leader" of a follower, which hid the refusal of the leader.
 #[test]
 fn a_principal_at_its_share_of_producers_is_refused_and_named_in_a_notice() {
-    use tidelog_consensus::apply::TableSizes;
+    use tidelog_state::machine::TableSizes;
     let _sizes = TableSizes { producers_kept: 4, producers_max: 4, ..TableSizes::REAL }.simulate();
     Cluster::new(1).play(async |cluster| {
         let (_, log) = cluster.begin_upgraded().await;
@@ -154,7 +154,7 @@ fn a_principal_at_its_share_of_producers_is_refused_and_named_in_a_notice() {
 /// Regression: other tenants had filled the table of ids. A new producer never started, and the verdict did not say why.
 #[test]
 fn a_refused_transactional_id_is_in_the_verdict() {
-    use tidelog_consensus::apply::TableSizes;
+    use tidelog_state::machine::TableSizes;
     let _sizes = TableSizes { id_bytes_max: 1, ..TableSizes::REAL }.simulate();
     Cluster::new(1).play(async |cluster| {
         cluster.begin_upgraded().await;

@@ -7,8 +7,8 @@ mod rounds;
 use std::fmt::Debug;
 
 use tidelog_broker::{Broker, BrokerError, Setting, SettingChange, TakeLimits, Worker};
-use tidelog_consensus::entry::LogCommand;
 use tidelog_engine::defects::{Defect, play};
+use tidelog_state::logs::LogCommand;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::protocol::{
     self, AcknowledgeType, Acknowledgement, Acknowledgements, ChannelStart, DeadLetterAction, FindingKind,
@@ -67,8 +67,7 @@ impl Cluster {
         self.create_with(name, settings).await;
         let (log, group) = self.node(0).catalogue().channel(name).unwrap().logs().next().unwrap();
         self.wait("the preferred node leads", |cluster| {
-            let preferred =
-                tidelog_consensus::placement::preferred_leaders(&cluster.node(0).catalogue())[&group];
+            let preferred = tidelog_node::placement::preferred_leaders(&cluster.node(0).catalogue())[&group];
             cluster
                 .handles()
                 .iter()

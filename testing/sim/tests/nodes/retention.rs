@@ -1,8 +1,9 @@
 //! Channels that nobody writes to any more: their records and files still disappear.
 
-use tidelog_consensus::entry::LogCommand;
-use tidelog_consensus::entry::{ChannelChange, Setting};
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_state::channels::ChannelChange;
+use tidelog_state::channels::settings::Setting;
+use tidelog_state::logs::LogCommand;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Volumes that are missing at a boot, that return after the cluster has retired them, or that are full.
 
-use tidelog_consensus::entry::Replication;
-use tidelog_consensus::runtime::{FoundingPlan, GivenUp};
+use tidelog_node::runtime::{FoundingPlan, GivenUp};
+use tidelog_state::cluster::Replication;
 
 use super::*;
 
@@ -112,7 +112,7 @@ fn is_settled(node: &NodeHandle) -> bool {
         placement.reported.as_ref().is_some_and(|members| members.voters.iter().eq(placement.replicas.keys()))
             && placement.voters() == placement.replicas.len()
     });
-    are_placed && tidelog_consensus::placement::plan(&catalogue, &node.connected()).is_empty()
+    are_placed && tidelog_node::placement::plan(&catalogue, &node.connected()).is_empty()
 }
 
 /// Regression: two of five machines booted without their volumes. Both joined by themselves, and the cluster retired
@@ -264,7 +264,7 @@ fn a_leader_that_leaves_gives_its_group_to_no_node_with_a_full_disk() {
     cluster.settings.reserve_bytes = 1 << 20;
     cluster.play(async |cluster| {
         let Orders { group, log, voters, .. } = cluster.begin_with_replicas(3).await;
-        let leaving = tidelog_consensus::placement::preferred_leaders(&cluster.node(0).catalogue())[&group];
+        let leaving = tidelog_node::placement::preferred_leaders(&cluster.node(0).catalogue())[&group];
         let leader = cluster.node(leaving.get());
         cluster.wait("the preferred node leads", |_| leader.status(group).unwrap().serves).await;
         // The first voter is the first choice.

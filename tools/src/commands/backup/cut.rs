@@ -13,7 +13,7 @@
 //! Not here: what a hold does (`tidelog_broker`), and saving the copies.
 
 use tidelog_client::{Client, ClientError, CutStep};
-use tidelog_consensus::apply::TRANSACTIONS_VERSION;
+use tidelog_state::versions::TRANSACTIONS_VERSION;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 use tidelog_wire::protocol::{HOLD_MAX, NodeState};
 use tokio::time::{Duration, Instant, timeout};

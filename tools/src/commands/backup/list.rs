@@ -10,8 +10,8 @@ use serde::Serialize;
 use tidelog_archive::{
     Absent, Archive, ArchivedSegment, Backup, BackupLog, StoredCheckpoint, StoredLog, history_up_to,
 };
-use tidelog_consensus::archived::ArchivedState;
 use tidelog_engine::replica::EntryId;
+use tidelog_state::archived::ArchivedState;
 use tidelog_wire::ids::{LogId, Partition};
 
 use crate::concurrently::each;

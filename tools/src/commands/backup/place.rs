@@ -10,7 +10,7 @@ use std::sync::Arc;
 use clap::Args;
 use tidelog_archive::{Archive, ArchiveId, Objects, remote};
 use tidelog_client::{ArchiveInfo, Client, Profile};
-use tidelog_consensus::archived::ArchivedState;
+use tidelog_state::archived::ArchivedState;
 use tidelog_wire::ids::GroupId;
 
 use crate::error::{CliError, Result};

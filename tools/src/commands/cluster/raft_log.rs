@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, ValueHint};
 use serde_json::json;
-use tidelog_consensus::recover::RecoverError;
 use tidelog_engine::directory::raft_volume::{self, moves};
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_node::unsafe_recovery::RecoverError;
 
 use crate::error::Result;
 use crate::files;

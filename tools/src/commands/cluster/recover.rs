@@ -6,18 +6,18 @@
 //! - `super::survivor` handles a remaining node after a majority was lost. That is the case if the
 //!   operator names lost nodes, or if the other voters of a group are retired or have lost state.
 //!
-//! The recovery itself is in `tidelog_consensus::recover`.
+//! The recovery itself is in `tidelog_node::unsafe_recovery`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::json;
-use tidelog_consensus::recover::evidence::ReplicaEvidence;
-use tidelog_consensus::recover::majority::{self, Left};
-use tidelog_consensus::recover::{self, Loss, RecoverError};
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_node::unsafe_recovery::evidence::ReplicaEvidence;
+use tidelog_node::unsafe_recovery::majority::{self, Left};
+use tidelog_node::unsafe_recovery::{self, Loss, RecoverError};
 use tidelog_wire::ids::NodeId;
 
 use super::arguments::Recover;
@@ -90,7 +90,7 @@ pub(super) async fn run(recover: &Recover, profile: Option<&Path>, output: &Outp
     let dir = files::absolute(&recover.data_dir)?;
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let lost: BTreeSet<NodeId> = recover.lost_nodes.iter().copied().map(NodeId).collect();
-    let of_one = if lost.is_empty() { Some(recover::examine(&storage, &dir, now())) } else { None };
+    let of_one = if lost.is_empty() { Some(unsafe_recovery::examine(&storage, &dir, now())) } else { None };
     let of_one = match of_one {
         Some(Ok(loss)) if loss.others.is_empty() && recover.compare_with.is_empty() => {
             return alone(recover, (&storage, &dir), &loss, output);
@@ -114,7 +114,7 @@ pub(super) async fn run(recover: &Recover, profile: Option<&Path>, output: &Outp
         (Err(error @ RecoverError::MajorityLeft { .. }), _) => {
             let is_last =
                 |loss: &Loss| evidence.is_empty() && loss.others.iter().all(|node| lost.contains(node));
-            let loss = recover::examine(&storage, &dir, now()).ok().filter(is_last);
+            let loss = unsafe_recovery::examine(&storage, &dir, now()).ok().filter(is_last);
             return alone(recover, (&storage, &dir), &loss.ok_or_else(|| Box::new(error))?, output);
         }
         (Err(RecoverError::NothingLost { .. }), Some(Err(error))) | (Err(error), _) => {
@@ -158,7 +158,7 @@ fn alone(
         return Ok(());
     }
     recover.confirm(&text(dir, loss, false))?;
-    let loss = recover::accept_loss(storage, dir, now()).map_err(Box::new)?;
+    let loss = unsafe_recovery::accept_loss(storage, dir, now()).map_err(Box::new)?;
     print(dir, &loss, true, output);
     Ok(())
 }

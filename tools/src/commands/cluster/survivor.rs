@@ -8,8 +8,8 @@
 //! 3. It shows where the log of each group ends and whether it is complete. It recovers the node
 //!    after a confirmation.
 //!
-//! The rules are in `tidelog_consensus::recover::evidence`, the changes in
-//! `tidelog_consensus::recover::majority`.
+//! The rules are in `tidelog_node::unsafe_recovery::evidence`, the changes in
+//! `tidelog_node::unsafe_recovery::majority`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,11 +17,11 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use tidelog_consensus::core::EntryId;
-use tidelog_consensus::recover::evidence::{Condition, Remaining, ReplicaEvidence};
-use tidelog_consensus::recover::majority::{self, Left};
 use tidelog_engine::directory::identity::Identity;
+use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::Storage;
+use tidelog_node::unsafe_recovery::evidence::{Condition, Remaining, ReplicaEvidence};
+use tidelog_node::unsafe_recovery::majority::{self, Left};
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, Term};
 use tidelog_wire::protocol::ReplicaRole;
 

@@ -15,7 +15,7 @@
 
 use serde::Serialize;
 use tidelog_client::{Client, ClientError};
-use tidelog_consensus::apply::Catalogue;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::protocol::{ArchivedAccess, NodeState};
 use tidelog_wire::quotas::{QuotaChange, Quotas, Rates};
 

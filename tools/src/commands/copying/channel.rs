@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use tidelog_client::{
     ChannelOptions, ChannelStart, ChannelState, Client, ClientError, ErrorCode, NewChannel, SettingInfo,
 };
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::entry::{Replication, Setting, Settings};
 use tidelog_engine::replica::LogConfig;
+use tidelog_state::channels::settings::{Setting, Settings};
+use tidelog_state::cluster::Replication;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Chain, Generation, Offset};
 
 use super::changes::{PAUSE, TRIES_MAX, configure};

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_archive::BackupLog;
 use tidelog_client::{ChannelInfo, Client, ClientError, DEAD_LETTER_CHANNEL};
-use tidelog_consensus::apply::{Catalogue, Queue};
-use tidelog_consensus::entry::queues::{Letter, QueueKey};
+use tidelog_state::machine::Catalogue;
+use tidelog_state::queues::{Letter, Queue, QueueKey};
 use tidelog_wire::ids::{Generation, LogId, Offset};
 use tidelog_wire::protocol::OffsetSpec;
 

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use tidelog_archive::BackupLog;
 use tidelog_client::Client;
-use tidelog_consensus::apply::catalogue::CommittedLog;
-use tidelog_consensus::apply::{Catalogue, ConsumerGroup, Marks, Positions};
-use tidelog_consensus::entry::CommittedOffset;
+use tidelog_state::checkpoint::Positions;
+use tidelog_state::groups::{CommittedLog, CommittedOffset, ConsumerGroup};
+use tidelog_state::logs::Marks;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::protocol::Commit;
 
 use super::queues::{CopiedQueues, Scope, set_queues};

@@ -26,9 +26,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use tidelog_archive::BackupLog;
 use tidelog_client::{ChannelState, Client, ClientError, DEAD_LETTER_CHANNEL, QueueInfo, ShareGroupInfo};
-use tidelog_consensus::apply::{Catalogue, Positions, Queue};
-use tidelog_consensus::entry::Owner;
-use tidelog_consensus::entry::queues::QueueKey;
+use tidelog_state::checkpoint::Positions;
+use tidelog_state::command::Owner;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::queues::{Queue, QueueKey};
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition, QueueId};
 

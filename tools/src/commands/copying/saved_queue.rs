@@ -16,9 +16,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use tidelog_consensus::apply::{Catalogue, Queue};
-use tidelog_consensus::entry::queues::{Letter, RecordState, Unfinished};
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::queues::{Letter, Queue, RecordState, Unfinished};
 use tidelog_wire::ids::{Generation, LogId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 
@@ -136,7 +136,7 @@ impl Fitted {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_consensus::entry::queues::{DeadLetter, Failure};
+    use tidelog_state::queues::{DeadLetter, Failure};
     use tidelog_wire::ids::{GroupId, NodeId, Partition};
 
     use super::*;

@@ -9,7 +9,7 @@
 use clap::{ArgGroup, Args};
 use serde::Serialize;
 use tidelog_client::{Client, ClientError, DeadLetterAction, DeadLetterInfo, Outcome, QueueInfo, Settled};
-use tidelog_consensus::entry::queues::{DEAD_LETTERS_MAX, UNFINISHED_MAX};
+use tidelog_state::queues::{DEAD_LETTERS_MAX, UNFINISHED_MAX};
 use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::DEAD_LETTERS_PER_REQUEST_MAX;

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use tidelog_consensus::apply::catalogue::channel::ChannelState;
-use tidelog_consensus::apply::{Catalogue, Positions};
-use tidelog_consensus::entry::LOGS_PER_ENTRY_MAX;
 use tidelog_engine::directory::lock;
 use tidelog_engine::offline::{self, Known, LogFiles};
 use tidelog_engine::replica::{Checkpoint, LogState};
 use tidelog_engine::storage::DirectoryLock;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_state::channels::ChannelState;
+use tidelog_state::checkpoint::Positions;
+use tidelog_state::command::LOGS_PER_ENTRY_MAX;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, Partition};
 
 use super::reading::Skipped;

@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_client::{Client, ClientError, SettingInfo};
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::entry::Settings;
+use tidelog_state::channels::settings::Settings;
+use tidelog_state::machine::Catalogue;
 
 use crate::commands::copying::{Template, as_text, configure, is_removing};
 use crate::error::{CliError, Result};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use tidelog_archive::{ArchivedSegment, BackupLog, PieceBytes, StoredLog};
-use tidelog_consensus::archived::Extent;
+use tidelog_state::archived::Extent;
 use tidelog_wire::ids::{Chain, Generation, LogId, Offset, Partition};
 
 use super::report::Restored;

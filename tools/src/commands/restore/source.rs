@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_archive::{Archive, Backup, BackupName, StoredCheckpoint, StoredLog};
-use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::archived::ArchivedState;
 use tidelog_engine::replica::EntryId;
+use tidelog_state::archived::ArchivedState;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, Term};
 
 use super::report::Restored;

@@ -8,7 +8,7 @@ use tidelog_client::{
     AcknowledgeType, Client, ClientOptions, DEAD_LETTER_CHANNEL, DeadLetterAction, FailureReport, Job,
     Profile, QueueInfo, Settled, WorkerOptions,
 };
-use tidelog_consensus::archived::ArchivedState;
+use tidelog_state::archived::ArchivedState;
 use tidelog_wire::ids::{GroupId, Offset};
 
 use super::{incomplete, objects, records};

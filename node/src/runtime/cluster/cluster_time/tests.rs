@@ -1,11 +1,11 @@
 use raft::eraftpb::Entry;
+use tidelog_state::command::{Command, encode};
 use tidelog_wire::fields::Field;
 use tidelog_wire::ids::NodeId;
 
 use super::memory::Corrections;
 use super::rule::{OtherTime, Reading, Round, TimeDoubt, TimeReport};
 use super::*;
-use crate::entry::{Command, encode};
 
 const HOUR: i64 = 3_600_000;
 const DAY: i64 = 24 * HOUR;

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
+use tidelog_state::cluster::events::one_line;
 use tidelog_wire::protocol::EVENT_TEXT_BYTES_MAX;
 
 use super::{StallCause, Watched, locked};
-use crate::entry::events::one_line;
 
 /// The task that fails because of what a client has sent, and not because of the node.
 pub const BATCH_COMPACTION: &str = "compaction of a batch";

@@ -1,9 +1,9 @@
 //! When halted replicas are restarted.
 
+use tidelog_consensus::core::Remedy;
 use tidelog_wire::ids::RaftIndex;
 
 use super::*;
-use crate::core::Remedy;
 
 const GROUP: GroupId = GroupId(4);
 
@@ -44,7 +44,7 @@ fn a_replica_halted_by_a_bug_is_restarted_once() {
 /// permanently, although the other nodes had the data for a new one.
 #[test]
 fn a_replica_that_a_restart_cannot_help_is_not_restarted() {
-    let entry = crate::core::EntryId::default();
+    let entry = tidelog_consensus::core::EntryId::default();
     let conflict = HaltReason::CommittedConflict { group: GROUP, sent: entry, held: entry };
     for reason in [conflict, outside(Remedy::Replace)] {
         let (statuses, mut stopped) = (stopped(reason), Stopped::default());

@@ -4,18 +4,19 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use tempfile::TempDir;
+use tidelog_consensus::core::Role;
 use tidelog_engine::directory::raft_volume::moves;
 use tidelog_engine::replica::Checkpoint;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage};
+use tidelog_state::checkpoint::genesis_checkpoint;
+use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::versions::GENESIS_VERSION;
 use tidelog_wire::ids::{Incarnation, TimestampMs};
 
 use super::super::directory::engine_options;
 use super::*;
 use crate::Node;
-use crate::apply::{GENESIS_VERSION, genesis_checkpoint};
-use crate::core::Role;
-use crate::entry::{Command, MetaCommand};
 use crate::runtime::NodeHandle;
 use crate::runtime::config::{GivenUp, Start};
 use crate::runtime::one_node::{TIMEOUT, config, serves};
@@ -201,7 +202,8 @@ async fn a_missing_volume_is_no_lost_raft_log() {
     OsStorage.rename(&volume, &away).unwrap();
     let error = Node::start(config.clone()).await.unwrap_err();
     assert!(error.to_string().starts_with("E0231"), "{error}");
-    let error = crate::recover::accept_loss(&config.storage, &config.data_dir, TimestampMs(0)).unwrap_err();
+    let error =
+        crate::unsafe_recovery::accept_loss(&config.storage, &config.data_dir, TimestampMs(0)).unwrap_err();
     assert!(error.to_string().starts_with("E0231"), "{error}");
     OsStorage.rename(&away, &volume).unwrap();
     let node = Node::start(config).await.unwrap();
@@ -213,7 +215,8 @@ async fn a_missing_volume_is_no_lost_raft_log() {
 #[tokio::test]
 async fn a_release_without_volumes_does_not_begin_an_empty_raft_log() {
     let (_dir, config) = served_with_volume().await;
-    let (dir, policy) = (config.data_dir.join("raft"), Arc::new(crate::raft_log::AbortOnSyncFailure));
+    let (dir, policy) =
+        (config.data_dir.join("raft"), Arc::new(tidelog_consensus::raft_log::AbortOnSyncFailure));
     let opened = (config.open_raft_log)(config.storage, &dir, config.tuning.raft_log, policy);
     assert_eq!(opened.err().map(|error| Seen::of(&error)), Some(Seen::Refused));
 }
@@ -222,7 +225,7 @@ async fn a_release_without_volumes_does_not_begin_an_empty_raft_log() {
 async fn a_damaged_raft_log_on_a_volume_is_quarantined_there_and_recovered() {
     let (dir, config) = served_with_volume().await;
     spoil(&config);
-    crate::recover::accept_loss(&config.storage, &config.data_dir, TimestampMs(0)).unwrap();
+    crate::unsafe_recovery::accept_loss(&config.storage, &config.data_dir, TimestampMs(0)).unwrap();
     assert_eq!(pieces(&dir.path().join("volume"), "raft"), 1);
     let node = Node::start(config).await.unwrap();
     assert_eq!(halted(&node), []);

@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
+use tidelog_consensus::core::{Input, Proposal, Token};
+use tidelog_state::command::{self, Command};
+use tidelog_state::versions::refuse_new;
 use tidelog_wire::ids::GroupId;
 
 use super::ApplyThread;
-use crate::apply::versions::refuse_new;
-use crate::core::{Input, Proposal, Token};
-use crate::entry::{self, Command};
 
 /// A proposal of `reconcile` without an answer is repeated after this time.
 const RECONCILE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -76,7 +76,7 @@ impl ApplyThread {
             return None;
         }
         let token = self.waiters.token();
-        let Some((context, data)) = entry::try_encode(command) else {
+        let Some((context, data)) = command::try_encode(command) else {
             tracing::error!(%group, "a command of this node is too long for an entry; report this as a bug");
             return Some(token);
         };

@@ -10,9 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::GroupId;
-
-use crate::outcome::Outcome;
 
 /// Checkpoints after a removal until no kept one names the files.
 const CHECKPOINTS: u8 = 2;

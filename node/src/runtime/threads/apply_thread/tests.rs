@@ -3,16 +3,18 @@
 use std::sync::Mutex;
 
 use crossbeam_channel::{Receiver, unbounded};
+use tidelog_consensus::core::{GroupStatus, HaltReason, Members, ProposeError};
+use tidelog_consensus::raft_log::InstallMark;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, SimDisk};
+use tidelog_state::checkpoint::{CheckpointJob, EarlySync};
+use tidelog_state::command::{self, Command};
+use tidelog_state::logs::LogCommand;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{NodeId, Offset, RaftIndex, ReplicaId, TimestampMs};
 
 use super::super::waiters::Reply;
 use super::*;
-use crate::apply::{Catalogue, CheckpointJob, EarlySync};
-use crate::core::{GroupStatus, HaltReason, Members, ProposeError};
-use crate::entry::{self, Command, LogCommand};
-use crate::raft_log::InstallMark;
 use crate::runtime::config::NodeTuning;
 use crate::runtime::one_log::{GROUP, LOG, append, append_by, append_of, machines_with_a_batch};
 use crate::runtime::one_node::executor;
@@ -219,7 +221,7 @@ fn a_group_whose_checkpoint_breaks_an_invariant_is_halted() {
     let told = world.told();
     let [Input::Halt { group: GROUP, reason }] = told.as_slice() else { panic!("{told:?}") };
     assert!(!reason.lost_state() && reason.to_string().contains("E1272"), "{reason}");
-    let durable = crate::core::EntryId::default();
+    let durable = tidelog_consensus::core::EntryId::default();
     assert!(world.thread.machines.checkpoint_job(GROUP, durable).is_none());
 }
 
@@ -233,7 +235,7 @@ fn offered() -> InstallSnapshot {
 #[test]
 fn the_checkpointer_installs_snapshots_and_closing_the_group_waits_for_it() {
     let mut world = World::new();
-    let durable = crate::core::EntryId { index: RaftIndex(3), term: tidelog_wire::ids::Term(2) };
+    let durable = tidelog_consensus::core::EntryId { index: RaftIndex(3), term: tidelog_wire::ids::Term(2) };
     world.thread.machines.checkpoint_job(GROUP, durable).unwrap().run().unwrap();
     world.thread.take(ApplyInput::Install(offered()));
     assert_eq!(world.kept().len(), 1);
@@ -341,7 +343,7 @@ fn producers_expire_although_nothing_else_changes() {
         let (context, data) = (entry.context.clone(), entry.data.clone());
         let entry = raft::eraftpb::Entry { context, data, ..raft::eraftpb::Entry::default() };
         matches!(
-            entry::decode(*group, &entry),
+            command::decode(*group, &entry),
             Ok(Some(Command::Log { log: LOG, command: LogCommand::ExpireProducers { .. } }))
         )
     };

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::sync::Mutex;
 
+use tidelog_consensus::core::{ApplyTask, EntryId};
+use tidelog_consensus::raft_log::{SimLog, SimLogOptions};
 use tidelog_engine::directory::SystemClock;
 use tidelog_engine::storage::OpenMode;
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, SimDisk};
@@ -10,8 +12,6 @@ use tidelog_wire::ids::{NodeId, RaftIndex, Term};
 
 use super::super::inbox::Inbox;
 use super::*;
-use crate::core::{ApplyTask, EntryId};
-use crate::raft_log::{SimLog, SimLogOptions};
 use crate::runtime::executor::run;
 use crate::runtime::one_log::{GROUP, append, append_of, machines_with_a_batch};
 use crate::runtime::one_node::executor;

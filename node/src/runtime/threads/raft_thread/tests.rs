@@ -1,13 +1,13 @@
 use std::sync::Mutex;
 
 use raft::eraftpb::Message;
+use tidelog_consensus::core::{ExportRequest, FetchSnapshot, Lane};
+use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::NodeId;
 
 use super::super::deferred::after;
 use super::super::inbox::BURST_MIN;
 use super::*;
-use crate::core::{ExportRequest, FetchSnapshot, Lane};
-use crate::outcome::Outcome;
 use crate::runtime::TokioExecutor;
 
 /// Records the order of events.
@@ -21,7 +21,13 @@ impl Order {
 }
 
 impl Peers for Order {
-    fn send(&self, _to: NodeId, _lane: Lane, _group: GroupId, _message: crate::transport::Pieces) {
+    fn send(
+        &self,
+        _to: NodeId,
+        _lane: Lane,
+        _group: GroupId,
+        _message: tidelog_consensus::transport::Pieces,
+    ) {
         self.note("notice");
     }
 
@@ -92,7 +98,7 @@ async fn requests_that_the_network_reads_a_moment_later_join_their_burst() {
 #[test]
 fn the_log_writer_is_woken_although_the_runtime_ends() {
     let (writer, inputs) = ToWriter::new();
-    writer.put(WriterInput::Persist(crate::core::Persist {
+    writer.put(WriterInput::Persist(tidelog_consensus::core::Persist {
         ahead: Vec::new(),
         number: 1,
         writes: Vec::new(),

@@ -3,9 +3,11 @@
 
 use proptest::prelude::*;
 
-use super::access::{allow, set_user, withdraw};
 use super::*;
-use crate::entry::{AccessChange, ChannelChange, LogEnd, Setting};
+use crate::access::AccessChange;
+use crate::access::tests::users::{allow, set_user, withdraw};
+use crate::channels::settings::Setting;
+use crate::channels::{ChannelChange, LogEnd};
 
 fn any_change_of_nodes_and_groups() -> impl Strategy<Value = MetaCommand> {
     let (group, id) = ((0_u64..7).prop_map(GroupId), (0_u64..4).prop_map(NodeId));

@@ -3,7 +3,7 @@
 //! Not here: when the cluster may delete it (`crate::oracle::log_start`).
 
 use tidelog_broker::Setting;
-use tidelog_consensus::entry::settings::UNUSED_MS_MIN;
+use tidelog_state::channels::settings::UNUSED_MS_MIN;
 use tidelog_wire::protocol::NewChannel;
 
 use crate::clients::protocol::{Call, Request, Response};

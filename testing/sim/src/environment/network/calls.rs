@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::runtime::Executor;
 use tidelog_consensus::transport::{Asker, BulkObject, Later, Receivers, Remote, Transfer, TransportError};
+use tidelog_node::runtime::Executor;
 use tidelog_wire::ids::NodeId;
 use tokio::sync::oneshot;
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tidelog_consensus::runtime::{Clock, Executor, Fatal, Job, NodeThread};
+use tidelog_node::runtime::{Clock, Executor, Fatal, Job, NodeThread};
 use tidelog_wire::ids::TimestampMs;
 
 use super::{End, Processes, Ready, Task, Thread, WaitsFor, locked};

@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_consensus::entry::settings::{COMPACT, DELETE, Value};
-use tidelog_consensus::entry::{Setting, Settings};
+use tidelog_state::channels::settings::{COMPACT, DELETE, Setting, Settings, Value};
 use tidelog_wire::ids::Generation;
 
 /// The owner of settings.

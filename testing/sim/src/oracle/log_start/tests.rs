@@ -1,6 +1,6 @@
 //! Each reason allows a removal up to its limit, and not one record more.
 
-use tidelog_consensus::entry::settings::COMPACT;
+use tidelog_state::channels::settings::COMPACT;
 use tidelog_wire::ids::Partition;
 
 use super::*;

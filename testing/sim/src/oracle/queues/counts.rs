@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use tidelog_consensus::entry::queues::{Progress, QueueChange, Span};
+use tidelog_state::queues::{Progress, QueueChange, Span};
 use tidelog_wire::ids::Offset;
 
 /// The counts of one queue, and what the ledger expects of them.

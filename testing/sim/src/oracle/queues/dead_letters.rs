@@ -4,7 +4,7 @@
 //!
 //! Not here: the contents of letters ([`super::letters`]).
 
-use tidelog_consensus::entry::queues::{DeadLetter, Failure, Letter, RecordState, Unfinished};
+use tidelog_state::queues::{DeadLetter, Failure, Letter, RecordState, Unfinished};
 use tidelog_wire::ids::{Generation, LogId, Offset, TimestampMs};
 use tidelog_wire::protocol::{DeadLetterAction, DeadLetterInfo, Settled};
 

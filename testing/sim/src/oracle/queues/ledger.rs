@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::entry::queues::{
+use tidelog_state::queues::{
     DeadLetter, Due, Failure, Letter, Opening, QueueChange, RecordState, Unfinished,
 };
 use tidelog_wire::ids::{Generation, Offset, RaftIndex, TimestampMs};

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use tidelog_consensus::entry::queues::Letter;
+use tidelog_state::queues::Letter;
 use tidelog_wire::access::Acl;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 use tidelog_wire::protocol::FailureReport;

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::entry::queues::{Holder, Unfinished};
+use tidelog_state::queues::{Holder, Unfinished};
 use tidelog_wire::ids::{LogId, NodeId, Offset, Term};
 use tidelog_wire::protocol::{AcknowledgeType, FailureReport};
 

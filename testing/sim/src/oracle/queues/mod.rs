@@ -25,8 +25,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tidelog_consensus::apply::Queue;
-use tidelog_consensus::entry::queues::{QueueCommand, QueueKey};
+use tidelog_state::queues::{Queue, QueueCommand, QueueKey};
 use tidelog_wire::ids::{
     ChannelUuid, Generation, LogId, NodeId, Offset, QueueId, RaftIndex, Term, TimestampMs,
 };

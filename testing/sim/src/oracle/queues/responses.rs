@@ -7,7 +7,7 @@
 //!
 //! The ledger takes no finished record again. So no delivery begins after a confirmed accept.
 
-use tidelog_consensus::entry::queues::{Holder, RecordState};
+use tidelog_state::queues::{Holder, RecordState};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::AcknowledgeType;
 use tidelog_wire::records::{DELIVER_AT, Record};

@@ -1,6 +1,6 @@
 //! Shows the violations that no seeded defect causes.
 
-use tidelog_consensus::entry::queues::{
+use tidelog_state::queues::{
     DeadLetter, Failure, Holder, Opening, Progress, QueueChange, RecordState, Unfinished,
 };
 use tidelog_wire::batch::{Batch, Codec};

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::entry::{Decision, Transaction};
+use tidelog_state::transactions::{Decision, Transaction};
 use tidelog_wire::ids::{Generation, GroupId, LogId, ProducerEpoch};
 use tidelog_wire::records::TransactionEnd;
 

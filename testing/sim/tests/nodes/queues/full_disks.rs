@@ -1,6 +1,6 @@
 //! Rejected jobs that hold the log start on full disks: the largest ones, and those whose letters cannot be written.
 
-use tidelog_consensus::runtime::NodeTuning;
+use tidelog_node::runtime::NodeTuning;
 
 use super::*;
 

@@ -1,0 +1,43 @@
+//! Commands that change users, permissions, quotas and revoked certificates.
+
+use tidelog_wire::access::{Acl, KeysChanges, ResourceKind, UserKeys};
+use tidelog_wire::certificates::Revocation;
+use tidelog_wire::encode_enum;
+use tidelog_wire::ids::CertificateId;
+use tidelog_wire::protocol::ArchivedAccess;
+use tidelog_wire::quotas::QuotaChange;
+
+encode_enum! {
+    /// What changes in the access to the cluster. A repeated change has no further effect.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[expect(missing_docs, reason = "the comments of the changes explain the fields")]
+    pub enum AccessChange {
+        /// Adds a user, or changes the password of an existing one.
+        1 = SetUser { name: String, keys: UserKeys } since 1,
+        /// Removes a user and the rules for this user alone. A missing user is not an error.
+        2 = RemoveUser { name: String } since 1,
+        /// Allows a principal more operations on a resource.
+        3 = Allow(rule: Acl) since version_of(rule),
+        /// Takes operations away from a rule. A missing rule is not an error.
+        4 = Withdraw(rule: Acl) since version_of(rule),
+        /// Sets or removes the keys of a user for single hash functions. A user without keys no longer exists. The
+        /// rules for the name stay, because Kafka's tools remove one mechanism before they set another.
+        5 = ChangeKeys { name: String, changes: KeysChanges } since 1,
+        /// Revokes a certificate. One that is revoked already keeps its time and note.
+        6 = Revoke { id: CertificateId, revocation: Revocation } since 1,
+        /// Undoes a revocation. A missing one is not an error.
+        7 = Reinstate { id: CertificateId } since 1,
+        /// Sets or removes rates of a quota. A quota without rates no longer exists.
+        8 = ChangeQuota(change: QuotaChange) since 2,
+        /// Adds what is missing of an item, unless somebody has removed that since the first restore.
+        9 = Restore(item: ArchivedAccess) since 2,
+    }
+}
+
+/// The first apply version that can decode the rule.
+const fn version_of(rule: &Acl) -> u16 {
+    match rule.resource.kind {
+        ResourceKind::Cluster | ResourceKind::Channel | ResourceKind::ConsumerGroup => 1,
+        ResourceKind::Transaction => 2,
+    }
+}

@@ -1,0 +1,4 @@
+//! Tests of access.
+
+mod quotas;
+pub(crate) mod users;

@@ -1,0 +1,37 @@
+//! The cluster: its nodes, zones and raft groups, and where their replicas should be. The catalogue stores them.
+//!
+//! The catalogue has the intent. Each raft group has its actual members, and its leader reports them.
+//!
+//! | file | content |
+//! |---|---|
+//! | `command` | the parts of the commands |
+//! | `node_state`, `group_placement` | the state of one node, and of one raft group |
+//! | `nodes` | joining, registering, draining, removing |
+//! | `zones`, `archives` | the zones of the nodes; the directories in which they archive |
+//! | `stakes` | what the cluster gives up with the data directory of a node |
+//! | `raft_groups` | groups, their replicas, and reports about their members |
+//! | `recovery` | id counters, nodes and replicas after a loss |
+//! | [`events`] | what happened in the cluster |
+//!
+//! Not here: choosing the intent (`tidelog_node::placement`).
+
+mod archives;
+mod command;
+pub mod events;
+mod group_placement;
+mod node_state;
+mod nodes;
+mod raft_groups;
+mod recovery;
+mod stakes;
+#[cfg(test)]
+mod tests;
+mod zones;
+
+pub use command::{MEMBERS_MAX, NodeRecord, Replication, Want};
+pub use group_placement::{GroupPlacement, INDEXES_JUMPED, LOST_STATE, Replica, ReportedMembers, UNBOUND};
+pub use node_state::{Node, NodeEvent, NodeState};
+pub use nodes::{INCARNATIONS_RETIRED_MAX, NODES_MAX};
+pub use raft_groups::{GROUPS_MAX, odd};
+pub(crate) use recovery::JUMP;
+pub use zones::ZoneLayout;

@@ -1,0 +1,8 @@
+//! Tests of logs and their producers.
+
+mod ahead;
+mod cursors;
+mod log_starts;
+pub(crate) mod owners;
+mod producer_ids;
+mod producers;

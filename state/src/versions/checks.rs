@@ -1,0 +1,62 @@
+//! Compares the apply version of a command with those that the nodes of the catalogue support.
+
+use std::sync::Arc;
+
+use tidelog_wire::ids::GroupId;
+
+use super::{GENESIS_VERSION, OWNERS_VERSION};
+use crate::command::{Command, MetaCommand};
+use crate::logs::LogCommand;
+use crate::machine::catalogue::Catalogue;
+use crate::outcome::Refusal;
+
+/// Whether the command changes producers that have an owner. A leader proposes it only after it has applied the version.
+const fn is_of_owners(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::AppendAs { .. } | Command::Log { command: LogCommand::EvictProducers { .. }, .. }
+    )
+}
+
+/// The newest version that all nodes with a replica of the group support.
+///
+/// A founder that has not registered counts as [`OWNERS_VERSION`]. Otherwise its absence would keep a new cluster from telling
+/// principals apart. If it has release 0.1 after all, its replicas halt, and [`refuse_old`] demands an upgrade.
+pub(crate) fn known(catalogue: &Catalogue, group: GroupId) -> u16 {
+    let nodes = catalogue.group(group).into_iter().flat_map(|placement| placement.replicas.values());
+    let records = nodes.map(|replica| catalogue.node(replica.node));
+    records.map(|record| record.map_or(OWNERS_VERSION, |said| said.apply_version_max)).min().unwrap_or(0)
+}
+
+/// Whether no node keeps `group` from getting [`OWNERS_VERSION`]. Its leader must then propose no batch of a producer without
+/// its owner, even before it has applied that version.
+#[must_use]
+pub fn expects_owners(catalogue: &Catalogue, group: GroupId) -> bool {
+    known(catalogue, GroupId::META).min(known(catalogue, group)) >= OWNERS_VERSION
+}
+
+/// The refusal of `command`, if some node does not support it yet.
+pub fn refuse_new(command: &Command, catalogue: impl FnOnce() -> Arc<Catalogue>) -> Option<Refusal> {
+    // An old catalogue, or a node that has not registered yet, must not stop appends.
+    let needed =
+        Some(command.since()).filter(|needed| *needed > GENESIS_VERSION && !is_of_owners(command))?;
+    let supported = catalogue().version_known();
+    (supported < needed).then_some(Refusal::UpgradeIncomplete { supported, needed })
+}
+
+/// The apply version that a node must support to apply the command.
+pub(crate) fn needed(command: &Command) -> u16 {
+    if let Command::RaiseApplyVersion { version } = command { *version } else { command.since() }
+}
+
+/// The refusal of a node that does not support the version in effect. `version` is the one of the
+/// meta group.
+pub(crate) fn refuse_old(catalogue: &Catalogue, version: u16, command: &MetaCommand) -> Option<Refusal> {
+    let (MetaCommand::RegisterNode(record) | MetaCommand::JoinNode(record)) = command else { return None };
+    // A group that is created after all nodes support a newer version starts with that version,
+    // even before the meta group has raised its own.
+    let begun = catalogue.groups().map(|(_, placement)| placement.genesis_version).max();
+    let needed = version.max(begun.unwrap_or(0));
+    let (node, known) = (record.node, record.apply_version_max);
+    (known < needed).then_some(Refusal::NodeTooOld { node, known, needed })
+}
