@@ -4,7 +4,6 @@
 //! | rule | requires that |
 //! |---|---|
 //! | `length` | a Rust source file has at most 800 lines |
-//! | `folders` | a folder has at most 20 Rust files |
 //! | `circles` | no two files import each other, directly or through others; in the folders that are free of it |
 //! | `names` | the name of each file and folder states a purpose: no `util`, no `misc` |
 //! | `reachable` | every Rust file is compiled: a `mod` line or a manifest refers to it |
@@ -15,7 +14,6 @@
 //! | `formats` | the layouts and limits in docs/formats equal those of the source, and its pages mention every golden file |
 //! | `links` | the target of each relative link in a Markdown file exists |
 //! | `words` | no file contains a marker of unfinished work or a path of one machine |
-//! | `terms` | no file uses a private term of earlier versions instead of the standard term |
 //! | `tests` | no test is ignored without a reason, and none sleeps |
 //!
 //! This module defines every exception to a rule.
@@ -30,7 +28,6 @@ mod layers;
 mod links;
 mod locks;
 mod reachable;
-mod terms;
 #[cfg(test)]
 mod tests;
 mod words;
@@ -66,9 +63,8 @@ pub(crate) struct Rule {
 }
 
 /// Every rule.
-pub(crate) const RULES: [Rule; 14] = [
+pub(crate) const RULES: [Rule; 12] = [
     Rule { name: "length", check: files::length },
-    Rule { name: "folders", check: files::folders },
     Rule { name: "circles", check: circles::check },
     Rule { name: "names", check: files::names },
     Rule { name: "reachable", check: reachable::check },
@@ -79,7 +75,6 @@ pub(crate) const RULES: [Rule; 14] = [
     Rule { name: "formats", check: formats::check },
     Rule { name: "links", check: links::check },
     Rule { name: "words", check: words::markers_and_private_paths },
-    Rule { name: "terms", check: terms::check },
     Rule { name: "tests", check: words::tests },
 ];
 

@@ -10,11 +10,11 @@ use crate::tree::Tree;
 
 /// Folders without such circles.
 const FREE: [&str; 7] = [
-    "consensus/src/apply",
     "consensus/src/core",
-    "consensus/src/maintenance",
-    "consensus/src/runtime",
     "consensus/src/transport",
+    "state/src",
+    "node/src/maintenance",
+    "node/src/runtime",
     "broker/src",
     "tools/src",
 ];

@@ -15,10 +15,12 @@ const INDEX_HEADING: &str = "## Index\n";
 /// The sections of a page, in their order.
 const SECTIONS: [&str; 3] = ["## Cause", "## Risk to data", "## What to do"];
 /// The first two digits of each crate's codes.
-const RANGES: [(&str, &[&str]); 9] = [
+const RANGES: [(&str, &[&str]); 11] = [
     ("engine", &["E01", "E02"]),
     // E21: errors of proposals; E24: of transactions. The front-ends return them to clients unchanged.
-    ("consensus", &["E11", "E12", "E13", "E21", "E24"]),
+    ("consensus", &["E11", "E12", "E13", "E21"]),
+    ("state", &["E12", "E24"]),
+    ("node", &["E11", "E12", "E13"]),
     ("tls", &["E14"]),
     ("wire", &["E15"]),
     ("archive", &["E16"]),

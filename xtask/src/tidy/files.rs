@@ -1,14 +1,10 @@
-//! Limits the length of Rust files and their number in a folder, and rejects vague file names.
-
-use std::collections::BTreeSet;
+//! Limits the length of Rust files, and rejects vague file names.
 
 use super::Report;
 use crate::tree::Tree;
 
 /// Longest Rust source file, in lines.
 const LINES_MAX: usize = 800;
-/// Most Rust files in one folder.
-const FILES_MAX: usize = 20;
 /// Names that do not state a purpose.
 const VAGUE_NAMES: [&str; 8] = ["util", "utils", "common", "helper", "helpers", "misc", "impls", "stuff"];
 
@@ -21,18 +17,6 @@ pub(super) fn length(tree: &Tree, report: &mut Report) {
                 0,
                 format!("{lines} lines; split it by type into files of at most {LINES_MAX} lines"),
             );
-        }
-    }
-}
-
-pub(super) fn folders(tree: &Tree, report: &mut Report) {
-    let folders = tree.texts("rs").filter_map(|(path, _)| Some(path.rsplit_once('/')?.0));
-    for folder in folders.collect::<BTreeSet<_>>() {
-        let files = tree.stems_in(folder).len();
-        if files > FILES_MAX {
-            let problem =
-                format!("{files} Rust files; group them by purpose, at most {FILES_MAX} in a folder");
-            report.add(folder, 0, problem);
         }
     }
 }

@@ -11,8 +11,8 @@
 //! 4. A table of limits must follow a comment `<!-- limits -->`. Its last column names a file and a
 //!    constant. The constant must have the value in the second column.
 //! 5. The pages mention every golden file, and every golden file that they mention exists.
-//! 6. The page of the data directory has a row for each file and folder that engine and consensus
-//!    create at the top of a data directory.
+//! 6. The page of the data directory has a row for each file and folder that the source creates
+//!    at the top of a data directory.
 //! 7. The decision table of recovery has every `row` that a page mentions.
 
 #[cfg(test)]
@@ -30,6 +30,8 @@ const GOLDEN: &str = "/testdata/format-";
 
 /// The page of the data directory.
 const DIRECTORY: &str = "docs/formats/directory.md";
+/// The source that may create entries in a data directory.
+const CREATORS: [&str; 4] = ["engine/src/", "consensus/src/", "state/src/", "node/src/"];
 /// Expressions in the source that name an entry at the top of a data directory.
 const TOP_LEVEL_ENTRIES: [&str; 3] = ["data_dir.join(\"", "data.join(\"", "root.join(\""];
 
@@ -71,9 +73,8 @@ pub(super) fn check(tree: &Tree, report: &mut Report) {
 /// there.
 fn top_level_entries(tree: &Tree, report: &mut Report) {
     let page = tree.text(DIRECTORY).unwrap_or_default();
-    let may_create_entries = |path: &str| {
-        (path.starts_with("engine/src/") || path.starts_with("consensus/src/")) && !path.contains("/tests")
-    };
+    let may_create_entries =
+        |path: &str| CREATORS.iter().any(|folder| path.starts_with(folder)) && !path.contains("/tests");
     for (path, text) in tree.texts("rs").filter(|(path, _)| may_create_entries(path)) {
         for (line, content) in numbered(text) {
             for name in

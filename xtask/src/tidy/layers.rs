@@ -1,37 +1,55 @@
-//! A crate depends only on the crates that the map in ARCHITECTURE.md allows. The listeners use only the broker.
+//! A crate depends only on the crates that the map in ARCHITECTURE.md allows. The listeners use only the broker,
+//! and the replicated state uses neither tokio nor the network.
 
 use super::{Report, numbered};
 use crate::tree::Tree;
 
 /// The folder of each crate, and the folders of our crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 15] = [
+const LAYERS: [(&str, &[&str]); 17] = [
     ("wire", &[]),
     ("tls", &["wire"]),
     ("engine", &["wire"]),
     ("archive", &["engine", "wire"]),
-    ("consensus", &["archive", "engine", "tls", "wire"]),
-    ("broker", &["archive", "consensus", "engine", "tls", "wire"]),
-    ("frontends", &["archive", "broker", "consensus", "engine", "tls", "wire"]),
+    ("consensus", &["engine", "tls", "wire"]),
+    ("state", &["archive", "consensus", "engine", "tls", "wire"]),
+    ("node", &["archive", "consensus", "engine", "state", "tls", "wire"]),
+    ("broker", &["archive", "consensus", "engine", "node", "state", "tls", "wire"]),
+    ("frontends", &["archive", "broker", "consensus", "engine", "node", "state", "tls", "wire"]),
     ("client", &["tls", "wire"]),
-    ("tools", &["archive", "client", "consensus", "engine", "tls", "wire"]),
-    ("testing/sim", &["archive", "broker", "consensus", "engine", "pairs", "tls", "wire"]),
-    ("testing/crash", &["archive", "consensus", "engine", "wire"]),
+    ("tools", &["archive", "client", "engine", "node", "state", "tls", "wire"]),
+    ("testing/sim", &["archive", "broker", "consensus", "engine", "node", "pairs", "state", "tls", "wire"]),
+    ("testing/crash", &["archive", "consensus", "engine", "state", "wire"]),
     ("testing/chaos", &["client", "engine", "pairs", "tls", "tools", "wire"]),
     ("testing/pairs", &[]),
-    ("benches", &["client", "consensus", "engine", "frontends", "tls", "tools", "wire"]),
+    ("benches", &["client", "engine", "frontends", "tls", "tools", "wire"]),
     ("xtask", &[]),
 ];
 
-/// The modules that translate a protocol. Only the server beside them starts consensus.
+/// The modules that translate a protocol. Only the server beside them starts a node.
 const LISTENERS: [&str; 3] = ["frontends/src/admin", "frontends/src/kafka", "frontends/src/native"];
+
+/// The crates that a listener reaches only through the broker.
+const BEHIND_BROKER: [&str; 3] = ["tidelog_consensus", "tidelog_node", "tidelog_state"];
+
+/// The manifest of the replicated state.
+const STATE: &str = "state/Cargo.toml";
+/// Libraries with tasks, sockets or clocks. With them, an outcome could differ between replicas.
+const NOT_IN_STATE: [&str; 3] = ["tokio", "quinn", "jiff"];
 
 pub(super) fn check(tree: &Tree, report: &mut Report) {
     check_manifests(tree, report);
+    for (line, content) in numbered(tree.text(STATE).unwrap_or_default()) {
+        if let Some(library) = NOT_IN_STATE.iter().find(|library| content.starts_with(*library)) {
+            report.add(STATE, line, format!("state must not depend on {library}; see ARCHITECTURE.md"));
+        }
+    }
     for (path, text) in
         tree.texts("rs").filter(|(path, _)| LISTENERS.iter().any(|module| path.starts_with(module)))
     {
-        for (line, _) in numbered(text).filter(|(_, content)| content.contains("tidelog_consensus")) {
-            report.add(path, line, "a listener must not use consensus; give the broker a method".to_owned());
+        for (line, content) in numbered(text) {
+            if let Some(used) = BEHIND_BROKER.iter().find(|name| content.contains(*name)) {
+                report.add(path, line, format!("a listener must not use {used}; give the broker a method"));
+            }
         }
     }
 }

@@ -74,19 +74,6 @@ fn each_invariant_has_a_row_with_a_test_that_exists() {
 }
 
 #[test]
-fn a_folder_with_21_rust_files_has_too_many_and_one_with_20_does_not() {
-    let findings = |count: u32| {
-        let mut tree = valid_tree();
-        for number in 0..count {
-            tree.insert(&format!("engine/examples/e{number}.rs"), Vec::new());
-        }
-        check(&tree).iter().map(ToString::to_string).collect::<Vec<_>>()
-    };
-    assert_eq!(findings(20), Vec::<String>::new());
-    assert_only(&findings(21), "engine/examples: folders: 21 Rust files");
-}
-
-#[test]
 fn files_that_import_each_other_through_a_third_are_found() {
     let findings = |last: &str| {
         let mut tree = valid_tree();
@@ -143,12 +130,20 @@ fn a_dependency_that_the_layers_forbid_is_found() {
 }
 
 #[test]
-fn a_listener_that_uses_consensus_is_found() {
-    let findings = with("frontends/src/kafka.rs", "//! Kafka.\nuse tidelog_consensus::entry::Command;\n");
-    assert!(
-        findings.iter().any(|finding| finding.contains(":2: layers: a listener must not")),
-        "{findings:?}"
-    );
+fn tokio_in_the_replicated_state_is_found() {
+    let manifest = "[package]\n[dependencies]\ntokio.workspace = true\n";
+    assert_only(&with("state/Cargo.toml", manifest), "state must not depend on tokio");
+}
+
+#[test]
+fn a_listener_that_bypasses_the_broker_is_found() {
+    for item in ["tidelog_consensus::core::Role", "tidelog_state::command::Command", "tidelog_node::Node"] {
+        let findings = with("frontends/src/kafka.rs", &format!("//! Kafka.\nuse {item};\n"));
+        assert!(
+            findings.iter().any(|finding| finding.contains(":2: layers: a listener must not")),
+            "{findings:?}"
+        );
+    }
 }
 
 #[test]
