@@ -439,7 +439,7 @@ async fn commit_and_abort(coordinator: &Broker, leader: Arc<Broker>) {
 /// old transactions held the memory of all consumers while the store was silent.
 #[test]
 fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
-    Cluster::with_archive().without_late_messages().play(async |cluster| {
+    Cluster::with_archive().with_ordered_messages().play(async |cluster| {
         cluster.begin_settled().await;
         let broker = cluster.broker(2);
         let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();

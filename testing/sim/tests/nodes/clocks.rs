@@ -88,7 +88,7 @@ fn a_clock_that_is_ahead_does_not_reach_the_log_also_after_a_start_without_the_t
 /// crashed before it had compared its clock. The next leader removed the record at once.
 #[test]
 fn a_record_with_the_old_time_of_a_resumed_leader_stays_although_that_leader_crashes() {
-    Cluster::new(1).play(async |cluster| {
+    Cluster::new(1).with_ordered_messages().play(async |cluster| {
         let (group, log) = cluster.begin_with_limit(Setting::RetentionMs, 7 * DAY_MS).await;
         cluster.pause(SOME_PASSES).await;
         let append_time = TimestampMs(cluster.processes.wall().get() - 8 * DAY_MS);

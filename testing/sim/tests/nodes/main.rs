@@ -91,9 +91,10 @@ impl Cluster {
         Self { settings, processes, links, nodes, started: Handles::default(), store: None, test }
     }
 
-    /// A late message wakes a follower, which then forgets its leader or replaces it. That is too much for clients that never retry.
-    fn without_late_messages(mut self) -> Self {
-        self.settings.network.late_one_in = u64::MAX;
+    /// A message that another one has overtaken wakes a follower, which then forgets its leader or replaces it. That is too much
+    /// for a scenario that needs its leaders to stay.
+    fn with_ordered_messages(mut self) -> Self {
+        (self.settings.network.late_one_in, self.settings.network.delay_micros) = (u64::MAX, 0);
         Self { links: Links::new(Chance::new(2), self.settings.network), ..self }
     }
 

@@ -230,7 +230,10 @@ impl Cluster {
     async fn let_all_users_write(&self) {
         let (principal, resource) = ("user:*".parse().unwrap(), "channel:orders".parse().unwrap());
         let acl = Acl { principal, resource, operations: [Operation::Write].into_iter().collect() };
-        self.broker(0).access(AccessRequest::Allow(acl)).await.unwrap();
+        self.retried(async || {
+            self.broker(0).call(Request::Access(AccessRequest::Allow(acl.clone())), Bytes::new()).await
+        })
+        .await;
         self.wait("all know the rule", |all| {
             all.handles().iter().all(|node| node.catalogue().rules().count() > 0)
         })
@@ -242,7 +245,7 @@ impl Cluster {
 /// user could count as a duplicate of another's.
 #[test]
 fn a_new_cluster_keeps_principals_apart_while_a_founder_is_missing() {
-    Cluster::new(1).without_late_messages().play(async |cluster| {
+    Cluster::new(1).with_ordered_messages().play(async |cluster| {
         cluster.start(0).await;
         cluster.start(1).await;
         let (_, log) = cluster.create_channel().await;
@@ -255,7 +258,7 @@ fn a_new_cluster_keeps_principals_apart_while_a_founder_is_missing() {
 /// Regression: a leader proposed batches without their owners until it had applied the new apply version. Seed 50993 delayed that.
 #[test]
 fn a_leader_takes_no_batch_without_its_owner_once_all_nodes_are_upgraded() {
-    Cluster::new(1).without_late_messages().play(async |cluster| {
+    Cluster::new(1).with_ordered_messages().play(async |cluster| {
         for node in &mut cluster.nodes {
             node.apply_version_max = GENESIS_VERSION;
         }
@@ -266,6 +269,11 @@ fn a_leader_takes_no_batch_without_its_owner_once_all_nodes_are_upgraded() {
 
         for node in [0, 1, 2] {
             cluster.settle(group).await;
+            if node == 2 {
+                // The leader of the meta group commits the last registration, but raises no version.
+                let process = cluster.nodes[0].running.as_ref().unwrap().process.number;
+                cluster.processes.hang(process, "apply", 3_000_000);
+            }
             cluster.kill(node);
             cluster.nodes[usize::try_from(node).unwrap()].apply_version_max = OWNERS_VERSION;
             cluster.start(node).await;

@@ -38,7 +38,7 @@ impl Cluster {
     }
 
     /// Repeats a request until it succeeds.
-    async fn retried<T, E: Debug>(&self, request: impl AsyncFn() -> Result<T, E>) -> T {
+    pub(crate) async fn retried<T, E: Debug>(&self, request: impl AsyncFn() -> Result<T, E>) -> T {
         let deadline = self.now() + PATIENCE;
         loop {
             match request().await {
@@ -279,9 +279,7 @@ fn a_worker_on_disks_without_a_free_byte_goes_on_and_leaves_space_for_a_trim() {
 /// Regression: the letter of a large job had no value. Then `retention.finished` removed the only copy of the job.
 #[test]
 fn a_large_job_is_retried_from_its_letter_at_another_leader() {
-    let mut cluster = Cluster::for_queues();
-    cluster.settings.data_groups = 2;
-    cluster.play(async |cluster| {
+    Cluster::with_two_leaders().play(async |cluster| {
         for number in 0..NODES {
             cluster.start(number).await;
         }
@@ -290,10 +288,8 @@ fn a_large_job_is_retried_from_its_letter_at_another_leader() {
         cluster.subscribe("jobs").await;
         let value: Vec<u8> = (0..1_250_000_u32).flat_map(u32::to_le_bytes).collect();
         let original = cluster.add_job(jobs, &value, ("kind", "large")).await;
-        let are_apart =
-            |cluster: &Cluster| cluster.node(0).leader(group) != cluster.node(0).leader(of_letters);
 
-        assert!(are_apart(cluster), "one node leads the groups {group} and {of_letters}");
+        cluster.wait_for_two_leaders([group, of_letters]).await;
         cluster.acknowledge(log, &cluster.take_job(jobs).await, AcknowledgeType::Reject).await;
         assert!(cluster.wait_for_letter(jobs).await, "the letter has the whole job");
         let trim = Command::Log { log, command: LogCommand::SetLogStart { start: Offset(1) } };
@@ -303,7 +299,7 @@ fn a_large_job_is_retried_from_its_letter_at_another_leader() {
         cluster.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
         let (_, retried) = cluster.take_job(jobs).await;
         assert!(retried == original, "the job has changed: {:?}", retried.headers);
-        assert!(are_apart(cluster));
+        assert_ne!(cluster.node(0).leader(group), cluster.node(0).leader(of_letters));
     });
 }
 
@@ -462,9 +458,19 @@ fn channels_with_a_delayed_job_or_a_dead_letter_are_not_unused() {
 
 impl Cluster {
     fn with_two_leaders() -> Self {
-        let mut cluster = Self::for_queues().without_late_messages();
+        let mut cluster = Self::for_queues().with_ordered_messages();
         cluster.settings.data_groups = 2;
         cluster
+    }
+
+    /// Waits until two groups have different leaders, which no balancing moves any more.
+    async fn wait_for_two_leaders(&self, groups: [GroupId; 2]) {
+        let leaders = || groups.map(|group| self.node(0).leader(group));
+        let (deadline, mut before) = (self.now() + PATIENCE, [None; 2]);
+        while std::mem::replace(&mut before, leaders()) != before || before[0] == before[1] {
+            assert!(self.now() < deadline, "the groups {groups:?} have the leaders {before:?}");
+            self.pause(Duration::from_secs(10)).await;
+        }
     }
 
     /// Begins with two channels of two jobs each. Returns the sessions of one member at their leaders.
@@ -479,6 +485,7 @@ impl Cluster {
             self.add_job(place, b"first", ("kind", "any")).await;
             self.add_job(place, b"second", ("kind", "any")).await;
         }
+        self.wait_for_two_leaders(places.map(|(group, _)| group)).await;
         let sessions = places.map(|(group, log)| Session::open(self.leading_broker(group).unwrap(), log));
         assert_ne!(sessions[0].broker.node(), sessions[1].broker.node());
         sessions

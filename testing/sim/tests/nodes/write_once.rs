@@ -176,7 +176,7 @@ fn a_replica_is_replaced_if_a_bit_flips_in_a_frame_that_its_raft_log_refers_to()
 fn a_replica_survives_the_repair_of_a_segment_that_its_raft_log_refers_to() {
     for defect in [None, Some(Defect::RepairOverReferences)] {
         play(defect);
-        cluster(1).play(async |cluster| {
+        cluster(1).with_ordered_messages().play(async |cluster| {
             let mut written = cluster.begin_writing_once().await;
             cluster.append_above_checkpoints(&mut written, &[]).await;
             let (group, before) = (written.group, cluster.running_replicas(written.group));

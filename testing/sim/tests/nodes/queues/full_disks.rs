@@ -75,7 +75,7 @@ fn full_disks_keep_a_job_without_a_dead_letter_channel_until_it_gets_one() {
 /// that kept the disks full, and nobody could discard it.
 #[test]
 fn a_discard_frees_disks_that_are_too_full_for_queues() {
-    let mut cluster = Cluster::for_full_disks().without_late_messages();
+    let mut cluster = Cluster::for_full_disks().with_ordered_messages();
     cluster.settings.reserve_bytes = 256 << 10;
     cluster.play(async |cluster| {
         cluster.begin().await;

@@ -86,7 +86,7 @@ impl Cluster {
 /// Regression: the first worker that returned began a round alone. The others waited for its commit, and then for their own.
 #[test]
 fn workers_that_return_in_time_share_one_entry() {
-    Cluster::for_queues().without_late_messages().play(async |cluster| {
+    Cluster::for_queues().with_ordered_messages().play(async |cluster| {
         let [first, second, third] = cluster.begin_before_slow_round().await;
         let working = Box::pin(async move {
             tokio::join!(
@@ -102,7 +102,7 @@ fn workers_that_return_in_time_share_one_entry() {
 
 #[test]
 fn a_worker_that_never_returns_delays_another_one_only_up_to_the_limit() {
-    Cluster::for_queues().without_late_messages().play(async |cluster| {
+    Cluster::for_queues().with_ordered_messages().play(async |cluster| {
         let [staying, mut leaving] = cluster.begin_before_slow_round().await;
         let working =
             Box::pin(
@@ -114,7 +114,7 @@ fn a_worker_that_never_returns_delays_another_one_only_up_to_the_limit() {
 
 #[test]
 fn a_lone_worker_never_waits_for_a_round() {
-    Cluster::for_queues().without_late_messages().play(async |cluster| {
+    Cluster::for_queues().with_ordered_messages().play(async |cluster| {
         let [lone] = cluster.begin_before_slow_round().await;
         assert_eq!(cluster.in_task(Box::pin(lone.probe_after(MILLISECOND))).await, MILLISECOND);
     });
