@@ -389,13 +389,16 @@ impl Transactor {
                     writes.retain(|other| other.log != write.log);
                     self.doubtful.remove(&write.log);
                 }
-                Some(Err(error)) => failure = failure.or(Some(Response::Failed(error))),
-                None => failure = failure.or(Some(Response::Disconnected)),
+                Some(Err(error)) => failure = failure.or(Some((write.log, Response::Failed(error)))),
+                None => failure = failure.or(Some((write.log, Response::Disconnected))),
             }
         }
-        // The first failure is that of the first write that is left.
         match failure {
-            Some(failure) => return self.failed(Step::Write(writes), &failure, context),
+            Some((log, failure)) => {
+                // The first write is the target of the step. A write for another leader may precede the failed one.
+                writes.sort_by_key(|write| write.log != log);
+                return self.failed(Step::Write(writes), &failure, context);
+            }
             None if writes.is_empty() => {}
             None => self.steps.push_front(Step::Write(writes)),
         }

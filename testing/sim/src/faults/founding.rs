@@ -56,6 +56,9 @@ impl World {
         if self.settings.focus.is_none() && self.settings.nodes >= 3 && !has_wiped && self.chance.one_in(3) {
             // The decider is the most interesting one.
             let node = if self.chance.one_in(3) { NodeId(0) } else { node };
+            if self.prevents_second_cluster(node) {
+                return;
+            }
             self.trace.note(self.schedule.now(), "wipe_in_founding", &[("node", node.get())]);
             self.coverage.note(Seen::FoundingWiped);
             self.kill(node, Crash::LoseUnsynced);

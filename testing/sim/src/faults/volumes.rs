@@ -3,6 +3,7 @@
 //! - **No volume.** Up to three machines run on empty directories for some seconds, at once or one after the other,
 //!   whatever their groups need. No operator helps. If the cluster admits such a directory, it becomes the disk of
 //!   its node. Otherwise the volume returns. The usual checks then demand every record and every group.
+//!   One node always keeps its replicas. Otherwise the empty hosts would found a second cluster, as the rule demands.
 //! - **A retired volume.** It returns for some seconds, and may restart meanwhile. Once it has said that it is
 //!   retired, none of its replicas may run.
 //!
@@ -16,7 +17,7 @@ use tidelog_consensus::entry::{Command, MetaCommand};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_consensus::runtime::{FoundingPlan, NodeHandle, Start};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
-use tidelog_wire::ids::{Incarnation, NodeId};
+use tidelog_wire::ids::{GroupId, Incarnation, NodeId};
 
 use super::operator::RETIRED;
 use crate::coverage::Seen;
@@ -104,7 +105,8 @@ impl World {
     fn boot_without_volume(&mut self) -> Option<()> {
         let catalogue = self.newest_catalogue()?;
         let mut whole = self.node_ids();
-        whole.retain(|node| self.is_whole(&catalogue, *node));
+        // A genesis also names founders that are still empty.
+        whole.retain(|node| self.is_whole(&catalogue, *node) && self.has_meta_replica(*node));
         // No node can know of damage that no scrub has found yet.
         let is_damaged = self.nodes.values().any(|state| state.has_lost || !state.damaged_files.is_empty());
         if whole.len() < 2 || is_damaged || self.volumes.wrong.len() >= MISSING_MAX {
@@ -115,6 +117,17 @@ impl World {
         let (disk, length) = (SimDisk::new(self.chance.draw()), self.chance.between(5_000_000, 10_000_000));
         self.boot(node, (disk, kind), length, Seen::NoVolume);
         Some(())
+    }
+
+    /// Whether the node runs on its own disk, and is durably not empty.
+    fn has_meta_replica(&self, node: NodeId) -> bool {
+        self.handle(node).is_some_and(|handle| handle.status(GroupId::META).is_some())
+    }
+
+    /// Whether a machine without its volume could found a new cluster if `node` were empty too.
+    pub(super) fn prevents_second_cluster(&self, node: NodeId) -> bool {
+        !self.volumes.wrong.is_empty()
+            && !self.nodes.keys().any(|other| *other != node && self.has_meta_replica(*other))
     }
 
     fn return_retired_volumes(&mut self) {
