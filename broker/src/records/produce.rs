@@ -10,7 +10,7 @@ use tidelog_consensus::core::{GroupStatus, ProposeError};
 use tidelog_consensus::entry::{Command, Permit};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_consensus::runtime::{Admission, NodeHandle};
-use tidelog_wire::access::Operation;
+use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::lengths::wide;
@@ -186,13 +186,29 @@ impl Broker {
             (Some(permit), resumes) => {
                 Command::AppendInTransaction { log, append_time, owner, permit, resumes, batch }
             }
-            (None, resumes) if has_owner(handle, group, &batch)? => {
+            (None, resumes) if self.has_owner(handle, group, &batch)? => {
                 Command::AppendAs { log, append_time, owner, resumes, batch }
             }
             (None, Some(inherited)) => Command::Resume { log, append_time, inherited, batch },
             (None, None) => Command::Append { log, append_time, batch },
         };
         self.submit(progress, (group, command), (records, bytes))
+    }
+
+    /// Whether the entry of a batch names its owner: it has an idempotent producer, and its group knows owners.
+    ///
+    /// Without an owner, the batch could make that of another principal count as a duplicate. So it is refused until the group
+    /// knows owners, unless a node of release 0.1 prevents that. An administrator need not wait: it may write any bytes anyway.
+    fn has_owner(&self, handle: &NodeHandle, group: GroupId, batch: &[u8]) -> Result<bool, ProposeError> {
+        if !BatchHeader::parse(batch).is_ok_and(|header| header.producer_id >= 0) {
+            return Ok(false);
+        }
+        if handle.readers().apply_version(group) >= OWNERS_VERSION {
+            return Ok(true);
+        }
+        let must_wait = expects_owners(&handle.catalogue(), group)
+            && !self.may(Operation::Alter, ResourceKind::Cluster, "");
+        if must_wait { Err(ProposeError::NotReady { group }) } else { Ok(false) }
     }
 
     fn submit(
@@ -245,20 +261,6 @@ impl Broker {
         let command = Command::Copy { log, append_time, base, chain, after, batch };
         self.submit(&mut Progress::single(), (group, command), (records, bytes))
     }
-}
-
-/// Whether the entry of a batch names its owner: it has an idempotent producer, and its group knows owners.
-///
-/// Fails if the group is about to know them. Without an owner, the batch of one principal could count as that of another.
-fn has_owner(handle: &NodeHandle, group: GroupId, batch: &[u8]) -> Result<bool, ProposeError> {
-    if !BatchHeader::parse(batch).is_ok_and(|header| header.producer_id >= 0) {
-        return Ok(false);
-    }
-    let knows_owners = handle.readers().apply_version(group) >= OWNERS_VERSION;
-    if !knows_owners && expects_owners(&handle.catalogue(), group) {
-        return Err(ProposeError::NotReady { group });
-    }
-    Ok(knows_owners)
 }
 
 /// Records and bytes of a batch, and the outcome to come.

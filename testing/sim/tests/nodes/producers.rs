@@ -241,17 +241,26 @@ impl Cluster {
     }
 }
 
-/// Regression: a new cluster kept the rules of release 0.1 until its last founder had registered. Until then, the batch of one
-/// user could count as a duplicate of another's.
+/// Regression: a new cluster has the rules of release 0.1 until its last founder has registered. Meanwhile, the batch of one user
+/// could make that of another count as a duplicate.
 #[test]
-fn a_new_cluster_keeps_principals_apart_while_a_founder_is_missing() {
+fn only_administrators_are_idempotent_producers_while_a_founder_is_missing() {
     Cluster::new(1).with_ordered_messages().play(async |cluster| {
         cluster.start(0).await;
         cluster.start(1).await;
-        let (_, log) = cluster.create_channel().await;
+        let (group, log) = cluster.create_channel().await;
         cluster.let_all_users_write().await;
         let producer = ProducerEpoch { id: cluster.broker(0).init_producer().await.unwrap(), epoch: 0 };
-        assert!(!is_forgeable(cluster, log, producer).await);
+        let first = || batch_of(producer, 0).into_bytes();
+        cluster.retried(async || cluster.broker(0).call(Request::Produce { log }, first()).await).await;
+        let leader = usize::try_from(cluster.node(0).leader(group).unwrap().get()).unwrap();
+        let eve = cluster.broker(leader).serve_as(Principal::User("eve".to_owned()));
+        let forged = eve.produce(log, batch_of(producer, 1).into_bytes()).await;
+        assert_eq!(forged, Err(ProposeError::NotReady { group }.into()));
+        assert!(eve.produce(log, batch(1)).await.is_ok(), "a batch without a producer can forge nothing");
+
+        cluster.start(2).await;
+        assert!(!is_forgeable(cluster, log, ProducerEpoch { epoch: 1, ..producer }).await);
     });
 }
 
@@ -282,7 +291,8 @@ fn a_leader_takes_no_batch_without_its_owner_once_all_nodes_are_upgraded() {
         let mut catalogue = leader.watch_catalogue();
         catalogue.wait_for(|catalogue| expects_owners(catalogue, group)).await.unwrap();
         assert!(leader.readers().apply_version(group) < OWNERS_VERSION, "the test comes too late");
-        let early = cluster.broker(1).produce(log, batch_of(producer, 1).into_bytes()).await;
+        let eve = cluster.broker(1).serve_as(Principal::User("eve".to_owned()));
+        let early = eve.produce(log, batch_of(producer, 1).into_bytes()).await;
         assert_eq!(early, Err(ProposeError::NotReady { group }.into()));
         assert!(!is_forgeable(cluster, log, ProducerEpoch { epoch: 1, ..producer }).await);
     });
