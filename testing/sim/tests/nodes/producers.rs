@@ -230,7 +230,10 @@ impl Cluster {
     async fn let_all_users_write(&self) {
         let (principal, resource) = ("user:*".parse().unwrap(), "channel:orders".parse().unwrap());
         let acl = Acl { principal, resource, operations: [Operation::Write].into_iter().collect() };
-        self.broker(0).access(AccessRequest::Allow(acl)).await.unwrap();
+        self.retried(async || {
+            self.broker(0).call(Request::Access(AccessRequest::Allow(acl.clone())), Bytes::new()).await
+        })
+        .await;
         self.wait("all know the rule", |all| {
             all.handles().iter().all(|node| node.catalogue().rules().count() > 0)
         })
@@ -238,24 +241,33 @@ impl Cluster {
     }
 }
 
-/// Regression: a new cluster kept the rules of release 0.1 until its last founder had registered. Until then, the batch of one
-/// user could count as a duplicate of another's.
+/// Regression: a new cluster has the rules of release 0.1 until its last founder has registered. Meanwhile, the batch of one user
+/// could make that of another count as a duplicate.
 #[test]
-fn a_new_cluster_keeps_principals_apart_while_a_founder_is_missing() {
-    Cluster::new(1).without_late_messages().play(async |cluster| {
+fn only_administrators_are_idempotent_producers_while_a_founder_is_missing() {
+    Cluster::new(1).with_ordered_messages().play(async |cluster| {
         cluster.start(0).await;
         cluster.start(1).await;
-        let (_, log) = cluster.create_channel().await;
+        let (group, log) = cluster.create_channel().await;
         cluster.let_all_users_write().await;
         let producer = ProducerEpoch { id: cluster.broker(0).init_producer().await.unwrap(), epoch: 0 };
-        assert!(!is_forgeable(cluster, log, producer).await);
+        let first = || batch_of(producer, 0).into_bytes();
+        cluster.retried(async || cluster.broker(0).call(Request::Produce { log }, first()).await).await;
+        let leader = usize::try_from(cluster.node(0).leader(group).unwrap().get()).unwrap();
+        let eve = cluster.broker(leader).serve_as(Principal::User("eve".to_owned()));
+        let forged = eve.produce(log, batch_of(producer, 1).into_bytes()).await;
+        assert_eq!(forged, Err(ProposeError::NotReady { group }.into()));
+        assert!(eve.produce(log, batch(1)).await.is_ok(), "a batch without a producer can forge nothing");
+
+        cluster.start(2).await;
+        assert!(!is_forgeable(cluster, log, ProducerEpoch { epoch: 1, ..producer }).await);
     });
 }
 
 /// Regression: a leader proposed batches without their owners until it had applied the new apply version. Seed 50993 delayed that.
 #[test]
 fn a_leader_takes_no_batch_without_its_owner_once_all_nodes_are_upgraded() {
-    Cluster::new(1).without_late_messages().play(async |cluster| {
+    Cluster::new(1).with_ordered_messages().play(async |cluster| {
         for node in &mut cluster.nodes {
             node.apply_version_max = GENESIS_VERSION;
         }
@@ -266,6 +278,11 @@ fn a_leader_takes_no_batch_without_its_owner_once_all_nodes_are_upgraded() {
 
         for node in [0, 1, 2] {
             cluster.settle(group).await;
+            if node == 2 {
+                // The leader of the meta group commits the last registration, but raises no version.
+                let process = cluster.nodes[0].running.as_ref().unwrap().process.number;
+                cluster.processes.hang(process, "apply", 3_000_000);
+            }
             cluster.kill(node);
             cluster.nodes[usize::try_from(node).unwrap()].apply_version_max = OWNERS_VERSION;
             cluster.start(node).await;
@@ -274,7 +291,8 @@ fn a_leader_takes_no_batch_without_its_owner_once_all_nodes_are_upgraded() {
         let mut catalogue = leader.watch_catalogue();
         catalogue.wait_for(|catalogue| expects_owners(catalogue, group)).await.unwrap();
         assert!(leader.readers().apply_version(group) < OWNERS_VERSION, "the test comes too late");
-        let early = cluster.broker(1).produce(log, batch_of(producer, 1).into_bytes()).await;
+        let eve = cluster.broker(1).serve_as(Principal::User("eve".to_owned()));
+        let early = eve.produce(log, batch_of(producer, 1).into_bytes()).await;
         assert_eq!(early, Err(ProposeError::NotReady { group }.into()));
         assert!(!is_forgeable(cluster, log, ProducerEpoch { epoch: 1, ..producer }).await);
     });
