@@ -271,7 +271,6 @@ pub(crate) fn cargo<const N: usize>(arguments: [&str; N]) -> Program {
 fn tested<const N: usize>(workspace: &Workspace, arguments: [&str; N]) -> Program {
     cargo(arguments)
         .arguments(["--workspace", "--locked", "--profile=test"])
-        .arguments(["--features", "tidelog-sim/defects,tidelog-crash/defects"])
         .variable("RUSTC_WORKSPACE_WRAPPER", workspace.root.join("xtask/rustc-for-tests.sh"))
 }
 

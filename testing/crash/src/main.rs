@@ -84,7 +84,7 @@ enum Defect {
     NoFileSyncs,
     /// Directory syncs do nothing and report success.
     NoDirectorySyncs,
-    /// Recovery does not sync the tail that it keeps. Needs a build with `--features defects`.
+    /// Recovery does not sync the tail that it keeps.
     SkipRecoveredTailSync,
 }
 
@@ -133,10 +133,6 @@ impl Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if arguments.skips_sync() && !cfg!(feature = "defects") {
-        eprintln!("this build does not contain the defect: build with `--features defects`");
-        return ExitCode::from(2);
-    }
     let done = match &arguments.replay {
         Some(state) => replay(state, &arguments),
         None => enumerate(&arguments),

@@ -110,7 +110,6 @@ fn a_raft_log_whose_syncs_do_nothing_is_found() {
 
 /// After a crash of only the process, recovery reads data from the page cache and returns it to
 /// clients. A later power failure must not lose this data.
-#[cfg(feature = "defects")]
 #[test]
 fn recovery_that_does_not_sync_what_it_keeps_is_found() {
     let found = run_named("first", &plan(2), true, &|_, _| ()).unwrap().unwrap().tally.violations;

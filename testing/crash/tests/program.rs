@@ -41,13 +41,9 @@ fn the_printed_command_repeats_a_violation() {
 fn wrong_usage_exits_with_2() {
     assert_eq!(called(&["--workload", "none-of-that-name"]).status.code(), Some(2));
     assert_eq!(called(&["--replay", "first/no-number/lose"]).status.code(), Some(2));
-    if !cfg!(feature = "defects") {
-        assert_eq!(called(&["--defect", "skip-recovered-tail-sync"]).status.code(), Some(2));
-    }
 }
 
 /// The program finds a seeded defect of the build.
-#[cfg(feature = "defects")]
 #[test]
 fn unsynced_recovery_is_found_and_exits_with_1() {
     let defect = ["--defect", "skip-recovered-tail-sync"];

@@ -36,8 +36,7 @@ struct Arguments {
     /// Print the log lines of all nodes of the seed to standard error.
     #[arg(long, requires = "seed")]
     log: bool,
-    /// Check that the simulation finds each seeded defect. Needs a build with the feature
-    /// `defects`.
+    /// Check that the simulation finds each seeded defect.
     #[arg(long, conflicts_with_all = ["seed", "defect"])]
     defects: bool,
     /// With `--defects`: also test the defects that may need up to 2000 seeds.
@@ -49,7 +48,7 @@ struct Arguments {
     /// Number of threads.
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Simulate with this seeded defect. Needs a build with the feature `defects`.
+    /// Simulate with this seeded defect.
     #[arg(long, value_parser = defect)]
     defect: Option<Defect>,
 }
@@ -69,9 +68,6 @@ fn seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
 }
 
 fn defect(text: &str) -> Result<Defect, String> {
-    if Defect::ALL.is_empty() {
-        return Err("this build has no seeded defects: build with `--features defects`".to_owned());
-    }
     let known = || Defect::ALL.iter().copied().map(defects::name).collect::<Vec<_>>().join(", ");
     let found = Defect::ALL.iter().copied().find(|defect| defects::name(*defect) == text);
     found.ok_or_else(|| format!("`{text}` is not a defect: choose one of {}", known()))
@@ -130,13 +126,9 @@ fn many(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> {
         print(&summary, seconds, out)?;
     }
     for seed in summary.violations.keys().take(COMMANDS_MAX).filter(|_| !arguments.json) {
-        let (feature, defect) = arguments.defect.map_or((String::new(), String::new()), |defect| {
-            (" --features defects".to_owned(), format!(" --defect {}", defects::name(defect)))
-        });
-        writeln!(
-            out,
-            "repeat it: cargo run -p tidelog-sim --release{feature} -- --seed {seed} --trace{defect}"
-        )?;
+        let defect =
+            arguments.defect.map(|defect| format!(" --defect {}", defects::name(defect))).unwrap_or_default();
+        writeln!(out, "repeat it: cargo run -p tidelog-sim --release -- --seed {seed} --trace{defect}")?;
     }
     let never = summary.coverage.never();
     if !summary.violations.is_empty() {
@@ -168,10 +160,6 @@ fn print(summary: &Summary, seconds: f64, out: &mut impl Write) -> io::Result<()
 }
 
 fn find_defects(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> {
-    if Defect::ALL.is_empty() {
-        writeln!(out, "this build has no seeded defects: build with `--features defects`")?;
-        return Ok(End::Broken);
-    }
     let mut detections = Vec::new();
     for defect in defects::chosen(arguments.all) {
         let detection = defects::detect(defect, arguments.threads);
@@ -181,7 +169,7 @@ fn find_defects(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> 
                     writeln!(out, "{:28} found after {after:4} seeds by {checker}", detection.defect)?;
                 }
                 _ => {
-                    let seeds = defects::seeds_max(defect);
+                    let seeds = defect.search().seeds_max();
                     writeln!(out, "{:28} NOT FOUND within {seeds} seeds", detection.defect)?;
                 }
             }

@@ -33,7 +33,7 @@ pub struct SeedReport {
 /// Simulates one seed. The report contains the lines of the trace if `lines` is set.
 #[must_use]
 pub fn play(seed: u64, defect: Option<Defect>, lines: bool) -> SeedReport {
-    defects::activate(defect);
+    tidelog_consensus::defects::play(defect);
     let _sizes = crate::clients::intruder::table_sizes(seed).simulate();
     let mut world = World::new(Settings::of(seed), lines);
     // A panic is a violation too: it is reported with its seed, and the other seeds continue.
@@ -41,7 +41,7 @@ pub fn play(seed: u64, defect: Option<Defect>, lines: bool) -> SeedReport {
         Ok(run) => run.err(),
         Err(panic) => Some(Violation::of("no panic", panic_message(panic.as_ref()))),
     };
-    defects::activate(None);
+    tidelog_consensus::defects::play(None);
     let counts = world.counts();
     let trace = world.into_trace();
     SeedReport { seed, trace_hash: trace.hash(), counts, violation, lines: trace.into_lines() }

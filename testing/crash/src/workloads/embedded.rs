@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tidelog_engine::directory::Options;
 use tidelog_engine::embedded::{BatchLog, Engine, LogConfig};
+use tidelog_engine::replica::Defects;
 use tidelog_engine::storage::Storage;
 use tidelog_wire::ids::{Generation, LeaderEpoch, LogId, Offset, Partition, TimestampMs};
 
@@ -51,11 +52,7 @@ pub(super) struct Embedded {
     pub(super) name: &'static str,
     pub(super) steps: &'static [Step],
     pub(super) segment_bytes: u64,
-    /// Recovery does not sync the tail that it keeps. Needs a build with the feature `defects`.
-    #[cfg_attr(
-        not(feature = "defects"),
-        expect(dead_code, reason = "only that build of the engine contains the defects")
-    )]
+    /// Recovery does not sync the tail that it keeps.
     pub(super) skips_recovered_sync: bool,
 }
 
@@ -84,15 +81,8 @@ impl Embedded {
     }
 
     fn start(&self, storage: &Arc<dyn Storage>) -> Result<Running> {
-        let options = Options { reserve_bytes: RESERVE_BYTES, ..Options::new(TimestampMs(1)) };
-        #[cfg(feature = "defects")]
-        let options = Options {
-            defects: tidelog_engine::replica::Defects {
-                skip_recovered_tail_sync: self.skips_recovered_sync,
-                ..tidelog_engine::replica::Defects::default()
-            },
-            ..options
-        };
+        let defects = Defects { skip_recovered_tail_sync: self.skips_recovered_sync, ..Defects::default() };
+        let options = Options { reserve_bytes: RESERVE_BYTES, defects, ..Options::new(TimestampMs(1)) };
         let engine =
             Engine::open(Arc::clone(storage), data(), options).map_err(Broken::by("open the engine"))?;
         Ok(Running { engine, logs: BTreeMap::new() })

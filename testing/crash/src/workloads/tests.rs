@@ -48,7 +48,6 @@ fn workloads_and_recoveries_are_deterministic() {
 
 /// A power failure loses a frame that is not synced, and with it the acknowledged entry that refers to it. To be
 /// quick, this test checks one state at each point, and stops at the first violation.
-#[cfg(feature = "defects")]
 #[test]
 fn a_reference_to_an_unsynced_frame_is_found() {
     use tidelog_consensus::defects::{Defect, play};

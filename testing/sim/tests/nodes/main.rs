@@ -4,7 +4,6 @@
 //! reaches too rarely.
 
 #![cfg(test)]
-#![cfg(feature = "defects")]
 
 mod broker;
 mod bugs;
