@@ -16,7 +16,7 @@
 //! | `links` | the target of each relative link in a Markdown file exists |
 //! | `words` | no file contains a marker of unfinished work or a path of one machine |
 //! | `terms` | no file uses a private term of earlier versions instead of the standard term |
-//! | `tests` | no test is ignored without a reason, and none sleeps |
+//! | `tests` | no test is ignored, and none sleeps |
 //!
 //! This module defines every exception to a rule.
 

@@ -118,13 +118,17 @@ fn holds_at_every_call(name: &str, workload: Workload) {
     );
 }
 
-#[test]
-fn no_fault_at_any_call_breaks_a_promise_of_an_embedded_log() {
-    holds_at_every_call("embedded", embedded::run);
-}
+/// These compute for long. The gate selects them by the name of this module, and runs them beside the tests that wait.
+mod exhaustive {
+    use super::*;
 
-#[test]
-#[ignore = "slow: cargo xtask slow-tests"]
-fn no_fault_at_any_call_breaks_a_promise_under_consensus() {
-    holds_at_every_call("consensus", consensus::run);
+    #[test]
+    fn no_fault_at_any_call_breaks_a_promise_of_an_embedded_log() {
+        holds_at_every_call("embedded", embedded::run);
+    }
+
+    #[test]
+    fn no_fault_at_any_call_breaks_a_promise_under_consensus() {
+        holds_at_every_call("consensus", consensus::run);
+    }
 }

@@ -71,7 +71,6 @@ async fn a_client_over_its_quota_gets_a_throttle_time_and_its_next_request_waits
 
 /// Regression: a fetch waited without a limit, and was charged even if its client had given up long ago.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: cargo xtask slow-tests"]
 async fn a_fetch_that_waits_too_long_gets_no_partitions_and_its_session_continues() {
     let (_cluster, addresses) = start().await;
     let leader = throttled_leader(&addresses).await;

@@ -40,46 +40,6 @@ fn the_sums_do_not_depend_on_the_threads() {
     assert!(one.tally.exhausted > 20, "{} exhausted points", one.tally.exhausted);
 }
 
-/// Checks every point of a workload with a crash of only the process.
-fn kills(workload: &str) -> Outcome {
-    let none = Effort { exhaustive: 0, systematic: 1, seeds: 0 };
-    let plan = Plan { first: none, again_one_in: u64::MAX, again: none, again_points: 30, ..plan(2) };
-    run(workload, &plan)
-}
-
-/// Regression test. raft-engine had created its next file, and the process was killed before the
-/// directory was synced. The next start found the file in the page cache and wrote entries to it,
-/// which it synced and acknowledged. Nothing ever synced the name of the file, so a power failure
-/// lost the file with the entries.
-#[test]
-#[ignore = "slow: cargo xtask slow-tests"]
-fn a_raft_log_file_without_a_durable_name_is_synced_before_use() {
-    for workload in ["raft", "recycled"] {
-        assert_eq!(kills(workload).tally.violations, []);
-    }
-}
-
-/// Regression test. One batch of entries was unsynced and the next one was being written when the
-/// power failed. A sector of the first batch was lost. At the start, raft-engine checks only the
-/// entries of the last batch, so it accepted the torn ones, and the group did not load.
-#[test]
-#[ignore = "slow: cargo xtask slow-tests"]
-fn no_valid_batch_follows_torn_entries() {
-    for workload in ["raft", "recycled"] {
-        assert_eq!(run(workload, &Plan { again_one_in: 0, ..plan(2) }).tally.violations, []);
-    }
-}
-
-/// Regression test. A staged segment was renamed into its log, and the process was killed before
-/// the directory was synced. The next start found the segment there and wrote the checkpoint that
-/// names it. A power failure then moved the segment back to the staging directory, and its records
-/// were reported as damaged.
-#[test]
-#[ignore = "slow: cargo xtask slow-tests"]
-fn an_installed_segment_without_a_durable_name_is_synced_before_use() {
-    assert_eq!(kills("install").tally.violations, []);
-}
-
 /// A disk that does not sync files loses acknowledged data, even the identity of the node.
 /// Rebuilding the state shows each violation again.
 #[test]
@@ -114,4 +74,46 @@ fn a_raft_log_whose_syncs_do_nothing_is_found() {
 fn recovery_that_does_not_sync_what_it_keeps_is_found() {
     let found = run_named("first", &plan(2), true, &|_, _| ()).unwrap().unwrap().tally.violations;
     assert!(!found.is_empty());
+}
+
+/// These compute for long. The gate selects them by the name of this module, and runs them beside the tests that wait.
+mod exhaustive {
+    use super::*;
+
+    /// Checks every point of a workload with a crash of only the process.
+    fn kills(workload: &str) -> Outcome {
+        let none = Effort { exhaustive: 0, systematic: 1, seeds: 0 };
+        let plan = Plan { first: none, again_one_in: u64::MAX, again: none, again_points: 30, ..plan(2) };
+        run(workload, &plan)
+    }
+
+    /// Regression test. raft-engine had created its next file, and the process was killed before the
+    /// directory was synced. The next start found the file in the page cache and wrote entries to it,
+    /// which it synced and acknowledged. Nothing ever synced the name of the file, so a power failure
+    /// lost the file with the entries.
+    #[test]
+    fn a_raft_log_file_without_a_durable_name_is_synced_before_use() {
+        for workload in ["raft", "recycled"] {
+            assert_eq!(kills(workload).tally.violations, []);
+        }
+    }
+
+    /// Regression test. One batch of entries was unsynced and the next one was being written when the
+    /// power failed. A sector of the first batch was lost. At the start, raft-engine checks only the
+    /// entries of the last batch, so it accepted the torn ones, and the group did not load.
+    #[test]
+    fn no_valid_batch_follows_torn_entries() {
+        for workload in ["raft", "recycled"] {
+            assert_eq!(run(workload, &Plan { again_one_in: 0, ..plan(2) }).tally.violations, []);
+        }
+    }
+
+    /// Regression test. A staged segment was renamed into its log, and the process was killed before
+    /// the directory was synced. The next start found the segment there and wrote the checkpoint that
+    /// names it. A power failure then moved the segment back to the staging directory, and its records
+    /// were reported as damaged.
+    #[test]
+    fn an_installed_segment_without_a_durable_name_is_synced_before_use() {
+        assert_eq!(kills("install").tally.violations, []);
+    }
 }

@@ -228,7 +228,8 @@ fn a_lock_of_the_engine_from_std_is_found() {
 
 #[test]
 fn an_ignored_or_sleeping_test_is_found() {
-    assert_only(&with("engine/tests/crash.rs", concat!("#[ig", "nore]\n")), "ignored without a reason");
+    assert_only(&with("engine/tests/crash.rs", concat!("#[ig", "nore]\n")), "a test is ignored");
+    assert_only(&with("engine/tests/crash.rs", concat!("#[ig", "nore = \"slow\"]\n")), "a test is ignored");
     assert_only(&with("engine/tests/crash.rs", concat!("thread::sl", "eep(x)\n")), "a test sleeps");
     assert!(is_test("engine/src/recovery/tests.rs") && !is_test("engine/src/attests.rs"));
 }

@@ -48,8 +48,8 @@ pub(super) fn tests(tree: &Tree, report: &mut Report) {
     for (path, text) in tree.texts("rs") {
         for (line, content) in numbered(text) {
             let content = content.trim();
-            if content == concat!("#[ig", "nore]") {
-                report.add(path, line, "a test is ignored without a reason");
+            if content.starts_with(concat!("#[ig", "nore")) {
+                report.add(path, line, "a test is ignored, so no check runs it");
             }
             if is_test(path) && SLEEPS.iter().any(|sleep| content.contains(sleep)) {
                 report.add(path, line, "a test sleeps; wait for a condition instead");

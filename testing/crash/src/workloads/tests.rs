@@ -34,18 +34,6 @@ impl Task for Repeat {
     }
 }
 
-/// Regression test. raft-engine read its two queues on two threads, and the faster thread truncated
-/// its torn tail first. The name of a second crash counts the operations of the recovery before it.
-/// So two runs had different results, and the printed command could rebuild a state without the
-/// violation.
-#[test]
-#[ignore = "slow: cargo xtask slow-tests"]
-fn workloads_and_recoveries_are_deterministic() {
-    for name in NAMES {
-        named(name, &Repeat, false).unwrap();
-    }
-}
-
 /// A power failure loses a frame that is not synced, and with it the acknowledged entry that refers to it. To be
 /// quick, this test checks one state at each point, and stops at the first violation.
 #[test]
@@ -66,4 +54,20 @@ fn a_reference_to_an_unsynced_frame_is_found() {
         first_violation(Some(Defect::ReferBeforeSync), usize::MAX).expect("an entry is lost");
     assert!(broken.0.contains("the raft log"), "{broken}");
     assert_eq!(first_violation(None, checked + 10), None, "the same points without the defect");
+}
+
+/// These compute for long. The gate selects them by the name of this module, and runs them beside the tests that wait.
+mod exhaustive {
+    use super::*;
+
+    /// Regression test. raft-engine read its two queues on two threads, and the faster thread truncated
+    /// its torn tail first. The name of a second crash counts the operations of the recovery before it.
+    /// So two runs had different results, and the printed command could rebuild a state without the
+    /// violation.
+    #[test]
+    fn workloads_and_recoveries_are_deterministic() {
+        for name in NAMES {
+            named(name, &Repeat, false).unwrap();
+        }
+    }
 }
