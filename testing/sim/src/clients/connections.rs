@@ -225,3 +225,46 @@ impl World {
         closed.waiting.iter().try_for_each(|(call, _)| self.client_hears(call, Response::Disconnected))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Settings;
+
+    const NODE: NodeId = NodeId(0);
+
+    /// Sends a request, and lets it arrive at once. Returns the number of connections that the node then serves.
+    fn deliver(world: &mut World, client: ClientId) -> usize {
+        world.send(client, NODE, Request::InitProducer);
+        let (call, _) = world.connections.open[&(client, NODE)].waiting.back().cloned().unwrap();
+        world.receive(call);
+        world.running(NODE).unwrap().connections.len()
+    }
+
+    fn finish_start(world: &mut World) {
+        let own = world.running(NODE).unwrap().process.number;
+        while world.handle(NODE).is_none() {
+            let reports = world.processes.run(Micros(10_000_000));
+            assert!(!reports.is_empty(), "the node does not start");
+            for (process, report) in reports {
+                if let Report::Started(handle) = report
+                    && process == own
+                {
+                    world.running(NODE).unwrap().handle = Some(handle);
+                }
+            }
+        }
+    }
+
+    /// Regression: a node answered a request on a connection whose earlier request it had refused during its start. So
+    /// the client got its responses out of order.
+    #[test]
+    fn a_node_serves_no_request_behind_one_that_it_has_refused() {
+        let mut world = World::new(Settings { founds_by_rule: false, ..Settings::of(1) }, false);
+        assert_eq!(deliver(&mut world, ClientId(1)), 0, "the node is still starting");
+        finish_start(&mut world);
+        assert_eq!(deliver(&mut world, ClientId(1)), 0);
+        assert_eq!(deliver(&mut world, ClientId(2)), 1, "another connection");
+        drop(world.into_trace());
+    }
+}

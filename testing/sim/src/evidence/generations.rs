@@ -96,3 +96,51 @@ impl World {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use tidelog_consensus::apply::catalogue::channel::ChannelState;
+    use tidelog_wire::ids::{ChannelUuid, Generation, LeaderEpoch, Partition};
+
+    use super::*;
+    use crate::settings::Settings;
+
+    fn channel(generation: u64, partitions: usize) -> Channel {
+        Channel {
+            generation: Generation(generation),
+            name: "orders".to_owned(),
+            uuid: ChannelUuid(generation.into()),
+            state: ChannelState::Active,
+            segment_bytes: 1 << 20,
+            settings: tidelog_consensus::entry::Settings::new(),
+            epoch_base: 0,
+            last_epoch: LeaderEpoch(0),
+            inherits_below: ProducerId(0),
+            groups: vec![GroupId(1); partitions],
+            pending_reports: BTreeSet::new(),
+            ends: BTreeMap::new(),
+            chains: BTreeMap::new(),
+        }
+    }
+
+    /// Regression: the checker did not know that an added partition inherits the cursors of an earlier generation.
+    #[test]
+    fn an_added_partition_may_have_the_cursors_of_the_last_generation_that_had_it() {
+        let mut world = World::new(Settings::of(1), false);
+        let second_log = |generation| LogId { generation: Generation(generation), partition: Partition(1) };
+        let found = BTreeMap::from([("audit".to_owned(), Offset::ZERO)]);
+        let check =
+            |world: &World| world.oracles.cursors.found(NodeId(0), second_log(3), Offset::ZERO, &found, true);
+        world.record_channel(&channel(1, 2));
+        world.oracles.cursors.tried(second_log(1), "audit", Some(Offset(7)));
+        world.record_channel(&channel(2, 1));
+        world.record_channel(&channel(3, 1));
+        assert!(check(&world).is_err());
+
+        world.record_channel(&channel(3, 2));
+        assert_eq!(check(&world), Ok(()));
+        drop(world.into_trace());
+    }
+}

@@ -297,6 +297,21 @@ mod tests {
         assert!(checker.sent(NodeId(0), GROUP, &message, None).is_err());
     }
 
+    /// Regression: the checker took an answer of an earlier term for the acknowledgement of a lost entry.
+    #[test]
+    fn an_answer_may_name_entries_that_a_later_leader_has_replaced() {
+        let mut held = Held::default();
+        held.take(&GroupWrite { entries: vec![entry(4, 2, b"")], ..GroupWrite::new(GROUP) });
+        held.durable = 4;
+        let sent = |term| {
+            let mut message = Message { from: 1, index: 5, term, ..Message::default() };
+            message.set_msg_type(MessageType::MsgAppendResponse);
+            AcknowledgedDurability::default().sent(NodeId(0), GROUP, &message, Some(&held))
+        };
+        assert_eq!(sent(1), Ok(()));
+        assert!(sent(2).is_err(), "an answer to the leader of the last entry");
+    }
+
     #[test]
     fn an_acknowledged_batch_that_cannot_be_read_back_is_a_violation() {
         let mut checker = AcknowledgedDurability::default();

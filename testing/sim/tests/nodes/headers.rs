@@ -1,9 +1,9 @@
-//! Segments whose headers are damaged.
+//! Segments whose headers or footers are damaged.
 
 use std::path::{Path, PathBuf};
 
 use tidelog_consensus::entry::LogCommand;
-use tidelog_engine::storage::{Position, read_whole};
+use tidelog_engine::storage::{OpenMode, Position, read_whole};
 
 use super::*;
 
@@ -50,6 +50,25 @@ fn replicas_with_damaged_segment_headers_help_a_third_one_to_catch_up() {
         let paths = cluster.seal_two_segments(group, log).await;
         for (node, path) in cluster.nodes.iter().zip(&paths) {
             node.disk.flip_bit(path, Position(25), 0).unwrap();
+        }
+        let end = cluster.node(0).reader(log).unwrap().end();
+
+        cluster.start(2).await;
+        cluster.wait_for_records(log, end.get()).await;
+    });
+}
+
+/// Regression: only the footer of a segment was damaged on the leader. It exported no snapshots, so another replica
+/// never got its data.
+#[test]
+fn replicas_with_damaged_segment_footers_help_a_third_one_to_catch_up() {
+    Cluster::new(1).play(async |cluster| {
+        let (group, log) = cluster.begin_unscrubbed().await;
+        cluster.kill(2);
+        let paths = cluster.seal_two_segments(group, log).await;
+        for (node, path) in cluster.nodes.iter().zip(&paths) {
+            let length = node.disk.storage().open(path, OpenMode::Read).unwrap().len().unwrap();
+            node.disk.flip_bit(path, Position(length - 1), 0).unwrap();
         }
         let end = cluster.node(0).reader(log).unwrap().end();
 

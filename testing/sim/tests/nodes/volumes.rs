@@ -1,5 +1,6 @@
 //! Volumes that are missing at a boot, that return after the cluster has retired them, or that are full.
 
+use tidelog_consensus::core::SnapshotPhase;
 use tidelog_consensus::entry::Replication;
 use tidelog_consensus::runtime::{FoundingPlan, GivenUp};
 
@@ -310,5 +311,44 @@ fn a_replaced_disk_does_not_delay_retention() {
             let expired = node.expired_before(DAY_MS.unsigned_abs()).unwrap();
             assert!(cluster.processes.wall().get() - expired.get() < 2 * DAY_MS, "{expired:?}");
         }
+    });
+}
+
+/// Regression: a replica became the second voter of a group a moment after it had lost its disk, so the group had no
+/// majority. The leader had relied on its last message.
+#[test]
+fn a_learner_that_fails_after_its_last_message_does_not_become_a_voter() {
+    Cluster::of_size(1, 5).without_late_messages().play(async |cluster| {
+        cluster.settings.archived_beyond = None;
+        let Orders { group, log, voters, .. } = cluster.begin_with_replicas(1).await;
+        cluster.pause(LONG).await;
+        let leader = cluster.node(voters[0]);
+        let status = || leader.status(group).unwrap();
+        let learner = || status().peers.iter().find(|peer| peer.learner).copied();
+
+        // The only replica begins to move. Wherever the learner is, its snapshot waits for the checkpointer.
+        let (drained, others): (Vec<_>, Vec<_>) =
+            cluster.nodes.iter().partition(|node| node.id.get() == voters[0]);
+        let process = |node: &SimNode| node.running.as_ref().unwrap().process.number;
+        let installs_at = cluster.now() + Duration::from_secs(10);
+        others.iter().for_each(|node| cluster.processes.hang(process(node), "checkpointer", 10_000_000));
+        let drain = Command::Meta(MetaCommand::DrainNode { node: drained[0].id });
+        cluster.done(GroupId::META, drain, |outcome| !matches!(outcome, Outcome::Refused(_))).await;
+        cluster.wait("the group has a learner", |_| learner().is_some()).await;
+        let failing = learner().unwrap().node.get();
+        let phase = |cluster: &Cluster| cluster.node(failing).status(group).map(|status| status.snapshot);
+        cluster.pause(installs_at - cluster.now() - Duration::from_millis(20)).await;
+        assert_eq!(phase(cluster), Some(SnapshotPhase::Installing));
+
+        // It acknowledges the snapshot and fails, both while the leader is paused.
+        cluster.processes.pause(process(drained[0]), 500_000);
+        cluster.wait("it has the snapshot", |cluster| phase(cluster) == Some(SnapshotPhase::None)).await;
+        cluster.kill(failing);
+
+        let looks_ready = |_: &Cluster| learner().is_some_and(|peer| peer.active && peer.caught_up);
+        cluster.wait("the leader has its last message, and it is still a learner", looks_ready).await;
+        let is_alone = |_: &Cluster| status().members.voters == [status().replica];
+        cluster.throughout(Duration::from_secs(2), "the leader is the only voter", is_alone).await;
+        cluster.append(group, log, 1).await;
     });
 }
