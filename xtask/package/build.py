@@ -159,7 +159,7 @@ def main(programs, out, cargo_deb, cyclonedx):
         print(f"{file.stat().st_size / 1e6:6.1f} MB  {file}")
     if package.stat().st_size > DEBIAN_BYTES_MAX:
         sys.exit(f"{package} has {package.stat().st_size} bytes, and the limit is {DEBIAN_BYTES_MAX}: "
-                 "package a release build, or find the dependency that has grown")
+                 "package a build with the profile `dist`, or find the dependency that has grown")
     sums = (f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in results)
     (out / "SHA256SUMS").write_text("".join(sums))
 

@@ -29,10 +29,7 @@ pub(crate) fn run(workspace: &Workspace) -> Result<()> {
 
 /// Measures the programs in the folder `programs`. Without one, it makes a release build.
 pub(crate) fn cost(workspace: &Workspace, programs: Option<PathBuf>, arguments: &[OsString]) -> Result<()> {
-    if programs.is_none() {
-        workspace.run(&cargo(["build", "--release", "--locked"]))?;
-    }
-    let programs = programs.unwrap_or_else(|| workspace.target.join("release"));
+    let programs = programs.map_or_else(|| steps::optimized(workspace, "release"), Ok)?;
     workspace.run(&script(workspace, "cost.py", &programs)?.arguments(arguments))
 }
 

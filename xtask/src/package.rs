@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::programs::{Program, Result, Workspace};
 use crate::scripts;
-use crate::steps::{Tool, cargo};
+use crate::steps::{self, Tool, cargo};
 
 const CARGO_DEB: Tool = Tool { package: "cargo-deb", program: "cargo-deb", version: "3.8.0" };
 const CARGO_CYCLONEDX: Tool =
@@ -20,14 +20,10 @@ const EMBEDDABLE: [&str; 4] = ["tidelog-wire", "tidelog-engine", "tidelog-tls", 
 /// The folder of the results, below the target directory.
 const FOLDER: &str = "packages";
 
-/// Packages the programs in the folder `programs`. Without one, it makes a release build.
+/// Packages the programs in the folder `programs`. Without one, it builds them with link-time optimization.
 pub(crate) fn build(workspace: &Workspace, programs: Option<PathBuf>) -> Result<()> {
     let tools = [CARGO_DEB.install(workspace)?, CARGO_CYCLONEDX.install(workspace)?];
-    if programs.is_none() {
-        let packages = ["--package", "tidelog-frontends", "--package", "tidelog-tools", "--bins"];
-        workspace.run(&cargo(["build", "--locked", "--release"]).arguments(packages))?;
-    }
-    let programs = programs.unwrap_or_else(|| workspace.target.join("release"));
+    let programs = programs.map_or_else(|| steps::optimized(workspace, "dist"), Ok)?;
     let script = Program::new("python3").arguments(["-B", "xtask/package/build.py"]);
     workspace.run(&script.arguments([programs, workspace.folder(Path::new(FOLDER))?]).arguments(tools))
 }

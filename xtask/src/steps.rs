@@ -190,6 +190,12 @@ pub(crate) fn build(workspace: &Workspace) -> Result<()> {
     workspace.run(&tested(workspace, ["build", "--bins", "--tests"]))
 }
 
+/// Builds `tidelog` and `tidelogd` with an optimizing `profile`, and returns their folder.
+pub(crate) fn optimized(workspace: &Workspace, profile: &str) -> Result<PathBuf> {
+    workspace.run(&cargo(["build", "--locked", "--profile", profile]))?;
+    Ok(workspace.target.join(profile))
+}
+
 /// Builds all programs, and returns the one with the given name.
 fn built(workspace: &Workspace, name: &str) -> Result<Program> {
     build(workspace)?;
