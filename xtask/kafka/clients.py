@@ -156,7 +156,7 @@ class Run:
 def run_all(cluster, folder, tables):
     """Returns a run for each client and each scenario of each table."""
     cells = [(name, line, scenario) for lines, chosen in tables for scenario in chosen for name, line in lines.items()]
-    runs = [Run(cluster, folder, *cell) for cell in cells if cell[1]]
+    runs = [Run(cluster, folder, *cell) for cell in cells]
     rounds = [module.DISTURBED for module, _ in TABLES]
     calm = [run for run in runs if not any(run.scenario in disturbed for disturbed in rounds)]
     with concurrent.futures.ThreadPoolExecutor(RUNS_MAX) as threads:
@@ -209,7 +209,8 @@ def run_application(tidelog, folder, name):
     try:
         line = installer(folder)
     except install.Missing as missing:
-        return f"does NOT run: {missing}"
+        print(f"{name} cannot run: {missing}", file=sys.stderr)
+        return "FAILED"
     started = time.monotonic()
     (folder / name).mkdir(exist_ok=True)
     try:
@@ -224,11 +225,11 @@ def run_application(tidelog, folder, name):
 
 @functools.cache
 def install_client(folder, name, installer):
-    """Returns the command line of a client, or `None` if its program is missing."""
+    """Returns the command line of a client. Ends the test if its program is missing."""
     try:
         return installer(folder)
     except install.Missing as missing:
-        print(f"{name} does NOT run: {missing}", file=sys.stderr)
+        sys.exit(f"{name} cannot run: {missing}")
 
 
 def install_all(folder, clients, chosen):
@@ -245,7 +246,7 @@ def print_table(clients, chosen, runs):
     cells = {(run.name, run.scenario): run.result for run in runs}
     rows = [["client", *(scenario.__name__ for scenario in chosen)]]
     for name in clients:
-        rows.append([name, *(cells.get((name, scenario), "not installed") for scenario in chosen)])
+        rows.append([name, *(cells[name, scenario] for scenario in chosen)])
     widths = [max(map(len, column)) for column in zip(*rows)]
     for row in rows:
         print("  ".join(cell.ljust(width) for cell, width in zip(row, widths)).rstrip())

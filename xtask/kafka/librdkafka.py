@@ -189,6 +189,8 @@ def damage(cluster):
 
 def main():
     tidelog, folder, source, *chosen = sys.argv[1:]
+    if unknown := set(chosen).difference(*(kind.tests for kind in KINDS.values())):
+        sys.exit(f"no such test: {', '.join(sorted(unknown))}")
     folder = pathlib.Path(folder).resolve()
     shutil.rmtree(folder / "logs", ignore_errors=True)
     os.makedirs(folder / "logs")

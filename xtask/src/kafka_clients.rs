@@ -1,8 +1,9 @@
 //! Runs real Kafka clients against a local cluster.
 //!
-//! This module installs kcat and the clients from PyPI, which the gate runs. `xtask/kafka/clients.py`
+//! This module installs the clients from PyPI. `xtask/kafka/clients.py`
 //! installs the others, runs the scenarios and prints a table. Everything but kcat gets into a folder
-//! below the target directory. `xtask/kafka/install.py` lists where the versions are pinned.
+//! below the target directory. A missing client fails the run.
+//! `xtask/kafka/install.py` lists where the versions are pinned.
 //!
 //! Apart from that, `xtask/kafka/librdkafka.py` runs the test suite of librdkafka. It takes 20 minutes,
 //! and you have to build the suite before, so it is no part of the gate.
@@ -30,7 +31,6 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
     steps::build(workspace)?;
     let folder = workspace.folder(Path::new(FOLDER))?;
     let python = install_python(workspace, &folder)?;
-    install_kcat(workspace);
     let scenarios = Program::new(python).arguments(["xtask/kafka/clients.py"]);
     let tidelog = workspace.target.join("debug/tidelog");
     workspace.run(&scenarios.arguments([&tidelog, &folder]).arguments(arguments))
@@ -79,13 +79,4 @@ pub(crate) fn install_packages(workspace: &Workspace, folder: &Path, requirement
         workspace.run(&pip(&["install", "--requirement", requirements]))?;
     }
     Ok(python)
-}
-
-/// Installs kcat with the package manager of Debian, which needs root. Without kcat, the other clients
-/// run, and the output says so.
-fn install_kcat(workspace: &Workspace) {
-    let is_there = |name| workspace.succeeds(&Program::new(name).arguments(["-V"]));
-    if !is_there("kcat") && workspace.succeeds(&Program::new("apt-get").arguments(["update"])) {
-        workspace.succeeds(&Program::new("apt-get").arguments(["install", "--yes", "kcat"]));
-    }
 }
