@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use tidelog_pairs::Pairs;
 
 use crate::coverage::Coverage;
-use crate::defects::{self, Defect};
+use crate::defects::Defect;
 use crate::oracle::Violation;
 use crate::pairs;
 use crate::settings::{Focus, Settings};
