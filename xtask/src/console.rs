@@ -1,7 +1,7 @@
 //! Tests the console in a real browser.
 //!
 //! `xtask/console/scenarios.mjs` installs its pinned packages below the target directory, starts real clusters, and
-//! saves screenshots. It needs Chromium, Node.js and `npm`, so only the long gate runs it.
+//! saves screenshots. It needs Chromium, Node.js and `npm`, so only `verify --long` runs it.
 
 use std::ffi::OsString;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Provokes faults on real nodes, and runs the commands of the doctor.
 //!
-//! `xtask/faults/faults.py` does that and prints a table. It needs Prometheus and takes minutes, so only the long gate
-//! runs it.
+//! `xtask/faults/faults.py` does that and prints a table. It needs Prometheus and takes minutes, so only
+//! `verify --long` runs it.
 
 use std::ffi::OsString;
 use std::path::Path;

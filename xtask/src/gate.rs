@@ -1,4 +1,4 @@
-//! The gate: runs all steps and prints a table of results.
+//! Runs steps, such as those of the gate, and prints a table of results.
 //!
 //! Most steps run one after the other. They leave processors idle: a build waits for its largest
 //! crate, and tests of clusters mostly wait. So steps that only compute run beside them, at the lowest
@@ -11,28 +11,43 @@ use std::panic::resume_unwind;
 use std::thread;
 use std::time::Duration;
 
+use crate::debian::{self, Package};
 use crate::programs::{Failure, Result, Workspace, timed};
 
+/// Runs a task: its name and arguments, separated by spaces.
+pub(crate) type Runner = fn(&Workspace, &str) -> Result<()>;
+
 pub(crate) struct Step {
-    /// Name in the table.
+    /// Name in the table and on the command line.
     pub(crate) name: &'static str,
-    /// One line about what the step checks.
-    pub(crate) about: &'static str,
-    /// The command that runs only this step.
-    pub(crate) repeat: &'static str,
+    /// Tasks with their arguments. The first failure ends the step.
+    pub(crate) commands: Vec<String>,
+    /// The step fails if the system lacks one of them.
+    pub(crate) packages: Vec<Package>,
     /// Whether the step runs beside the steps after it. Its output is printed when it has ended.
-    pub(crate) beside: bool,
-    pub(crate) work: fn(&Workspace) -> Result<()>,
+    beside: bool,
 }
 
 impl Step {
-    pub(crate) const fn new(
-        name: &'static str,
-        about: &'static str,
-        repeat: &'static str,
-        work: fn(&Workspace) -> Result<()>,
-    ) -> Self {
-        Self { name, about, repeat, beside: false, work }
+    pub(crate) fn new(name: &'static str, command: impl Into<String>) -> Self {
+        Self { name, commands: vec![command.into()], packages: Vec::new(), beside: false }
+    }
+
+    /// A step that runs the task `name` without arguments.
+    pub(crate) fn task(name: &'static str) -> Self {
+        Self::new(name, name)
+    }
+
+    /// The same step, with a further task.
+    pub(crate) fn then(mut self, command: &str) -> Self {
+        self.commands.push(command.to_owned());
+        self
+    }
+
+    /// The same step, which also needs these packages.
+    pub(crate) fn needs(mut self, packages: &[Package]) -> Self {
+        self.packages.extend(packages);
+        self
     }
 
     /// The same step, which runs beside those after it.
@@ -40,18 +55,31 @@ impl Step {
         self.beside = true;
         self
     }
+
+    /// The shell command that runs only this step.
+    pub(crate) fn command_line(&self) -> String {
+        format!("cargo xtask {}", self.commands.join(" && cargo xtask "))
+    }
+
+    fn run(&self, workspace: &Workspace, runner: Runner) -> Row {
+        let (result, took) = timed(|| {
+            debian::require(workspace, &self.packages)?;
+            self.commands.iter().try_for_each(|command| runner(workspace, command))
+        });
+        Row { name: self.name, repeat: self.command_line(), took, failure: result.err() }
+    }
 }
 
 struct Row {
     name: &'static str,
-    repeat: &'static str,
+    repeat: String,
     took: Duration,
     failure: Option<Failure>,
 }
 
 /// Runs all `steps` and prints the table. Fails if any step failed.
-pub(crate) fn run(workspace: &Workspace, steps: &[Step]) -> Result<()> {
-    let (rows, took) = timed(|| run_all(workspace, steps));
+pub(crate) fn run(workspace: &Workspace, steps: &[Step], runner: Runner) -> Result<()> {
+    let (rows, took) = timed(|| run_all(workspace, steps, runner));
     print!("{}", table(&rows, took));
     match rows.iter().filter(|row| row.failure.is_some()).count() {
         0 => Ok(()),
@@ -59,22 +87,22 @@ pub(crate) fn run(workspace: &Workspace, steps: &[Step]) -> Result<()> {
     }
 }
 
-fn run_all(workspace: &Workspace, steps: &[Step]) -> Vec<Row> {
+fn run_all(workspace: &Workspace, steps: &[Step], runner: Runner) -> Vec<Row> {
     let numbered: Vec<(usize, &Step)> = (1..).zip(steps).collect();
     thread::scope(|scope| {
         let (mut rows, mut threads) = (Vec::new(), Vec::new());
         for chunk in numbered.chunk_by(|(_, one), (_, next)| one.beside && next.beside) {
             match chunk {
                 [(number, step)] if !step.beside => {
-                    println!("\n== {number}/{} {}: {}", steps.len(), step.name, step.about);
-                    let row = row(step, workspace);
+                    println!("\n== {number}/{} {}: {}", steps.len(), step.name, step.command_line());
+                    let row = step.run(workspace, runner);
                     println!("{}", row.summary());
                     rows.push(row);
                 }
                 _ => threads.push(scope.spawn(move || {
                     chunk
                         .iter()
-                        .map(|(number, step)| run_beside(workspace, *number, step))
+                        .map(|(number, step)| run_beside(workspace, *number, step, runner))
                         .collect::<Vec<_>>()
                 })),
             }
@@ -87,23 +115,23 @@ fn run_all(workspace: &Workspace, steps: &[Step]) -> Vec<Row> {
     })
 }
 
-fn row(step: &Step, workspace: &Workspace) -> Row {
-    let (result, took) = timed(|| (step.work)(workspace));
-    Row { name: step.name, repeat: step.repeat, took, failure: result.err() }
-}
-
 /// Runs a step at the lowest priority, then prints its whole output.
-fn run_beside(workspace: &Workspace, number: usize, step: &Step) -> Row {
+fn run_beside(workspace: &Workspace, number: usize, step: &Step, runner: Runner) -> Row {
     let background = match workspace.in_background(step.name) {
         Ok(background) => background,
         Err(failure) => {
             let took = Duration::ZERO;
-            return Row { name: step.name, repeat: step.repeat, took, failure: Some(failure) };
+            return Row { name: step.name, repeat: step.command_line(), took, failure: Some(failure) };
         }
     };
-    let row = row(step, &background);
+    let row = step.run(&background, runner);
     let output = background.background_output();
-    println!("\n== {number} {}, beside other steps: {}\n{output}{}", step.name, step.about, row.summary());
+    println!(
+        "\n== {number} {}, beside other steps: {}\n{output}{}",
+        step.name,
+        step.command_line(),
+        row.summary()
+    );
     row
 }
 
@@ -120,17 +148,17 @@ impl Row {
 
 /// `took`: the time of the whole gate. It is less than the sum, because some steps run at the same time.
 fn table(rows: &[Row], took: Duration) -> String {
-    let mut table = format!("\n{:<12} {:>8}  {:<7} {}\n", "step", "time", "result", "repeat with");
+    let mut table = format!("\n{:<22} {:>8}  {:<7} {}\n", "step", "time", "result", "repeat with");
     for row in rows {
         let result = if row.failure.is_none() { "passed" } else { "FAILED" };
         table.push_str(&format!(
-            "{:<12} {:>8}  {result:<7} {}\n",
+            "{:<22} {:>8}  {result:<7} {}\n",
             row.name,
             format_duration(row.took),
             row.repeat
         ));
     }
-    table.push_str(&format!("{:<12} {:>8}\n", "all", format_duration(took)));
+    table.push_str(&format!("{:<22} {:>8}\n", "all", format_duration(took)));
     table
 }
 
@@ -151,52 +179,48 @@ mod tests {
         Workspace { root: "..".into(), target: "../target".into(), background_log: None }
     }
 
-    fn passes(_: &Workspace) -> Result<()> {
-        Ok(())
-    }
-
-    fn fails(_: &Workspace) -> Result<()> {
-        Err(Failure::Findings { count: 3 })
-    }
-
-    fn panics(_: &Workspace) -> Result<()> {
-        panic!("a bug in the step")
+    fn runner(_: &Workspace, command: &str) -> Result<()> {
+        match command {
+            "good" => Ok(()),
+            "bad" => Err(Failure::Findings { count: 3 }),
+            _ => panic!("a bug in the step"),
+        }
     }
 
     /// Without the row of a step that panicked, the gate would pass.
     #[test]
     fn a_step_beside_others_fails_the_gate_even_if_it_panics() {
-        let good = || Step::new("good", "", "cargo xtask good", passes);
-        let bad = || Step::new("bad", "", "cargo xtask bad", fails).beside();
+        let good = || Step::task("good");
+        let bad = || Step::task("bad").beside();
         let steps = [bad(), good().beside(), good(), bad()];
-        assert!(matches!(run(&workspace(), &steps), Err(Failure::Gate { count: 2, total: 4 })));
-        let broken = Step::new("broken", "", "cargo xtask broken", panics).beside();
-        assert!(std::panic::catch_unwind(|| run(&workspace(), &[broken, good()])).is_err());
+        assert!(matches!(run(&workspace(), &steps, runner), Err(Failure::Gate { count: 2, total: 4 })));
+        let broken = Step::task("broken").beside();
+        assert!(std::panic::catch_unwind(|| run(&workspace(), &[broken, good()], runner)).is_err());
     }
 
     /// One failed step fails the gate, and the table shows the command that repeats it.
     #[test]
     fn a_failed_step_fails_the_gate_and_appears_in_the_table() {
-        let good = Step::new("good", "", "cargo xtask good", passes);
-        let bad = Step::new("bad", "", "cargo xtask bad", fails);
-        assert!(matches!(run(&workspace(), &[bad, good]), Err(Failure::Gate { count: 1, total: 2 })));
+        let good = Step::task("good");
+        let bad = Step::task("bad");
+        assert!(matches!(run(&workspace(), &[bad, good], runner), Err(Failure::Gate { count: 1, total: 2 })));
 
         let rows = [
             Row {
                 name: "good",
-                repeat: "cargo xtask good",
+                repeat: "cargo xtask good".to_owned(),
                 took: Duration::from_millis(1_250),
                 failure: None,
             },
             Row {
                 name: "bad",
-                repeat: "cargo xtask bad",
+                repeat: "cargo xtask bad".to_owned(),
                 took: Duration::from_secs(61),
                 failure: Some(Failure::Findings { count: 3 }),
             },
         ];
         let table = table(&rows, Duration::from_secs(62));
-        assert!(table.contains("good            1.2 s  passed"), "{table}");
-        assert!(table.contains("bad            1m 01s  FAILED  cargo xtask bad"), "{table}");
+        assert!(table.contains("good                      1.2 s  passed"), "{table}");
+        assert!(table.contains("bad                      1m 01s  FAILED  cargo xtask bad"), "{table}");
     }
 }

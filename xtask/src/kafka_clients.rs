@@ -5,8 +5,7 @@
 //! below the target directory. A missing client fails the run.
 //! `xtask/kafka/install.py` lists where the versions are pinned.
 //!
-//! Apart from that, `xtask/kafka/librdkafka.py` runs the test suite of librdkafka. It takes 20 minutes,
-//! and you have to build the suite before, so it is no part of the gate.
+//! Apart from that, `xtask/kafka/librdkafka.py` runs the test suite of librdkafka. It takes 20 minutes.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -18,12 +17,9 @@ use crate::steps;
 const FOLDER: &str = "kafka-clients";
 /// The folder for the clusters and the output of librdkafka's tests, below the target directory.
 const SUITE_FOLDER: &str = "kafka-suite";
+/// The npm package that contains the source tree of librdkafka 2.16.0, with its tests.
+const SUITE_PACKAGE: &str = "@confluentinc/kafka-javascript@1.11.1";
 const REQUIREMENTS: &str = "xtask/kafka/requirements.txt";
-
-/// Runs the clients of the gate.
-pub(crate) fn gate(workspace: &Workspace) -> Result<()> {
-    run(workspace, &["--quick".into()])
-}
 
 /// Builds the programs, installs the clients that are missing, and runs them. The arguments select
 /// clients and scenarios.
@@ -45,14 +41,34 @@ pub(crate) fn disturb(workspace: &Workspace, script: &str, arguments: &[OsString
     workspace.run(&run.arguments([&tidelog, &folder]).arguments(arguments))
 }
 
-/// Builds the programs, and runs librdkafka's own tests. `source` is its source tree, already built.
-/// `numbers` selects tests.
-pub(crate) fn suite(workspace: &Workspace, source: &Path, numbers: &[OsString]) -> Result<()> {
+/// Builds the programs, and runs librdkafka's own tests. `source` is its source tree, already built. Without one, it
+/// builds the pinned release. `numbers` selects tests.
+pub(crate) fn suite(workspace: &Workspace, source: Option<PathBuf>, numbers: &[OsString]) -> Result<()> {
     steps::build(workspace)?;
     let folder = workspace.folder(Path::new(SUITE_FOLDER))?;
+    let source = source.map_or_else(|| build_suite(workspace), Ok)?;
     let tidelog = workspace.target.join("debug/tidelog");
     let tests = Program::new("python3").arguments(["xtask/kafka/librdkafka.py"]);
-    workspace.run(&tests.arguments([&tidelog, &folder, source]).arguments(numbers))
+    workspace.run(&tests.arguments([&tidelog, &folder, &source]).arguments(numbers))
+}
+
+/// Returns the source tree of librdkafka. Fetches and builds it, unless its test runner is there.
+fn build_suite(workspace: &Workspace) -> Result<PathBuf> {
+    let name = SUITE_PACKAGE.trim_start_matches('@').replace(['/', '@'], "-");
+    let folder = workspace.folder(&Path::new(SUITE_FOLDER).join(&name))?;
+    let source = folder.join("package/deps/librdkafka");
+    if !source.join("tests/test-runner").is_file() {
+        let run_in = |folder: &Path, line: &[&str]| {
+            workspace.run(&Program::new("env").arguments(["--chdir"]).arguments([folder]).arguments(line))
+        };
+        let jobs = format!("--jobs={}", steps::cores());
+        run_in(&folder, &["npm", "pack", "--silent", SUITE_PACKAGE])?;
+        run_in(&folder, &["tar", "--extract", "--file", &format!("{name}.tgz")])?;
+        run_in(&source, &["./configure", "--disable-gssapi"])?;
+        run_in(&source, &["make", &jobs, "libs"])?;
+        run_in(&source.join("tests"), &["make", &jobs, "test-runner"])?;
+    }
+    Ok(source)
 }
 
 /// Returns a Python that has the pinned Kafka clients, for the scripts of other tasks.

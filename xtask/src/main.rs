@@ -1,13 +1,15 @@
 //! `cargo xtask`: runs the gate and the other tasks of the project.
 //!
-//! `verify` is the gate and the only list of its steps; `.ci/run` runs it. Each step is also a
-//! command, so that you can repeat a failed one alone. A tool that a step needs is installed below
-//! the target directory, never into the user's home.
+//! `verify` runs the [`checks`]; `.ci/run` and the workflows call it. Each check is also a task, so
+//! that you can repeat a failed one alone. A tool that a task needs is installed below the target
+//! directory, never into the user's home.
 //!
 //! This program compiles before anything else can, so it has one small dependency. No crate of the
 //! product depends on it.
 
+mod checks;
 mod console;
+mod debian;
 mod faults;
 mod fuzzing;
 mod gate;
@@ -20,6 +22,7 @@ mod steps;
 mod stores;
 mod tidy;
 mod tree;
+mod workflows;
 
 use std::process::ExitCode;
 
@@ -28,11 +31,14 @@ use crate::programs::{Failure, Result, Workspace};
 /// Every task with its options and its purpose, as `--help` prints them. [`scripts::SCRIPTS`] has further ones.
 const TASKS: &[(&str, &str)] = &[
     ("demo [ARGS]", "build the programs, then kill the leader of a cluster while a client writes to it"),
-    ("test", "build the programs, then run the tests of the workspace"),
-    ("slow-tests", "run the few tests that take minutes, and the engine's threads in a few orders"),
+    ("build", "build the programs and the tests"),
     (
-        "verify [--long]",
-        "the gate: format, tidy, deny, clippy, test, kafka, disaster, simulation; --long adds docs, slow-tests, crash-states, more seeds, defects, fuzz",
+        "test [--seed N] [ARGS]",
+        "build the programs, then run the tests; the seed is that of the property tests",
+    ),
+    (
+        "verify [--long] [NAME...]",
+        "run the gate, the longer checks or the named ones: --list [--json], --shard K/N, --seed N, --install",
     ),
     ("format", "check that rustfmt would change nothing"),
     (
@@ -40,7 +46,11 @@ const TASKS: &[(&str, &str)] = &[
         "check rules of the tree that no compiler checks; --mend writes the index of error pages",
     ),
     ("deny", "check licences, banned crates and sources of all dependencies"),
+    ("advisories", "check all dependencies against today's security advisories"),
+    ("features", "check that a server gets no seeded defects and no other feature for tests"),
+    ("workflows", "check the workflows for GitHub Actions with actionlint"),
     ("clippy", "lint every target; a warning is an error"),
+    ("clippy-variants", "lint a server without seeded defects, and the interleavings"),
     ("docs", "build the documentation of every crate; a broken link is an error"),
     ("simulation [--seeds A..B]", "simulate a cluster with injected faults, once for each seed"),
     (
@@ -69,8 +79,8 @@ const TASKS: &[(&str, &str)] = &[
         "restart each node under consumer groups: no rebalance, and no record read twice",
     ),
     (
-        "kafka-suite --librdkafka DIR [N...]",
-        "run librdkafka's own tests from its built source tree DIR; see docs/kafka-librdkafka.md",
+        "kafka-suite [--librdkafka DIR] [N...]",
+        "run librdkafka's own tests, or those of its built source tree DIR; see docs/kafka-librdkafka.md",
     ),
     (
         "faults [NAME...]",
@@ -112,7 +122,7 @@ fn main() -> ExitCode {
 /// Runs the task that the first argument names, or prints the help.
 fn start(mut arguments: pico_args::Arguments) -> Result<()> {
     match arguments.subcommand()? {
-        Some(task) => run(&task, arguments),
+        Some(task) => run(&Workspace::find()?, &task, arguments),
         None if arguments.contains(["-h", "--help"]) => {
             print!("{}", help());
             Ok(())
@@ -135,70 +145,75 @@ fn help() -> String {
 }
 
 /// Runs the task `name`. Rejects unknown arguments before it starts anything.
-fn run(name: &str, mut options: pico_args::Arguments) -> Result<()> {
-    let workspace = Workspace::find()?;
+fn run(workspace: &Workspace, name: &str, mut options: pico_args::Arguments) -> Result<()> {
     if let Some(script) = scripts::find(name) {
-        return script.run(&workspace, scripts::programs_option(&mut options)?, &options.finish());
+        return script.run(workspace, scripts::programs_option(&mut options)?, &options.finish());
     }
     match name {
-        "demo" => steps::demo(&workspace, &options.finish()),
-        "kafka-clients" => kafka_clients::run(&workspace, &options.finish()),
-        "kafka-leader-changes" => kafka_clients::disturb(&workspace, "leader_changes.py", &options.finish()),
-        "kafka-rolling-restart" => {
-            kafka_clients::disturb(&workspace, "rolling_restart.py", &options.finish())
-        }
+        "demo" => steps::demo(workspace, &options.finish()),
+        "kafka-clients" => kafka_clients::run(workspace, &options.finish()),
+        "kafka-leader-changes" => kafka_clients::disturb(workspace, "leader_changes.py", &options.finish()),
+        "kafka-rolling-restart" => kafka_clients::disturb(workspace, "rolling_restart.py", &options.finish()),
         "kafka-suite" => {
-            let source = options.value_from_os_str("--librdkafka", |source| std::path::absolute(source))?;
-            kafka_clients::suite(&workspace, &source, &options.finish())
+            let source =
+                options.opt_value_from_os_str("--librdkafka", |source| std::path::absolute(source))?;
+            kafka_clients::suite(workspace, source, &options.finish())
         }
-        "faults" => faults::run(&workspace, &options.finish()),
+        "faults" => faults::run(workspace, &options.finish()),
         "monitoring-cost" => {
-            monitoring::cost(&workspace, scripts::programs_option(&mut options)?, &options.finish())
+            monitoring::cost(workspace, scripts::programs_option(&mut options)?, &options.finish())
         }
         "package" => {
             let programs = scripts::programs_option(&mut options)?;
             reject_remaining(options)?;
-            package::build(&workspace, programs)
+            package::build(workspace, programs)
         }
-        "package-check" => package::check(&workspace, &options.finish()),
-        "console" => console::run(&workspace, &options.finish()),
-        "stores" => stores::run(&workspace, &options.finish()),
-        "interleavings" => steps::interleavings(&workspace, &options.finish()),
-        "soak-engine" => steps::soak_engine(&workspace, &options.finish()),
-        "catch-up" | "after-kill" => steps::measure_restart(&workspace, name, &options.finish()),
+        "package-check" => package::check(workspace, &options.finish()),
+        "console" => console::run(workspace, &options.finish()),
+        "stores" => stores::run(workspace, &options.finish()),
+        "interleavings" => steps::interleavings(workspace, &options.finish()),
+        "soak-engine" => steps::soak_engine(workspace, &options.finish()),
+        "catch-up" | "after-kill" => steps::measure_restart(workspace, name, &options.finish()),
         "crash-states" => {
             let quick = options.contains("--quick");
-            steps::crash_states(&workspace, quick, &options.finish())
+            steps::crash_states(workspace, quick, &options.finish())
         }
-        "chaos" => steps::chaos(&workspace, &options.finish()),
-        "disaster" => steps::disaster(&workspace, &options.finish()),
-        "verify" => {
-            let steps = if options.contains("--long") { steps::long_gate() } else { steps::gate() };
-            reject_remaining(options)?;
-            gate::run(&workspace, &steps)
+        "chaos" => steps::chaos(workspace, &options.finish()),
+        "disaster" => steps::disaster(workspace, &options.finish()),
+        "verify" => checks::verify(workspace, options, run_line),
+        "test" => {
+            let seed = options.opt_value_from_str("--seed")?;
+            steps::test(workspace, seed.unwrap_or(steps::GATE_TEST_SEED), &options.finish())
         }
         "tidy" => {
             let mend = options.contains("--mend");
             reject_remaining(options)?;
-            steps::tidy(&workspace, mend)
+            steps::tidy(workspace, mend)
         }
         "simulation" => {
             let seeds: Option<String> = options.opt_value_from_str("--seeds")?;
             reject_remaining(options)?;
-            steps::simulation(&workspace, seeds.as_deref().unwrap_or(steps::GATE_SEEDS))
+            steps::simulation(workspace, seeds.as_deref().unwrap_or(steps::GATE_SEEDS))
         }
         "fuzz" => {
             let seconds = options.opt_value_from_str("--seconds")?;
             let target: Option<String> = options.opt_value_from_str("--target")?;
             reject_remaining(options)?;
-            steps::fuzz(&workspace, seconds.unwrap_or(steps::GATE_FUZZ_SECONDS), target.as_deref())
+            steps::fuzz(workspace, seconds.unwrap_or(steps::FUZZ_SECONDS), target.as_deref())
         }
         _ => {
             let work = task_without_options(name)?;
             reject_remaining(options)?;
-            work(&workspace)
+            work(workspace)
         }
     }
+}
+
+/// Runs a task of a check. Spaces separate its name and its arguments.
+fn run_line(workspace: &Workspace, line: &str) -> Result<()> {
+    let mut words = line.split(' ');
+    let name = words.next().unwrap_or_default();
+    run(workspace, name, pico_args::Arguments::from_vec(words.map(Into::into).collect()))
 }
 
 /// The function of a task without options.
@@ -206,10 +221,13 @@ fn task_without_options(name: &str) -> Result<Task> {
     Ok(match name {
         "format" => steps::format,
         "deny" => steps::deny,
+        "advisories" => steps::advisories,
+        "features" => steps::features,
+        "workflows" => workflows::run,
         "clippy" => steps::clippy,
+        "clippy-variants" => steps::clippy_variants,
         "docs" => steps::docs,
-        "test" => steps::test,
-        "slow-tests" => steps::slow_tests,
+        "build" => steps::build,
         "defects" => steps::defects,
         "monitoring" => monitoring::run,
         "crates" => package::crates,
@@ -235,13 +253,10 @@ mod tests {
     /// A task must not ignore an unknown option, such as `tidy --seeds`.
     #[test]
     fn unknown_tasks_and_arguments_are_rejected() {
-        let run = |name: &str, options: &[&str]| {
-            run(name, pico_args::Arguments::from_vec(options.iter().map(OsString::from).collect()))
-        };
-        assert!(matches!(run("polish", &[]), Err(Failure::Usage { .. })));
-        assert!(matches!(run("format", &["--fast"]), Err(Failure::Usage { .. })));
-        assert!(matches!(run("tidy", &["--seeds", "1..2"]), Err(Failure::Usage { .. })));
-        assert!(matches!(run("fuzz", &["--seconds", "many"]), Err(Failure::Usage { .. })));
+        let workspace = Workspace::find().unwrap();
+        for line in ["polish", "format --fast", "tidy --seeds 1..2", "fuzz --seconds many", "verify --json"] {
+            assert!(matches!(run_line(&workspace, line), Err(Failure::Usage { .. })), "{line}");
+        }
     }
 
     /// `cargo xtask --quiet verify` printed the help and succeeded without a check.

@@ -2,7 +2,7 @@
 //! receiver of traces. Also measures what that costs a large cluster.
 //!
 //! The scripts are in `xtask/monitoring/`. They need Debian's package `prometheus`, and the server is compiled once
-//! more with the feature `otlp`. So only the long gate runs them.
+//! more with the feature `otlp`. So only `verify --long` runs them.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -32,6 +32,8 @@ pub(crate) enum Failure {
     Start { command: String, source: io::Error },
     /// A program exited with a failure.
     Exit { command: String, status: ExitStatus },
+    /// The system lacks these packages. Nothing was started.
+    Missing { packages: String },
     /// A file of the repository could not be read.
     Read { path: PathBuf, source: io::Error },
     /// A file or folder could not be written.
@@ -57,6 +59,12 @@ impl fmt::Display for Failure {
                 write!(out, "cannot start `{command}`: {source}; check that it is installed and on the PATH")
             }
             Self::Exit { command, status } => write!(out, "`{command}` failed ({status})"),
+            Self::Missing { packages } => {
+                write!(
+                    out,
+                    "these packages of Debian are missing: {packages}; as root, `--install` installs them"
+                )
+            }
             Self::Read { path, source } => write!(out, "cannot read {}: {source}", path.display()),
             Self::Write { path, source } => write!(out, "cannot write {}: {source}", path.display()),
             Self::NoTarget { known } => write!(out, "unknown fuzz target; the targets are {known}"),

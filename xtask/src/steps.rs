@@ -1,113 +1,34 @@
-//! The steps of the gate, and the tasks that build and run a program.
+//! The tasks that call cargo, or build and run one program.
 //!
 //! The gate spends most of its time compiling, so the steps share two builds:
 //! - metadata, for clippy;
 //! - the whole workspace in the profile `test`, for all steps that run something. It contains the
 //!   seeded defects, switched off. `demo` builds without them.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use crate::fuzzing;
-use crate::gate::Step;
-use crate::kafka_clients;
 use crate::programs::{Failure, Program, Result, Workspace};
 use crate::tidy;
 use crate::tree::Tree;
 
 /// Seeds that the gate simulates. The range includes both ends.
 pub(crate) const GATE_SEEDS: &str = "1..25";
-/// Further seeds of the long gate.
-const LONG_GATE_SEEDS: &str = "26..500";
-/// Seconds for which the long gate runs each fuzz target.
-pub(crate) const GATE_FUZZ_SECONDS: u32 = 4;
+/// Seconds for which each fuzz target runs, unless the command line names them.
+pub(crate) const FUZZ_SECONDS: u32 = 4;
+/// The seed of the property tests in the gate, so that a commit has the same result everywhere.
+pub(crate) const GATE_TEST_SEED: u64 = 1;
 /// The dependency checker. The version is pinned, so that the gate has the same result everywhere.
 const CARGO_DENY: Tool = Tool { package: "cargo-deny", program: "cargo-deny", version: "0.20.2" };
+
+/// Features of our crates that only tests may enable.
+const TEST_FEATURES: [&str; 4] = ["defects", "fuzzing", "interleave", "test-node"];
 
 /// Selects the test whose scheduler controls the engine's threads. The `interleave` feature is enabled for
 /// nothing else. With the whole workspace selected, as everywhere, only the engine compiles again.
 const INTERLEAVED: [&str; 4] = ["--features", "tidelog-engine/interleave", "--test", "interleavings"];
-
-/// The steps of the gate. Fast steps come first.
-pub(crate) fn gate() -> Vec<Step> {
-    vec![
-        Step::new("format", "rustfmt would change nothing", "cargo xtask format", format),
-        Step::new("tidy", "rules of the tree that no compiler checks", "cargo xtask tidy", |workspace| {
-            tidy(workspace, false)
-        }),
-        Step::new("clippy", "no warnings", "cargo xtask clippy", clippy).beside(),
-        Step::new("build", "all programs and tests", "cargo xtask test", build),
-        Step::new(
-            "simulation",
-            "a cluster with injected faults, in virtual time, once for each seed",
-            "cargo xtask simulation",
-            |workspace| simulation(workspace, GATE_SEEDS),
-        )
-        .beside(),
-        Step::new("test", "the tests of the workspace", "cargo xtask test", test),
-        Step::new(
-            "kafka",
-            "real Kafka clients against a local cluster",
-            "cargo xtask kafka-clients --quick",
-            kafka_clients::gate,
-        ),
-        Step::new(
-            "disaster",
-            "the loss of all nodes and a restore, once for each seed",
-            "cargo xtask disaster",
-            |workspace| disaster(workspace, &[]),
-        ),
-    ]
-}
-
-/// The gate, and the steps that are too slow for every change.
-pub(crate) fn long_gate() -> Vec<Step> {
-    let slow = [
-        Step::new(
-            "deny",
-            "licences, banned crates and sources of all dependencies",
-            "cargo xtask deny",
-            deny,
-        ),
-        Step::new("docs", "the documentation builds, and its links work", "cargo xtask docs", docs),
-        Step::new(
-            "crates",
-            "the embeddable crates compile from their archives",
-            "cargo xtask crates",
-            crate::package::crates,
-        ),
-        Step::new("slow tests", "the tests that take minutes", "cargo xtask slow-tests", slow_tests),
-        Step::new(
-            "crashes",
-            "recovery from the disk states that a crash can leave",
-            "cargo xtask crash-states --quick",
-            |workspace| crash_states(workspace, true, &[]),
-        ),
-        Step::new(
-            "seeds",
-            "more simulated clusters",
-            "cargo xtask simulation --seeds 26..500",
-            |workspace| simulation(workspace, LONG_GATE_SEEDS),
-        ),
-        Step::new("faults", "the doctor heals faults of real nodes", "cargo xtask faults", |workspace| {
-            crate::faults::run(workspace, &[])
-        }),
-        Step::new(
-            "monitoring",
-            "alert rules, dashboard and traces work with real programs",
-            "cargo xtask monitoring",
-            crate::monitoring::run,
-        ),
-        Step::new("console", "the console in a real browser", "cargo xtask console", |workspace| {
-            crate::console::run(workspace, &[])
-        }),
-        Step::new("defects", "the simulation detects each seeded bug", "cargo xtask defects", defects),
-        Step::new("fuzz", "every decoder for some seconds", "cargo xtask fuzz", |workspace| {
-            fuzz(workspace, GATE_FUZZ_SECONDS, None)
-        }),
-    ];
-    gate().into_iter().chain(slow).collect()
-}
 
 /// Checks the formatting without changing a file.
 pub(crate) fn format(workspace: &Workspace) -> Result<()> {
@@ -130,24 +51,61 @@ pub(crate) fn tidy(workspace: &Workspace, mend: bool) -> Result<()> {
     if findings.is_empty() { Ok(()) } else { Err(Failure::Findings { count: findings.len() }) }
 }
 
-/// Checks licences, banned crates and sources. Security advisories need the network and change daily.
+/// Checks licences, banned crates and sources.
 pub(crate) fn deny(workspace: &Workspace) -> Result<()> {
-    let check = ["--workspace", "--locked", "check", "--hide-inclusion-graph", "bans", "licenses", "sources"];
-    workspace.run(&Program::new(CARGO_DENY.install(workspace)?).arguments(check))
+    cargo_deny(workspace, &["bans", "licenses", "sources"])
+}
+
+/// Checks all dependencies against today's security advisories, which it fetches from GitHub.
+pub(crate) fn advisories(workspace: &Workspace) -> Result<()> {
+    cargo_deny(workspace, &["advisories"])
+}
+
+fn cargo_deny(workspace: &Workspace, checks: &[&str]) -> Result<()> {
+    let check = ["--workspace", "--locked", "check", "--hide-inclusion-graph"];
+    workspace.run(&Program::new(CARGO_DENY.install(workspace)?).arguments(check).arguments(checks))
+}
+
+/// Checks that a plain `cargo build` enables none of the [`TEST_FEATURES`].
+///
+/// Cargo unifies the features of the packages that a command selects, and the simulator enables `defects`. The default
+/// members leave it out. Packages are built from them, and `cargo install` selects one of them.
+pub(crate) fn features(workspace: &Workspace) -> Result<()> {
+    let tree = cargo(["tree", "--locked", "--edges=normal,build", "--prefix=none", "--format={p} {f}"]);
+    let output = tree.output(Some(&workspace.root))?;
+    let output = String::from_utf8_lossy(&output);
+    let findings: BTreeSet<&str> = output.lines().filter(|line| has_test_feature(line)).collect();
+    for line in &findings {
+        println!("a server would have a feature for tests: {line}");
+    }
+    if findings.is_empty() { Ok(()) } else { Err(Failure::Findings { count: findings.len() }) }
+}
+
+/// `line` has a package, and then its features.
+fn has_test_feature(line: &str) -> bool {
+    line.starts_with("tidelog-") && line.split([' ', ',']).any(|word| TEST_FEATURES.contains(&word))
 }
 
 pub(crate) fn clippy(workspace: &Workspace) -> Result<()> {
-    ensure_component(workspace, "clippy", "clippy")?;
-    workspace.run(&strict_clippy(workspace, &["--all-targets"]))
+    strict_clippy(workspace, &["--workspace", "--all-targets"])
+}
+
+/// Lints the code that [`clippy`] does not see: that of a server without seeded defects, and of the interleavings.
+pub(crate) fn clippy_variants(workspace: &Workspace) -> Result<()> {
+    strict_clippy(workspace, &[])?;
+    strict_clippy(workspace, &[["--workspace"].as_slice(), &INTERLEAVED].concat())
 }
 
 /// Clippy has a folder of its own, so it never holds the lock of the build that runs beside it.
-fn strict_clippy(workspace: &Workspace, selection: &[&str]) -> Program {
-    cargo(["clippy", "--workspace", "--locked"])
-        .arguments(selection)
-        .arguments(["--", "-D", "warnings"])
-        .variable("CARGO_TARGET_DIR", workspace.target.join("clippy"))
-        .variable("CARGO_PROFILE_DEV_DEBUG", "0")
+fn strict_clippy(workspace: &Workspace, selection: &[&str]) -> Result<()> {
+    ensure_component(workspace, "clippy", "clippy")?;
+    workspace.run(
+        &cargo(["clippy", "--locked"])
+            .arguments(selection)
+            .arguments(["--", "-D", "warnings"])
+            .variable("CARGO_TARGET_DIR", workspace.target.join("clippy"))
+            .variable("CARGO_PROFILE_DEV_DEBUG", "0"),
+    )
 }
 
 pub(crate) fn docs(workspace: &Workspace) -> Result<()> {
@@ -157,22 +115,17 @@ pub(crate) fn docs(workspace: &Workspace) -> Result<()> {
     )
 }
 
-/// Builds the programs, because some tests start them. Then runs all tests but the slow ones. The property tests get a
-/// fixed seed, so that a commit has the same result everywhere.
-pub(crate) fn test(workspace: &Workspace) -> Result<()> {
+/// Builds the programs, because some tests start them. Then runs the tests. `seed` determines the cases of the property
+/// tests, and `cargo test` gets the `arguments`.
+pub(crate) fn test(workspace: &Workspace, seed: u64, arguments: &[OsString]) -> Result<()> {
     build(workspace)?;
+    let tests = tested(workspace, ["test", "--no-fail-fast"]).variable("PROPTEST_RNG_SEED", seed.to_string());
     // The tests of clusters mostly wait for elections and disks, so twice as many run at a time.
-    let threads = 2 * std::thread::available_parallelism().map_or(1, usize::from);
-    let tests = tested(workspace, ["test", "--no-fail-fast"]).variable("PROPTEST_RNG_SEED", "1");
-    workspace.run(&tests.variable("RUST_TEST_THREADS", threads.to_string()))
+    workspace.run(&tests.variable("RUST_TEST_THREADS", (2 * cores()).to_string()).arguments(arguments))
 }
 
-/// Runs all tests, with new cases for the property tests. Then the engine's threads in a few different orders.
-pub(crate) fn slow_tests(workspace: &Workspace) -> Result<()> {
-    let tests = tested(workspace, ["test", "--no-fail-fast", "--bins", "--tests"]);
-    workspace.run(&tests.arguments(["--", "--include-ignored"]))?;
-    workspace.run(&strict_clippy(workspace, &INTERLEAVED))?;
-    interleavings(workspace, &[])
+pub(crate) fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Runs the engine's threads in many different orders.
@@ -318,5 +271,18 @@ impl Tool {
                 .variable("CARGO_TARGET_DIR", workspace.target.join("installed").join("build")),
         )?;
         Ok(program)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_feature_for_tests_is_found_only_among_the_features_of_our_crates() {
+        assert!(has_test_feature("tidelog-engine v0.2.0 (/src/engine) defects,lz4 (*)"));
+        assert!(has_test_feature("tidelog-broker v0.2.0 (/src/broker) test-node"));
+        assert!(!has_test_feature("tidelog-engine v0.2.0 (/src/defects/engine) lz4"));
+        assert!(!has_test_feature("other v1.0.0 fuzzing"));
     }
 }

@@ -56,7 +56,7 @@ use states::Effort;
     after_help = "EXIT CODES:\n  0  every guarantee was kept\n  1  one was not; each is printed with the command that repeats it\n  2  wrong usage"
 )]
 struct Arguments {
-    /// Run the smaller set of states that is part of the gate.
+    /// Run the smaller set of states that is part of `cargo xtask verify --long`.
     #[arg(long)]
     quick: bool,
     /// Run only this workload. Repeatable.

@@ -1,0 +1,32 @@
+# The checks that each change must pass: see CONTRIBUTING.md.
+name: gate
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+env:
+  # A fresh clone never uses the data for incremental builds.
+  CARGO_INCREMENTAL: 0
+  # The container runs as root, and the clone belongs to the user of the runner.
+  GIT_CONFIG_COUNT: 1
+  GIT_CONFIG_KEY_0: safe.directory
+  GIT_CONFIG_VALUE_0: "*"
+
+jobs:
+  verify:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container:
+      image: rust:1.95-bookworm
+      # Tests kill processes, and somebody must reap them.
+      options: --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: cargo xtask verify --install

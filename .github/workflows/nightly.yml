@@ -1,0 +1,71 @@
+# All longer checks, one job for each, with new seeds in each run. The list is in xtask/src/checks.rs.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  # A fresh clone never uses the data for incremental builds.
+  CARGO_INCREMENTAL: 0
+  # The container runs as root, and the clone belongs to the user of the runner.
+  GIT_CONFIG_COUNT: 1
+  GIT_CONFIG_KEY_0: safe.directory
+  GIT_CONFIG_VALUE_0: "*"
+
+jobs:
+  list:
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    container:
+      image: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: list
+        run: echo "names=$(cargo xtask verify --long --list --json)" >> "$GITHUB_OUTPUT"
+
+  check:
+    needs: list
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        name: ${{ fromJSON(needs.list.outputs.names) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      image: rust:1.95-bookworm
+      # Checks mount file systems and make network namespaces.
+      options: --init --privileged
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # The check `upgrade` builds the last release.
+          fetch-depth: 0
+      # Installs actionlint, SeaweedFS and Kubernetes for the checks that need them.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: cargo xtask verify --install --seed "$GITHUB_RUN_NUMBER" "$CHECK"
+        env:
+          CHECK: ${{ matrix.name }}
+
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container:
+      image: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: cargo xtask advisories

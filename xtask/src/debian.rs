@@ -1,0 +1,108 @@
+//! The programs and libraries that checks need from the system, by the names of Debian's packages.
+//!
+//! A check fails before it builds anything if one is missing. `cargo xtask verify --install` installs the missing ones.
+//! A package counts as present if its probe succeeds, so other systems can provide the same files in their own way.
+
+use std::collections::BTreeSet;
+
+use crate::programs::{Failure, Program, Result, Workspace};
+
+/// A package of Debian 12.
+#[derive(Clone, Copy)]
+pub(crate) struct Package {
+    name: &'static str,
+    /// A shell command that succeeds if the package is present.
+    probe: &'static str,
+}
+
+pub(crate) const CHROMIUM: Package = package("chromium", "command -v chromium || command -v google-chrome");
+pub(crate) const FAKETIME: Package = package("faketime", "command -v faketime");
+pub(crate) const IP: Package = package("iproute2", "command -v ip");
+pub(crate) const JDK: Package = package("openjdk-17-jdk-headless", "command -v javac");
+pub(crate) const JETTY: Package = package("libjetty9-java", "test -e /usr/share/java/jetty9-server.jar");
+pub(crate) const KCAT: Package = package("kcat", "command -v kcat");
+pub(crate) const NATS: Package = package("nats-server", "command -v nats-server");
+pub(crate) const NFT: Package = package("nftables", "command -v nft");
+pub(crate) const NPM: Package = package("npm", "command -v npm");
+pub(crate) const OPENSSL: Package = package("openssl", "command -v openssl");
+pub(crate) const PROMETHEUS: Package = package("prometheus", "command -v prometheus && command -v promtool");
+pub(crate) const PYTHON: Package = package("python3-venv", "python3 -c 'import ensurepip'");
+
+/// What the build of librdkafka and its tests needs.
+pub(crate) const LIBRDKAFKA_BUILD: &[Package] = &[
+    package("g++", "command -v g++"),
+    package("make", "command -v make"),
+    package("libssl-dev", "test -e /usr/include/openssl/ssl.h"),
+    package("zlib1g-dev", "test -e /usr/include/zlib.h"),
+    package("libzstd-dev", "test -e /usr/include/zstd.h"),
+    package("liblz4-dev", "test -e /usr/include/lz4.h"),
+    package("rapidjson-dev", "test -e /usr/include/rapidjson"),
+];
+
+/// What makes, installs and runs our packages and the image.
+pub(crate) const PACKAGING: &[Package] = &[
+    PYTHON,
+    IP,
+    package("dpkg-dev", "command -v dpkg-shlibdeps"),
+    package("debootstrap", "command -v debootstrap"),
+    package("systemd-container", "command -v systemd-nspawn"),
+    package("buildah", "command -v buildah"),
+    package("crun", "command -v crun"),
+];
+
+const fn package(name: &'static str, probe: &'static str) -> Package {
+    Package { name, probe }
+}
+
+/// Fails unless all `packages` are present.
+pub(crate) fn require(workspace: &Workspace, packages: &[Package]) -> Result<()> {
+    let packages = missing(workspace, packages);
+    if packages.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::Missing { packages: Vec::from_iter(packages).join(" ") })
+    }
+}
+
+/// Installs those of `packages` that are missing. Needs root if there are any.
+pub(crate) fn install<'a>(
+    workspace: &Workspace,
+    packages: impl IntoIterator<Item = &'a Package>,
+) -> Result<()> {
+    let packages = missing(workspace, packages);
+    if packages.is_empty() {
+        return Ok(());
+    }
+    let apt = || Program::new("apt-get").variable("DEBIAN_FRONTEND", "noninteractive");
+    workspace.run(&apt().arguments(["update"]))?;
+    workspace.run(&apt().arguments(["install", "--yes"]).arguments(packages))
+}
+
+fn missing<'a>(
+    workspace: &Workspace,
+    packages: impl IntoIterator<Item = &'a Package>,
+) -> BTreeSet<&'static str> {
+    let probe = |package: &Package| {
+        Program::new("sh").arguments(["-c", &format!("PATH=$PATH:/usr/sbin; {}", package.probe)])
+    };
+    packages
+        .into_iter()
+        .filter(|package| !workspace.succeeds(&probe(package)))
+        .map(|package| package.name)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_failure_names_the_missing_packages() {
+        let workspace = Workspace { root: ".".into(), target: "target".into(), background_log: None };
+        let (present, absent) =
+            (package("dash", "command -v sh"), package("absent", "command -v no-such-program"));
+        assert!(require(&workspace, &[present]).is_ok());
+        let failure = require(&workspace, &[present, absent]);
+        assert!(matches!(failure, Err(Failure::Missing { packages }) if packages == "absent"));
+    }
+}
