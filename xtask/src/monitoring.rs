@@ -2,7 +2,7 @@
 //! receiver of traces. Also measures what that costs a large cluster.
 //!
 //! The scripts are in `xtask/monitoring/`. They need Debian's package `prometheus`, and the server is compiled once
-//! more with the feature `otlp`. So only the long gate runs them.
+//! more with the feature `otlp`. So only `verify --long` runs them.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -29,10 +29,7 @@ pub(crate) fn run(workspace: &Workspace) -> Result<()> {
 
 /// Measures the programs in the folder `programs`. Without one, it makes a release build.
 pub(crate) fn cost(workspace: &Workspace, programs: Option<PathBuf>, arguments: &[OsString]) -> Result<()> {
-    if programs.is_none() {
-        workspace.run(&cargo(["build", "--release", "--locked"]))?;
-    }
-    let programs = programs.unwrap_or_else(|| workspace.target.join("release"));
+    let programs = programs.map_or_else(|| steps::optimized(workspace, "release"), Ok)?;
     workspace.run(&script(workspace, "cost.py", &programs)?.arguments(arguments))
 }
 

@@ -14,7 +14,7 @@
 //! | `formats` | the layouts and limits in docs/formats equal those of the source, and its pages mention every golden file |
 //! | `links` | the target of each relative link in a Markdown file exists |
 //! | `words` | no file contains a marker of unfinished work or a path of one machine |
-//! | `tests` | no test is ignored without a reason, and none sleeps |
+//! | `tests` | no test is ignored, and none sleeps |
 //!
 //! This module defines every exception to a rule.
 

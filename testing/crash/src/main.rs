@@ -56,7 +56,7 @@ use states::Effort;
     after_help = "EXIT CODES:\n  0  every guarantee was kept\n  1  one was not; each is printed with the command that repeats it\n  2  wrong usage"
 )]
 struct Arguments {
-    /// Run the smaller set of states that is part of the gate.
+    /// Run the smaller set of states that is part of `cargo xtask verify --long`.
     #[arg(long)]
     quick: bool,
     /// Run only this workload. Repeatable.
@@ -84,7 +84,7 @@ enum Defect {
     NoFileSyncs,
     /// Directory syncs do nothing and report success.
     NoDirectorySyncs,
-    /// Recovery does not sync the tail that it keeps. Needs a build with `--features defects`.
+    /// Recovery does not sync the tail that it keeps.
     SkipRecoveredTailSync,
 }
 
@@ -133,10 +133,6 @@ impl Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if arguments.skips_sync() && !cfg!(feature = "defects") {
-        eprintln!("this build does not contain the defect: build with `--features defects`");
-        return ExitCode::from(2);
-    }
     let done = match &arguments.replay {
         Some(state) => replay(state, &arguments),
         None => enumerate(&arguments),

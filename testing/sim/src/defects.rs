@@ -1,9 +1,8 @@
 //! Seeded defects: deliberate bugs that the checkers must find.
 //!
 //! A checker that never reports a violation may be unable to. So the simulation runs with each bug
-//! of [`Defect`], seed after seed, until a checker reports it. If that takes more than [`seeds_max`]
-//! seeds, the simulation does not cover this kind of bug. The bugs exist only in builds with the
-//! feature `defects`.
+//! of [`Defect`], seed after seed, until a checker reports it. If that takes more than
+//! [`Search::seeds_max`] seeds, the simulation does not cover this kind of bug.
 
 use serde::Serialize;
 use tidelog_engine::defects::{Defect, Search};
@@ -19,12 +18,6 @@ pub fn chosen(all: bool) -> Vec<Defect> {
         Search::Never => false,
     };
     Defect::ALL.iter().copied().filter(is_chosen).collect()
-}
-
-/// The defect must be found within this many seeds.
-#[must_use]
-pub const fn seeds_max(defect: Defect) -> u64 {
-    defect.search().seeds_max()
 }
 
 /// Name of a defect on the command line.
@@ -49,7 +42,7 @@ pub struct Detection {
 /// Simulates seeds with `defect`, starting at 1, until a checker finds it.
 #[must_use]
 pub fn detect(defect: Defect, threads: usize) -> Detection {
-    let summary = play_all(&(1..=seeds_max(defect)), None, Some(defect), threads);
+    let summary = play_all(&(1..=defect.search().seeds_max()), None, Some(defect), threads);
     // Seeds start in order, so all seeds before the first violation were simulated completely.
     let first = summary.violations.into_iter().next();
     let (after, violation) = first.map_or((None, None), |(seed, violation)| (Some(seed), Some(violation)));

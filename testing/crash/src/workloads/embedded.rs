@@ -52,7 +52,7 @@ pub(super) struct Embedded {
     pub(super) name: &'static str,
     pub(super) steps: &'static [Step],
     pub(super) segment_bytes: u64,
-    /// Recovery does not sync the tail that it keeps. Needs a build with the feature `defects`.
+    /// Recovery does not sync the tail that it keeps.
     pub(super) skips_recovered_sync: bool,
 }
 

@@ -249,7 +249,7 @@ impl Task for ReplayIt<'_> {
 }
 
 /// Checks the workload `name`; see [`run`]. Returns `None` if it does not exist. With `defect`,
-/// recovery does not sync the tail that it keeps, which needs a build with the feature `defects`.
+/// recovery does not sync the tail that it keeps.
 pub(crate) fn run_named(
     name: &str,
     plan: &Plan,
