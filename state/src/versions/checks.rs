@@ -18,21 +18,23 @@ const fn is_of_owners(command: &Command) -> bool {
     )
 }
 
-/// The newest version that all nodes with a replica of the group support.
-///
-/// A founder that has not registered counts as [`OWNERS_VERSION`]. Otherwise its absence would keep a new cluster from telling
-/// principals apart. If it has release 0.1 after all, its replicas halt, and [`refuse_old`] demands an upgrade.
+/// The newest version that all nodes with a replica of the group support; 0 while one of them has
+/// not registered.
 pub(crate) fn known(catalogue: &Catalogue, group: GroupId) -> u16 {
     let nodes = catalogue.group(group).into_iter().flat_map(|placement| placement.replicas.values());
-    let records = nodes.map(|replica| catalogue.node(replica.node));
-    records.map(|record| record.map_or(OWNERS_VERSION, |said| said.apply_version_max)).min().unwrap_or(0)
+    let versions =
+        nodes.map(|replica| catalogue.node(replica.node).map_or(0, |record| record.apply_version_max));
+    versions.min().unwrap_or(0)
 }
 
-/// Whether no node keeps `group` from getting [`OWNERS_VERSION`]. Its leader must then propose no batch of a producer without
-/// its owner, even before it has applied that version.
+/// Whether no node of release 0.1 has registered that keeps `group` from getting [`OWNERS_VERSION`].
 #[must_use]
 pub fn expects_owners(catalogue: &Catalogue, group: GroupId) -> bool {
-    known(catalogue, GroupId::META).min(known(catalogue, group)) >= OWNERS_VERSION
+    let placements = [GroupId::META, group].into_iter().filter_map(|group| catalogue.group(group));
+    let replicas = placements.flat_map(|placement| placement.replicas.values());
+    replicas
+        .filter_map(|replica| catalogue.node(replica.node))
+        .all(|node| node.apply_version_max >= OWNERS_VERSION)
 }
 
 /// The refusal of `command`, if some node does not support it yet.
