@@ -1,4 +1,4 @@
-//! Work queues: workers lock single records, and acknowledge each. `docs/queues.md` has the design and the guarantees.
+//! Work queues: workers lock single records, and acknowledge each. `docs/applications/queues.md` has the design and the guarantees.
 //!
 //! ```text
 //! WorkQueues --> takes --> leader of one queue --> draft       one round of decisions, in memory

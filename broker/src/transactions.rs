@@ -1,4 +1,4 @@
-//! Transactions: a two-phase commit between raft groups. `docs/transactions.md` has the design and the guarantees.
+//! Transactions: a two-phase commit between raft groups. `docs/applications/transactions.md` has the design and the guarantees.
 //!
 //! 1. The *home* of a transactional id is a raft group. Its leader answers the producer's requests.
 //! 2. A *participant* is a raft group with logs or offsets of the transaction. Before it stores the first of them, its

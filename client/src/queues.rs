@@ -1,4 +1,4 @@
-//! Requests about share groups and their work queues. `docs/queues.md` explains them.
+//! Requests about share groups and their work queues. `docs/applications/queues.md` explains them.
 //!
 //! A node that does not coordinate a group names the one that does, so the client needs to know nothing about
 //! coordinators. Nodes of release 0.1 refuse all these requests: see [`crate::ErrorReply::is_undecodable`].

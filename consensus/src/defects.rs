@@ -8,7 +8,7 @@
 //!
 //! The second part of the table has bugs that the project really had and that somebody found by
 //! reading. The third part is in the broker, and the fourth in transactions. The last defects are in work queues.
-//! `docs/defects.md` says what triggers each one, and which checker should see it.
+//! `docs/testing/defects.md` says what triggers each one, and which checker should see it.
 
 use std::cell::Cell;
 

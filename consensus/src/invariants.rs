@@ -14,7 +14,7 @@
 //!
 //! A panic in apply has the same consequences ([`contain`]).
 //!
-//! `docs/invariants.md` lists each condition and the test that breaks it.
+//! `docs/design/invariants.md` lists each condition and the test that breaks it.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -8,7 +8,7 @@
 //! 3. Every later append and sync of the log returns the same error. Opening the log again recovers
 //!    it from its files, which have nothing that was written after the failed check.
 //!
-//! `docs/invariants.md` lists each condition and the test that breaks it.
+//! `docs/design/invariants.md` lists each condition and the test that breaks it.
 //!
 //! Not here: damaged files. Recovery judges them with a decision table (`crate::log::recovery`).
 

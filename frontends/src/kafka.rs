@@ -19,7 +19,7 @@
 //! | `throttling` | quotas |
 //! | `errors` | error codes |
 //!
-//! The limits of connections, requests and memory are those of native clients. `docs/kafka.md` lists
+//! The limits of connections, requests and memory are those of native clients. `docs/applications/kafka.md` lists
 //! the served APIs and versions.
 //!
 //! Not here: the encoding of requests and responses ([`tidelog_wire::kafka`]).

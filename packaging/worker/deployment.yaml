@@ -1,5 +1,5 @@
 # An example: runs /usr/local/bin/send-mail for each record of the channel `mails`.
-# docs/operations/command-line.md explains how a worker stops.
+# docs/reference/command-line.md explains how a worker stops.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

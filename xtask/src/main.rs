@@ -45,7 +45,7 @@ const TASKS: &[(&str, &str)] = &[
     ("simulation [--seeds A..B]", "simulate a cluster with injected faults, once for each seed"),
     (
         "crash-states [--quick] [ARGS]",
-        "recover from the disk states that a crash can leave; see docs/crash-states.md",
+        "recover from the disk states that a crash can leave; see docs/testing/crash-states.md",
     ),
     ("defects", "switch on each seeded bug; the simulation must detect it"),
     ("fuzz [--seconds N] [--target T]", "run each fuzz target, or one, for N seconds"),
@@ -54,8 +54,11 @@ const TASKS: &[(&str, &str)] = &[
         "run the engine's threads in many orders: --iterations N, --scenario NAME, --schedule S",
     ),
     ("soak-engine [ARGS]", "load the embedded engine on real files for 30 minutes: --minutes N, --short"),
-    ("chaos [ARGS]", "inject faults into real processes under load; see docs/chaos.md"),
-    ("disaster [ARGS]", "lose and restore whole clusters: --seeds A..B, --jobs N; see docs/disaster.md"),
+    ("chaos [ARGS]", "inject faults into real processes under load; see docs/testing/chaos.md"),
+    (
+        "disaster [ARGS]",
+        "lose and restore whole clusters: --seeds A..B, --jobs N; see docs/testing/disaster.md",
+    ),
     (
         "kafka-clients [--quick] [NAME...]",
         "run real Kafka clients against a cluster; the names select clients and scenarios, --quick those of the gate",
@@ -70,7 +73,7 @@ const TASKS: &[(&str, &str)] = &[
     ),
     (
         "kafka-suite --librdkafka DIR [N...]",
-        "run librdkafka's own tests from its built source tree DIR; see docs/kafka-librdkafka.md",
+        "run librdkafka's own tests from its built source tree DIR; see docs/testing/kafka-librdkafka.md",
     ),
     (
         "faults [NAME...]",

@@ -11,7 +11,7 @@
 //! | `layers` | a crate depends only on the crates that ARCHITECTURE.md allows |
 //! | `locks` | the engine takes its locks and atomics from `engine/src/locks.rs` |
 //! | `codes` | one variant uses each error code, and the code has a page and a line in the index |
-//! | `invariants` | docs/invariants.md has each invariant of a log or a group, with a test that exists |
+//! | `invariants` | docs/design/invariants.md has each invariant of a log or a group, with a test that exists |
 //! | `formats` | the layouts and limits in docs/formats equal those of the source, and its pages mention every golden file |
 //! | `links` | the target of each relative link in a Markdown file exists |
 //! | `words` | no file contains a marker of unfinished work or a path of one machine |

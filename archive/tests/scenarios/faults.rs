@@ -5,7 +5,7 @@
 //! 3. Whatever was read is what was stored. After the fault, the same calls succeed, and the archive is
 //!    complete.
 //!
-//! docs/faults.md has the results.
+//! docs/testing/faults.md has the results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -215,7 +215,7 @@ fn strike(node: &Node, fails: Option<(usize, Fault)>) -> (BTreeSet<&'static str>
 
 /// The table of the document, between its markers.
 fn documented() -> &'static str {
-    let all = include_str!("../../../docs/faults.md");
+    let all = include_str!("../../../docs/testing/faults.md");
     let from = all.split_once("<!-- table: archive -->").map_or("", |(_, from)| from);
     from.split_once("<!-- end of table -->").map_or("", |(table, _)| table).trim()
 }
@@ -246,6 +246,6 @@ fn no_fault_of_the_store_loses_or_changes_anything() {
     }
     assert!(
         documented() == shown,
-        "docs/faults.md differs from the results; put this between its markers:\n\n{shown}"
+        "docs/testing/faults.md differs from the results; put this between its markers:\n\n{shown}"
     );
 }

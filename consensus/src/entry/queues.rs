@@ -1,4 +1,4 @@
-//! Commands of work queues and share groups. `docs/queues.md` describes how they work together.
+//! Commands of work queues and share groups. `docs/applications/queues.md` describes how they work together.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

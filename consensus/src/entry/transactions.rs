@@ -1,4 +1,4 @@
-//! Commands of transactions. `docs/transactions.md` describes how they work together.
+//! Commands of transactions. `docs/applications/transactions.md` describes how they work together.
 //!
 //! Each of them can be repeated without a further effect, except for an `Init` without a named producer. That only
 //! raises the epoch again.

@@ -8,7 +8,7 @@
 //! other. The engine keeps the file until both checkpoints cover the entry. Opening a log and repairing it may cut or
 //! replace frames above the checkpoint, so their batches go back into the raft log first ([`store_batches`]).
 //!
-//! The idea is CockroachDB's "sideloading" of large payloads. `docs/write-once.md` has the reasons.
+//! The idea is CockroachDB's "sideloading" of large payloads. `docs/design/write-once.md` has the reasons.
 //!
 //! Not here: which batches are written ahead (`crate::apply`).
 

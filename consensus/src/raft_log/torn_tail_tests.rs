@@ -94,7 +94,7 @@ fn a_restarted_first_file_is_not_truncated_either() {
     assert!(matches!(open(dir.path()), Err(RaftLogError::Damaged { .. })));
 }
 
-/// Not detectable: the last batch may have been unsynced. docs/recovery.md documents this.
+/// Not detectable: the last batch may have been unsynced. docs/design/recovery.md documents this.
 #[test]
 fn a_flip_in_the_last_batch_is_taken_for_a_torn_tail() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
 //! An old generation of a channel never returns, whatever a follower has missed or lost. Each test
-//! is named for the failure that it prevents. docs/generations.md lists the checks.
+//! is named for the failure that it prevents. docs/design/generations.md lists the checks.
 
 use tidelog_consensus::entry::{Command, LogCommand, MetaCommand};
 use tidelog_consensus::outcome::Outcome;

@@ -3,7 +3,7 @@
 //! to oldest.
 //!
 //! Every observation matches exactly one row, and every row has its own scenario in
-//! `tests/scenarios/recovery_rows`. `docs/recovery.md` shows the same rows.
+//! `tests/scenarios/recovery_rows`. `docs/design/recovery.md` shows the same rows.
 //!
 //! Not here: whether a checkpoint matches the raft log (`consensus::core`). The engine does not
 //! know the raft log.

@@ -2,7 +2,7 @@
 //! observation.
 //!
 //! Every combination of mode, place and observation matches exactly one row, and every row has its
-//! own scenario in `tests/scenarios/recovery_rows`. Tests check both. `docs/recovery.md` shows the
+//! own scenario in `tests/scenarios/recovery_rows`. Tests check both. `docs/design/recovery.md` shows the
 //! same rows.
 //!
 //! Not here: the copies of the identity ([`crate::directory::identity::table`]), checkpoint files

@@ -101,7 +101,7 @@ fn recorded(workload: Workload) -> Vec<Target> {
 
 /// The table of a workload in the document, between its markers.
 fn documented(name: &str) -> &'static str {
-    let all = include_str!("../../../docs/faults.md");
+    let all = include_str!("../../../docs/testing/faults.md");
     let from = all.split_once(&format!("<!-- table: {name} -->")).map_or("", |(_, from)| from);
     from.split_once("<!-- end of table -->").map_or("", |(table, _)| table).trim()
 }
@@ -114,7 +114,7 @@ fn holds_at_every_call(name: &str, workload: Workload) {
     let shown = rendered(&table);
     assert!(
         documented(name) == shown,
-        "docs/faults.md differs from the results; put this between its markers:\n\n{shown}"
+        "docs/testing/faults.md differs from the results; put this between its markers:\n\n{shown}"
     );
 }
 

@@ -2,7 +2,7 @@
 //!
 //! No fault may cause wrong data or a panic, or block other logs. After a failed sync the log is
 //! fenced and returns errors. After the disk is repaired, all acknowledged data is there that the
-//! fault itself did not destroy, and the log takes appends again. `docs/faults.md` lists the
+//! fault itself did not destroy, and the log takes appends again. `docs/testing/faults.md` lists the
 //! results.
 
 #[cfg(test)]

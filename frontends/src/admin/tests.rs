@@ -215,9 +215,9 @@ async fn a_stopped_front_end_no_longer_answers() {
 
 #[test]
 fn the_operators_page_lists_all_routes() {
-    let page = include_str!("../../../docs/operations/admin.md");
+    let page = include_str!("../../../docs/reference/admin.md");
     for route in ROUTES {
         let row = format!("| `{} {}` | {} |\n", route.method, route.path, route.summary);
-        assert!(page.contains(&row), "docs/operations/admin.md lacks the row: {row}");
+        assert!(page.contains(&row), "docs/reference/admin.md lacks the row: {row}");
     }
 }

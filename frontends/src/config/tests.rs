@@ -406,10 +406,10 @@ fn the_configuration_of_the_image_serves_plaintext_only_for_development() {
 
 #[test]
 fn the_reference_page_contains_the_generated_table() {
-    let page = include_str!("../../../docs/operations/configuration.md");
+    let page = include_str!("../../../docs/reference/configuration.md");
     assert!(
         page.contains(&reference()),
-        "docs/operations/configuration.md must contain the output of `tidelogd --print-config-reference`"
+        "docs/reference/configuration.md must contain the output of `tidelogd --print-config-reference`"
     );
 }
 

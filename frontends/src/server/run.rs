@@ -77,7 +77,7 @@ pub(crate) enum Ending {
 }
 
 impl Ending {
-    /// The exit code. `docs/operations/configuration.md` lists all codes; 2 means a wrong
+    /// The exit code. `docs/reference/configuration.md` lists all codes; 2 means a wrong
     /// configuration.
     pub(crate) const fn number(self) -> u8 {
         match self {

@@ -77,7 +77,7 @@ metrics:
 networkPolicy:
   enabled: true
 
-# Further keys of docs/operations/configuration.md, such as `kafka.auto_create: false`. A change restarts the pods.
+# Further keys of docs/reference/configuration.md, such as `kafka.auto_create: false`. A change restarts the pods.
 settings: {}
 
 serviceAccount:

@@ -48,7 +48,7 @@ use states::Effort;
 /// between any two operations: all of them if there are few, otherwise systematic ones and a seeded
 /// sample. Opens and checks each state, opens it again, continues the workload, and simulates
 /// another power failure. Also crashes some of the recoveries and checks the resulting states. See
-/// docs/crash-states.md.
+/// docs/testing/crash-states.md.
 #[derive(Debug, Parser)]
 #[command(
     name = "tidelog-crash-states",

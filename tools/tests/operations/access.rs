@@ -1,4 +1,4 @@
-//! docs/kafka.md, section "Access rights": the holders of certificates are limited, too, and get
+//! docs/applications/kafka.md, section "Access rights": the holders of certificates are limited, too, and get
 //! permissions one by one.
 
 use std::io::{Read as _, Write as _};

@@ -1,4 +1,4 @@
-//! docs/operations/configuration.md, "Addresses": machines with new addresses, and host names
+//! docs/reference/configuration.md, "Addresses": machines with new addresses, and host names
 //! instead of IP addresses.
 
 use std::path::Path;

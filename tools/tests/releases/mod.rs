@@ -1,4 +1,4 @@
-//! docs/compatibility.md: this build keeps the promises of every release.
+//! docs/reference/compatibility.md: this build keeps the promises of every release.
 //!
 //! `testdata/releases/` has a folder for each release, which `cargo xtask release-sample` wrote. The tests open
 //! its data directory and restore its archive. They compare the results of commands with what the release was
@@ -194,7 +194,7 @@ fn the_golden_files_and_samples_of_a_release_never_change() {
             output(check.args(["--check", "--quiet"]).arg(release.join("SHA256SUMS")).current_dir(ROOT));
         assert!(
             checked.status.success(),
-            "{}a released file has changed: restore it, and give the format a new version (docs/compatibility.md)",
+            "{}a released file has changed: restore it, and give the format a new version (docs/reference/compatibility.md)",
             String::from_utf8_lossy(&checked.stdout)
         );
     }

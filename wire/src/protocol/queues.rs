@@ -1,4 +1,4 @@
-//! Work queues: the requests of workers and of operators. `docs/queues.md` explains them.
+//! Work queues: the requests of workers and of operators. `docs/applications/queues.md` explains them.
 //!
 //! Not here: the requests of Kafka's share consumers ([`crate::kafka`]).
 

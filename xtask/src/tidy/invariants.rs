@@ -1,4 +1,4 @@
-//! Each invariant that the code checks has a row in `docs/invariants.md`, and each row names a test
+//! Each invariant that the code checks has a row in `docs/design/invariants.md`, and each row names a test
 //! that breaks the invariant.
 //!
 //! A row begins with the name of the variant. Its last cell starts with the name of the test.
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::{Report, numbered};
 use crate::tree::Tree;
 
-const PAGE: &str = "docs/invariants.md";
+const PAGE: &str = "docs/design/invariants.md";
 /// The enums whose variants are the invariants.
 const ENUMS: [(&str, &str); 2] =
     [("engine/src/invariants.rs", "LogInvariant"), ("consensus/src/invariants.rs", "GroupInvariant")];

@@ -64,7 +64,7 @@ fn each_invariant_has_a_row_with_a_test_that_exists() {
         tree.insert("engine/src/invariants.rs", text.into_bytes());
         tree.insert("engine/src/lib.rs", b"pub mod invariants;\npub mod recovery;\nmod segment;\n".to_vec());
         tree.insert("engine/tests/crash.rs", format!("fn {test}() {{}} // \"E0102 \"\n").into_bytes());
-        tree.insert("docs/invariants.md", page.as_bytes().to_vec());
+        tree.insert("docs/design/invariants.md", page.as_bytes().to_vec());
         check(&tree).iter().map(ToString::to_string).collect::<Vec<_>>()
     };
     assert_eq!(with("EndRises", "ends_rise"), Vec::<String>::new());

@@ -2,7 +2,7 @@
 //!
 //! Three observations give the verdict: how the raft log continues the checkpoint, whether the hard
 //! state matches the entries, and whether the votes file matches the hard state. Every combination
-//! matches exactly one row, and every row has a test in `core::tests::rows`. `docs/recovery.md`
+//! matches exactly one row, and every row has a test in `core::tests::rows`. `docs/design/recovery.md`
 //! shows the same rows.
 //!
 //! Not here: damaged checkpoint files (the engine's table), an unreadable raft log

@@ -252,7 +252,7 @@ fn a_replica_that_applied_entries_and_knows_no_term_does_not_run() {
     assert!(matches!(halted(cluster), HaltReason::HardStateMismatch { field: "term", .. }));
 }
 
-/// `docs/recovery.md` shows exactly the rows of the code.
+/// `docs/design/recovery.md` shows exactly the rows of the code.
 #[test]
 fn the_documentation_shows_the_same_rows() {
     let any = |all: bool, shown: String| if all { "any".to_owned() } else { shown };
@@ -264,7 +264,7 @@ fn the_documentation_shows_the_same_rows() {
             format!("| {} | {:?} | {state} | {voted} | {:?} |", row.name, row.join, row.verdict)
         })
         .collect();
-    let text = include_str!("../../../../docs/recovery.md");
+    let text = include_str!("../../../../docs/design/recovery.md");
     let is_row =
         |line: &&str| ["| log_", "| state_", "| vote_", "| blank"].iter().any(|name| line.starts_with(name));
     let shown: Vec<&str> = text.lines().filter(is_row).collect();

@@ -2,7 +2,7 @@
 //!
 //! A row has the description, the number in files and entries, the name, the allowed values, the
 //! default, and what the nodes do with the value. Parsing, checks, Kafka's description and the page
-//! `docs/operations/settings.md` all come from it.
+//! `docs/reference/settings.md` all come from it.
 //!
 //! To add a setting, append a row with the next number, and read the value where it has its effect.
 //! A test then prints the new tables of the page. Numbers and the meaning of stored values never change.

@@ -27,9 +27,9 @@ fn reference() -> Vec<String> {
 
 #[test]
 fn the_reference_page_has_the_tables() {
-    let page = include_str!("../../../../docs/operations/settings.md");
+    let page = include_str!("../../../../docs/reference/settings.md");
     for table in reference() {
-        assert!(page.contains(&table), "docs/operations/settings.md must have this table:\n{table}");
+        assert!(page.contains(&table), "docs/reference/settings.md must have this table:\n{table}");
     }
 }
 

@@ -10,7 +10,7 @@
 //!
 //! On a full disk, opening the raft log uses the space of the disk reserve.
 //!
-//! Each combination matches exactly one row, and each row has a test. `docs/recovery.md` shows the
+//! Each combination matches exactly one row, and each row has a test. `docs/design/recovery.md` shows the
 //! same rows.
 //!
 //! Not here: whether the raft log continues the checkpoint (`crate::core`).

@@ -2,7 +2,7 @@
 //! copy and on whether both name the same owner. The order of the copies does not matter.
 //!
 //! Every pair of observations matches exactly one row, and every row has its own scenario in
-//! `tests/scenarios/recovery_rows`. `docs/recovery.md` shows the same rows.
+//! `tests/scenarios/recovery_rows`. `docs/design/recovery.md` shows the same rows.
 
 /// State of one copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -21,7 +21,7 @@ pub(crate) struct Route {
     pub(crate) path: &'static str,
     /// The operation id in the OpenAPI document.
     pub(crate) operation: &'static str,
-    /// A description for the OpenAPI document and `docs/operations/admin.md`.
+    /// A description for the OpenAPI document and `docs/reference/admin.md`.
     pub(crate) summary: &'static str,
     pub(crate) needs: Needs,
     /// Those of the path and those of the query.

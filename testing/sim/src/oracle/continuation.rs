@@ -1,7 +1,7 @@
 //! **Channels continue**: if a channel is created again, its logs begin where the logs of the
 //! previous generation ended.
 //!
-//! Consumers continue by name, at the offset that they had reached (docs/generations.md). If the
+//! Consumers continue by name, at the offset that they had reached (docs/design/generations.md). If the
 //! new log began below this offset, they would skip records. The checker gets every appended batch
 //! and every channel that a client sees. From these it computes the first offset of each log.
 

@@ -2,7 +2,7 @@
 //! to one generation of its channel.
 //!
 //! If a channel is created again, its cursors keep their names. They are at its first offset until
-//! a client moves them (docs/generations.md).
+//! a client moves them (docs/design/generations.md).
 //!
 //! The checker gets each request to set or delete a cursor, and each confirmation. A request
 //! without a response may take effect at any later time, so its position stays possible. A lagging

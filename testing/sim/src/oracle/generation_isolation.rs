@@ -1,7 +1,7 @@
 //! **Generation isolation**: no generation of a channel contains data that was sent to another one.
 //!
 //! A channel may be deleted and created again while requests are in flight or a node is offline.
-//! Its generations must stay apart even then (docs/generations.md). The content of a batch is unique. A request names
+//! Its generations must stay apart even then (docs/design/generations.md). The content of a batch is unique. A request names
 //! its log by the id of the channel, or by the name, which stands for the generation that the node knows. The checker
 //! gets all sent batches, all read batches, and the directory of each segment file.
 

@@ -1,4 +1,4 @@
-//! Batches that only a segment has, while the raft log refers to them (`docs/write-once.md`).
+//! Batches that only a segment has, while the raft log refers to them (`docs/design/write-once.md`).
 
 use tidelog_consensus::defects::{Defect, play};
 use tidelog_consensus::raft_log::RaftLog;

@@ -30,7 +30,7 @@ use crate::progress;
 const WITHOUT_SETTINGS: &str = "the source has no settings of this channel, so none are copied, and no share group. If it is a \
      node that was killed, they may be only in its raft log: queues would then deliver delayed records at once";
 const WITH_LETTERS: &str = "unless the source was stopped cleanly, a queue and its dead-letter channel may be of different \
-     moments: recent letters may be missing, and a recent `group retry` may be lost; see docs/queues.md";
+     moments: recent letters may be missing, and a recent `group retry` may be lost; see docs/applications/queues.md";
 
 #[derive(Debug, Serialize)]
 pub(super) struct ImportedChannel {

@@ -156,13 +156,13 @@ fn every_sight_meets_exactly_one_row_and_every_row_has_its_scenario() {
     assert_eq!(rows, SCENARIOS.iter().copied().collect());
 }
 
-/// `docs/recovery.md` shows the table row by row: those of the code, and no others.
+/// `docs/design/recovery.md` shows the table row by row: those of the code, and no others.
 #[test]
 fn the_documentation_shows_the_same_rows() {
     let shown_row =
         |row: &Row| format!("| {} | {:?} | {:?} | {:?} |", row.name, row.parts, row.seen, row.verdict);
     let rows: Vec<String> = TABLE.iter().map(shown_row).collect();
-    let text = include_str!("../../../../../docs/recovery.md");
+    let text = include_str!("../../../../../docs/design/recovery.md");
     let shown: Vec<&str> = text.lines().filter(|line| line.starts_with("| raft_log_")).collect();
     assert_eq!(shown, rows, "as they should be:\n{}", rows.join("\n"));
 }

@@ -1,4 +1,4 @@
-//! **A record is delivered until it is accepted or given up, and never after a confirmed accept** (docs/queues.md).
+//! **A record is delivered until it is accepted or given up, and never after a confirmed accept** (docs/applications/queues.md).
 //!
 //! | file | what it knows | what it checks |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! **Transactions are atomic**, for records and offsets (docs/transactions.md).
+//! **Transactions are atomic**, for records and offsets (docs/applications/transactions.md).
 //!
 //! | file | what it knows | what it checks |
 //! |---|---|---|
