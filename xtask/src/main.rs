@@ -42,6 +42,7 @@ const TASKS: &[(&str, &str)] = &[
     ("deny", "check licences, banned crates and sources of all dependencies"),
     ("clippy", "lint every target; a warning is an error"),
     ("docs", "build the documentation of every crate; a broken link is an error"),
+    ("book", "render docs/ with a search, to TARGET/book/index.html"),
     ("simulation [--seeds A..B]", "simulate a cluster with injected faults, once for each seed"),
     (
         "crash-states [--quick] [ARGS]",
@@ -211,6 +212,7 @@ fn task_without_options(name: &str) -> Result<Task> {
         "deny" => steps::deny,
         "clippy" => steps::clippy,
         "docs" => steps::docs,
+        "book" => steps::book,
         "test" => steps::test,
         "slow-tests" => steps::slow_tests,
         "defects" => steps::defects,

@@ -23,6 +23,8 @@ const LONG_GATE_SEEDS: &str = "26..500";
 pub(crate) const GATE_FUZZ_SECONDS: u32 = 4;
 /// The dependency checker. The version is pinned, so that the gate has the same result everywhere.
 const CARGO_DENY: Tool = Tool { package: "cargo-deny", program: "cargo-deny", version: "0.20.2" };
+/// Renders the book.
+const MDBOOK: Tool = Tool { package: "mdbook", program: "mdbook", version: "0.5.2" };
 
 /// Selects the test whose scheduler controls the engine's threads. The `interleave` feature is enabled for
 /// nothing else. With the whole workspace selected, as everywhere, only the engine compiles again.
@@ -70,6 +72,7 @@ pub(crate) fn long_gate() -> Vec<Step> {
             deny,
         ),
         Step::new("docs", "the documentation builds, and its links work", "cargo xtask docs", docs),
+        Step::new("book", "the book renders", "cargo xtask book", book),
         Step::new(
             "crates",
             "the embeddable crates compile from their archives",
@@ -119,8 +122,7 @@ pub(crate) fn format(workspace: &Workspace) -> Result<()> {
 pub(crate) fn tidy(workspace: &Workspace, mend: bool) -> Result<()> {
     let mut tree = Tree::read(&workspace.root)?;
     if mend {
-        let (path, text) = tidy::codes::index(&tree);
-        tree.write(&workspace.root, &path, text)?;
+        tree.write(&workspace.root, tidy::book::SUMMARY, tidy::codes::summary(&tree))?;
     }
     let findings = tidy::check(&tree);
     for finding in &findings {
@@ -155,6 +157,12 @@ pub(crate) fn docs(workspace: &Workspace) -> Result<()> {
         &cargo(["doc", "--workspace", "--no-deps", "--document-private-items", "--locked"])
             .variable("RUSTDOCFLAGS", "-D warnings -A rustdoc::private-intra-doc-links"),
     )
+}
+
+/// Renders `docs/` to `TARGET/book`. [`mod@tidy`] checks the links.
+pub(crate) fn book(workspace: &Workspace) -> Result<()> {
+    let mdbook = Program::new(MDBOOK.install(workspace)?);
+    workspace.run(&mdbook.arguments(["build", "--dest-dir"]).arguments([workspace.target.join("book")]))
 }
 
 /// Builds the programs, because some tests start them. Then runs all tests but the slow ones. The property tests get a

@@ -10,16 +10,18 @@
 //! | `reachable` | every Rust file is compiled: a `mod` line or a manifest refers to it |
 //! | `layers` | a crate depends only on the crates that ARCHITECTURE.md allows |
 //! | `locks` | the engine takes its locks and atomics from `engine/src/locks.rs` |
-//! | `codes` | one variant uses each error code, and the code has a page and a line in the index |
+//! | `codes` | one variant uses each error code, and the code has a page and a line in docs/SUMMARY.md |
 //! | `invariants` | docs/design/invariants.md has each invariant of a log or a group, with a test that exists |
 //! | `formats` | the layouts and limits in docs/formats equal those of the source, and its pages mention every golden file |
-//! | `links` | the target of each relative link in a Markdown file exists |
+//! | `links` | each link into the repository has its file and its heading, and each page that the source names exists |
+//! | `book` | docs/SUMMARY.md lists every page, and no link is dead in the rendered book |
 //! | `words` | no file contains a marker of unfinished work or a path of one machine |
 //! | `terms` | no file uses a private term of earlier versions instead of the standard term |
 //! | `tests` | no test is ignored without a reason, and none sleeps |
 //!
 //! This module defines every exception to a rule.
 
+pub(crate) mod book;
 mod circles;
 pub(crate) mod codes;
 mod constants;
@@ -66,7 +68,7 @@ pub(crate) struct Rule {
 }
 
 /// Every rule.
-pub(crate) const RULES: [Rule; 14] = [
+pub(crate) const RULES: [Rule; 15] = [
     Rule { name: "length", check: files::length },
     Rule { name: "folders", check: files::folders },
     Rule { name: "circles", check: circles::check },
@@ -78,6 +80,7 @@ pub(crate) const RULES: [Rule; 14] = [
     Rule { name: "invariants", check: invariants::check },
     Rule { name: "formats", check: formats::check },
     Rule { name: "links", check: links::check },
+    Rule { name: "book", check: book::check },
     Rule { name: "words", check: words::markers_and_private_paths },
     Rule { name: "terms", check: terms::check },
     Rule { name: "tests", check: words::tests },

@@ -1,4 +1,4 @@
-//! Each error code has one variant and one page, and the index lists all pages.
+//! Each error code has one variant and one page, and the table of contents of the book lists all pages.
 //!
 //! The display text of an error starts with its code: `"E0102 {path}: …"`. Such a string literal in
 //! shipped source *defines* the code. Source and documents may mention only defined codes. Tests
@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 
+use super::book::SUMMARY;
 use super::{Report, is_test, numbered, without_inline_tests};
 use crate::tree::Tree;
 
 const PAGES: &str = "docs/errors/";
-/// The heading above the list of the index.
-const INDEX_HEADING: &str = "## Index\n";
+/// The line of the table of contents above the list of the pages, which is its end.
+const INDEX_START: &str = "- [Error codes](errors/README.md)\n";
 /// The sections of a page, in their order.
 const SECTIONS: [&str; 3] = ["## Cause", "## Risk to data", "## What to do"];
 /// The first two digits of each crate's codes.
@@ -70,10 +71,8 @@ fn in_range(path: &str, code: &str) -> bool {
     })
 }
 
-/// Checks that each page has a defined code, a title, all sections, and a line in the index.
+/// Checks that each page has a defined code, a title, all sections, and a line in the table of contents.
 fn pages(tree: &Tree, defined: &BTreeMap<String, (String, usize)>, report: &mut Report) {
-    let index_path = format!("{PAGES}README.md");
-    let index = tree.text(&index_path).unwrap_or_default();
     for (path, text) in tree.texts("md") {
         let Some(code) = path.strip_prefix(PAGES).and_then(|name| name.strip_suffix(".md")) else { continue };
         if code == "README" {
@@ -90,8 +89,8 @@ fn pages(tree: &Tree, defined: &BTreeMap<String, (String, usize)>, report: &mut 
             report.add(path, 0, format!("the sections must be {}", SECTIONS.join(", ")));
         }
     }
-    if !pages_of(tree).is_empty() && !index.ends_with(&index_lines(tree)) {
-        report.add(&index_path, 0, "the index does not match the pages; run `cargo xtask tidy --mend`");
+    if !pages_of(tree).is_empty() && tree.text(SUMMARY) != Some(&summary(tree)) {
+        report.add(SUMMARY, 0, "the list of errors does not match the pages; run `cargo xtask tidy --mend`");
     }
 }
 
@@ -104,22 +103,14 @@ fn pages_of(tree: &Tree) -> Vec<(&str, &str)> {
         .collect()
 }
 
-/// The end of the index, starting with its heading.
-fn index_lines(tree: &Tree) -> String {
-    let mut lines = format!("{INDEX_HEADING}\n");
+/// The table of contents with the correct list of the pages.
+pub(crate) fn summary(tree: &Tree) -> String {
+    let kept = tree.text(SUMMARY).unwrap_or_default().split(INDEX_START).next().unwrap_or_default();
+    let mut text = format!("{kept}{INDEX_START}");
     for (name, title) in pages_of(tree) {
-        lines.push_str(&format!("- [{title}]({name})\n"));
+        text.push_str(&format!("  - [{title}](errors/{name})\n"));
     }
-    lines
-}
-
-/// The path and the correct text of the index.
-pub(crate) fn index(tree: &Tree) -> (String, String) {
-    let path = format!("{PAGES}README.md");
-    let text = tree.text(&path).unwrap_or_default();
-    let kept = text.split(INDEX_HEADING).next().unwrap_or_default();
-    let text = format!("{kept}{}", index_lines(tree));
-    (path, text)
+    text
 }
 
 /// Checks that every mentioned code is defined.

@@ -1,5 +1,6 @@
 //! Checks each rule with a tree that breaks it and one that does not. `formats` has its own tests.
 
+use super::links::REPOSITORY;
 use super::{check, is_test};
 use crate::tree::Tree;
 
@@ -16,7 +17,11 @@ fn valid_tree() -> Tree {
         ("engine/src/recovery/table.rs", "//! Rows.\n"),
         ("engine/tests/crash.rs", "assert!(text.starts_with(\"E0102 \"));\n"),
         ("docs/errors/E0102.md", "# E0102: damaged\n\n## Cause\n\n## Risk to data\n\n## What to do\n"),
-        ("docs/errors/README.md", "# Errors\n\n## Index\n\n- [E0102: damaged](E0102.md)\n"),
+        ("docs/errors/README.md", "# Errors\n"),
+        (
+            "docs/SUMMARY.md",
+            "# Summary\n\n- [Error codes](errors/README.md)\n  - [E0102: damaged](errors/E0102.md)\n",
+        ),
     ])
 }
 
@@ -196,12 +201,53 @@ fn a_link_without_a_target_is_found() {
         &with("README.md", "[a](docs/none.md)\n"),
         "README.md:1: links: the link target `docs/none.md`",
     );
-    let good = "[a](docs/errors/) [b](docs/errors/README.md#x) [c](https://example.com) [d](#e)\n";
+    let good = "[a](docs/errors/) [b](docs/errors/README.md#errors) [c](https://example.com) [d](#e)\n# E\n";
     assert_eq!(with("README.md", good), Vec::<String>::new());
     assert_eq!(
         with("docs/formats/README.md", "[E0102](../errors/E0102.md) [up](../../engine)\n"),
         Vec::<String>::new()
     );
+}
+
+#[test]
+fn an_anchor_without_a_heading_is_found() {
+    let headings = "# Kafka's `a.b_c`\n## Test\n## Test\n```\n# comment\n```\n";
+    let with_link = |target: &str| with("README.md", &format!("{headings}[a]({target})\n"));
+    for target in ["#kafkas-ab_c", "#test-1", "docs/errors/E0102.md#risk-to-data"] {
+        assert_eq!(with_link(target), Vec::<String>::new(), "{target}");
+    }
+    for target in ["#test-2", "#comment", "docs/errors/E0102.md#risk"] {
+        assert_only(&with_link(target), "has no heading for");
+    }
+}
+
+#[test]
+fn a_dead_url_of_the_repository_or_a_missing_page_in_the_source_is_found() {
+    assert_only(&with("README.md", &format!("[a]({REPOSITORY}engine/none.rs)\n")), "does not exist");
+    assert_only(&with("engine/tests/crash.rs", "// See docs/none.md.\n"), "`docs/none.md` does not exist");
+    let alert =
+        |anchor: &str| with("alerts.yml", &format!("url: {REPOSITORY}docs/errors/E0102.md#{anchor}\n"));
+    assert_eq!(alert("cause"), Vec::<String>::new());
+    assert_only(&alert("effect"), "has no heading for `#effect`");
+}
+
+#[test]
+fn a_page_or_a_link_that_the_book_would_lack_is_found() {
+    let findings = |path: &str, text: &str| {
+        let mut tree = valid_tree();
+        tree.insert("book.toml", Vec::new());
+        tree.insert("docs/images/a.png", vec![0xff]);
+        tree.insert(path, text.as_bytes().to_vec());
+        check(&tree).iter().map(ToString::to_string).collect::<Vec<_>>()
+    };
+    assert_only(&findings("docs/start/new.md", ""), "docs/SUMMARY.md does not list this page");
+    let with_link = |target: &str| findings("docs/errors/README.md", &format!("[a]({target})\n"));
+    for target in ["E0102.md", "../images/a.png", &format!("{REPOSITORY}engine/src/lib.rs")] {
+        assert_eq!(with_link(target), Vec::<String>::new(), "{target}");
+    }
+    for target in ["../../engine/src/lib.rs", "../images", "../SUMMARY.md"] {
+        assert_only(&with_link(target), "book: the book has no");
+    }
 }
 
 #[test]
@@ -242,8 +288,8 @@ fn the_index_is_generated_from_the_pages() {
         b"# E0105: full\n\n## Cause\n\n## Risk to data\n\n## What to do\n".to_vec(),
     );
     assert_eq!(check(&tree).len(), 1, "the index lacks E0105");
-    let (path, text) = super::codes::index(&tree);
-    assert!(text.starts_with("# Errors\n\n## Index\n"), "the text above the index stays: {text}");
-    tree.insert(&path, text.into_bytes());
+    let text = super::codes::summary(&tree);
+    assert!(text.starts_with("# Summary\n\n- [Error codes]"), "the text above the index stays: {text}");
+    tree.insert("docs/SUMMARY.md", text.into_bytes());
     assert_eq!(check(&tree), []);
 }

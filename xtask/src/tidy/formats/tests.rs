@@ -62,7 +62,6 @@ fn findings_after(changes: &[(&str, &str, &str)]) -> Vec<String> {
         ("engine/src/classifier.rs", "mod table;\n".to_owned()),
         ("engine/src/classifier/table.rs", TABLE.to_owned()),
         ("docs/formats/mark.md", PAGE.to_owned()),
-        ("docs/errors/README.md", "# Errors\n\n## Index\n\n".to_owned()),
     ];
     for (path, mut text) in files {
         for (_, from, to) in changes.iter().filter(|(target, _, _)| *target == path) {
