@@ -43,6 +43,8 @@ use crate::values::{
 ///
 /// Exit codes: 0 success, 1 failure or damage found, 2 wrong usage, 3 no damage found but not
 /// everything could be verified (`segment verify`). `health` has a code for each level.
+///
+/// Each error begins with a code, such as E1108. `tidelog explain CODE` prints its page.
 #[derive(Debug, Parser)]
 #[command(name = "tidelog", version, max_term_width = 110, propagate_version = true)]
 pub(crate) struct Arguments {
@@ -111,6 +113,11 @@ pub(crate) enum Command {
     ///
     /// It changes nothing. Its exit codes are those of `health`. See docs/operations/doctor.md.
     Doctor(Doctor),
+    /// Prints the page of an error code: the cause, the risk to data, and what to do.
+    Explain {
+        /// The code at the beginning of an error message, such as E1108. The E is optional.
+        code: String,
+    },
     /// Adds, removes, replaces and compares nodes, and balances replicas and leaders.
     #[command(subcommand)]
     Cluster(Cluster),
@@ -221,6 +228,7 @@ impl Command {
                 | Self::Profile(_)
                 | Self::Segment(_)
                 | Self::WorkGuard
+                | Self::Explain { .. }
                 | Self::Version
                 | Self::Completions { .. }
                 | Self::Cluster(Cluster::Install(_) | Cluster::Recover(_) | Cluster::MoveRaftLog(_))

@@ -18,6 +18,7 @@ mod copying;
 pub(crate) mod cursor;
 pub(crate) mod demo;
 pub(crate) mod events;
+pub(crate) mod explain;
 pub(crate) mod group;
 pub(crate) mod health;
 pub(crate) mod import;

@@ -180,7 +180,7 @@ pub enum CliError {
     ReplicasNotCompared { replicas: usize, log: String, side: String, why: String },
     #[error(
         "E3250 {ranges} damaged ranges in replicas, the first in log {log} on node {node}; nodes repair damage from other \
-         replicas: repeat this command in a minute, and if ranges remain see docs/errors/E3250.md"
+         replicas: repeat this command in a minute, and if ranges remain see `tidelog explain E3250`"
     )]
     DamagedReplicas { ranges: usize, log: String, node: NodeId },
     #[error(
@@ -467,6 +467,11 @@ pub enum CliError {
          and repeat the import before you start consumers or workers"
     )]
     PartlyImported { channel: String },
+    #[error(
+        "E3430 `{asked}` is no error code of this release, expected one such as E1108: copy it from the beginning of the \
+         message, or use the `tidelog` of the release that has printed it"
+    )]
+    UnknownCode { asked: String },
     #[error(transparent)]
     Checkpoint(#[from] tidelog_consensus::archived::UnknownCheckpoint),
     #[error(transparent)]
@@ -504,6 +509,7 @@ impl CliError {
                 | Self::TwoClusters { .. }
                 | Self::NoNode { .. }
                 | Self::InMemory { .. }
+                | Self::UnknownCode { .. }
                 | Self::Offline(OfflineError::NothingHere { .. })
                 | Self::Repair(RepairError::Offline(OfflineError::NothingHere { .. }))
         );

@@ -34,8 +34,8 @@ use serde_json::json;
 use arguments::{Arguments, Command};
 use commands::access::{acl, quota, user};
 use commands::{
-    backup, bench, certs, channel, cluster, consume, cursor, demo, events, group, health, import, produce,
-    restore, segment, status, transaction,
+    backup, bench, certs, channel, cluster, consume, cursor, demo, events, explain, group, health, import,
+    produce, restore, segment, status, transaction,
 };
 use error::CliError;
 use online::Patience;
@@ -108,6 +108,7 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
             Box::pin(restore::run(restore, &online(Patience::Copy).await?, output)).await
         }
         Command::Segment(segment) => segment::run(segment, output),
+        Command::Explain { code } => explain::run(code, output),
         Command::Version => {
             let (version, os, arch) =
                 (env!("CARGO_PKG_VERSION"), std::env::consts::OS, std::env::consts::ARCH);

@@ -45,6 +45,7 @@ impl Command {
             | Self::Status { .. }
             | Self::Events(_)
             | Self::Doctor(_)
+            | Self::Explain { .. }
             | Self::Group(Group::List | Group::Describe { .. } | Group::DeadLetters(_))
             | Self::Segment(_)
             | Self::WorkGuard
@@ -168,6 +169,7 @@ impl CliError {
             | Self::NoUser { .. }
             | Self::NoRule { .. }
             | Self::NoQuota { .. }
+            | Self::UnknownCode { .. }
             | Self::BadArchive { .. }
             | Self::Checkpoint(_)
             | Self::WhichCluster { .. }

@@ -153,7 +153,7 @@ async fn check_replicas(client: &Client, profile: &Path, report: &mut Report) {
     if !differences.is_empty() {
         let next = shell::person(
             "Stop the producers of these channels, and copy all data directories. Replace no node before you know \
-             which history is right: see docs/errors/E3226.md. Report this with `tidelog doctor --bundle FILE`.",
+             which history is right: see `tidelog explain E3226`. Report this with `tidelog doctor --bundle FILE`.",
         );
         let found =
             Diagnosis::new(Kind::ReplicasDiffer, Level::DataLost, "replicas have different histories", next);

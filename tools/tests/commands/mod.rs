@@ -85,6 +85,28 @@ fn without_a_profile_commands_explain_how_to_name_one() {
     );
 }
 
+#[test]
+fn explain_prints_the_page_of_a_code_without_a_cluster() {
+    let explain = |arguments: &[&str]| output(tidelog().arg("explain").args(arguments));
+    for code in ["E0101", "e0101", "0101", "101"] {
+        let printed = explain(&[code]);
+        assert!(printed.status.success(), "{printed:?}");
+        assert_eq!(printed.stdout, include_bytes!("../../../docs/errors/E0101.md"), "{code}");
+    }
+
+    let answer: Value = serde_json::from_slice(&explain(&["1108", "--json"]).stdout).unwrap();
+    assert_eq!(answer["code"], "E1108");
+    assert_eq!(answer["title"], "a file of the raft log was truncated");
+    let page = answer["page"].as_str().unwrap();
+    assert!(page.contains("/blob/main/docs/operations/raft-volume.md)"), "links are URLs: {page}");
+
+    for code in ["E9999", "README", ""] {
+        let refused = explain(&[code]);
+        assert!(refused.stderr.starts_with(b"error: E3430 ") && refused.stdout.is_empty(), "{refused:?}");
+        assert_eq!(refused.status.code(), Some(2));
+    }
+}
+
 /// The start, the limit and the output formats of `consume`.
 #[test]
 fn consume_starts_and_stops_as_its_flags_say() {

@@ -36,7 +36,7 @@ fn without_volume(survey: &Survey<'_>, node: NodeId) -> Finding {
     } else {
         let task = format!(
             "Mount the volume of node {node} and restart it, and start all other nodes. Only if the volume is lost \
-             for good, see docs/errors/E1164.md."
+             for good, see `tidelog explain E1164`."
         );
         let content = survey.catalogue.content_of(&needed);
         (format!("Waiting loses nothing. A replacement may lose {content}."), person(task))
@@ -54,7 +54,7 @@ pub(super) fn retired(node: NodeId) -> Finding {
     let risk = "The node acknowledges nothing. Its directory may have records that the cluster lacks.";
     let next = person(format!(
         "Keep this directory. Start node {node} with its newer one, or once with `tidelogd --rejoin`: see \
-         docs/errors/E1127.md."
+         `tidelog explain E1127`."
     ));
     Finding {
         nodes: vec![node],

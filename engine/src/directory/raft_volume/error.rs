@@ -44,7 +44,7 @@ pub enum VolumeError {
     /// The volume or the data directory has missed an opening of the other.
     #[error(
         "E0235 {old}: is an old copy: it is from boot epoch {found}, expected {expected} as in {new}; nothing was \
-         changed: mount the disk that the node used last; if that is lost for good, see docs/errors/E0235.md"
+         changed: mount the disk that the node used last; if that is lost for good, see `tidelog explain E0235`"
     )]
     OldCopy { old: PathBuf, found: BootEpoch, new: PathBuf, expected: BootEpoch },
 }

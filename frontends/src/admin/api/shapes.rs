@@ -35,7 +35,7 @@ pub(super) const GENERATION: Field = field(
 pub(crate) const ERROR: Schema = Named(
     "Error",
     &Object(&[
-        field("code", Text, "A stable code such as E2250. Each has a page in docs/errors."),
+        field("code", Text, "A stable code such as E2250. `tidelog explain` prints its page."),
         field("error", Text, "What is wrong, whether something was done, and the next step."),
     ]),
 );
