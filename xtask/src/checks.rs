@@ -43,6 +43,7 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::task("workflows"),
         Step::task("deny"),
         Step::task("docs"),
+        Step::task("book"),
         Step::task("crates"),
         Step::task("clippy-variants"),
         Step::new("properties", format!("test --seed {}", GATE_TEST_SEED + seed)),

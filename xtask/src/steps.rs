@@ -22,6 +22,8 @@ pub(crate) const FUZZ_SECONDS: u32 = 4;
 pub(crate) const GATE_TEST_SEED: u64 = 1;
 /// The dependency checker. The version is pinned, so that the gate has the same result everywhere.
 const CARGO_DENY: Tool = Tool { package: "cargo-deny", program: "cargo-deny", version: "0.20.2" };
+/// Renders the book.
+const MDBOOK: Tool = Tool { package: "mdbook", program: "mdbook", version: "0.5.2" };
 
 /// Features of our crates that only tests may enable.
 const TEST_FEATURES: [&str; 4] = ["defects", "fuzzing", "interleave", "test-node"];
@@ -40,8 +42,7 @@ pub(crate) fn format(workspace: &Workspace) -> Result<()> {
 pub(crate) fn tidy(workspace: &Workspace, mend: bool) -> Result<()> {
     let mut tree = Tree::read(&workspace.root)?;
     if mend {
-        let (path, text) = tidy::codes::index(&tree);
-        tree.write(&workspace.root, &path, text)?;
+        tree.write(&workspace.root, tidy::book::SUMMARY, tidy::codes::summary(&tree))?;
     }
     let findings = tidy::check(&tree);
     for finding in &findings {
@@ -113,6 +114,12 @@ pub(crate) fn docs(workspace: &Workspace) -> Result<()> {
         &cargo(["doc", "--workspace", "--no-deps", "--document-private-items", "--locked"])
             .variable("RUSTDOCFLAGS", "-D warnings -A rustdoc::private-intra-doc-links"),
     )
+}
+
+/// Renders `docs/` to `TARGET/book`. [`mod@tidy`] checks the links.
+pub(crate) fn book(workspace: &Workspace) -> Result<()> {
+    let mdbook = Program::new(MDBOOK.install(workspace)?);
+    workspace.run(&mdbook.arguments(["build", "--dest-dir"]).arguments([workspace.target.join("book")]))
 }
 
 /// Builds the programs, because some tests start them. Then runs the tests. `seed` determines the cases of the property

@@ -9,15 +9,17 @@
 //! | `reachable` | every Rust file is compiled: a `mod` line or a manifest refers to it |
 //! | `layers` | a crate depends only on the crates that ARCHITECTURE.md allows |
 //! | `locks` | the engine takes its locks and atomics from `engine/src/locks.rs` |
-//! | `codes` | one variant uses each error code, and the code has a page and a line in the index |
-//! | `invariants` | docs/invariants.md has each invariant of a log or a group, with a test that exists |
+//! | `codes` | one variant uses each error code, and the code has a page and a line in docs/SUMMARY.md |
+//! | `invariants` | docs/design/invariants.md has each invariant of a log or a group, with a test that exists |
 //! | `formats` | the layouts and limits in docs/formats equal those of the source, and its pages mention every golden file |
-//! | `links` | the target of each relative link in a Markdown file exists |
+//! | `links` | each link into the repository has its file and its heading, and each page that the source names exists |
+//! | `book` | docs/SUMMARY.md lists every page, and no link is dead in the rendered book |
 //! | `words` | no file contains a marker of unfinished work or a path of one machine |
 //! | `tests` | no test is ignored, and none sleeps |
 //!
 //! This module defines every exception to a rule.
 
+pub(crate) mod book;
 mod circles;
 pub(crate) mod codes;
 mod constants;
@@ -63,7 +65,7 @@ pub(crate) struct Rule {
 }
 
 /// Every rule.
-pub(crate) const RULES: [Rule; 12] = [
+pub(crate) const RULES: [Rule; 13] = [
     Rule { name: "length", check: files::length },
     Rule { name: "circles", check: circles::check },
     Rule { name: "names", check: files::names },
@@ -74,6 +76,7 @@ pub(crate) const RULES: [Rule; 12] = [
     Rule { name: "invariants", check: invariants::check },
     Rule { name: "formats", check: formats::check },
     Rule { name: "links", check: links::check },
+    Rule { name: "book", check: book::check },
     Rule { name: "words", check: words::markers_and_private_paths },
     Rule { name: "tests", check: words::tests },
 ];

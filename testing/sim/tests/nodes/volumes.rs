@@ -318,7 +318,7 @@ fn a_replaced_disk_does_not_delay_retention() {
 /// majority. The leader had relied on its last message.
 #[test]
 fn a_learner_that_fails_after_its_last_message_does_not_become_a_voter() {
-    Cluster::of_size(1, 5).without_late_messages().play(async |cluster| {
+    Cluster::of_size(1, 5).with_ordered_messages().play(async |cluster| {
         cluster.settings.archived_beyond = None;
         let Orders { group, log, voters, .. } = cluster.begin_with_replicas(1).await;
         cluster.pause(LONG).await;
