@@ -14,9 +14,10 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tidelog_consensus::core::ProposeError;
 use tidelog_wire::ids::LogId;
-use tidelog_wire::protocol::{Answer, Request, Retry};
+use tidelog_wire::protocol::{Answer, Request};
 
 use super::produce::Acknowledged;
+use crate::requests::forwarding::is_worth_repeating;
 use crate::{Broker, BrokerError, Effects, Later};
 
 /// Pause before a batch is proposed again.
@@ -60,7 +61,8 @@ pub(super) async fn forward(broker: &Broker, log: LogId, batch: Bytes) -> Option
             Ok(Answer::Produced { base_offset, last_offset, chain, append_time, duplicate }) => {
                 return Some(Acknowledged { base_offset, last_offset, chain, append_time, duplicate });
             }
-            Err(error) if matches!(error.retry, Retry::Here { .. } | Retry::Leader) => {}
+            // `route` has paused between its attempts.
+            Err(error) if is_worth_repeating(&error) => {}
             Ok(_) | Err(_) => break,
         }
     }

@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 use tidelog_consensus::runtime::BrokerService;
 use tidelog_consensus::transport::TransportError;
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{Answer, ErrorReply, Forwarded, QueueRequest, Request, Retry};
+use tidelog_wire::protocol::{Answer, ErrorCode, ErrorReply, Forwarded, QueueRequest, Request, Retry};
 
 use crate::effects::Deadline;
 use crate::transactions::peers;
@@ -56,7 +56,7 @@ impl Broker {
         let mut refused: Option<(NodeId, ErrorReply)> = None;
         loop {
             let error = match self.call_with(node, request.clone(), payload.clone()).await {
-                Err(error) if matches!(error.retry, Retry::Here { .. } | Retry::Leader) => error,
+                Err(error) if is_worth_repeating(&error) => error,
                 answered => return answered,
             };
             if effects.has_passed(deadline) || self.is_stopping() {
@@ -191,6 +191,12 @@ pub(crate) fn service(shared: Weak<Shared>) -> Arc<BrokerService> {
             encoded.or_else(too_long).unwrap_or_default()
         })
     })
+}
+
+/// Whether nothing was done, and the same bytes may succeed later. Only the client has an intact copy of a corrupt batch.
+pub(crate) const fn is_worth_repeating(error: &ErrorReply) -> bool {
+    let is_corrupt = matches!(error.code, ErrorCode::CorruptBatch);
+    !is_corrupt && matches!(error.retry, Retry::Here { .. } | Retry::Leader)
 }
 
 /// Whether the request or its answer has dead letters, which are as large as their records.

@@ -388,6 +388,7 @@ mod tests {
             delivered_at: ago(3_600),
             due: None,
             trouble: None,
+            letter_channels: Vec::new(),
         };
         let state = QueueState {
             info,

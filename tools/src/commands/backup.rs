@@ -18,6 +18,7 @@ mod cut;
 mod list;
 mod place;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -25,7 +26,9 @@ use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
 use serde_json::json;
 use tidelog_archive::{ArchiveId, BackupName};
-use tidelog_client::{BackupProgress, BackupStep, Client, ClientError, DEAD_LETTER_CHANNEL};
+use tidelog_client::{
+    BackupProgress, BackupStep, ChannelState, Client, ClientError, DEAD_LETTER_CHANNEL, ShareGroupInfo,
+};
 use tidelog_wire::ids::{GroupId, LogId, Partition, RaftIndex, Term};
 use tokio::time::{Duration, Instant};
 
@@ -147,13 +150,14 @@ async fn take(
     for channel in &channels {
         client.channel(channel).await?;
     }
-    let channels = with_dead_letters(client, channels).await?;
+    let limit = Duration::from_secs(wait_seconds);
+    let channels = with_dead_letters(client, channels, limit).await?;
     let token = fastrand::u64(..);
     let name = name.map_or_else(|| default_name(token), |name| name.to_string());
     let (group, saved) = (GroupId::META, Vec::new());
     let step = BackupStep { name: name.clone(), token, channels, reads_back: !quick, group, saved };
     let bar = progress::steps(info.groups.len() + 1, "saving groups");
-    let (limit, progressed) = (Duration::from_secs(wait_seconds), Mutex::new(Instant::now()));
+    let progressed = Mutex::new(Instant::now());
     let asking = Arc::new(Asking { client: client.clone(), keep, limit, progressed, bar });
     let last = save_data_groups(&asking, step).await?;
     let BackupProgress::Complete { channels } = asking.until_done(last).await? else {
@@ -178,30 +182,49 @@ async fn take(
     Ok(())
 }
 
-/// Adds the dead-letter channels of the share groups of `channels`. A letter may be the only copy of its job.
-async fn with_dead_letters(client: &Client, mut channels: Vec<String>) -> Result<Vec<String>> {
+/// Adds the dead-letter channels of the share groups of `channels`, and the former ones that still have their letters. A letter
+/// may be the only copy of its job.
+async fn with_dead_letters(
+    client: &Client,
+    mut channels: Vec<String>,
+    limit: Duration,
+) -> Result<Vec<String>> {
     // Nodes of release 0.1 know no share groups.
     if channels.is_empty() || !cut::is_needed(client).await? {
         return Ok(channels);
     }
-    let mut groups = client.share_groups().await?;
+    let (mut groups, mut existing) = (client.share_groups().await?, client.metadata(None).await?.channels);
+    existing.retain(|channel| channel.state != ChannelState::Deleting);
     while let Some(place) =
         groups.iter().position(|group| group.channels.iter().any(|name| channels.contains(name)))
     {
-        let found = client.share_group(&groups.swap_remove(place).name).await?;
-        let target =
-            found.into_iter().flat_map(|group| group.settings).find(|own| own.name == DEAD_LETTER_CHANNEL);
-        let Some(target) = target.filter(|own| !own.value.is_empty() && !channels.contains(&own.value))
-        else {
-            continue;
-        };
-        match client.channel(&target.value).await {
-            Ok(_) => channels.push(target.value),
-            Err(ClientError::UnknownChannel { .. }) => {}
-            Err(error) => return Err(error.into()),
+        let name = groups.swap_remove(place).name;
+        let Some(group) = with_all_queues(client, &name, limit).await? else { continue };
+        let target = group.settings.iter().find(|own| own.name == DEAD_LETTER_CHANNEL);
+        let used: BTreeSet<_> = group.queues.iter().flat_map(|queue| &queue.letter_channels).collect();
+        for channel in &existing {
+            let has_letters = used.contains(&channel.generation);
+            let is_needed = has_letters || target.is_some_and(|own| own.value == channel.name);
+            if is_needed && !channels.contains(&channel.name) {
+                channels.push(channel.name.clone());
+            }
         }
     }
     Ok(channels)
+}
+
+/// Describes a share group. Waits at most `limit` until the leaders of all its queues answer.
+async fn with_all_queues(client: &Client, group: &str, limit: Duration) -> Result<Option<ShareGroupInfo>> {
+    let deadline = Instant::now() + limit;
+    while Instant::now() < deadline {
+        let found = client.share_group(group).await?;
+        if found.as_ref().is_none_or(|found| found.unknown.is_empty()) {
+            return Ok(found);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    let why = format!("a queue of share group {group} has had no leader for {} s", limit.as_secs());
+    Err(CliError::NotBackedUp { why })
 }
 
 /// Saves all data groups in the state of one cut. Returns the step that completes the backup.

@@ -348,6 +348,9 @@ pub struct QueueInfo {
     pub due: Option<TimestampMs>,
     /// Why the queue delivers only retries, cannot read its log, or cannot write its dead letters.
     pub trouble: Option<String>,
+    /// The channels with the letters of its dead letters and retried records. Some may be deleted.
+    #[serde(skip)]
+    pub letter_channels: Vec<Generation>,
 }
 
 impl QueueInfo {

@@ -527,3 +527,26 @@ fn a_cluster_is_not_healthy_once_a_client_cannot_read_an_archived_record() {
         assert!(has_failed_drill().await);
     });
 }
+
+/// Regression: a follower forwarded a batch with `acks=0` and a bad checksum again and again. The requests behind it waited
+/// for 10 s, and a restart in that time dropped them.
+#[test]
+fn a_follower_forwards_a_corrupt_batch_only_once() {
+    Cluster::new(1).with_ordered_messages().play(async |cluster| {
+        cluster.begin_settled().await;
+        let pipeline = ProducePipeline::new(cluster.broker(2));
+        pipeline.client_cannot_retry();
+        let is_forwarded = async |records: Bytes| {
+            let channel = ChannelRef::Name("orders");
+            let sent = PartitionBatch { channel, partition: 0, records: records.clone(), refusal: None };
+            let mut produced = pipeline.produce(vec![sent], PATIENCE).await.await.remove(0);
+            pipeline.forward(&mut produced, records).await
+        };
+        let (mut corrupt, begun) = (batch(3).to_vec(), cluster.now());
+        *corrupt.last_mut().unwrap() ^= 1;
+
+        assert!(!is_forwarded(corrupt.into()).await);
+        assert!(cluster.now() < begun + Duration::from_secs(2), "the next request has waited");
+        assert!(is_forwarded(batch(4)).await);
+    });
+}

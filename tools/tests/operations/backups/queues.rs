@@ -282,6 +282,34 @@ async fn the_backup_of_a_channel_has_its_letters_and_a_restore_may_take_two_step
     run_from_letter(&client_of(&new)).await;
 }
 
+/// Regression: the backup of a channel had only the current dead-letter channel of its group. The only copy of a job was in the
+/// former one, and the backup called itself complete.
+#[tokio::test]
+async fn the_backup_of_a_channel_has_the_former_dead_letter_channel_while_a_job_needs_it() {
+    let (old, _store, url) = backed_up_dead_letters().await;
+    let client = client_of(&old);
+    let saved = |name: &str| {
+        let backup = old.json(&["backup", "--name", name, "--channel", "jobs"]);
+        let partitions = backup["partitions"].as_array().unwrap();
+        partitions.iter().any(|partition| partition["channel"] == "dlq.senders")
+    };
+    old.create("other", &[]);
+    old.json(&["group", "configure", "senders", "--set", &format!("{DEAD_LETTER_CHANNEL}=other")]);
+    assert!(saved("dead"));
+
+    let place = ("jobs", client.log("jobs", 0).await.unwrap());
+    client.settle_dead_letters("senders", place, &[Offset(1)], DeadLetterAction::Discard).await.unwrap();
+    retry(&client, "jobs").await;
+    assert!(saved("retried"));
+    accept(&client, "senders", "jobs", 1).await;
+    assert!(!saved("accepted"));
+    drop(old);
+
+    let new = Cluster::of(1);
+    new.json(&["restore", "--from", &url, "--backup", "dead"]);
+    run_from_letter(&client_of(&new)).await;
+}
+
 /// Regression: a restore switched `retention.finished` on in a copy that no group had as its dead-letter channel. A group that read
 /// the letters then removed the only copies of jobs.
 #[tokio::test]

@@ -100,6 +100,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         delivered_at: TimestampMs(9),
         due: None,
         trouble: Some("why".to_owned()),
+        letter_channels: vec![Generation(4)],
     };
     let channels = vec!["jobs".to_owned()];
     let summary = ShareGroupSummary { name: "mail".to_owned(), channels: channels.clone() };
