@@ -8,6 +8,7 @@
 //! 3. [`RaftLog::compact`] drops entries that the kept checkpoints no longer need.
 //! 4. [`RaftLog::purge`] deletes old files, and names the groups whose old entries keep files
 //!    alive.
+//! 5. [`RaftLog::release_spare`] and [`RaftLog::shrink`] give space back to a full disk. A purge only limits the size.
 //!
 //! `open` syncs everything that it recovers. After a killed process the page cache may hold data
 //! that the disk does not have, and a power cut would remove entries that peers already know.
@@ -276,6 +277,23 @@ pub trait RaftLog: fmt::Debug + Send + Sync + 'static {
     /// [`RaftLogError::Io`], [`RaftLogError::Full`], or [`RaftLogError::Damaged`] if an old file
     /// does not verify. Some old files may remain; the content of the log is unchanged.
     fn purge(&self) -> Result<Vec<GroupId>, RaftLogError>;
+
+    /// Frees the disk space that the log has allocated for future writes. Copies nothing.
+    ///
+    /// # Errors
+    /// [`RaftLogError::Io`] or [`RaftLogError::Full`]. Some space may stay allocated; the content of the log is unchanged.
+    fn release_spare(&self) -> Result<(), RaftLogError> {
+        Ok(())
+    }
+
+    /// Frees the disk space of all compacted entries, however small the log is. That copies the other entries, so it
+    /// happens only if they have at most `copy_bytes_max`. Writes wait meanwhile.
+    ///
+    /// # Errors
+    /// As [`RaftLog::purge`].
+    fn shrink(&self, _copy_bytes_max: u64) -> Result<(), RaftLogError> {
+        Ok(())
+    }
 
     /// Records that all entries so far are synced. A start then takes damage in the last of them
     /// for damage, and not for a torn tail. Damage before this record costs only entries, no votes.

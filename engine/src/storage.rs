@@ -287,9 +287,13 @@ pub fn replace_file(storage: &dyn Storage, path: &Path, bytes: &[u8]) -> io::Res
         Err(error) => return Err(error),
     }
     let file = storage.open(&temporary, OpenMode::CreateNew)?;
-    file.write_at(Position::ZERO, &[bytes])?;
-    file.sync()?;
+    let written = file.write_at(Position::ZERO, &[bytes]).and_then(|()| file.sync());
     drop(file);
+    if written.as_ref().is_err_and(io_errors::is_full) {
+        // The written part would occupy the last free space.
+        drop(storage.remove(&temporary));
+    }
+    written?;
     storage.rename(&temporary, path)?;
     storage.sync_dir(parent(path))
 }

@@ -365,7 +365,7 @@ impl Loaded {
         self.begin_search(now);
         self.begin_read_ahead(now);
         if !is_exhausted {
-            self.begin_letters();
+            self.begin_letters(handle);
         }
         self.begin_copies(now);
         let of_letters = self.letter_trouble.clone().map(|text| (StuckCause::DeadLetters, text));
@@ -637,7 +637,7 @@ impl Loaded {
         self.spawn(async move { Job::Copied(number, Box::pin(copies::read(&broker, origin, wanted)).await) });
     }
 
-    fn begin_letters(&mut self) {
+    fn begin_letters(&mut self, handle: &NodeHandle) {
         let queue = &self.draft.queue;
         if queue.counts().dead == 0 {
             self.letter_trouble = None;
@@ -651,11 +651,15 @@ impl Loaded {
             let report = queue.reports.get(offset).cloned();
             Some((Dead { offset: *offset, deliveries: record.deliveries, failure, report }, record.copy))
         };
+        let oldest = queue.records().iter().find(|(_, record)| matches!(record.state, RecordState::Dead(_)));
+        let is_awaited = self.removes_finished
+            && oldest.is_some_and(|(offset, _)| handle.is_awaited_by_full_disks(self.task.key.log, *offset));
         let dead = match queue.outbox.as_ref().filter(|outbox| !outbox.offsets.is_empty()) {
             Some(outbox) => outbox.offsets.iter().filter_map(dead).collect(),
             None => {
                 // After a failure, the next records get their turn: only these may be too large.
-                let from = if self.letter_trouble.is_some() { self.lettered_to } else { Offset::ZERO };
+                let takes_turns = self.letter_trouble.is_some() && !is_awaited;
+                let from = if takes_turns { self.lettered_to } else { Offset::ZERO };
                 let some = |from| {
                     queue
                         .records()
@@ -675,7 +679,7 @@ impl Loaded {
             (self.task.clone(), self.round, queue.outbox.clone());
         self.lettering = Some(number);
         self.spawn(async move {
-            Job::Lettered(number, Box::pin(writing::advance(&broker, key, outbox, dead)).await)
+            Job::Lettered(number, Box::pin(writing::advance(&broker, key, outbox, dead, is_awaited)).await)
         });
     }
 

@@ -1,9 +1,11 @@
 //! What operators see of the queues that this node leads.
 
+use std::collections::BTreeSet;
+
 use tidelog_consensus::apply::{Catalogue, Queue, Queues};
 use tidelog_consensus::entry::queues::{NEVER, QueueKey};
 use tidelog_consensus::runtime::NodeHandle;
-use tidelog_wire::ids::{GroupId, Offset, TimestampMs};
+use tidelog_wire::ids::{Generation, GroupId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{QueueInfo, StuckCause};
 
@@ -29,8 +31,8 @@ pub(crate) struct QueueState {
 }
 
 impl Broker {
-    /// The applied state of a queue, without its oldest record. `None` if its log is not open here, or if this node does not
-    /// know its group.
+    /// The applied state of a queue, without its oldest record and the channels of its letters. `None` if its log is not open
+    /// here, or if this node does not know its group.
     pub(crate) fn queue_state(
         &self,
         handle: &NodeHandle,
@@ -74,9 +76,12 @@ impl Broker {
                 delivered_at: progress.delivered_at,
                 due: Some(progress.wake).filter(|wake| *wake != NEVER),
                 trouble,
+                letter_channels: Vec::new(),
             };
             let held_back = end.get().saturating_sub(visible_end.get()).min(info.ready);
-            let holds_retention = catalogue.first_without_copy(key, &queue.dead_letters, log_start).is_some();
+            let goal_of = |target| handle.compaction_goal(target);
+            let holds_retention =
+                catalogue.first_without_copy(key, &queue.dead_letters, log_start, goal_of).is_some();
             let (next, locks_max) = (progress.next, wide(settings.locks_max));
             QueueState { info, cause, next, held_back, locks_max, holds_retention }
         };
@@ -85,6 +90,19 @@ impl Broker {
             Some(queue) => info(queue, queues),
             None => info(&Queue::at(first(), TimestampMs::ZERO), queues),
         }))
+    }
+
+    /// The description in [`Broker::queue_state`], with the channels of its letters. That reads all its dead letters.
+    pub(super) fn queue_info(
+        &self,
+        handle: &NodeHandle,
+        catalogue: &Catalogue,
+        (key, group): (QueueKey, GroupId),
+    ) -> Option<QueueInfo> {
+        let info = self.queue_state(handle, catalogue, (key, group))?.info;
+        let found =
+            handle.readers().queues(group)?.read(|queues| queues.all().get(&key).map(letter_channels));
+        Some(QueueInfo { letter_channels: found.unwrap_or_default(), ..info })
     }
 
     /// Adds the time of each queue's oldest record. That reads one batch of each queue with unfinished records.
@@ -106,4 +124,13 @@ impl Broker {
         });
         reading.await.unwrap_or(without)
     }
+}
+
+/// The channels with letters of a queue. A group may have had other dead-letter channels before its current one.
+fn letter_channels(queue: &Queue) -> Vec<Generation> {
+    let of_dead = queue.dead_letters.values().filter_map(|dead| dead.letter);
+    let of_retried = queue.records().values().filter_map(|record| record.copy);
+    let mut all = BTreeSet::new();
+    all.extend(of_dead.chain(of_retried).map(|(log, _)| log.generation));
+    all.into_iter().collect()
 }

@@ -211,7 +211,7 @@ impl WorkQueues<'_> {
             QueueStep::Describe(logs) => {
                 let infos = logs.into_iter().take(LOGS_PER_ENTRY_MAX);
                 let infos = infos.filter_map(|log| {
-                    Some(broker.queue_state(handle, &catalogue, (QueueKey { log, queue }, stored_by))?.info)
+                    broker.queue_info(handle, &catalogue, (QueueKey { log, queue }, stored_by))
                 });
                 return Ok(Answer::Queues(QueueAnswer::States(
                     broker.with_oldest(handle, infos.collect()).await,

@@ -100,6 +100,11 @@ impl CheckpointJob {
     /// - Any other error: the disk failed. After a failed sync, the state of those bytes on disk is
     ///   unknown.
     pub fn run(self) -> Result<CheckpointDone, ApplyError> {
+        self.run_with(|| false)
+    }
+
+    /// As [`CheckpointJob::run`]. If the disk is full, calls `make_space`, and writes once more if that returns true.
+    pub(crate) fn run_with(self, make_space: impl FnOnce() -> bool) -> Result<CheckpointDone, ApplyError> {
         let (group, at) = (self.checkpoint.group, self.checkpoint.applied.index);
         contain(group, || {
             let checked = self.taken.check(&self.checkpoint.state);
@@ -108,9 +113,11 @@ impl CheckpointJob {
         let dirty: Vec<_> = self.syncs.into_iter().filter(|(_, sync)| !sync.is_empty()).collect();
         let synced = self.engine.sync_logs(&dirty);
         synced.map_err(|(log, source)| ApplyError::CannotSync { group, log, source })?;
-        self.engine
-            .write_checkpoint(&self.checkpoint)
-            .map_err(|source| ApplyError::Checkpoint { group, source })?;
+        let mut written = self.engine.write_checkpoint(&self.checkpoint);
+        if matches!(&written, Err(error) if error.is_full()) && make_space() {
+            written = self.engine.write_checkpoint(&self.checkpoint);
+        }
+        written.map_err(|source| ApplyError::Checkpoint { group, source })?;
         drop(self.pin);
         Ok(CheckpointDone { group, newest: self.checkpoint.applied, compact_to: self.previous.index })
     }

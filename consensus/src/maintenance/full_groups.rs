@@ -1,7 +1,8 @@
 //! For how long the groups that this node leads have had full disks, in passes of retention.
 //!
 //! - If any replica has a full disk, the group takes checkpoints, because older ones may keep removed files. The
-//!   pauses between them double, so a disk that stays full gets few more entries.
+//!   pauses between them double, so a disk that stays full gets few more entries. They begin again after a dead letter,
+//!   because the raft log keeps its copy until the second checkpoint.
 //! - If no majority has free space for some passes, the group may give up records that wait for the archive.
 //!
 //! Not here: which disks are full (`crate::runtime::full_disks`).
@@ -31,11 +32,12 @@ struct Passes {
 impl FullGroups {
     /// Counts a pass. `led` are the groups that this node leads now.
     pub(super) fn count(&mut self, node: &NodeHandle, led: impl Iterator<Item = GroupId>) {
-        let before = std::mem::take(&mut self.0);
+        let (before, lettered) = (std::mem::take(&mut self.0), node.take_lettered());
         for status in led.filter(|group| *group != GroupId::META).filter_map(|group| node.status(group)) {
             let GroupStatus { group, members, .. } = status.as_ref();
             if members.replicas.iter().any(|(_, member)| node.is_disk_full(*member)) {
                 let Passes { any_full, no_majority } = before.get(group).copied().unwrap_or_default();
+                let any_full = if lettered.contains(group) { 0 } else { any_full };
                 let no_majority =
                     if node.has_space_on_majority(members) { 0 } else { no_majority.saturating_add(1) };
                 self.0.insert(*group, Passes { any_full: any_full.saturating_add(1), no_majority });

@@ -1,4 +1,4 @@
-//! Converts errors of raft-engine, and its panics while opening, to [`RaftLogError`].
+//! Converts errors of raft-engine, and its panics, to [`RaftLogError`].
 
 use std::any::Any;
 use std::io;
@@ -37,6 +37,15 @@ pub(super) fn engine_error(dir: &Path, action: &'static str, error: E) -> RaftLo
             disk_error(dir, action, io::Error::other(error.to_string()))
         }
     }
+}
+
+/// Converts a panic that ended a purge.
+pub(super) fn purging_panic(panic: &(dyn Any + Send)) -> E {
+    let says = |what: &str| panic.downcast_ref::<String>().is_some_and(|words| words.contains(what));
+    if says("StorageFull") || says("TryAgain") {
+        return E::Io(io::ErrorKind::StorageFull.into());
+    }
+    E::Other("it panicked; see the lines above".into())
 }
 
 /// Converts a panic that ended the opening. Its causes: damaged files, no thread available, or a

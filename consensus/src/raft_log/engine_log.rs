@@ -29,7 +29,7 @@ use std::fmt;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use protobuf::Message;
 use raft::eraftpb::{Entry, HardState};
@@ -40,8 +40,8 @@ use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::{OpenMode, Position, Storage, bytes_below, create_dir_durably, parent};
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
-use self::left_files::{remove_passed_over, remove_unbegun};
-use super::engine_error::{disk_error, engine_error, opening_panic};
+use self::left_files::{free_reusable, remove_passed_over, remove_unbegun};
+use super::engine_error::{disk_error, engine_error, opening_panic, purging_panic};
 use super::engine_options::EngineLogOptions;
 use super::placed::marked_damage;
 use super::torn_tail::{FileNumber, Queue, SummaryMark};
@@ -49,7 +49,7 @@ use super::values::{
     decode_entry_ids, decode_hard_state, decode_index, decode_install_mark, decode_replica, encode_entry_ids,
     encode_hard_state, encode_index, encode_install_mark, encode_replica, load_entries, span_after,
 };
-use super::watched_files::{Opening, WatchedFiles};
+use super::watched_files::{Opening, Tail, WatchedFiles, WatchedHandle};
 use super::{GroupLog, GroupWrite, InstallChange, InstallMark, RaftLog, RaftLogError, Span, SyncPolicy};
 
 const HARD_STATE: &[u8] = b"hard-state";
@@ -99,6 +99,9 @@ pub struct EngineLog<F: FileSystem = DefaultFileSystem> {
     turn: Mutex<()>,
     /// Number of purges. Locked during a purge.
     purges: Mutex<u64>,
+    /// Shared by the reads that may still use a purged file. raft-engine panics if that is emptied meanwhile.
+    reads: RwLock<()>,
+    tail: Arc<Tail<WatchedHandle<F>>>,
 }
 
 impl<F: FileSystem> fmt::Debug for EngineLog<F> {
@@ -155,9 +158,10 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         policy.run(dir, &mut || storage.sync_dir(dir)).map_err(at("sync the directory"))?;
         let mark = SummaryMark::of(storage.as_ref(), dir, options.secret)
             .map_err(at("read or write summary-mark"))?;
-        let engine = open_engine(files, &storage, (dir, options, mark), &policy)?;
+        let (engine, tail) = open_engine(files, &storage, (dir, options, mark), &policy)?;
         let dir = dir.to_path_buf();
-        let log = Self { engine, storage, dir, mark, turn: Mutex::new(()), purges: Mutex::new(0) };
+        let (turn, purges, reads) = (Mutex::new(()), Mutex::new(0), RwLock::new(()));
+        let log = Self { engine, storage, dir, mark, turn, purges, reads, tail };
         log.compact_again()?;
         log.write_marker()?;
         let left = |queue| log.first_file_left(queue);
@@ -227,11 +231,45 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         self.engine.write(batch, sync).map(drop).map_err(|error| self.failed("write a batch", error))
     }
 
+    /// Runs `work`, in which raft-engine moves entries or deletes files. It panics if a group is cleared meanwhile, and
+    /// its forced purges panic at any error. That happens before it deletes a needed file, so no data is lost.
+    fn purging<T>(&self, work: impl FnOnce() -> raft_engine::Result<T>) -> Result<T, RaftLogError> {
+        let mut purges = self.purges.lock().unwrap_or_else(PoisonError::into_inner);
+        let done =
+            catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| Err(purging_panic(panic.as_ref())));
+        *purges = purges.wrapping_add(1);
+        done.map_err(|error| self.failed("delete old files", error))
+    }
+
+    /// Frees the files that wait for their reuse: prefilled ones, and those before `first_left`. A write could reuse one
+    /// meanwhile, so the caller must have the turn.
+    fn free_files(&self, first_left: Option<FileNumber>) -> Result<(), RaftLogError> {
+        let _no_reads = self.reads.write().unwrap_or_else(PoisonError::into_inner);
+        free_reusable(self.storage.as_ref(), &self.dir, first_left)
+            .map_err(|source| disk_error(&self.dir, "delete unused files", source))
+    }
+
+    /// Whether the entries of all groups have at most `bytes_max`.
+    fn has_at_most(&self, bytes_max: u64) -> Result<bool, RaftLogError> {
+        let mut left = bytes_max;
+        for group in self.groups() {
+            let Some(Span { first, last }) = self.span(group) else { continue };
+            let entries = self.entries(group, first, RaftIndex(last.get().saturating_add(1)), left)?;
+            let bytes: u64 = entries.iter().map(|entry| u64::from(entry.compute_size())).sum();
+            if bytes > left || entries.last().is_none_or(|entry| entry.index < last.get()) {
+                return Ok(false);
+            }
+            left -= bytes;
+        }
+        Ok(true)
+    }
+
     /// Returns the result of `read`, or `None` if a purge ran at the same time. raft-engine first
     /// looks up the position of entries and then reads them. A purge in between may have replaced
     /// or deleted the data.
     fn unless_purged<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
         let purges = || self.purges.try_lock().ok().map(|purges| *purges);
+        let _reading = self.reads.read().unwrap_or_else(PoisonError::into_inner);
         let before = purges()?;
         let found = read();
         (purges()? == before).then_some(found)
@@ -469,20 +507,41 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
         let turn = self.turn();
         self.write_marker()?;
         drop(turn);
-        let mut purges = self.purges.lock().unwrap_or_else(PoisonError::into_inner);
         let before = self.first_files();
-        // raft-engine panics if a group is cleared during the purge. That happens before it deletes
-        // any file, so no data is lost.
-        let purged = catch_unwind(AssertUnwindSafe(|| self.engine.purge_expired_files()))
-            .unwrap_or_else(|_| Err(raft_engine::Error::Other("it panicked; see the lines above".into())));
-        *purges = purges.wrapping_add(1);
-        drop(purges);
+        let purged = self.purging(|| self.engine.purge_expired_files());
         let noted = self.note_first_files(before);
-        let groups = purged.map_err(|error| self.failed("delete old files", error))?;
+        let groups = purged?;
         noted?;
         let mut groups: Vec<_> = groups.into_iter().filter(|id| *id != NO_GROUP).map(GroupId).collect();
         groups.sort_unstable();
         Ok(groups)
+    }
+
+    fn release_spare(&self) -> Result<(), RaftLogError> {
+        let _turn = self.turn();
+        self.tail.cut().map_err(|source| disk_error(&self.dir, "truncate the newest file", source))?;
+        self.free_files(self.first_file_left(Queue::Append))
+    }
+
+    fn shrink(&self, copy_bytes_max: u64) -> Result<(), RaftLogError> {
+        // A forced purge would also delete the file of a write that is under way.
+        let turn = self.turn();
+        if !self.has_at_most(copy_bytes_max)? {
+            return self.free_files(self.first_file_left(Queue::Append));
+        }
+        self.write_marker()?;
+        let (before, manager) = (self.first_files(), self.engine.purge_manager());
+        self.purging(|| {
+            manager.must_rewrite_rewrite_queue();
+            manager.must_rewrite_append_queue(None, None);
+            Ok(())
+        })?;
+        let freed = self.free_files(Some(FileNumber(self.engine.file_span(LogQueue::Append).0)));
+        drop(turn);
+        self.note_first_files(before)?;
+        // Only a summary reveals a loss at the end of the rewrite queue.
+        self.write_summary()?;
+        freed
     }
 
     fn confirm_entries(&self) -> Result<(), RaftLogError> {
@@ -650,13 +709,15 @@ impl<F: FileSystem + 'static> EngineLog<F> {
 // fails. If the batch still says which entries it has, an empty batch is appended to the file, and the
 // opening is repeated. Then only these entries are damaged, like any others, and not the whole log.
 
+type Opened<F> = (Engine<WatchedFiles<F>>, Arc<Tail<WatchedHandle<F>>>);
+
 /// Opens the files in `dir`.
 fn open_engine<F: FileSystem + 'static>(
     files: F,
     storage: &Arc<dyn Storage>,
     (dir, options, mark): (&Path, EngineLogOptions, SummaryMark),
     policy: &Arc<dyn SyncPolicy>,
-) -> Result<Engine<WatchedFiles<F>>, RaftLogError> {
+) -> Result<Opened<F>, RaftLogError> {
     let at = |action| move |source| disk_error(dir, action, source);
     let (files, mut repeats) = (Arc::new(files), 0..REPEATS_MAX);
     loop {
@@ -665,7 +726,7 @@ fn open_engine<F: FileSystem + 'static>(
         let watched =
             WatchedFiles::new(Arc::clone(&files), Arc::clone(&storage), policy, Arc::clone(&opening))
                 .map_err(at("start a thread"))?;
-        let config = options.config(dir)?;
+        let (config, tail) = (options.config(dir)?, Arc::clone(&watched.tail));
         let opened = catch_unwind(AssertUnwindSafe(|| {
             let engine = Engine::open_with_file_system(config, Arc::new(watched))?;
             if options.prefill_bytes > 0 && engine.is_empty() {
@@ -679,7 +740,7 @@ fn open_engine<F: FileSystem + 'static>(
                 .map_err(|panic| opening_panic(dir, panic.as_ref()))?
                 .map_err(|error| engine_error(dir, "open the raft log", error))?;
             opening.is_done();
-            return Ok(engine);
+            return Ok((engine, tail));
         };
         drop(opened);
         let Some((end, empty)) = lost.empty_batch.filter(|_| repeats.next().is_some()) else {

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use tidelog_engine::storage::os::OsStorage;
+use tidelog_engine::storage::{OpenMode, Storage};
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
 use super::test_files::{TestFiles, killed};
@@ -140,4 +142,65 @@ fn a_first_start_on_a_full_disk_reports_it_and_can_be_retried() {
         assert_eq!(open_engine(dir.path()).load(GroupId(1)).unwrap().span.unwrap().last, RaftIndex(1));
     }
     assert!(refused > 5, "{refused} were refused");
+}
+
+/// Checks that a log with the entries up to `last` still begins new files, and opens after a kill and after a stop.
+fn assert_goes_on(log: impl RaftLog, dir: &Path, last: u64) {
+    assert_survives(dir, last, "at once");
+    (last + 1..=last + 12).for_each(|index| write(&log, index).unwrap());
+    assert_survives(dir, last + 12, "with new files");
+    drop(log);
+    let span = open_engine(dir).load(GroupId(1)).unwrap().span.unwrap();
+    assert_eq!((span.first, span.last), (RaftIndex(1), RaftIndex(last + 12)));
+}
+
+/// Regression: no checkpoint fitted on the disk, while the raft log kept prefilled files and the end of its newest one.
+#[test]
+fn the_space_for_future_writes_can_be_released() {
+    let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(PLENTY));
+    let log = files.open(dir.path(), EngineLogOptions { prefill_bytes: 16 << 10, ..SMALL }).unwrap();
+    write(&log, 1).unwrap();
+    assert!(log.disk_bytes() > 16 << 10, "{}", log.disk_bytes());
+
+    log.release_spare().unwrap();
+
+    assert!(log.disk_bytes() < 4 << 10, "{}", log.disk_bytes());
+    assert_goes_on(log, dir.path(), 1);
+}
+
+/// Regression: below the size for a purge, the log kept all compacted entries. Above it, it kept their files for reuse.
+#[test]
+fn a_shrink_frees_the_space_of_compacted_entries() {
+    let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(PLENTY));
+    let log = files.open(dir.path(), EngineLogOptions { purge_bytes: 1 << 20, ..SMALL }).unwrap();
+    (1..=3).for_each(|index| write(&log, index).unwrap());
+    fill(&log, 1);
+    let oldest = OsStorage.open(&dir.path().join("raft/0000000000000001.raftlog"), OpenMode::Read).unwrap();
+    log.shrink(4_000).unwrap();
+    assert!(log.disk_bytes() > 60_000, "the other entries are too large for a copy");
+
+    for from in [41, 81, 121] {
+        fill(&log, from);
+        log.shrink(5_000).unwrap();
+        assert!(log.disk_bytes() < 20_000, "{}", log.disk_bytes());
+    }
+
+    assert_eq!(oldest.len().unwrap(), 0, "an open file keeps its space");
+    assert_goes_on(log, dir.path(), 3);
+}
+
+#[test]
+fn a_kill_after_a_shrink_on_a_full_disk_loses_nothing() {
+    for free in (0..6_000).step_by(150) {
+        let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(PLENTY));
+        let log = files.open(dir.path(), SMALL).unwrap();
+        (1..=3).for_each(|index| write(&log, index).unwrap());
+        fill(&log, 1);
+        files.set_free_bytes(free);
+        for result in [log.shrink(5_000), log.release_spare()] {
+            assert!(matches!(result, Ok(()) | Err(RaftLogError::Full { .. })), "{free} left: {result:?}");
+        }
+        files.set_free_bytes(PLENTY);
+        assert_goes_on(log, dir.path(), 3);
+    }
 }

@@ -246,6 +246,14 @@ impl RaftLog for Resolved {
         self.stored.purge()
     }
 
+    fn release_spare(&self) -> Result<(), RaftLogError> {
+        self.stored.release_spare()
+    }
+
+    fn shrink(&self, copy_bytes_max: u64) -> Result<(), RaftLogError> {
+        self.stored.shrink(copy_bytes_max)
+    }
+
     fn confirm_entries(&self) -> Result<(), RaftLogError> {
         self.stored.confirm_entries()
     }

@@ -13,6 +13,7 @@
 //! each read of a group first opens the file `group-GROUP-REPLICA` beside the log. Normally there is
 //! none. If there is one, the data counts as damaged until the log belongs to another replica.
 //! The file `entries-GROUP-REPLICA` lists single damaged entries, each as a little-endian index of 8 bytes.
+//! The file `spare` stands for the space that raft-engine allocates in advance. Writes to a full disk use it up.
 //!
 //! Deterministic: the same calls on the same disk give the same bytes.
 //!
@@ -29,6 +30,7 @@ use tidelog_engine::storage::{
     File, OpenMode, Position, Storage, create_dir_durably, parent, read_whole, replace_file,
 };
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
+use tidelog_wire::lengths::wide;
 
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
@@ -189,6 +191,31 @@ impl SimLog {
         move |source| disk_error(&path, action, source)
     }
 
+    /// Frees up to `bytes` of the file `spare`. Returns whether there is such a file.
+    fn take_spare(&self, bytes: u64) -> bool {
+        let file = self.storage.open(&parent(&self.path).join("spare"), OpenMode::ReadWrite);
+        file.and_then(|file| file.truncate(file.len()?.saturating_sub(bytes))).is_ok()
+    }
+
+    /// Replaces the file by one without the dropped entries.
+    fn rewrite(&self, state: &mut State) -> Result<(), RaftLogError> {
+        let changes = state.all();
+        let record = match changes.is_empty() {
+            // A record without changes does not verify.
+            true => Some(Vec::new()),
+            false => encode_record(Position::ZERO, &changes),
+        };
+        let record = record.ok_or(ErrorKind::FileTooLarge).map_err(|kind| self.io("rewrite")(kind.into()))?;
+        let replaced = replace_file(self.storage.as_ref(), &self.path, &record).map_err(self.io("rewrite"));
+        state.fenced = !matches!(replaced, Err(RaftLogError::Full { .. }));
+        replaced?;
+        state.file =
+            self.storage.open(&self.path, OpenMode::ReadWrite).map_err(self.io("open the new file"))?;
+        state.end = u64::try_from(record.len()).unwrap_or(u64::MAX);
+        state.fenced = false;
+        Ok(())
+    }
+
     fn append(&self, state: &mut State, changes: Vec<Change>, sync: bool) -> Result<(), RaftLogError> {
         if state.fenced {
             return Err(self.io("write to a fenced log")(ErrorKind::Other.into()));
@@ -198,8 +225,12 @@ impl SimLog {
             .map_err(|kind| self.io("write a record")(kind.into()))?;
         state.fenced = true;
         if !changes.is_empty() {
-            let written =
-                state.file.write_at(Position(state.end), &[&record]).map_err(self.io("write a record"));
+            let write =
+                || state.file.write_at(Position(state.end), &[&record]).map_err(self.io("write a record"));
+            let written = match write() {
+                Err(RaftLogError::Full { .. }) if self.take_spare(wide(record.len())) => write(),
+                written => written,
+            };
             if matches!(written, Err(RaftLogError::Full { .. })) {
                 let removed = state.file.truncate(state.end).and_then(|()| state.file.sync());
                 removed.map_err(self.io("remove a part of a record"))?;
@@ -384,25 +415,24 @@ impl RaftLog for SimLog {
         if state.end < self.options.rewrite_bytes {
             return Ok(Vec::new());
         }
-        let changes = state.all();
-        let record = match changes.is_empty() {
-            // A record without changes does not verify.
-            true => Some(Vec::new()),
-            false => encode_record(Position::ZERO, &changes),
-        };
-        let record = record.ok_or(ErrorKind::FileTooLarge).map_err(|kind| self.io("rewrite")(kind.into()))?;
-        let replaced = replace_file(self.storage.as_ref(), &self.path, &record).map_err(self.io("rewrite"));
-        state.fenced = !matches!(replaced, Err(RaftLogError::Full { .. }));
-        replaced?;
-        state.file =
-            self.storage.open(&self.path, OpenMode::ReadWrite).map_err(self.io("open the new file"))?;
-        state.end = u64::try_from(record.len()).unwrap_or(u64::MAX);
-        state.fenced = false;
+        self.rewrite(&mut state)?;
         let large = |held: &&Held| !held.entries.is_empty();
         if state.end < self.options.rewrite_bytes {
             return Ok(Vec::new());
         }
         Ok(state.groups.iter().filter(|(_, held)| large(held)).map(|(group, _)| *group).collect())
+    }
+
+    fn release_spare(&self) -> Result<(), RaftLogError> {
+        self.take_spare(u64::MAX);
+        Ok(())
+    }
+
+    fn shrink(&self, copy_bytes_max: u64) -> Result<(), RaftLogError> {
+        let mut state = self.locked();
+        let entries = state.groups.values().flat_map(|held| &held.entries);
+        let bytes: u64 = entries.map(|entry| u64::from(entry.compute_size())).sum();
+        if bytes <= copy_bytes_max { self.rewrite(&mut state) } else { Ok(()) }
     }
 
     fn groups(&self) -> Vec<GroupId> {

@@ -15,6 +15,7 @@
 //! 8. Long writes are split ([`PIECE_BYTES_MAX`]). Otherwise later short writes would be several
 //!    times slower.
 //! 9. A long batch reaches the disk while it is still being written (`super::early_syncs`).
+//! 10. The space behind the last batch can be given to a full disk ([`Tail`]).
 //!
 //! Not here: the use and tuning of the log (`super::engine_log`).
 
@@ -26,6 +27,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use tidelog_engine::storage::{Storage, is_gone, parent, with_handle};
+use tidelog_wire::lengths::wide;
 
 use super::early_syncs::{self, EarlySyncs};
 use super::placed::{NotInPlace, Placed, Truncated};
@@ -138,14 +140,31 @@ fn name_of(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
+/// The file with the last batch, and the end of that batch. raft-engine has allocated space behind it: up to 2 MiB, or
+/// the rest of a reused file.
+pub(super) struct Tail<H>(Mutex<Option<(Arc<H>, u64)>>);
+
+impl<H: Handle> Tail<H> {
+    fn begins_at(&self, file: &Arc<H>, position: u64) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((Arc::clone(file), position));
+    }
+
+    /// Frees that space. Later writes extend the file again. No write may be under way.
+    pub(super) fn cut(&self) -> io::Result<()> {
+        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        last.map_or(Ok(()), |(file, end)| file.truncate(usize::try_from(end).map_err(io::Error::other)?))
+    }
+}
+
 /// raft-engine's files with a [`SyncPolicy`].
-pub(super) struct WatchedFiles<F> {
+pub(super) struct WatchedFiles<F: FileSystem> {
     files: Arc<F>,
     /// Used to sync directories, which raft-engine's own trait cannot do.
     storage: Arc<dyn Storage>,
     policy: Arc<dyn SyncPolicy>,
     opening: Arc<Opening>,
     early_syncs: early_syncs::Requests,
+    pub(super) tail: Arc<Tail<WatchedHandle<F>>>,
 }
 
 impl<F: FileSystem> WatchedFiles<F> {
@@ -159,7 +178,8 @@ impl<F: FileSystem> WatchedFiles<F> {
         policy: Arc<dyn SyncPolicy>,
         opening: Arc<Opening>,
     ) -> io::Result<Self> {
-        Ok(Self { files, storage, policy, opening, early_syncs: early_syncs::start()? })
+        let tail = Arc::new(Tail(Mutex::new(None)));
+        Ok(Self { files, storage, policy, opening, early_syncs: early_syncs::start()?, tail })
     }
 
     fn handle(&self, path: &Path, inner: F::Handle) -> WatchedHandle<F> {
@@ -284,13 +304,29 @@ pub(super) struct PieceWriter<W, H> {
     placed: Arc<Placed>,
     /// The file, if each write to it must be synced.
     synced: Option<Arc<H>>,
+    /// The file, if it gets new batches.
+    appended: Option<(Arc<H>, Arc<Tail<H>>)>,
+    /// Where the next write begins.
+    position: u64,
     early_syncs: EarlySyncs,
     policy: Arc<dyn SyncPolicy>,
 }
 
+impl<W, H: Handle> PieceWriter<W, H> {
+    /// Notes a successful write. After a failed one, raft-engine seeks back.
+    fn advance(&mut self, bytes: usize) {
+        self.position += wide(bytes);
+        if let Some((file, tail)) = &self.appended {
+            tail.begins_at(file, self.position);
+        }
+    }
+}
+
 impl<W: Write, H: Handle> Write for PieceWriter<W, H> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.inner.write(bytes.get(..PIECE_BYTES_MAX).unwrap_or(bytes))
+        let written = self.inner.write(bytes.get(..PIECE_BYTES_MAX).unwrap_or(bytes))?;
+        self.advance(written);
+        Ok(written)
     }
 
     /// raft-engine writes each batch with one call of this function.
@@ -302,6 +338,7 @@ impl<W: Write, H: Handle> Write for PieceWriter<W, H> {
                 self.early_syncs.request();
             }
         }
+        self.advance(bytes.len());
         self.synced.as_ref().map_or(Ok(()), |file| file.sync())
     }
 
@@ -312,7 +349,8 @@ impl<W: Write, H: Handle> Write for PieceWriter<W, H> {
 
 impl<W: Seek, H> Seek for PieceWriter<W, H> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.inner.seek(to)
+        self.position = self.inner.seek(to)?;
+        Ok(self.position)
     }
 }
 
@@ -359,6 +397,14 @@ impl<F: FileSystem> FileSystem for WatchedFiles<F> {
         self.sync_dir_of(to.as_ref())
     }
 
+    /// The log may have given the file to a full disk. A new one then takes its place.
+    fn reuse<P: AsRef<Path>>(&self, from: P, to: P) -> io::Result<()> {
+        match self.rename(from.as_ref(), to.as_ref()) {
+            Err(error) if error.kind() == ErrorKind::NotFound => self.create(to).map(drop),
+            renamed => renamed,
+        }
+    }
+
     fn new_reader(&self, handle: Arc<Self::Handle>) -> io::Result<Self::Reader> {
         let inner = self.files.new_reader(Arc::clone(&handle.inner))?;
         Ok(WatchedReader { inner, refusal: handle.refusal.clone() })
@@ -373,9 +419,12 @@ impl<F: FileSystem> FileSystem for WatchedFiles<F> {
             file: None,
         };
         let is_rewritten = FileNumber::of(name_of(&handle.path), Queue::Rewrite).is_some();
+        let is_appended = FileNumber::of(name_of(&handle.path), Queue::Append).is_some();
         Ok(PieceWriter {
             inner,
             placed: Arc::clone(&handle.placed),
+            appended: is_appended.then(|| (Arc::clone(&handle), Arc::clone(&self.tail))),
+            position: 0,
             synced: is_rewritten.then_some(handle),
             early_syncs,
             policy: Arc::clone(&self.policy),
@@ -422,6 +471,8 @@ mod tests {
                 inner: Calls::default(),
                 placed,
                 synced: None,
+                appended: None,
+                position: 0,
                 early_syncs,
                 policy: Arc::new(AbortOnSyncFailure),
             },

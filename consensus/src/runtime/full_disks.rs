@@ -18,13 +18,13 @@
 //!
 //! Not here: disk space that is reserved for trims and recovery (the engine).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidelog_engine::directory::Clock;
-use tidelog_wire::ids::{NodeId, ReplicaId};
+use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 use tidelog_wire::lengths::wide;
 
 use crate::core::{GroupStatus, Members};
@@ -68,6 +68,8 @@ struct Known {
     state_bytes: usize,
     /// The used part of [`SETTLING_BYTES_MAX`].
     settling_bytes: usize,
+    /// The groups that have taken letters since [`FullDisks::take_lettered`].
+    lettered: BTreeSet<GroupId>,
 }
 
 impl FullDisks {
@@ -112,8 +114,19 @@ impl FullDisks {
         let fits = !self.leads_at(status, |fullness| fullness.letter_bytes() < needed);
         if fits {
             *recent = (after, now.saturating_add(LETTERS_MEASURED));
+            self.known().lettered.extend(status.map(|status| status.group));
         }
         fits
+    }
+
+    /// The groups that have taken letters on full disks since the last call.
+    pub(super) fn take_lettered(&self) -> BTreeSet<GroupId> {
+        std::mem::take(&mut self.known().lettered)
+    }
+
+    /// Whether any disk may be full.
+    pub(super) fn is_any_full(&self) -> bool {
+        self.any_full.load(Ordering::Relaxed)
     }
 
     /// Whether exhausted disks take an entry of `bytes` that [settles dead letters](is_settling). Counts it.

@@ -23,7 +23,7 @@ use tidelog_consensus::apply::{Catalogue, Machines};
 use tidelog_consensus::core::{Committed, CoreLimits, GroupStatus, Input, Persist};
 use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::raft_log::{RaftLog, RaftLogError, Resolved, SimLog, SimLogOptions};
+use tidelog_consensus::raft_log::{EngineLogOptions, RaftLog, RaftLogError, Resolved, SimLog, SimLogOptions};
 use tidelog_consensus::runtime::{
     Addresses, ArchiveConfig, CheckpointPace, Executor, Fatal, NodeConfig, NodeHandle, NodeTuning, Readiness,
     Reformat, Start, StartError, WhenDiskFull,
@@ -336,8 +336,9 @@ impl SimNode {
             seed: settings.seed ^ node.get().rotate_left(32) ^ session.rotate_left(16),
             clock: Arc::new(process.clone()),
             executor: Arc::new(process.clone()),
-            open_raft_log: |storage, dir, _, _| {
-                Ok::<_, RaftLogError>(Arc::new(SimLog::open(storage, dir, SimLogOptions::default())?))
+            open_raft_log: |storage, dir, options, _| {
+                let options = SimLogOptions::rewriting_at(options.purge_bytes);
+                Ok::<_, RaftLogError>(Arc::new(SimLog::open(storage, dir, options)?))
             },
             connector: Some(Arc::new(link)),
             observer: Some(Arc::new(Steps::of(process.clone()))),
@@ -365,6 +366,7 @@ impl SimNode {
             scrub_interval: Duration::from_micros(settings.scrub_micros),
             reserve_bytes: settings.reserve_bytes,
             free_bytes_min: settings.free_bytes_min,
+            raft_log: EngineLogOptions { purge_bytes: settings.purge_bytes, ..EngineLogOptions::SERVER },
             // So that a seed always gives the same run.
             open_threads: 1,
             apply_version_max: self.apply_version_max,

@@ -126,6 +126,8 @@ pub struct Settings {
     pub reserve_bytes: u64,
     /// A node refuses appends with less free space. 0 in random runs, so that their writes reach the last byte.
     pub free_bytes_min: u64,
+    /// From this size on, a raft log frees the space of its compacted entries.
+    pub purge_bytes: u64,
     /// Usual duration of a sync of the raft log.
     pub disk_micros: u64,
     /// A group is checkpointed after this many bytes of applied entries.
@@ -365,6 +367,7 @@ impl Settings {
             network: NetworkSettings::draw(&mut chance),
             reserve_bytes: 0,
             free_bytes_min: 0,
+            purge_bytes: 1 << 20,
             disk_micros: chance.between(50, 3_000),
             checkpoint_bytes: if chance.one_in(3) {
                 chance.between(10_000, 50_000)

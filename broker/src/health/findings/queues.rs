@@ -25,7 +25,7 @@ const HOLD: &str =
 /// The step for a letter that waits for space, while that space waits for the letter.
 const WAY_OUT: &str = " If full disks refuse the letters, enlarge the disks. Or find the jobs with `tidelog group \
                        dead-letters NAME`, save them with `tidelog consume`, and give them up with `tidelog group discard`. \
-                       That works on full disks, and retention then frees the space.";
+                       That works on full disks. It frees nothing behind an unfinished job, or in the newest segment.";
 
 /// Why queues are a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

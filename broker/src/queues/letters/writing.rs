@@ -8,7 +8,8 @@
 //! and write to the target, with a catalogue that a majority has confirmed.
 //!
 //! With `retention.finished`, a letter becomes the only copy of its record. So it has the whole record, or the record stays
-//! dead. Retention waits for it, so even full disks take it.
+//! dead. Full disks take letters only while retention waits for the oldest dead record, and that one goes first. Later ones
+//! would use up its space, and free none. A batch that is already fixed must go before it, because the target may have it.
 //!
 //! A backup notes all queues before any log end. So it has the letter of each record that it shows as finished.
 //!
@@ -76,6 +77,8 @@ struct Origin<'a> {
     settings: ShareSettings,
     /// Whether its channel has `retention.finished`.
     removes_finished: bool,
+    /// Whether full disks wait for the letter of its oldest dead record.
+    is_awaited: bool,
 }
 
 /// A dead-letter channel that the queue may use.
@@ -88,12 +91,13 @@ struct Target<'a> {
 }
 
 /// Takes the next step for the stored `outbox`. `dead` are the records of its batch if it has one, and else the oldest dead
-/// ones. Fails with the reason for people.
+/// ones. `is_awaited`: full disks wait for the letter of the oldest one. Fails with the reason for people.
 pub(in crate::queues) async fn advance(
     broker: &Arc<Broker>,
     key: QueueKey,
     outbox: Option<Outbox>,
     dead: Vec<Unwritten>,
+    is_awaited: bool,
 ) -> Result<Step, String> {
     let handle = broker.open().map_err(|error| error.to_string())?;
     if !handle.confirm_catalogue(broker.shared.limits.request).await {
@@ -105,7 +109,8 @@ pub(in crate::queues) async fn advance(
     let (mut settings, removes_finished) =
         (ShareSettings::of(&stored.settings), catalogue.settings(channel).removes_finished());
     settings.copies_records |= removes_finished && !stored.settings.contains_key(COPIES);
-    let origin = Origin { broker, catalogue, log: key.log, channel, group, settings, removes_finished };
+    let origin =
+        Origin { broker, catalogue, log: key.log, channel, group, settings, removes_finished, is_awaited };
     match outbox {
         Some(outbox) if !outbox.offsets.is_empty() => origin.send(outbox, &dead).await,
         outbox => origin.fix(outbox, &dead).await,
@@ -152,6 +157,26 @@ impl<'a> Origin<'a> {
         self.removes_finished && self.settings.copies_records
     }
 
+    /// The partition of `channel` for a new producer of letters.
+    fn partition_in(&self, channel: &Channel) -> Partition {
+        Partition(self.log.partition.get() % channel.partitions().max(1))
+    }
+
+    /// Whether the letters compete for the last space on the disks of `channel`. Fails if they must leave it to others.
+    fn is_space_scarce(&self, channel: &Channel) -> Result<bool, String> {
+        let handle = self.broker.attached().map_err(|error| error.to_string())?;
+        let group = channel.group(self.partition_in(channel));
+        let is_scarce = self.removes_finished && group.is_some_and(|group| handle.has_full_disks(group));
+        if is_scarce && !self.is_awaited {
+            return Err(format!(
+                "the disks of `{}` are full, and no letter would free space yet: retention waits for an earlier record, or the \
+                 dead ones are in the newest segment",
+                channel.name
+            ));
+        }
+        Ok(is_scarce)
+    }
+
     /// Chooses the next batch: as many letters as fit, and at least one.
     async fn fix(&self, last: Option<Outbox>, dead: &[Unwritten]) -> Result<Step, String> {
         let Some(name) = &self.settings.dead_letters else {
@@ -167,12 +192,17 @@ impl<'a> Origin<'a> {
         };
         let target = self
             .target(self.catalogue.channel(name).filter(|channel| channel.is_live()).ok_or_else(missing)?)?;
+        let is_scarce = self.is_space_scarce(target.channel)?;
         let (channel, _turn) =
             (target.channel, self.broker.shared.queues.letter_turn(target.channel.generation).await);
         let (mut pages, mut space, mut offsets) =
             (Pages::new(self.log, Isolation::Uncommitted), target.space, Vec::new());
         for dead in dead.iter().take(LETTERS_MAX) {
-            let Some(letter) = self.letter(&mut pages, &target, dead).await? else { continue };
+            let letter = match self.letter(&mut pages, &target, dead).await? {
+                Some(letter) => letter,
+                None if is_scarce => break,
+                None => continue,
+            };
             if bytes_of(&letter) > space && !offsets.is_empty() {
                 break;
             }
@@ -194,7 +224,7 @@ impl<'a> Origin<'a> {
         let outbox = match last.filter(usable) {
             Some(last) => Outbox { offsets, ..last },
             None => {
-                let partition = Partition(self.log.partition.get() % channel.partitions().max(1));
+                let partition = self.partition_in(channel);
                 let producer = self.broker.init_producer().await.map_err(|error| error.to_string())?;
                 Outbox {
                     target: LogId { generation: channel.generation, partition },
@@ -225,7 +255,7 @@ impl<'a> Origin<'a> {
         let stamp = ProducerStamp { id: producer, epoch: 0, first_sequence: sequence };
         let Some((batch, copied)) = self.batch(dead, &target, stamp).await? else { return Ok(abandoned) };
         let (frees_space, exceeds_limit) =
-            (self.removes_finished, target.space_alone + HEADER_BYTES == BATCH_BYTES_CAP);
+            (self.is_awaited, target.space_alone + HEADER_BYTES == BATCH_BYTES_CAP);
         let request = Request::Queues(QueueRequest::WriteLetters { log, frees_space, exceeds_limit });
         #[cfg(feature = "defects")]
         if plays(Defect::FinishWithoutLetter) {

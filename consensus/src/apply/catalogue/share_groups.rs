@@ -13,12 +13,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync as PersistentMap;
+use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
-use tidelog_wire::ids::{Offset, QueueId};
+use tidelog_wire::ids::{LogId, Offset, QueueId};
 
 use super::Catalogue;
-use super::channel::{Channel, check_name};
+use super::channel::check_name;
 use crate::entry::Owner;
 use crate::entry::queues::{COPIES, DEAD_LETTERS, DeadLetter, QueueKey, SHARE_SETTINGS_MAX, ShareChange};
 use crate::outcome::{Outcome, QueueRefusal, Refusal};
@@ -198,13 +199,17 @@ impl Catalogue {
     }
 
     /// The first of a queue's `dead_letters` from `log_start` on whose record `retention.finished` must keep. Its group copies
-    /// records, but no letter has this one.
+    /// records, but no letter certainly has this one.
+    ///
+    /// A letter does not count if its channel is deleted or compacted, or if an earlier compaction has passed it. Only a replica of
+    /// its log knows the last case, and tells it through `goal_of`.
     #[must_use]
     pub fn first_without_copy(
         &self,
         key: QueueKey,
         dead_letters: &BTreeMap<Offset, DeadLetter>,
         log_start: Offset,
+        goal_of: impl Fn(LogId) -> Option<CompactionGoal>,
     ) -> Option<Offset> {
         let ((_, group), channel) =
             self.share_groups.owner(key.queue).zip(self.channel_of(key.log.generation))?;
@@ -212,9 +217,16 @@ impl Catalogue {
         if !copies || group.target().is_none() || !self.settings(channel).removes_finished() {
             return None;
         }
-        let has_copy = |dead: &DeadLetter| {
-            let target = dead.letter.and_then(|(log, _)| self.channel_of(log.generation));
-            dead.has_copy && target.is_some_and(Channel::is_live)
+        // The offset from which a log keeps its letters.
+        let safe_from = |log: LogId| {
+            let target = self.channel_of(log.generation).filter(|target| target.is_live())?;
+            let compacted_to = goal_of(log).unwrap_or_default().keys;
+            (!self.settings(target).compacts()).then_some(compacted_to)
+        };
+        let mut known = BTreeMap::new();
+        let mut has_copy = |dead: &DeadLetter| {
+            let Some((log, offset)) = dead.letter.filter(|_| dead.has_copy) else { return false };
+            known.entry(log).or_insert_with(|| safe_from(log)).is_some_and(|from| offset >= from)
         };
         dead_letters.range(log_start..).find(|(_, dead)| !has_copy(dead)).map(|(offset, _)| *offset)
     }

@@ -6,13 +6,14 @@
 //!    is removed before raft-engine reads the directory.
 //! 2. **Purged files** keep their names until they are reused. After a kill raft-engine ignores all
 //!    files before a gap in the numbers, and never removes them.
+//! 3. **Files that wait for their reuse** keep their disk space, which a full disk needs.
 //!
 //! Not here: truncation of files with batches (`crate::raft_log::torn_tail`).
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use tidelog_engine::storage::{Storage, read_whole};
+use tidelog_engine::storage::{OpenMode, Storage, read_whole};
 
 use crate::raft_log::torn_tail::{FileNumber, Queue, TAIL_BYTES_MAX, is_begun};
 
@@ -49,6 +50,28 @@ pub(super) fn remove_passed_over(
             tracing::info!(file = %file.display(), "removed a purged file of the raft log");
             storage.remove(&file)?;
         }
+    }
+    Ok(())
+}
+
+/// Removes the prefilled files, and the purged ones before `first_left`. raft-engine keeps them open, so they are also
+/// truncated. Their removal is durable before that, because a start would take an empty file for damage.
+pub(super) fn free_reusable(
+    storage: &dyn Storage,
+    dir: &Path,
+    first_left: Option<FileNumber>,
+) -> io::Result<()> {
+    let is_purged = |name: &str| {
+        FileNumber::of(name, Queue::Append).zip(first_left).is_some_and(|(file, left)| file < left)
+    };
+    let mut names: Vec<String> = storage.list(dir)?.into_iter().map(|entry| entry.name).collect();
+    names.retain(|name| is_purged(name) || name.ends_with(".raftlog.reserved"));
+    names.sort_unstable();
+    for path in names.iter().map(|name| dir.join(name)) {
+        let file = storage.open(&path, OpenMode::ReadWrite)?;
+        storage.remove(&path)?;
+        storage.sync_dir(dir)?;
+        file.truncate(0)?;
     }
     Ok(())
 }

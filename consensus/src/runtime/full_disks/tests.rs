@@ -1,6 +1,6 @@
 //! Which full disks make a leader refuse appends, and which node leads instead.
 
-use tidelog_wire::ids::{GroupId, RaftIndex, TimestampMs};
+use tidelog_wire::ids::{RaftIndex, TimestampMs};
 
 use super::*;
 use crate::core::{HaltReason, PeerStatus, Role};

@@ -3,6 +3,7 @@
 //! No thread may access a file after the node has ended, because another process may have the directory by
 //! then. So work on files runs through [`NodeHandle::run_blocking`], and the end of the node waits for it.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -121,6 +122,20 @@ impl NodeHandle {
     /// Whether a majority of the voters has free disk space.
     pub(crate) fn has_space_on_majority(&self, members: &Members) -> bool {
         self.shared.full_disks.has_majority(members)
+    }
+
+    /// Whether no majority of the group's intended replicas has free disk space. This node need not have one of them.
+    #[must_use]
+    pub fn has_full_disks(&self, group: GroupId) -> bool {
+        self.catalogue().group(group).is_some_and(|placement| {
+            let full = placement.wanted().filter(|(_, replica)| self.is_disk_full(replica.node)).count();
+            full > 0 && full * 2 >= placement.wanted().count()
+        })
+    }
+
+    /// The groups that this node has let take dead letters on full disks since the last call.
+    pub(crate) fn take_lettered(&self) -> BTreeSet<GroupId> {
+        self.shared.full_disks.take_lettered()
     }
 
     /// Whether this node leads the group, and the disks are too full even for the work of its queues.

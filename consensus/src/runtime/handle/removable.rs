@@ -160,6 +160,17 @@ impl NodeHandle {
         holds
     }
 
+    /// Whether a disk is full, and `retention.finished` must pass the record at `offset` next: nothing holds an earlier
+    /// one, and it is not in the newest segment, which stays anyway. This node must lead the log.
+    #[must_use]
+    pub fn is_awaited_by_full_disks(&self, log: LogId, offset: Offset) -> bool {
+        self.shared.full_disks.is_any_full()
+            && self.reader(log).is_some_and(|reader| {
+                let is_sealed = offset < reader.complete_end(ENDLESS);
+                is_sealed && self.holds(&reader).allow(Remover::Finished, Offset::ZERO..offset)
+            })
+    }
+
     /// The holds on the archived segments of a log that this node leads, by the last listing of the backups.
     pub(crate) fn holds_in_archive(&self, log: LogId) -> Holds {
         let mut holds = Holds { all: Vec::new(), end: ENDLESS };
@@ -213,7 +224,8 @@ impl NodeHandle {
         }
         let log_start = self.log_start(log).unwrap_or_default();
         let needed = |key: QueueKey, queue: &Queue| {
-            let dead = catalogue.first_without_copy(key, &queue.dead_letters, log_start);
+            let goal_of = |target| self.compaction_goal(target);
+            let dead = catalogue.first_without_copy(key, &queue.dead_letters, log_start, goal_of);
             dead.into_iter().fold(queue.start(), Offset::min)
         };
         let (start, queue) = self.readers().queues(channel.group(log.partition)?)?.read(|queues| {

@@ -4,6 +4,8 @@
 //! - It compacts the raft log as far as the core allows, and deletes old files of the raft log. If
 //!   entries of idle groups prevent that, it requests checkpoints of these groups.
 //! - It measures the free disk space.
+//! - It takes space back from the raft log if a checkpoint does not fit, or if a large dead letter would not. Removed
+//!   segments stay until two checkpoints are written, and `retention.finished` may wait for a letter.
 //! - Each second it checks that the data directory is still the one that was opened. If somebody
 //!   has deleted or moved it, the node ends, because its writes would be lost
 //!   (`crate::raft_log::NotInPlace`).
@@ -101,6 +103,8 @@ pub(in crate::runtime) struct Measured {
     forecast: DiskForecast,
     /// When the sizes of all segments were last added up.
     walked_at: Option<Duration>,
+    /// The free bytes on the disk of the raft log, while it has no space for a large dead letter.
+    scarce_bytes: Option<u64>,
 }
 
 impl NodeThread for Checkpointer {
@@ -177,7 +181,7 @@ impl Checkpointer {
         let group = job.checkpoint().group;
         let begun = self.clock.now();
         self.metrics.checkpoints_running.set(1);
-        let written = self.apply.while_syncing(|| job.run());
+        let written = self.apply.while_syncing(|| job.run_with(|| self.make_space()));
         self.metrics.checkpoints_running.set(0);
         note_attempt("checkpoints", format_args!("raft group {group}"), written.as_ref().err());
         match written {
@@ -196,6 +200,15 @@ impl Checkpointer {
                 Ok(())
             }
         }
+    }
+
+    /// Gives the spare space of the raft log to a checkpoint. Returns false if they are on different volumes.
+    fn make_space(&self) -> bool {
+        let shares_disk = self.engine.raft_volume().is_none();
+        if shares_disk && let Err(error) = self.raft_log.release_spare() {
+            tracing::warn!("cannot free the spare space of the raft log: {error}");
+        }
+        shares_disk
     }
 
     fn sync(&self, syncs: BTreeMap<LogId, EarlySync>) -> Result<(), DiskUnknown> {
@@ -218,6 +231,9 @@ impl Checkpointer {
     /// and it only costs disk space: the files stay, and a refused write is truncated. (A failed
     /// sync ends the process by itself. So does the log writer after a refused write.)
     fn purge(&self) -> Result<(), DiskUnknown> {
+        if let Some(Err(error)) = self.measured.scarce_bytes.map(|free| self.raft_log.shrink(free / 2)) {
+            tracing::warn!("cannot shrink the raft log yet: {error}");
+        }
         let purged = self.raft_log.purge();
         note_attempt("deleting files", "the raft log", purged.as_ref().err());
         match purged {
@@ -259,6 +275,9 @@ impl Checkpointer {
         self.metrics.open_files.set(u64::try_from(open_files).unwrap_or(u64::MAX));
         // The raft log and a segment each get a letter.
         let letter_bytes = space.spare_bytes.min(raft_space.spare_bytes) / 2;
+        // The largest letter has a quarter of `free_bytes_min`.
+        let is_scarce = raft_space.spare_bytes < self.free_bytes_min / 2;
+        self.measured.scarce_bytes = is_scarce.then_some(raft_space.free_bytes);
         let is_exhausted = space.is_exhausted || raft_space.is_exhausted;
         let fullness = if is_exhausted { Fullness::Exhausted } else { Fullness::Full { letter_bytes } };
         if self.full_disks.set_full(refused.then_some(fullness)) {

@@ -277,6 +277,15 @@ fn a_full_disk_refuses_growth_until_space_comes_back() {
     assert_eq!(disk.free_bytes(Path::new("/")).unwrap(), 1000);
 }
 
+/// Regression: each checkpoint that did not fit left its temporary file on the full disk, until the next start.
+#[test]
+fn a_replacement_that_does_not_fit_leaves_no_file() {
+    let (disk, _file) = disk_with_file();
+    disk.set_free_bytes(100);
+    assert_eq!(replace_file(&disk, Path::new(FILE), &[1; 200]).unwrap_err().kind(), ErrorKind::StorageFull);
+    assert_eq!(disk.list(Path::new("/data")).unwrap().len(), 1);
+}
+
 #[test]
 fn a_flipped_bit_is_read_and_survives_a_crash() {
     let (disk, file) = disk_with_file();

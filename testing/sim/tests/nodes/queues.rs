@@ -34,6 +34,7 @@ impl Cluster {
     fn for_queues() -> Self {
         let mut cluster = Self::new(1);
         (cluster.settings.archived_beyond, cluster.settings.write_ahead_bytes) = (None, None);
+        cluster.settings.segment_bytes = 1 << 18;
         cluster
     }
 
@@ -51,7 +52,7 @@ impl Cluster {
 
     /// Creates a channel with one log.
     async fn create_with(&self, name: &str, settings: &[(Setting, &str)]) {
-        let (broker, segment_bytes) = (self.broker(0), Some(1 << 18));
+        let (broker, segment_bytes) = (self.broker(0), Some(self.settings.segment_bytes));
         let new =
             protocol::NewChannel { name: name.to_owned(), partitions: 1, replicas: None, segment_bytes };
         self.retried(async || {
@@ -162,15 +163,26 @@ impl Cluster {
 
     /// Fills the disks with accepted jobs behind a first one of `bytes`. Returns that one, which is still locked.
     async fn fill_disks_behind_job(&self, bytes: usize) -> (Place, (u64, Record)) {
+        let (jobs, mut locked) = self.fill_disks_behind_jobs(1, bytes).await;
+        (jobs, locked.remove(0))
+    }
+
+    /// The same with `count` first jobs.
+    async fn fill_disks_behind_jobs(&self, count: usize, bytes: usize) -> (Place, Vec<(u64, Record)>) {
         const LATER_JOBS: usize = 39;
         let jobs @ (_, log) = self.channel_with("jobs", &[FINISHED]).await;
         self.channel_with(LETTERS, &[]).await;
         self.subscribe("jobs").await;
-        self.add_job(jobs, &vec![1; bytes], ("kind", "backlog")).await;
+        for _ in 0..count {
+            self.add_job(jobs, &vec![1; bytes], ("kind", "backlog")).await;
+        }
         for _ in 0..LATER_JOBS {
             self.add_job(jobs, &vec![1; 100_000], ("kind", "backlog")).await;
         }
-        let first = self.take_job(jobs).await;
+        let mut locked = Vec::new();
+        for _ in 0..count {
+            locked.push(self.take_job(jobs).await);
+        }
         for _ in 0..LATER_JOBS {
             self.acknowledge(log, &self.take_job(jobs).await, AcknowledgeType::Accept).await;
         }
@@ -185,7 +197,7 @@ impl Cluster {
             cluster.full_disks() == 3
         })
         .await;
-        (jobs, first)
+        (jobs, locked)
     }
 }
 

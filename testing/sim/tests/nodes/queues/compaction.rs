@@ -114,3 +114,36 @@ fn a_dead_letter_counts_as_removed_once_its_record_and_its_letter_are_compacted(
         cluster.wait("two jobs count", |cluster| cluster.counts_of(jobs) == (1, 2)).await;
     });
 }
+
+/// Regression: compaction had removed the letter of a job. Then somebody set `retention.finished`, which removed its record, the
+/// last copy.
+#[test]
+fn retention_of_finished_records_keeps_dead_letters_whose_channel_is_or_was_compacted() {
+    for has_ended in [false, true] {
+        Cluster::for_queues().play(async |cluster| {
+            let [jobs @ (group, log), letters] = cluster.begin_with_rejected_jobs(true).await;
+            let end = Command::Log { log, command: LogCommand::EndSegment { base: Offset(0) } };
+            cluster.done(group, end, |outcome| *outcome == Outcome::SegmentEnded).await;
+            cluster.add_job(jobs, b"fourth", ("kind", "any")).await;
+            let set = async |channel: &str, (setting, value): (Setting, &str)| {
+                let change = [(setting.name().to_owned(), SettingChange::Set(value.to_owned()))].into();
+                cluster
+                    .retried(async || cluster.broker(0).change_settings(channel, &change, false).await)
+                    .await;
+            };
+            if has_ended {
+                cluster.decide_compaction(letters).await;
+                cluster.carry_out_compaction(letters).await;
+            } else {
+                set(LETTERS, (Setting::CleanupPolicy, "compact")).await;
+            }
+
+            set("jobs", FINISHED).await;
+            let is_whole = |cluster: &Cluster| cluster.node(0).log_start(log) == Some(Offset(0));
+            cluster.throughout(Duration::from_secs(30), "the log keeps the jobs", is_whole).await;
+            let (offsets, action) = (vec![Offset(0), Offset(1), Offset(2)], DeadLetterAction::Discard);
+            cluster.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
+            cluster.wait("retention goes on", |cluster| !is_whole(cluster)).await;
+        });
+    }
+}
