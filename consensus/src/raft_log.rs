@@ -287,7 +287,7 @@ pub trait RaftLog: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Frees the disk space of all compacted entries, however small the log is. That copies the other entries, so it
-    /// happens only if they have at most `copy_bytes_max`. Writes wait meanwhile.
+    /// happens only if they have at most `copy_bytes_max`. Writes wait meanwhile, so a log may skip a copy that frees little.
     ///
     /// # Errors
     /// As [`RaftLog::purge`].

@@ -654,6 +654,10 @@ impl Loaded {
         let oldest = queue.records().iter().find(|(_, record)| matches!(record.state, RecordState::Dead(_)));
         let is_awaited = self.removes_finished
             && oldest.is_some_and(|(offset, _)| handle.is_awaited_by_full_disks(self.task.key.log, *offset));
+        // Retention may wait for a delayed record, or for another queue of the tenant. Neither goes on before a letter does.
+        let is_blocking = self.removes_finished
+            && queue.records().len() >= self.draft.space.records_max
+            && oldest.map(|(offset, _)| offset) == queue.records().keys().next();
         let dead = match queue.outbox.as_ref().filter(|outbox| !outbox.offsets.is_empty()) {
             Some(outbox) => outbox.offsets.iter().filter_map(dead).collect(),
             None => {
@@ -678,6 +682,7 @@ impl Loaded {
         let (Task { broker, key, .. }, number, outbox) =
             (self.task.clone(), self.round, queue.outbox.clone());
         self.lettering = Some(number);
+        let is_awaited = is_awaited || is_blocking;
         self.spawn(async move {
             Job::Lettered(number, Box::pin(writing::advance(&broker, key, outbox, dead, is_awaited)).await)
         });

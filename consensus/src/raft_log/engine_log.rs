@@ -75,6 +75,8 @@ const OVERWRITES_MAX: usize = 16;
 const SUMMARY: &[u8] = b"summary";
 /// Most files that get an empty batch in one opening.
 const REPEATS_MAX: usize = 64;
+/// Most bytes that raft-engine allocates behind the last batch of a queue.
+const AHEAD_BYTES_MAX: u64 = 2 << 20;
 
 struct Entries;
 
@@ -102,6 +104,8 @@ pub struct EngineLog<F: FileSystem = DefaultFileSystem> {
     /// Shared by the reads that may still use a purged file. raft-engine panics if that is emptied meanwhile.
     reads: RwLock<()>,
     tail: Arc<Tail<WatchedHandle<F>>>,
+    /// More than a shrink leaves besides the entries, because both queues allocate space in advance.
+    slack_bytes: u64,
 }
 
 impl<F: FileSystem> fmt::Debug for EngineLog<F> {
@@ -161,7 +165,8 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         let (engine, tail) = open_engine(files, &storage, (dir, options, mark), &policy)?;
         let dir = dir.to_path_buf();
         let (turn, purges, reads) = (Mutex::new(()), Mutex::new(0), RwLock::new(()));
-        let log = Self { engine, storage, dir, mark, turn, purges, reads, tail };
+        let slack_bytes = 3 * options.file_bytes.min(AHEAD_BYTES_MAX);
+        let log = Self { engine, storage, dir, mark, turn, purges, reads, tail, slack_bytes };
         log.compact_again()?;
         log.write_marker()?;
         let left = |queue| log.first_file_left(queue);
@@ -244,14 +249,19 @@ impl<F: FileSystem + 'static> EngineLog<F> {
     /// Frees the files that wait for their reuse: prefilled ones, and those before `first_left`. A write could reuse one
     /// meanwhile, so the caller must have the turn.
     fn free_files(&self, first_left: Option<FileNumber>) -> Result<(), RaftLogError> {
-        let _no_reads = self.reads.write().unwrap_or_else(PoisonError::into_inner);
+        // Later reads use none of these files, so they need not wait for the disk.
+        drop(self.reads.write());
         free_reusable(self.storage.as_ref(), &self.dir, first_left)
             .map_err(|source| disk_error(&self.dir, "delete unused files", source))
     }
 
-    /// Whether the entries of all groups have at most `bytes_max`.
-    fn has_at_most(&self, bytes_max: u64) -> Result<bool, RaftLogError> {
-        let mut left = bytes_max;
+    /// Whether a copy of all entries frees more than its size, and has at most `bytes_max` and half of the free space.
+    /// The caller must have the turn, because a write changes both.
+    fn is_worth_copying(&self, bytes_max: u64) -> Result<bool, RaftLogError> {
+        let Some(used) = self.disk_bytes().checked_sub(self.slack_bytes) else { return Ok(false) };
+        let free = self.storage.free_bytes(&self.dir);
+        let free = free.map_err(|source| disk_error(&self.dir, "measure the free space", source))?;
+        let mut left = bytes_max.min(used.min(free) / 2);
         for group in self.groups() {
             let Some(Span { first, last }) = self.span(group) else { continue };
             let entries = self.entries(group, first, RaftIndex(last.get().saturating_add(1)), left)?;
@@ -526,8 +536,10 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
     fn shrink(&self, copy_bytes_max: u64) -> Result<(), RaftLogError> {
         // A forced purge would also delete the file of a write that is under way.
         let turn = self.turn();
-        if !self.has_at_most(copy_bytes_max)? {
-            return self.free_files(self.first_file_left(Queue::Append));
+        // First, because the forced purge would continue in one of these files, which keeps its whole size.
+        self.free_files(self.first_file_left(Queue::Append))?;
+        if !self.is_worth_copying(copy_bytes_max)? {
+            return Ok(());
         }
         self.write_marker()?;
         let (before, manager) = (self.first_files(), self.engine.purge_manager());

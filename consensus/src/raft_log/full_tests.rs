@@ -189,6 +189,36 @@ fn a_shrink_frees_the_space_of_compacted_entries() {
     assert_goes_on(log, dir.path(), 3);
 }
 
+/// Regression: while a disk stayed nearly full, each compaction copied all entries again, and all writes waited.
+#[test]
+fn a_shrink_copies_nothing_if_that_frees_little() {
+    let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(PLENTY));
+    let log = files.open(dir.path(), SMALL).unwrap();
+    (1..=3).for_each(|index| write(&log, index).unwrap());
+    fill(&log, 1);
+    log.shrink(5_000).unwrap();
+    log.compact(GroupId(1), RaftIndex(2)).unwrap();
+
+    // Enough for the start of a copy, and for no entry.
+    files.set_free_bytes(500);
+    log.shrink(5_000).unwrap();
+}
+
+/// Regression: after a shrink, the log continued in a prefilled file, which kept its whole size.
+#[test]
+fn a_shrink_keeps_no_prefilled_file() {
+    let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(PLENTY));
+    let options =
+        EngineLogOptions { file_bytes: 8 << 20, purge_bytes: 64 << 20, prefill_bytes: 16 << 20, ..SMALL };
+    let log = files.open(dir.path(), options).unwrap();
+    write(&log, 1).unwrap();
+
+    log.shrink(5_000).unwrap();
+
+    assert!(log.disk_bytes() < 5 << 20, "{}", log.disk_bytes());
+    assert_goes_on(log, dir.path(), 1);
+}
+
 #[test]
 fn a_kill_after_a_shrink_on_a_full_disk_loses_nothing() {
     for free in (0..6_000).step_by(150) {

@@ -291,6 +291,7 @@ fn start_threads(
         raft_log: Arc::clone(&raft_log),
         engine: Arc::clone(&engine),
         snapshots: Arc::clone(snapshots),
+        catalogue: wiring.published.catalogue.subscribe(),
         full_disks: Arc::clone(&wiring.full_disks),
         free_bytes_min: config.tuning.free_bytes_min,
         metrics: Arc::clone(&config.metrics),

@@ -10,6 +10,7 @@
 //! With `retention.finished`, a letter becomes the only copy of its record. So it has the whole record, or the record stays
 //! dead. Full disks take letters only while retention waits for the oldest dead record, and that one goes first. Later ones
 //! would use up its space, and free none. A batch that is already fixed must go before it, because the target may have it.
+//! They also take letters while dead records keep a queue at its limit, because it could finish no delayed record then.
 //!
 //! A backup notes all queues before any log end. So it has the letter of each record that it shows as finished.
 //!

@@ -27,10 +27,10 @@ use tidelog_engine::directory::raft_volume::RaftVolume;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::bytes_below;
 use tidelog_wire::ids::LogId;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::apply_queue::{ApplyBox, ApplyInput};
-use crate::apply::{ApplyError, CheckpointJob, EarlySync};
+use crate::apply::{ApplyError, Catalogue, CheckpointJob, EarlySync};
 use crate::core::{Compaction, InstallSnapshot};
 use crate::metrics::NodeMetrics;
 use crate::raft_log::{NotInPlace, RaftLog, RaftLogError};
@@ -87,6 +87,7 @@ pub(in crate::runtime) struct Checkpointer {
     pub(in crate::runtime) apply: Arc<ApplyBox>,
     pub(in crate::runtime) raft_log: Arc<dyn RaftLog>,
     pub(in crate::runtime) engine: Arc<Engine>,
+    pub(in crate::runtime) catalogue: watch::Receiver<Arc<Catalogue>>,
     pub(in crate::runtime) full_disks: Arc<FullDisks>,
     /// With less free space, the data disk counts as full.
     pub(in crate::runtime) free_bytes_min: u64,
@@ -231,7 +232,10 @@ impl Checkpointer {
     /// and it only costs disk space: the files stay, and a refused write is truncated. (A failed
     /// sync ends the process by itself. So does the log writer after a refused write.)
     fn purge(&self) -> Result<(), DiskUnknown> {
-        if let Some(Err(error)) = self.measured.scarce_bytes.map(|free| self.raft_log.shrink(free / 2)) {
+        // A shrink stalls all writes, and only dead letters need it.
+        let has_queues = self.catalogue.borrow().share_groups().subscriptions() > 0;
+        let scarce_bytes = self.measured.scarce_bytes.filter(|_| has_queues);
+        if let Some(Err(error)) = scarce_bytes.map(|free| self.raft_log.shrink(free / 2)) {
             tracing::warn!("cannot shrink the raft log yet: {error}");
         }
         let purged = self.raft_log.purge();

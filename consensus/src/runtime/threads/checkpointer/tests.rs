@@ -17,7 +17,7 @@ use crate::runtime::one_log::{GROUP, append, append_of, machines_with_a_batch};
 use crate::runtime::one_node::executor;
 use crate::runtime::snapshots::SnapshotWiring;
 
-/// Runs a checkpointer with these inputs. Returns the messages with which it ended the process.
+/// Runs a checkpointer with these inputs, on a nearly full disk. Returns the messages with which it ended the process.
 fn fatal_messages(disk: &SimDisk, engine: Arc<Engine>, inputs: Vec<CheckpointerInput>) -> Vec<String> {
     let storage = disk.storage();
     let raft_log: Arc<dyn RaftLog> =
@@ -40,13 +40,14 @@ fn fatal_messages(disk: &SimDisk, engine: Arc<Engine>, inputs: Vec<CheckpointerI
         apply,
         raft_log: Arc::clone(&raft_log),
         engine: Arc::clone(&engine),
+        catalogue: watch::channel(Arc::new(Catalogue::genesis(&[GROUP], &[NodeId(0)]))).1,
         full_disks: Arc::new(FullDisks::new(NodeId(0), Arc::new(SystemClock::default()))),
         free_bytes_min: 0,
         snapshots: SnapshotManager::new(engine, raft_log, wiring),
         metrics: Arc::new(NodeMetrics::default()),
         clock: Arc::new(SystemClock::default()),
         fatal,
-        measured: Measured::default(),
+        measured: Measured { scarce_bytes: Some(1 << 20), ..Measured::default() },
     };
     inputs.into_iter().for_each(|input| asking.send(input).unwrap());
     drop(asking);
@@ -115,4 +116,17 @@ async fn unreadable_old_files_stay_and_do_not_end_the_process() {
     );
     let again = disk.storage().open(Path::new("/data/raft/sim.log.tmp"), OpenMode::CreateNew);
     assert!(again.is_ok(), "the injected fault has occurred, and occurs once");
+}
+
+/// Regression: on a nearly full disk, each compaction copied the raft log while all writes waited. That made space for dead
+/// letters, although the cluster had no queue.
+#[tokio::test]
+async fn a_cluster_without_queues_does_not_shrink_the_raft_log() {
+    let disk = SimDisk::new(1);
+    let (engine, _) = machines_with_a_batch(&disk);
+    disk.note_calls();
+    let compaction = Compaction { group: GROUP, first_kept: RaftIndex(1) };
+    assert!(fatal_messages(&disk, engine, vec![CheckpointerInput::Compact(compaction)]).is_empty());
+    let created = disk.calls().into_iter().filter(|call| call.operation == Operation::Create);
+    assert_eq!(created.filter(|call| call.path.ends_with("sim.log.tmp")).count(), 1, "only the purge copies");
 }

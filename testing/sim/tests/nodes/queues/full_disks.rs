@@ -223,3 +223,32 @@ fn a_discard_frees_disks_without_a_free_byte() {
         cluster.wait_for_space(log).await;
     });
 }
+
+/// Regression: the letters waited for an earlier, delayed job. That job waited for the letters, because the dead jobs kept the
+/// queue at its limit.
+#[test]
+fn full_disks_take_the_letters_of_a_queue_at_its_limit() {
+    let mut cluster = Cluster::for_large_jobs();
+    cluster.settings.queues.unfinished_max = Some(2);
+    cluster.play(async |cluster| {
+        cluster.begin_with_long_locks().await;
+        let jobs @ (_, log) =
+            cluster.channel_with("jobs", &[FINISHED, (Setting::DeliveryDelay, "true")]).await;
+        cluster.channel_with(LETTERS, &[]).await;
+        cluster.subscribe("jobs").await;
+        let due = cluster.node(0).append_time().get() + 30_000;
+        cluster.add_job(jobs, b"later", (DELIVER_AT, &due.to_string())).await;
+        let mut locked = Vec::new();
+        for _ in 0..2 {
+            cluster.add_job(jobs, b"bad", ("kind", "bad")).await;
+            locked.push(cluster.take_job(jobs).await);
+        }
+        cluster.nodes.iter().for_each(|node| node.disk.set_free_bytes(3 << 20));
+        cluster.wait("all disks are full", |cluster| cluster.full_disks() == 3).await;
+        cluster.pause(Duration::from_secs(30)).await;
+
+        cluster.reject_all(log, &locked).await;
+
+        assert_eq!(cluster.take_job(jobs).await.1.offset, Offset(0));
+    });
+}
