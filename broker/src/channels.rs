@@ -4,11 +4,12 @@
 //! groups that carry the logs open or close them. The broker answers after the second step, so that
 //! the client can use the result at once.
 
+pub(crate) mod budget;
 pub(crate) mod lookup;
 pub(crate) mod settings;
-pub(crate) mod shares;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::core::ProposeError;
@@ -20,22 +21,48 @@ use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::access::Operation;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
-use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
+use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LogId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{
     CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, CursorInfo, EventKind, NewChannel,
 };
 
-use super::{Broker, BrokerError, Random, read_barrier};
-use crate::effects::Deadline;
+use crate::context::Context;
+use crate::effects::{Deadline, Random};
+use crate::error::BrokerError;
+use crate::fairness::Budgets;
+use crate::place::read_barrier;
 use settings::NewSettings;
 
 /// Pause before this node asks again whether its catalogue is current.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
 
-impl Broker {
+/// The channels, for one client.
+#[derive(Clone, Copy, Debug)]
+pub struct Channels<'a> {
+    context: &'a Arc<Context>,
+    shared: &'a Shared,
+}
+
+/// What all callers share.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    budgets: budget::ChannelBudgets,
+}
+
+impl Shared {
+    pub(crate) fn new(budgets: &Budgets) -> Self {
+        Self { budgets: budget::ChannelBudgets::new(budgets) }
+    }
+
+    pub(crate) const fn serve<'a>(&'a self, context: &'a Arc<Context>) -> Channels<'a> {
+        Channels { context, shared: self }
+    }
+}
+
+impl Channels<'_> {
     /// Creates a channel and returns once all its logs are open.
-    pub async fn create_channel(&self, new: NewChannel) -> Result<CreatedChannel, BrokerError> {
+    pub async fn create_channel(self, new: NewChannel) -> Result<CreatedChannel, BrokerError> {
         let mut created =
             self.create_channels(vec![new], ChannelStart::Continue, &NewSettings::default()).await?;
         created.pop().unwrap_or_else(|| Err(BrokerError::Unexpected { outcome: "no channel".to_owned() }))
@@ -44,7 +71,7 @@ impl Broker {
     /// Creates 1 to [`CHANNELS_PER_REQUEST_MAX`] channels with one raft entry, from any node, and returns
     /// once all their logs are open. Each channel has a result of its own, in order.
     pub async fn create_channels(
-        &self,
+        self,
         channels: Vec<NewChannel>,
         start: ChannelStart,
         settings: &NewSettings,
@@ -74,14 +101,14 @@ impl Broker {
     }
 
     async fn create_allowed(
-        &self,
+        self,
         channels: Vec<NewChannel>,
         start: ChannelStart,
         settings: &NewSettings,
     ) -> Result<Vec<Result<CreatedChannel, BrokerError>>, BrokerError> {
         let new = channels.into_iter().map(|channel| self.new_channel(channel));
         let new = new.collect::<Result<Vec<_>, _>>()?;
-        let known = self.open()?.catalogue();
+        let known = self.context.open()?.catalogue();
         let missing = new.iter().filter(|new| known.channel(&new.name).is_none());
         let _shares = self.admit_partitions(
             wide(missing.clone().count()),
@@ -97,12 +124,12 @@ impl Broker {
             }
             ChannelStart::Restored(begins) => channels::ChannelStart::Restored {
                 begins: begins.into_iter().map(|(offset, chain)| Beginning { offset, chain }).collect(),
-                epoch_base: epoch_base_at(self.attached()?.append_time()),
+                epoch_base: epoch_base_at(self.context.attached()?.append_time()),
             },
         };
         let command = MetaCommand::CreateChannels { channels: new, settings: settings.stored.clone(), start };
-        let deadline = self.deadline();
-        let created = match self.change_catalogue(command).await? {
+        let deadline = self.context.deadline();
+        let created = match self.context.change_catalogue(command).await? {
             Outcome::ChannelsCreated(created) if created.len() == named.len() => created,
             outcome => return Err(BrokerError::unexpected(&outcome)),
         };
@@ -121,34 +148,38 @@ impl Broker {
 
     /// Creates a channel, unless one of the same name exists. Returns once this node knows the channel and all
     /// its logs are open. Does not wait for an election.
-    pub async fn ensure_channel(&self, new: NewChannel) -> Result<(), BrokerError> {
+    pub async fn ensure_channel(self, new: NewChannel) -> Result<(), BrokerError> {
         self.check_creation(&new.name)?;
-        self.meta_leader().ok_or(ProposeError::NoLeader { group: GroupId::META })?;
-        let deadline = self.deadline();
+        self.context.meta_leader().ok_or(ProposeError::NoLeader { group: GroupId::META })?;
+        let deadline = self.context.deadline();
         match self.create_channel(new).await {
             Err(BrokerError::ChannelExists { name }) => {
-                self.until(deadline, |catalogue| catalogue.channel(&name).is_some_and(is_active)).await
+                self.context
+                    .until(deadline, |catalogue| catalogue.channel(&name).is_some_and(is_active))
+                    .await
             }
             created => created.map(drop),
         }
     }
 
-    async fn until_active(&self, generation: Generation, deadline: Deadline) -> Result<(), BrokerError> {
-        self.until(deadline, |catalogue| catalogue.channel_of(generation).is_some_and(is_active)).await
+    async fn until_active(self, generation: Generation, deadline: Deadline) -> Result<(), BrokerError> {
+        self.context
+            .until(deadline, |catalogue| catalogue.channel_of(generation).is_some_and(is_active))
+            .await
     }
 
     /// The command for a channel that a client wants, with the defaults of this node.
-    pub(crate) fn new_channel(&self, channel: NewChannel) -> Result<channels::NewChannel, BrokerError> {
+    pub(crate) fn new_channel(self, channel: NewChannel) -> Result<channels::NewChannel, BrokerError> {
         let NewChannel { name, partitions, replicas, segment_bytes } = channel;
         // A raft entry cannot hold a longer text. The exact rules for names are checked by apply.
         if name.len() > TEXT_BYTES_MAX {
             let reason = "channel name: at most 249 characters are allowed".to_owned();
             return Err(BrokerError::InvalidRequest { reason });
         }
-        let segment_bytes = segment_bytes.unwrap_or(self.shared.limits.segment_bytes);
+        let segment_bytes = segment_bytes.unwrap_or(self.context.limits().segment_bytes);
         Ok(channels::NewChannel {
             name,
-            uuid: random_uuid(self.shared.effects.random.as_ref())?,
+            uuid: random_uuid(self.context.effects().random.as_ref())?,
             partitions,
             replicas,
             segment_bytes,
@@ -162,14 +193,14 @@ impl Broker {
     /// # Errors
     /// [`BrokerError`]. After [`ProposeError::MayHaveCommitted`] the channel may have the
     /// partitions, and the call may be repeated.
-    pub async fn set_partitions(&self, name: &str, partitions: u32) -> Result<(), BrokerError> {
+    pub async fn set_partitions(self, name: &str, partitions: u32) -> Result<(), BrokerError> {
         self.configure_channel(name, None, Some(partitions), &BTreeMap::new()).await
     }
 
     /// Changes the settings of a channel, and then its number of partitions. If a generation is given, only that
     /// one is changed. The settings stay changed if the partitions fail.
     pub async fn configure_channel(
-        &self,
+        self,
         name: &str,
         generation: Option<Generation>,
         partitions: Option<u32>,
@@ -177,10 +208,10 @@ impl Broker {
     ) -> Result<(), BrokerError> {
         // Settings and partitions need different permissions. Without one of them, nothing is changed.
         if partitions.is_some() {
-            self.check_channel(Operation::Alter, name)?;
+            self.context.check_channel(Operation::Alter, name)?;
         }
         if !changes.is_empty() || partitions.is_none() {
-            self.change_settings_of((name, generation), changes, false).await?;
+            self.change_settings_of(name, generation, changes, false).await?;
         }
         match partitions {
             Some(partitions) => self.grow(name, generation, partitions).await,
@@ -188,27 +219,28 @@ impl Broker {
         }
     }
 
-    async fn grow(&self, name: &str, asked: Option<Generation>, partitions: u32) -> Result<(), BrokerError> {
-        let deadline = self.deadline();
+    async fn grow(self, name: &str, asked: Option<Generation>, partitions: u32) -> Result<(), BrokerError> {
+        let deadline = self.context.deadline();
         // Another node may have created the channel a moment ago.
-        self.catch_up_catalogue().await;
-        let known = self.open()?.catalogue();
+        self.context.catch_up_catalogue().await;
+        let known = self.context.open()?.catalogue();
         let generation = settings::current_generation(&known, name, asked)?;
         let more = partitions.saturating_sub(known.channel_of(generation).map_or(0, Channel::partitions));
         let _shares = self.admit_partitions(0, more.into())?;
         let change = ChannelChange::Partitions { count: partitions };
-        self.change_catalogue(MetaCommand::ChangeChannel { generation, change }).await?;
+        self.context.change_catalogue(MetaCommand::ChangeChannel { generation, change }).await?;
         let partitions = usize::try_from(partitions).unwrap_or(usize::MAX);
-        self.until(deadline, |catalogue| {
-            let channel = catalogue.channel_of(generation);
-            channel.is_none_or(|channel| channel.groups.len() >= partitions && !channel.is_growing())
-        })
-        .await
+        self.context
+            .until(deadline, |catalogue| {
+                let channel = catalogue.channel_of(generation);
+                channel.is_none_or(|channel| channel.groups.len() >= partitions && !channel.is_growing())
+            })
+            .await
     }
 
-    /// As [`Broker::delete_channels`], for one channel.
+    /// As [`Channels::delete_channels`], for one channel.
     pub async fn delete_channel(
-        &self,
+        self,
         name: &str,
         generation: Option<Generation>,
     ) -> Result<Generation, BrokerError> {
@@ -220,24 +252,25 @@ impl Broker {
     /// logs are closed. Each has a result of its own, in order. If a generation is given, only that one is
     /// deleted. A channel that somebody else deletes at the same time counts as deleted.
     pub async fn delete_channels(
-        &self,
+        self,
         wanted: &[(&str, Option<Generation>)],
     ) -> Result<Vec<Result<Generation, BrokerError>>, BrokerError> {
-        let (deadline, retry_until) = (self.deadline(), self.shared.effects.after(self.retry_time()));
+        let (deadline, retry_until) =
+            (self.context.deadline(), self.context.effects().after(self.context.retry_time()));
         // An outdated catalogue would lack a new channel, or name a generation that is deleted already.
-        while !self.catch_up_catalogue().await {
-            self.open()?;
-            if self.shared.effects.has_passed(retry_until) {
+        while !self.context.catch_up_catalogue().await {
+            self.context.open()?;
+            if self.context.effects().has_passed(retry_until) {
                 return Err(ProposeError::NoLeader { group: GroupId::META }.into());
             }
-            self.shared.effects.sleep(CATCH_UP_PAUSE).await;
+            self.context.effects().sleep(CATCH_UP_PAUSE).await;
         }
-        let catalogue = self.open()?.catalogue();
+        let catalogue = self.context.open()?.catalogue();
         let found = wanted.iter().map(|(name, generation)| self.deletable(&catalogue, name, *generation));
         let found: Vec<_> = found.collect();
         let generations: Vec<Generation> = found.iter().flatten().copied().collect();
         if !generations.is_empty() {
-            self.change_catalogue(MetaCommand::DeleteChannels(generations)).await?;
+            self.context.change_catalogue(MetaCommand::DeleteChannels(generations)).await?;
         }
         let mut results = Vec::with_capacity(found.len());
         for generation in found {
@@ -252,12 +285,12 @@ impl Broker {
     /// The generation of the channel `name`, which must be `asked` if that is given. Fails if the client
     /// may not delete the channel.
     fn deletable(
-        &self,
+        self,
         catalogue: &Catalogue,
         name: &str,
         asked: Option<Generation>,
     ) -> Result<Generation, BrokerError> {
-        self.check_channel(Operation::Delete, name)?;
+        self.context.check_channel(Operation::Delete, name)?;
         let unknown = || BrokerError::UnknownChannel { name: name.to_owned() };
         let current = catalogue.channel(name).ok_or_else(unknown)?.generation;
         match asked.filter(|asked| *asked != current) {
@@ -268,26 +301,26 @@ impl Broker {
 
     /// Waits until all logs of a deleted channel are closed.
     async fn until_deleted(
-        &self,
+        self,
         generation: Generation,
         deadline: Deadline,
     ) -> Result<Generation, BrokerError> {
-        self.until(deadline, |catalogue| catalogue.channel_of(generation).is_none()).await?;
+        self.context.until(deadline, |catalogue| catalogue.channel_of(generation).is_none()).await?;
         Ok(generation)
     }
 
     /// Deletes the records of `log` before `to`, and returns the new log start. The log start never
     /// moves back.
-    pub async fn trim(&self, log: LogId, to: Offset) -> Result<Offset, BrokerError> {
-        self.check_log(Operation::Delete, log)?;
-        let handle = self.open()?;
-        let group = self.led_group(handle, log)?;
+    pub async fn trim(self, log: LogId, to: Offset) -> Result<Offset, BrokerError> {
+        self.context.check_log(Operation::Delete, log)?;
+        let handle = self.context.open()?;
+        let group = self.context.led_group(handle, log)?;
         handle.wait_for_trim(log, to).await;
         let before = handle.log_start(log).unwrap_or_default();
         let submitted = handle.submit(
             group,
             Command::Log { log, command: LogCommand::SetLogStart { start: to } },
-            self.shared.limits.request,
+            self.context.limits().request,
         );
         let outcome = submitted.await;
         let verb = match &outcome {
@@ -296,7 +329,7 @@ impl Broker {
             _ => None,
         };
         if let Some(verb) = verb.filter(|_| to > before) {
-            self.note_event(
+            self.context.note_event(
                 EventKind::Trim,
                 format!("{verb} the offsets {before}..{to} in {}", handle.describe_log(log)),
             );
@@ -312,81 +345,13 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]. An id that got lost on the way to its client is never given to another one.
-    pub async fn init_producer(&self) -> Result<ProducerId, BrokerError> {
-        self.check_producer()?;
-        match self.open()?.change_catalogue(MetaCommand::MintProducer, Duration::ZERO).await? {
+    pub async fn init_producer(self) -> Result<ProducerId, BrokerError> {
+        self.context.check_producer()?;
+        match self.context.open()?.change_catalogue(MetaCommand::MintProducer, Duration::ZERO).await? {
             Outcome::ProducerMinted(producer) => Ok(producer),
             Outcome::Refused(refusal) => Err((&refusal).into()),
             outcome => Err(BrokerError::unexpected(&outcome)),
         }
-    }
-
-    /// Hands the leadership of `group` over to node `to`. Returns once another node leads, or at once
-    /// if `to` is this node.
-    ///
-    /// # Errors
-    /// [`BrokerError`]; the leader may have changed all the same.
-    pub async fn transfer_leader(&self, group: GroupId, to: NodeId) -> Result<(), BrokerError> {
-        self.check_cluster(Operation::Alter)?;
-        let handle = self.open()?;
-        // A node without a replica of the group knows no leader either, so the catalogue decides
-        // whether there is such a group.
-        if handle.catalogue().group(group).is_none() {
-            return Err(BrokerError::InvalidRequest { reason: format!("there is no group {group}") });
-        }
-        // An election may have moved the leadership there already.
-        if to == self.shared.node {
-            return self.check_leads(handle, group);
-        }
-        Ok(handle.transfer(group, Some(to), self.shared.limits.request).await?)
-    }
-
-    /// Changes the catalogue, from any node. A refusal of the whole command is an error.
-    pub(crate) async fn change_catalogue(&self, command: MetaCommand) -> Result<Outcome, BrokerError> {
-        let handle = self.open()?;
-        self.confirm_certificate().await?;
-        match handle
-            .change_catalogue(command.caused_by(handle.cause(self.actor())), self.retry_time())
-            .await?
-        {
-            Outcome::Refused(refusal) => Err((&refusal).into()),
-            outcome => Ok(outcome),
-        }
-    }
-
-    /// How long a change waits for the meta group. The client waits as long as a request may take, and should get
-    /// the reason of a failure.
-    fn retry_time(&self) -> Duration {
-        self.shared.limits.request / 2
-    }
-
-    /// Proposes a change of members or of access to the meta group. Fails unless this node leads it: the checks
-    /// before such a change need the leader's view.
-    pub(crate) async fn meta(&self, command: MetaCommand) -> Result<Outcome, BrokerError> {
-        let handle = self.open()?;
-        self.check_leads(handle, GroupId::META)?;
-        self.confirm_certificate().await?;
-        let command = command.caused_by(handle.cause(self.actor()));
-        Ok(handle.submit(GroupId::META, Command::Meta(command), self.shared.limits.request).await?)
-    }
-
-    /// Waits until `done` holds for the catalogue on this node. The change is committed already, so
-    /// no error may say that nothing was done.
-    pub(crate) async fn until(
-        &self,
-        deadline: Deadline,
-        done: impl Fn(&Catalogue) -> bool,
-    ) -> Result<(), BrokerError> {
-        let mut catalogue = self.attached()?.watch_catalogue();
-        let reached = async { catalogue.wait_for(|catalogue| done(catalogue)).await.is_ok() };
-        let reached = tokio::select! {
-            // A completed change is a success, also on a node that stops.
-            biased;
-            reached = self.shared.effects.timeout_at(deadline, reached) => reached.unwrap_or(false),
-            () = self.stopped() => false,
-        };
-        let unknown = ProposeError::MayHaveCommitted { group: GroupId::META };
-        if reached { Ok(()) } else { Err(unknown.into()) }
     }
 }
 
@@ -428,18 +393,18 @@ fn random_uuid(random: &dyn Random) -> Result<ChannelUuid, BrokerError> {
 //
 // A cursor belongs to one generation of a channel. If the channel is created again, the cursors of
 // its name are at the first offset of the new log.
-impl Broker {
+impl Channels<'_> {
     /// Sets the cursor `name` of `log`, or deletes it if `offset` is `None`. Durable on a quorum on
     /// return.
     pub async fn set_cursor(
-        &self,
+        self,
         log: LogId,
         name: String,
         offset: Option<Offset>,
     ) -> Result<(), BrokerError> {
-        self.check_log(Operation::Read, log)?;
-        let handle = self.open()?;
-        let group = self.led_group(handle, log)?;
+        self.context.check_log(Operation::Read, log)?;
+        let handle = self.context.open()?;
+        let group = self.context.led_group(handle, log)?;
         // A raft entry cannot hold a longer text.
         if name.is_empty() || name.len() > TEXT_BYTES_MAX {
             return Err(BrokerError::InvalidRequest {
@@ -450,7 +415,7 @@ impl Broker {
             Some(offset) => Command::Log { log, command: LogCommand::SetCursor { name, offset } },
             None => Command::Log { log, command: LogCommand::DeleteCursor { name } },
         };
-        match handle.submit(group, command, self.shared.limits.request).await? {
+        match handle.submit(group, command, self.context.limits().request).await? {
             Outcome::CursorSet { .. } | Outcome::CursorDeleted => Ok(()),
             outcome => Err(BrokerError::of_outcome(log, &outcome)),
         }
@@ -458,21 +423,21 @@ impl Broker {
 
     /// Returns the cursors of `log`, or only the one called `name`. Includes every change that was
     /// acknowledged before the call.
-    pub async fn cursors(&self, log: LogId, name: Option<&str>) -> Result<Vec<CursorInfo>, BrokerError> {
+    pub async fn cursors(self, log: LogId, name: Option<&str>) -> Result<Vec<CursorInfo>, BrokerError> {
         self.read_cursors(log, name, |handle| handle.cursors(log)).await
     }
 
-    /// As [`Broker::cursors`], with the positions that `read` returns.
+    /// As [`Channels::cursors`], with the positions that `read` returns.
     pub(crate) async fn read_cursors(
-        &self,
+        self,
         log: LogId,
         name: Option<&str>,
         read: impl FnOnce(&NodeHandle) -> Option<BTreeMap<String, Offset>>,
     ) -> Result<Vec<CursorInfo>, BrokerError> {
-        self.check_log(Operation::Describe, log)?;
-        let handle = self.open()?;
-        let group = self.led_group(handle, log)?;
-        read_barrier(handle, group, self.shared.limits.request).await?;
+        self.context.check_log(Operation::Describe, log)?;
+        let handle = self.context.open()?;
+        let group = self.context.led_group(handle, log)?;
+        read_barrier(handle, group, self.context.limits().request).await?;
         let cursors = read(handle).ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?;
         let wanted = cursors.into_iter().filter(|(found, _)| name.is_none_or(|name| name == found));
         Ok(wanted.map(|(name, offset)| CursorInfo { name, offset }).collect())

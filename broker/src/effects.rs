@@ -2,11 +2,15 @@
 //! tokio, so a simulator can run the broker in one thread with virtual time.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
 use tidelog_node::runtime::{Clock, Executor, Job, SystemClock, TimedOut, TokioExecutor};
+
+/// A result that comes later.
+pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A source of numbers that nobody can guess.
 pub trait Random: fmt::Debug + Send + Sync {

@@ -102,7 +102,7 @@ pub enum BrokerError {
         "E2421 log {log}: the transaction of producer {producer} has a transactional id, and an abort in one log would \
          tear it; nothing was done: find the id with `tidelog channel describe`, and abort that"
     )]
-    HasHome { log: LogId, producer: ProducerId },
+    HasCoordinator { log: LogId, producer: ProducerId },
     #[error(
         "E2430 log {log}: this worker does not hold the lock of offset {offset}; nothing was acknowledged, and the records may be \
          delivered again: renew locks in time, or raise `share.record.lock.duration.ms` of the group"
@@ -277,7 +277,7 @@ impl BrokerError {
             Self::Transaction(TransactionRefusal::Ending | TransactionRefusal::Held) => {
                 (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS })
             }
-            Self::Transaction(_) | Self::NotAborted { .. } | Self::HasHome { .. } => {
+            Self::Transaction(_) | Self::NotAborted { .. } | Self::HasCoordinator { .. } => {
                 (ErrorCode::InvalidRequest, Retry::Never)
             }
             Self::LockLost { .. } => (ErrorCode::LockLost, Retry::Never),
@@ -374,6 +374,12 @@ impl BrokerError {
             // The engine may add more kinds of errors. Each has its own text.
             error @ (ReadError::Io { .. } | _) => Self::ReadFailed { log, reason: error.to_string() },
         }
+    }
+
+    /// The refusal of a backup on a node without an archive.
+    pub(crate) fn no_archive() -> Self {
+        let reason = "this node has no archive: set `archive.url` in the configuration of every node";
+        Self::InvalidRequest { reason: reason.to_owned() }
     }
 }
 

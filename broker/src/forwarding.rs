@@ -10,56 +10,100 @@
 //!
 //! The node's own questions, such as the confirmation of its catalogue, share the RPCs to a peer with these
 //! requests. So only a few of them are open at a time.
+//!
+//! Not here: which feature answers a request (`crate::requests`). Features call this module, so it knows none of them.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tidelog_consensus::transport::TransportError;
-use tidelog_node::runtime::BrokerService;
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{Answer, ErrorCode, ErrorReply, Forwarded, QueueRequest, Request, Retry};
+use tidelog_wire::protocol::{
+    Answer, Cluster, ErrorCode, ErrorReply, Forwarded, PendingAnswer, QueueRequest, Request, Retry,
+};
+use tokio::sync::Semaphore;
 
-use crate::effects::Deadline;
-use crate::transactions::peers;
-use crate::{Broker, BrokerError, Shared};
+use crate::context::Context;
+use crate::effects::Later;
+use crate::error::BrokerError;
 
 /// Most forwarded requests that are open to one node.
-pub(crate) const OPEN_MAX: usize = 4;
+const OPEN_MAX: usize = 4;
 /// Largest payload of a forwarded request, except for dead letters.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 2 << 20;
 /// Largest answer, except for dead letters. Release 0.1 takes no more.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+pub(crate) const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// How long a request is repeated. That is enough for an election.
 const RETRIES_MAX: Duration = Duration::from_secs(3);
-/// Longest wait for a quota.
-const QUOTA_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Pause before a request is repeated.
 const PAUSE: Duration = Duration::from_millis(50);
 
-impl Broker {
-    /// Answers a request on the node that must do so: the leader or the coordinator. Only `Produce` has a `payload`,
-    /// of at most 2 MiB. Repeats the request for 3 s while no node can take it.
-    ///
-    /// Records count for the client's quota on this node, because a wait on the leader would block other forwarded requests.
-    pub async fn call(&self, request: Request, payload: Bytes) -> Result<Answer, ErrorReply> {
-        let asked = (request, payload.len());
-        self.within_quota(asked, QUOTA_WAIT_MAX, |request| Box::pin(self.route(request, payload))).await
+/// Answers requests on this node.
+pub(crate) trait Local: Send + Sync {
+    /// Answers `request` with the permissions of the caller of `context`.
+    fn answer(
+        self: Arc<Self>,
+        context: Arc<Context>,
+        request: Request,
+        payload: Bytes,
+    ) -> Later<Result<Answer, BrokerError>>;
+}
+
+/// Forwards the requests of one caller.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Forwarder<'a> {
+    context: &'a Arc<Context>,
+    shared: &'a Shared,
+}
+
+/// What all callers share. As a [`Cluster`], it has the permissions of the node itself.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    own: Arc<Context>,
+    local: Weak<dyn Local>,
+    /// Turns for requests to other nodes.
+    turns: Semaphore,
+}
+
+impl Shared {
+    pub(crate) fn new(own: &Arc<Context>, local: Weak<dyn Local>) -> Self {
+        Self { own: Arc::clone(own), local, turns: Semaphore::new(OPEN_MAX) }
     }
 
-    /// As [`Broker::call`], for a request that has passed its quota.
-    pub(crate) async fn route(&self, request: Request, payload: Bytes) -> Result<Answer, ErrorReply> {
-        let effects = &self.shared.effects;
-        let (deadline, mut node, mut is_hinted) = (effects.after(RETRIES_MAX), self.node(), false);
+    pub(crate) const fn serve<'a>(&'a self, context: &'a Arc<Context>) -> Forwarder<'a> {
+        Forwarder { context, shared: self }
+    }
+
+    /// For the node itself, which may do everything.
+    pub(crate) const fn own(&self) -> Forwarder<'_> {
+        self.serve(&self.own)
+    }
+}
+
+impl Cluster for Shared {
+    fn call(&self, request: Request, payload: Bytes) -> PendingAnswer<'_> {
+        Box::pin(self.own().route(request, payload))
+    }
+
+    fn send(&self, node: NodeId, request: Request) -> PendingAnswer<'_> {
+        Box::pin(self.own().send(node, request, Bytes::new()))
+    }
+}
+
+impl Forwarder<'_> {
+    /// Answers a request on the node that must do so. Repeats it for 3 s while no node can take it. Checks no quota.
+    pub(crate) async fn route(self, request: Request, payload: Bytes) -> Result<Answer, ErrorReply> {
+        let effects = self.context.effects();
+        let (deadline, mut node, mut is_hinted) = (effects.after(RETRIES_MAX), self.context.node(), false);
         let mut refused: Option<(NodeId, ErrorReply)> = None;
         loop {
             let error = match self.call_with(node, request.clone(), payload.clone()).await {
                 Err(error) if is_worth_repeating(&error) => error,
                 answered => return answered,
             };
-            if effects.has_passed(deadline) || self.is_stopping() {
+            if effects.has_passed(deadline) || self.context.is_stopping() {
                 // A follower only names the leader, which has said why it refuses.
                 let of_leader = refused.filter(|(by, _)| error.leader() == Some(*by));
                 return Err(of_leader.map_or(error, |(_, reason)| reason));
@@ -71,7 +115,7 @@ impl Broker {
             if is_hinted || error.leader().is_none() {
                 effects.sleep(PAUSE).await;
             }
-            let connected = self.connected();
+            let connected = self.context.connected();
             let next = connected.iter().find(|other| **other > node).or(connected.first()).copied();
             is_hinted = error.leader().is_some();
             node = error.leader().or(next).unwrap_or(node);
@@ -79,29 +123,18 @@ impl Broker {
     }
 
     /// Lets one node answer a request, once.
-    pub async fn call_node(&self, node: NodeId, request: Request) -> Result<Answer, ErrorReply> {
+    pub(crate) async fn call_node(self, node: NodeId, request: Request) -> Result<Answer, ErrorReply> {
         self.call_with(node, request, Bytes::new()).await
     }
 
     /// Lets this node and all connected members answer a request at the same time. Returns the answers that came
     /// `within` this time, ordered by node. Errors are left out.
-    pub async fn call_all(&self, request: Request, within: Duration) -> Vec<(NodeId, Answer)> {
-        let effects = &self.shared.effects;
+    pub(crate) async fn call_all(self, request: Request, within: Duration) -> Vec<(NodeId, Answer)> {
+        let effects = self.context.effects();
         let deadline = effects.after(within);
-        let turn = effects.by(deadline, self.shared.forwarding.acquire()).await;
-        let mut nodes = self.connected();
-        nodes.retain(|node| turn.is_some() || *node == self.node());
-        self.send_all(nodes, &request, deadline).await
-    }
-
-    /// Lets `nodes` answer, without waiting for a turn. Returns the answers that arrive in time.
-    pub(crate) async fn send_all(
-        &self,
-        nodes: BTreeSet<NodeId>,
-        request: &Request,
-        deadline: Deadline,
-    ) -> Vec<(NodeId, Answer)> {
-        let effects = &self.shared.effects;
+        let turn = effects.by(deadline, self.shared.turns.acquire()).await;
+        let mut nodes = self.context.connected();
+        nodes.retain(|node| turn.is_some() || *node == self.context.node());
         let ask = |node| {
             let asked = self.send(node, request.clone(), Bytes::new());
             async move { Some((node, effects.by(deadline, asked).await?.ok()?)) }
@@ -109,18 +142,18 @@ impl Broker {
         join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
     }
 
-    async fn call_with(&self, node: NodeId, request: Request, payload: Bytes) -> Result<Answer, ErrorReply> {
-        if node == self.node() {
+    async fn call_with(self, node: NodeId, request: Request, payload: Bytes) -> Result<Answer, ErrorReply> {
+        if node == self.context.node() {
             return self.send(node, request, payload).await;
         }
-        let turn = self.shared.effects.timeout(RETRIES_MAX, self.shared.forwarding.acquire()).await;
+        let turn = self.context.effects().timeout(RETRIES_MAX, self.shared.turns.acquire()).await;
         let _turn = turn.map_err(|_| not_reached(node))?;
         self.send(node, request, payload).await
     }
 
     /// Lets `node` answer, without waiting for a turn.
     pub(crate) async fn send(
-        &self,
+        self,
         node: NodeId,
         request: Request,
         payload: Bytes,
@@ -129,22 +162,26 @@ impl Broker {
             let reason = format!("it has {} bytes, the limit is {PAYLOAD_BYTES_MAX}", payload.len());
             return Err(BrokerError::InvalidRequest { reason }.reply());
         }
-        if node == self.node() {
-            return self.answer_with(request, payload).await.map_err(|error| error.reply());
+        if node == self.context.node() {
+            let local = self.shared.local.upgrade().ok_or_else(|| not_reached(node))?;
+            return local
+                .answer(Arc::clone(self.context), request, payload)
+                .await
+                .map_err(|error| error.reply());
         }
         let unanswered = match request.has_side_effects() {
             true => BrokerError::NoAnswer { node, what: request.name() }.reply(),
             false => not_reached(node),
         };
         let forwarded = Forwarded {
-            principal: self.principal.clone(),
-            certificate: self.certificate,
+            principal: self.context.principal.clone(),
+            certificate: self.context.certificate,
             request,
             payload: payload.to_vec(),
         };
         let invalid = |reason: String| BrokerError::InvalidRequest { reason }.reply();
         let bytes = forwarded.encode().map_err(|error| invalid(error.to_string()))?;
-        match self.open().map_err(|error| error.reply())?.ask_broker(node, bytes).await {
+        match self.context.open().map_err(|error| error.reply())?.ask_broker(node, bytes).await {
             Ok(answer) if answer.is_empty() => Err(not_reached(node)),
             Ok(answer) => Forwarded::decode_answer(&answer).unwrap_or(Err(unanswered)),
             // The request was not sent, or the receiver refused it unread.
@@ -156,41 +193,6 @@ impl Broker {
             Err(_) => Err(unanswered),
         }
     }
-
-    async fn answer_with(&self, request: Request, payload: Bytes) -> Result<Answer, BrokerError> {
-        if let Request::Queues(request) = request {
-            return self.queues().answer(request, payload).await;
-        }
-        let Request::Produce { .. } = request else { return self.answer(request).await };
-        self.with_certificate(self.certificate).append(&request, payload).await.await.map(Answer::from)
-    }
-}
-
-/// Answers the requests that other nodes forward. The answer is empty if nothing was done.
-pub(crate) fn service(shared: Weak<Shared>) -> Arc<BrokerService> {
-    Arc::new(move |bytes| {
-        let own = shared.upgrade().map(|shared| Arc::new(Broker::of(shared)));
-        Box::pin(async move {
-            if bytes.first() == Some(&peers::FIRST_BYTE) {
-                let Some(coordinator) = own.and_then(|own| own.shared.transactions.get().cloned()) else {
-                    return Bytes::new();
-                };
-                return coordinator.answer(&bytes).await;
-            }
-            let (Some(own), Ok(forwarded)) = (own, Forwarded::decode(&bytes)) else { return Bytes::new() };
-            let Forwarded { principal, certificate, request, payload } = forwarded;
-            let (node, what, is_unlimited) = (own.node(), request.name(), has_letters(&request));
-            let broker = principal.map_or_else(|| Arc::clone(&own), |client| own.serve_as(client));
-            let broker = broker.with_certificate(certificate);
-            let answer = broker.answer_with(request, payload.into()).await.map_err(|error| error.reply());
-            let encoded = Forwarded::encode_answer(&answer)
-                .ok()
-                .filter(|bytes| is_unlimited || bytes.len() <= ANSWER_BYTES_MAX);
-            let too_long =
-                || Forwarded::encode_answer(&Err(BrokerError::NoAnswer { node, what }.reply())).ok();
-            encoded.or_else(too_long).unwrap_or_default()
-        })
-    })
 }
 
 /// Whether nothing was done, and the same bytes may succeed later. Only the client has an intact copy of a corrupt batch.
@@ -200,7 +202,7 @@ pub(crate) const fn is_worth_repeating(error: &ErrorReply) -> bool {
 }
 
 /// Whether the request or its answer has dead letters, which are as large as their records.
-const fn has_letters(request: &Request) -> bool {
+pub(crate) const fn has_letters(request: &Request) -> bool {
     matches!(request, Request::Queues(QueueRequest::WriteLetters { .. } | QueueRequest::ReadLetters { .. }))
 }
 

@@ -57,38 +57,72 @@ mod subscriptions;
 mod tests;
 mod tools;
 
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
 
+use tidelog_node::runtime::NodeHandle;
+
+use crate::context::Context;
+use crate::context::throttle::Throttle;
+use crate::transactions::{self, Transactions};
+use coordinator::Coordinator;
+use coordinator::budget::GroupBudgets;
 pub use members::JoinOptions;
 pub use messages::ClientInfo;
 pub use patterns::compile_pattern;
-pub use requests::ConsumerGroups;
 
-/// How the node treats consumer groups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GroupSettings {
-    /// A new group waits this long for more members before its first rebalance.
-    pub initial_delay: Duration,
-    /// Members of a group with `group.protocol=consumer` are removed if they are silent for this long.
-    pub session: Duration,
-    /// Shortest session timeout that other members may choose.
-    pub session_min: Duration,
-    /// Longest session timeout that they may choose.
-    pub session_max: Duration,
-    /// Most members of one group.
-    pub members_max: usize,
-    /// The offsets of a group without members are deleted after this time. Rounded up to hours.
-    pub offsets_kept: Duration,
+/// The consumer groups, for one client.
+///
+/// Only the [coordinator](ConsumerGroups::coordinator_of) of a group answers its requests. Other nodes answer
+/// `NOT_COORDINATOR`. Joins and syncs wait for other members, up to the longest rebalance timeout. The
+/// caller may drop these futures. All of them end at once after [`Context::begin_stop`].
+#[derive(Clone, Copy, Debug)]
+pub struct ConsumerGroups<'a> {
+    context: &'a Arc<Context>,
+    shared: &'a Shared,
 }
 
-impl GroupSettings {
-    /// The settings of a server.
-    pub const DEFAULT: Self = Self {
-        initial_delay: Duration::from_millis(500),
-        session: Duration::from_secs(45),
-        session_min: Duration::from_secs(6),
-        session_max: Duration::from_secs(30 * 60),
-        members_max: 1_000,
-        offsets_kept: Duration::from_secs(7 * 24 * 3_600),
-    };
+/// What all callers share.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    transactions: Arc<transactions::Shared>,
+    coordinator: OnceLock<Arc<Coordinator>>,
+    budgets: GroupBudgets,
+    /// For the events of Kafka clients that move offsets back.
+    rewinds: Throttle,
+}
+
+impl Shared {
+    pub(crate) fn new(budgets: GroupBudgets, transactions: &Arc<transactions::Shared>) -> Self {
+        Self {
+            transactions: Arc::clone(transactions),
+            coordinator: OnceLock::new(),
+            budgets,
+            rewinds: Throttle::default(),
+        }
+    }
+
+    /// Starts the coordinator and its timers.
+    pub(crate) fn attach(&self, context: &Context, handle: &NodeHandle) {
+        let (effects, limits) = (context.effects().clone(), context.limits());
+        let start = || {
+            Coordinator::start(
+                handle.clone(),
+                effects,
+                limits.groups,
+                limits.request,
+                context.watch_stopping(),
+            )
+        };
+        self.coordinator.get_or_init(start);
+    }
+
+    pub(crate) const fn serve<'a>(&'a self, context: &'a Arc<Context>) -> ConsumerGroups<'a> {
+        ConsumerGroups { context, shared: self }
+    }
+}
+
+impl<'a> ConsumerGroups<'a> {
+    fn transactions(self) -> Transactions<'a> {
+        self.shared.transactions.serve(self.context)
+    }
 }

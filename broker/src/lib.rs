@@ -6,29 +6,34 @@
 //! for. The documentation of `tidelog-frontends` says what a front-end calls for what.
 //!
 //! The broker exists before consensus has started, so that operators can watch a recovery. Until
-//! [`Broker::attach`] it answers [`BrokerError::NotReady`]. After [`Broker::begin_stop`] it takes
+//! [`Broker::attach`] it answers [`BrokerError::NotReady`]. After [`Context::begin_stop`] it takes
 //! no new work, and waiting fetches end at once.
 //!
-//! A node has one broker. Each connection calls a broker of its own, which shares everything with the
-//! first one and checks the permissions of its client ([`Broker::serve_as`]).
+//! Each connection calls a [`Broker`] of its own ([`Broker::serve_as`]). That is only a [`Context`], which
+//! says who calls, and the way to the features of the node. Each feature has two types:
 //!
-//! | file | contents |
+//! - Its `Shared` exists once. It has the state of the feature, and the features that it uses.
+//! - A type such as [`Records`] has the methods. It is two references: to that state, and to the caller's context.
+//!
+//! A module uses only those in the rows below it. `cargo xtask tidy` checks that.
+//!
+//! | module | contents |
 //! |---|---|
-//! | `access` | permissions of clients; users, rules, quotas and revoked certificates |
-//! | `shares` | the part of a common budget that one principal may use |
-//! | `records` | appends, reads, lookups of offsets |
-//! | `channels` | create, change, delete and trim channels; settings, cursors, producer ids |
-//! | `groups` | consumer groups: members, assignments and offsets |
-//! | `transactions` | transactional producers: their homes, commits and timeouts |
-//! | `queues` | work queues and share groups: locks, retries, dead letters, delays |
+//! | `requests` | passes each request of the native protocol to its feature |
+//! | `monitoring` | the health verdict, usage, events, the page for Prometheus |
 //! | `cluster` | nodes, distribution of replicas and leaders, readiness |
-//! | `health` | the health verdict |
-//! | `requests` | requests of the native protocol, on this node or on the one that must answer |
-//! | `events` | the list of events; acknowledging losses |
-//! | `usage`, `metrics_page` | sizes, rates and lags; the page for Prometheus |
+//! | `queues` | work queues and share groups: locks, retries, dead letters, delays |
+//! | `groups` | consumer groups: members, assignments and offsets |
+//! | `records` | appends, reads, lookups of offsets |
+//! | `transactions` | transactional producers: their coordinators, commits and timeouts |
+//! | `channels` | create, change, delete and trim channels; settings, cursors, producer ids |
+//! | `access` | passwords, users, rules, quotas and revoked certificates |
+//! | `forwarding` | takes a request to the node that must answer it |
+//! | `context` | the node, its clock and limits, the caller and its permissions |
+//! | `fairness` | the part of a common budget that one principal may use |
 //! | `place` | which group carries a log; the read barrier of a group |
+//! | `counts`, `limits`, `error` | counters; [`Limits`]; [`BrokerError`] |
 //! | `effects` | time, threads and random numbers |
-//! | `error` | [`BrokerError`] |
 //!
 //! Not here: protocols (`tidelog-frontends`).
 #![expect(
@@ -43,63 +48,62 @@
 mod access;
 mod channels;
 mod cluster;
+mod context;
 mod counts;
 mod effects;
 mod error;
-mod events;
+mod fairness;
+mod forwarding;
 mod groups;
-mod health;
-mod metrics_page;
+mod limits;
+mod monitoring;
 mod place;
 mod queues;
 mod records;
 mod requests;
-mod shares;
 #[cfg(any(test, feature = "test-node"))]
 pub mod test_node;
 #[cfg(test)]
 mod tests;
 mod transactions;
-mod usage;
 
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::net::SocketAddr;
-use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::ops::Deref;
+use std::sync::{Arc, Weak};
 
 pub use tidelog_consensus::core::ProposeError;
 pub use tidelog_consensus::transport::ECHO_BYTES_MAX;
-use tidelog_engine::directory::identity::Identity;
 use tidelog_node::metrics::NodeMetrics;
-use tidelog_node::runtime::{NodeHandle, Pace};
+use tidelog_node::runtime::NodeHandle;
 pub use tidelog_state::channels::settings::{Setting, ValueType};
 pub use tidelog_state::channels::{AUTO_COPIES, CHANNELS_MAX, PARTITIONS_MAX};
-use tidelog_state::command::Owner;
 pub use tidelog_state::queues::UNFINISHED_MAX;
 pub use tidelog_state::transactions::TransactionRefusal;
-use tidelog_tls::{Credentials, HostCredentials};
 pub use tidelog_wire::access::Principal;
-use tidelog_wire::ids::{CertificateId, GroupId, Incarnation, LogId, NodeId, TimestampMs};
-use tokio::sync::{Semaphore, watch};
+use tidelog_wire::ids::{CertificateId, NodeId};
 
+pub use access::Access;
+pub use access::authentication::{Hashing, LoginKeys, Users};
 pub use access::quotas::{Admitted, Meter};
-use access::rules::Caller;
-use access::throttle::Throttle;
+pub use channels::Channels;
 pub use channels::lookup::{ChannelRef, FoundChannel};
 pub use channels::settings::{DescribedSetting, NewSettings, SettingChange, SettingSource};
+pub use cluster::ClusterAdmin;
 pub use cluster::leaders::Election;
 pub use cluster::members::Balance;
 pub use cluster::readiness::{Readiness, Recovery, Stage};
 pub use cluster::views::ClusterView;
+pub use context::Context;
 pub use counts::FrontEndCounts;
-use effects::Deadline;
-pub use effects::{Effects, Random, SystemRandom};
+pub use effects::{Effects, Later, Random, SystemRandom};
 pub use error::BrokerError;
-pub use groups::{ClientInfo, ConsumerGroups, GroupSettings, JoinOptions, compile_pattern};
-use place::read_barrier;
-pub use queues::{Parcel, PendingAcknowledgements, TakeLimits, TakenRecords, WorkQueues, Worker};
+pub use fairness::{Budget, InUse, Share};
+pub use groups::{ClientInfo, ConsumerGroups, JoinOptions, compile_pattern};
+pub use limits::{DELAYED_CACHED, GroupSettings, Limits};
+pub use monitoring::Monitoring;
+pub use queues::{AcquiredRecords, PendingAcknowledgements, TakeLimits, TakenRecords, WorkQueues, Worker};
+pub use records::Records;
 pub use records::batches::Checked;
 pub use records::committed::Isolation;
 pub use records::fetch::{FetchLimits, Fetched, LogFetch, RESPONSE_BYTES_OWN, ResponseBudget};
@@ -111,113 +115,74 @@ pub use records::sizes::LogSize;
 pub use records::traces::AppendTrace;
 pub use records::watch::LogWatch;
 pub use records::zone_reads::{ReadFrom, Source, ZoneReads};
-use shares::Turns;
-pub use shares::{Budget, InUse, Share};
-use transactions::coordinator::TransactionCoordinator;
 pub use transactions::{ProducerInfo, Protocol, TransactionSession, Transactions};
 
-/// Lookups by time that run at once. Each may decompress a batch, which takes up to
-/// [`tidelog_wire::limits::DECOMPRESSED_BYTES_MAX`] of memory.
-const TIME_LOOKUPS_MAX: usize = 4;
-
-/// Questions to the archive that run at once. Each keeps a thread and its answer, also while the store is silent.
-/// So one principal gets only a quarter of them.
-const ARCHIVE_READS_MAX: usize = 64;
-
-/// So many cached times of delayed records need 16 MiB during a search.
-pub const DELAYED_CACHED: usize = 400_000;
-
-/// A result that comes later.
-pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-
-/// The limits of requests on this node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// Largest batch in bytes, for channels without `max.message.bytes`.
-    pub batch_bytes: usize,
-    /// Most bytes in the response to a fetch. A single larger batch is still served.
-    pub fetch_bytes: usize,
-    /// Longest wait of a fetch for new records.
-    pub fetch_wait: Duration,
-    /// Longest wait for a quorum.
-    pub request: Duration,
-    /// Segment size of channels that are created without one.
-    pub segment_bytes: u64,
-    /// The limits of consumer groups.
-    pub groups: GroupSettings,
-    /// Longest timeout that a transactional producer may ask for.
-    pub transaction_timeout: Duration,
-    /// Most delayed records whose times the work queues of this node keep in memory. A server has [`DELAYED_CACHED`].
-    pub delayed_cached: usize,
-    /// A work queue with this many unfinished records delivers only retries. A server has the most, [`UNFINISHED_MAX`].
-    pub unfinished_records: usize,
-    /// Whether a node that is cut off serves records to administrators, whose certificates may be revoked by now.
-    pub admins_when_cut_off: bool,
-}
-
-/// The API of a node for its front-ends.
+/// The API of a node for one client of a front-end. It has the methods of that client's [`Context`], too.
 pub struct Broker {
-    shared: Arc<Shared>,
-    caller: Caller,
-    /// Who the client is, also if it is an administrator. `None` for the node itself.
-    principal: Option<Principal>,
-    /// The same, as logs know the client.
-    owner: Owner,
-    /// Where the client connects from, for the log.
-    address: Option<SocketAddr>,
-    /// The certificate with which the client has connected.
-    certificate: Option<CertificateId>,
+    context: Arc<Context>,
+    features: Arc<Features>,
 }
 
-/// What all brokers of a node share.
-struct Shared {
-    node: NodeId,
-    limits: Limits,
-    effects: Effects,
-    /// Principals that may do everything.
-    admins: BTreeSet<Principal>,
-    counts: FrontEndCounts,
-    metrics: Arc<NodeMetrics>,
-    handle: OnceLock<NodeHandle>,
-    credentials: OnceLock<(Credentials, Option<HostCredentials>)>,
-    certificates: access::certificates::Certificates,
-    buckets: access::buckets::Buckets,
-    coordinator: OnceLock<Arc<groups::coordinator::Coordinator>>,
-    transactions: OnceLock<TransactionCoordinator>,
-    queues: queues::table::QueueTable,
-    share_members: queues::members::Members,
-    searches: records::committed::Searches,
-    copied_since: transactions::held::FirstSeen,
-    time_lookups: Turns,
-    browsing: Turns,
-    batch_checks: Turns,
-    verifying: Turns,
-    archive_reads: Turns,
-    append_shares: records::shares::AppendShares,
-    /// Only for the verdict. Each home checks this share itself.
-    transactional_ids: Arc<Budget>,
-    channel_shares: channels::shares::ChannelShares,
-    group_shares: groups::coordinator::shares::GroupShares,
-    transaction_shares: transactions::shares::TransactionShares,
-    /// Turns for requests to other nodes.
-    forwarding: Semaphore,
-    health: health::Monitor,
-    usage: usage::Usage,
-    #[cfg(feature = "traces")]
-    tracer: OnceLock<records::traces::Tracer>,
-    refusals: Throttle,
-    /// For the events of Kafka clients that move offsets back.
-    rewinds: Throttle,
-    stopping: watch::Sender<bool>,
+/// The state of each feature. All brokers of a node share it, and no feature gets it.
+struct Features {
+    /// The context of the node itself.
+    own: Arc<Context>,
+    forwarding: Arc<forwarding::Shared>,
+    access: Arc<access::Shared>,
+    channels: Arc<channels::Shared>,
+    transactions: Arc<transactions::Shared>,
+    records: Arc<records::Shared>,
+    groups: Arc<groups::Shared>,
+    queues: Arc<queues::Shared>,
+    cluster: Arc<cluster::Shared>,
+    monitoring: Arc<monitoring::Shared>,
+}
+
+impl Features {
+    fn new(own: Arc<Context>, local: Weak<Self>) -> Self {
+        // The report of a node lists its budgets in this order.
+        let budgets = own.budgets();
+        let (table, members) =
+            (queues::table::QueueTable::new(budgets), queues::members::Members::new(budgets));
+        let of_appends = records::budget::AppendBudgets::new(budgets);
+        let of_ids = transactions::budget::of_ids(budgets);
+        let channels = Arc::new(channels::Shared::new(budgets));
+        let of_groups = groups::coordinator::budget::GroupBudgets::new(budgets);
+        let transactions = Arc::new(transactions::Shared::new(of_ids, budgets));
+
+        let forwarding = Arc::new(forwarding::Shared::new(&own, local));
+        let access = Arc::new(access::Shared::new(&forwarding));
+        let records = Arc::new(records::Shared::new(&own, of_appends, &forwarding, &channels, &transactions));
+        let groups = Arc::new(groups::Shared::new(of_groups, &transactions));
+        let leaders = Arc::clone(&forwarding);
+        let queues =
+            Arc::new(queues::Shared::new(&own, leaders, table, members, &channels, &records, &groups));
+        let cluster = Arc::new(cluster::Shared::new(&forwarding, &access, &records));
+        let monitoring = Arc::new(monitoring::Shared::new(
+            &own,
+            &forwarding,
+            &access,
+            &transactions,
+            &records,
+            &groups,
+            &queues,
+            &cluster,
+        ));
+        Self { own, forwarding, access, channels, transactions, records, groups, queues, cluster, monitoring }
+    }
 }
 
 impl std::fmt::Debug for Broker {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Broker")
-            .field("node", &self.shared.node)
-            .field("limits", &self.shared.limits)
-            .field("caller", &self.caller)
-            .finish_non_exhaustive()
+        out.debug_struct("Broker").field("context", &self.context).finish_non_exhaustive()
+    }
+}
+
+impl Deref for Broker {
+    type Target = Context;
+
+    fn deref(&self) -> &Context {
+        &self.context
     }
 }
 
@@ -232,204 +197,99 @@ impl Broker {
         metrics: Arc<NodeMetrics>,
         effects: Effects,
     ) -> Self {
-        let health = health::Monitor::new(&effects);
-        let shared = Shared {
-            node,
-            limits,
-            admins,
-            counts: FrontEndCounts::default(),
-            metrics,
-            handle: OnceLock::new(),
-            credentials: OnceLock::new(),
-            certificates: access::certificates::Certificates::default(),
-            buckets: access::buckets::Buckets::default(),
-            coordinator: OnceLock::new(),
-            transactions: OnceLock::new(),
-            queues: queues::table::QueueTable::new(&health),
-            share_members: queues::members::Members::new(&health),
-            searches: records::committed::Searches::default(),
-            copied_since: transactions::held::FirstSeen::default(),
-            time_lookups: Turns::new(TIME_LOOKUPS_MAX),
-            browsing: Turns::new(records::browse::BROWSING_MAX),
-            batch_checks: Turns::new(records::batches::threads(effects.processors)),
-            verifying: Turns::new(1),
-            archive_reads: Turns::with_share(ARCHIVE_READS_MAX, ARCHIVE_READS_MAX / 4),
-            append_shares: records::shares::AppendShares::new(&health),
-            transactional_ids: health.budget(
-                "further transactional ids in one raft group",
-                0,
-                "Find the applications with ever new ids with `tidelog transaction list --all`, and give them stable ids.",
-            ),
-            channel_shares: channels::shares::ChannelShares::new(&health),
-            group_shares: groups::coordinator::shares::GroupShares::new(&health),
-            transaction_shares: transactions::shares::TransactionShares::new(&health),
-            forwarding: Semaphore::new(requests::forwarding::OPEN_MAX),
-            health,
-            refusals: Throttle::default(),
-            rewinds: Throttle::default(),
-            usage: usage::Usage::new(&effects),
-            #[cfg(feature = "traces")]
-            tracer: OnceLock::new(),
-            stopping: watch::Sender::new(false),
-            effects,
-        };
-        Self::of(Arc::new(shared))
+        let own = Arc::new(Context::new(node, limits, admins, metrics, effects));
+        Self::of(Arc::new_cyclic(|local| Features::new(own, local.clone())))
     }
 
     /// The broker of the node itself.
-    fn of(shared: Arc<Shared>) -> Self {
-        Self {
-            shared,
-            caller: Caller::Unlimited,
-            principal: None,
-            owner: Owner::NODES,
-            address: None,
-            certificate: None,
-        }
+    fn of(features: Arc<Features>) -> Self {
+        Self { context: Arc::clone(&features.own), features }
     }
 
     /// Starts to serve requests through the running node. A second call changes nothing.
     pub fn attach(&self, handle: NodeHandle) {
-        let Shared { effects, limits, stopping, coordinator, .. } = &*self.shared;
-        let settings = (limits.groups, limits.request);
-        coordinator.get_or_init(|| {
-            groups::coordinator::Coordinator::start(
-                handle.clone(),
-                effects.clone(),
-                settings,
-                stopping.subscribe(),
-            )
-        });
-        self.shared.transactions.get_or_init(|| {
-            let timers = transactions::timers::run(Arc::downgrade(&self.shared), effects.clone());
-            effects.executor.spawn(handle.watchdog().watch("transaction timers", Pace::Regular, timers));
-            let timers = queues::timers::run(Arc::downgrade(&self.shared), effects.clone());
-            effects.executor.spawn(handle.watchdog().watch("queue timers", Pace::Regular, timers));
-            TransactionCoordinator::new(handle.clone(), effects.clone())
-        });
-        handle.serve_brokers(requests::forwarding::service(Arc::downgrade(&self.shared)));
-        if self.shared.handle.set(handle).is_err() {
-            tracing::warn!("a broker was attached twice");
+        if self.handle().is_some() {
+            return tracing::warn!("a broker was attached twice");
         }
+        self.features.groups.attach(self, &handle);
+        self.features.transactions.attach(self, &handle);
+        self.features.queues.attach(&handle);
+        handle.serve_brokers(requests::service(Arc::downgrade(&self.features)));
+        self.set_handle(handle);
     }
 
-    /// Spawns a task that wakes regularly. Once the node runs, the verdict shows if the task stalls.
-    fn spawn_watched(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.shared.effects.executor.spawn(match self.attached() {
-            Ok(handle) => handle.watchdog().watch(name, Pace::Regular, task),
-            Err(_) => Box::pin(task),
-        });
+    /// Returns the broker for one connection. It shares everything with this one, and allows each call
+    /// only if `principal` has the permission.
+    #[must_use]
+    pub fn serve_as(&self, principal: Principal) -> Arc<Self> {
+        self.serve_from(principal, None)
     }
 
-    /// Sets the certificates whose expiry is a metric: that of the node, and the one for Kafka clients. A
-    /// second call changes nothing.
-    pub fn attach_credentials(&self, own: Credentials, kafka: Option<HostCredentials>) {
-        if self.shared.credentials.set((own, kafka)).is_err() {
-            tracing::warn!("a broker was given credentials twice");
-        }
+    /// As [`Broker::serve_as`]. The log names `address` if a request is refused. Its port is 0 if that is unknown.
+    #[must_use]
+    pub fn serve_from(&self, principal: Principal, address: Option<SocketAddr>) -> Arc<Self> {
+        Arc::new(self.serving(self.for_caller(Some(principal), address, None)))
     }
 
-    /// Returns when the node's current certificate expires, or `None` if it never does.
-    pub fn certificate_expires(&self) -> Option<TimestampMs> {
-        self.shared.credentials.get()?.0.expires()
+    /// Returns a broker for the same client, which refuses every call once `certificate` is revoked.
+    #[must_use]
+    pub fn with_certificate(&self, certificate: Option<CertificateId>) -> Arc<Self> {
+        Arc::new(self.serving(self.for_caller(self.principal.clone(), self.address, certificate)))
     }
 
-    /// Returns when the certificate for Kafka clients expires. `None` if it never does, or if there is
-    /// none.
-    pub fn kafka_certificate_expires(&self) -> Option<TimestampMs> {
-        self.shared.credentials.get()?.1.as_ref()?.expires()
+    fn serving(&self, context: Arc<Context>) -> Self {
+        Self { context, features: Arc::clone(&self.features) }
     }
 
-    /// Refuses new work from now on. Waiting fetches return what they have read so far.
-    pub fn begin_stop(&self) {
-        self.shared.stopping.send_replace(true);
+    fn forwarder(&self) -> forwarding::Forwarder<'_> {
+        self.features.forwarding.serve(&self.context)
     }
 
-    /// Whether [`Broker::begin_stop`] was called.
-    pub fn is_stopping(&self) -> bool {
-        *self.shared.stopping.borrow()
+    /// Logins, users, permissions, quotas and certificates, with the permissions of this broker's client.
+    #[must_use]
+    pub fn access(&self) -> Access<'_> {
+        self.features.access.serve(&self.context)
     }
 
-    /// Completes once [`Broker::begin_stop`] is called, or if it was called before.
-    pub fn stopped(&self) -> Later<()> {
-        let mut stopping = self.shared.stopping.subscribe();
-        Box::pin(async move {
-            // An error means that the broker was dropped, which is a reason to stop, too.
-            drop(stopping.wait_for(|stopping| *stopping).await);
-        })
+    /// The channels and their settings, with the permissions of this broker's client.
+    #[must_use]
+    pub fn channels(&self) -> Channels<'_> {
+        self.features.channels.serve(&self.context)
     }
 
-    /// The id of this node.
-    pub fn node(&self) -> NodeId {
-        self.shared.node
+    /// The transactions, with the permissions of this broker's client.
+    #[must_use]
+    pub fn transactions(&self) -> Transactions<'_> {
+        self.features.transactions.serve(&self.context)
     }
 
-    /// The time of the cluster, to compare with stamps. Before the node runs, it is that of its clock.
-    pub fn time(&self) -> TimestampMs {
-        self.attached().map_or_else(|_| self.shared.effects.clock.wall(), NodeHandle::append_time)
+    /// Appends and reads, with the permissions of this broker's client.
+    #[must_use]
+    pub fn records(&self) -> Records<'_> {
+        self.features.records.serve(&self.context)
     }
 
-    /// The limits of requests.
-    pub fn limits(&self) -> &Limits {
-        &self.shared.limits
+    /// The consumer groups, with the permissions of this broker's client.
+    #[must_use]
+    pub fn consumer_groups(&self) -> ConsumerGroups<'_> {
+        self.features.groups.serve(&self.context)
     }
 
-    /// The counters of the front-ends.
-    pub fn counts(&self) -> &FrontEndCounts {
-        &self.shared.counts
+    /// The work queues and share groups, with the permissions of this broker's client.
+    #[must_use]
+    pub fn queues(&self) -> WorkQueues<'_> {
+        self.features.queues.serve(&self.context)
     }
 
-    /// The metrics of consensus and of the engine.
-    pub fn metrics(&self) -> &NodeMetrics {
-        &self.shared.metrics
+    /// The nodes and raft groups, with the permissions of this broker's client.
+    #[must_use]
+    pub fn cluster(&self) -> ClusterAdmin<'_> {
+        self.features.cluster.serve(&self.context)
     }
 
-    /// The identity of this node, or `None` before [`Broker::attach`].
-    pub fn identity(&self) -> Option<Identity> {
-        self.shared.handle.get().map(NodeHandle::identity)
-    }
-
-    /// The origin of the cluster, or `None` until this node has joined it.
-    pub fn origin(&self) -> Option<Incarnation> {
-        self.shared.handle.get()?.catalogue().origin()
-    }
-
-    /// The end of the time for a request that begins now.
-    fn deadline(&self) -> Deadline {
-        self.shared.effects.after(self.shared.limits.request)
-    }
-
-    /// Waits for one of the `turns` of this client. `None` after the deadline.
-    async fn turn(&self, turns: &Turns, deadline: Deadline) -> Option<shares::Turn> {
-        self.shared.effects.by(deadline, turns.take(&self.principal)).await.flatten()
-    }
-
-    /// The running node, for new work.
-    fn open(&self) -> Result<&NodeHandle, BrokerError> {
-        if self.is_stopping() { Err(ProposeError::Stopping.into()) } else { self.attached() }
-    }
-
-    /// The running node, also while it stops.
-    fn attached(&self) -> Result<&NodeHandle, BrokerError> {
-        self.shared
-            .handle
-            .get()
-            .ok_or_else(|| BrokerError::NotReady { what: format!("node {}", self.shared.node) })
-    }
-
-    fn check_leads(&self, handle: &NodeHandle, group: GroupId) -> Result<(), BrokerError> {
-        let leader = handle.leader(group);
-        if leader == Some(self.shared.node) {
-            Ok(())
-        } else {
-            Err(ProposeError::not_leader(group, leader).into())
-        }
-    }
-
-    /// The group that carries `log`. Fails unless this node leads it.
-    fn led_group(&self, handle: &NodeHandle, log: LogId) -> Result<GroupId, BrokerError> {
-        let group = place::group_of(&handle.catalogue(), log)?;
-        self.check_leads(handle, group)?;
-        Ok(group)
+    /// Health, usage, events and metrics, with the permissions of this broker's client.
+    #[must_use]
+    pub fn monitoring(&self) -> Monitoring<'_> {
+        self.features.monitoring.serve(&self.context)
     }
 }

@@ -1,9 +1,9 @@
 //! Work queues: workers lock single records, and acknowledge each. `docs/applications/queues.md` has the design and the guarantees.
 //!
 //! ```text
-//! WorkQueues --> takes --> leader of one queue --> draft       one round of decisions, in memory
-//!  (requests)                 |        '--> letters            dead letters, as an idempotent producer
-//!                             '--> raft group of the log       one entry for each round
+//! WorkQueues --> takes --> leader of one queue --> pending state    one round of decisions, in memory
+//!  (requests)                 |        '--> letters                 dead letters, as an idempotent producer
+//!                             '--> raft group of the log           one entry for each round
 //! ```
 //!
 //! 1. A *share group* subscribes to channel names. It has one *queue* for each of their logs, stored with that log.
@@ -23,8 +23,8 @@
 //! | `subscriptions` | how queues are opened, and how a coordinator reaches their leaders |
 //! | `states` | what operators see of a queue |
 //! | `leader`, `jobs`, `table` | the task of one queue; what it gets; the tasks of a node |
-//! | `draft`, `delays`, `keys` | its decisions, without I/O: locks and failures; delayed records; order per key |
-//! | `pages`, `ahead`, `parcel` | how it reads records; how it reads delayed ones early; how it packs them for a worker |
+//! | `pending_state`, `delays`, `keys` | its decisions, without I/O: locks and failures; delayed records; order per key |
+//! | `pages`, `ahead`, `packing` | how it reads records; how it reads delayed ones early; how it packs them for a worker |
 //! | `space` | how much a queue may store beside those of other tenants |
 //! | `letters` | dead letters |
 //! | `timers` | starts the tasks that no client needs, and deletes the queues of deleted groups |
@@ -33,15 +33,15 @@
 
 mod ahead;
 mod delays;
-mod draft;
 mod groups;
 mod jobs;
 mod keys;
 mod leader;
 mod letters;
 pub(crate) mod members;
+mod packing;
 mod pages;
-mod parcel;
+mod pending_state;
 mod requests;
 mod settings;
 mod space;
@@ -52,9 +52,108 @@ mod takes;
 pub(crate) mod timers;
 mod workers;
 
-pub use parcel::Parcel;
-pub use requests::{PendingAcknowledgements, WorkQueues};
+use std::sync::Arc;
+
+use tidelog_node::runtime::{NodeHandle, Pace};
+use tidelog_state::queues::QueueKey;
+use tidelog_wire::ids::GroupId;
+use tidelog_wire::protocol::Cluster;
+
+use crate::channels::{self, Channels};
+use crate::context::Context;
+use crate::groups::ConsumerGroups;
+use crate::records::{self, Records};
+use members::Members;
+pub use packing::AcquiredRecords;
+pub use requests::PendingAcknowledgements;
 pub(crate) use settings::DEAD_LETTERS;
 pub(crate) use states::QueueState;
+use table::QueueTable;
 pub use takes::{TakeLimits, TakenRecords};
 pub use workers::Worker;
+
+/// The work queues and share groups, for one client.
+#[derive(Clone, Copy, Debug)]
+pub struct WorkQueues<'a> {
+    context: &'a Arc<Context>,
+    shared: &'a Arc<Shared>,
+}
+
+/// What all callers share.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    channels: Arc<channels::Shared>,
+    records: Arc<records::Shared>,
+    groups: Arc<crate::groups::Shared>,
+    /// The context of the node itself, for tasks and timers.
+    own: Arc<Context>,
+    /// Takes requests to the leaders of other logs, with the permissions of the node itself.
+    cluster: Arc<dyn Cluster>,
+    table: QueueTable,
+    members: Members,
+}
+
+impl Shared {
+    pub(crate) fn new(
+        own: &Arc<Context>,
+        cluster: Arc<dyn Cluster>,
+        table: QueueTable,
+        members: Members,
+        channels: &Arc<channels::Shared>,
+        records: &Arc<records::Shared>,
+        groups: &Arc<crate::groups::Shared>,
+    ) -> Self {
+        Self {
+            channels: Arc::clone(channels),
+            records: Arc::clone(records),
+            groups: Arc::clone(groups),
+            own: Arc::clone(own),
+            cluster,
+            table,
+            members,
+        }
+    }
+
+    /// Starts the timers.
+    pub(crate) fn attach(self: &Arc<Self>, handle: &NodeHandle) {
+        let effects = self.own.effects();
+        let timers = timers::run(Arc::downgrade(self), effects.clone());
+        effects.executor.spawn(handle.watchdog().watch("queue timers", Pace::Regular, timers));
+    }
+
+    pub(crate) const fn serve<'a>(self: &'a Arc<Self>, context: &'a Arc<Context>) -> WorkQueues<'a> {
+        WorkQueues { context, shared: self }
+    }
+
+    /// For the node itself, which may do everything.
+    fn own(self: &Arc<Self>) -> WorkQueues<'_> {
+        self.serve(&self.own)
+    }
+}
+
+impl<'a> WorkQueues<'a> {
+    fn channels(self) -> Channels<'a> {
+        self.shared.channels.serve(self.context)
+    }
+
+    fn records(self) -> Records<'a> {
+        self.shared.records.serve(self.context)
+    }
+
+    fn consumer_groups(self) -> ConsumerGroups<'a> {
+        self.shared.groups.serve(self.context)
+    }
+
+    /// The turns for searches of delayed records.
+    #[cfg(test)]
+    pub(crate) fn searches(self) -> &'a tokio::sync::Semaphore {
+        &self.shared.table.searches
+    }
+}
+
+/// A queue, and the raft group that stores it.
+#[derive(Clone, Copy, Debug)]
+struct QueueLocation {
+    key: QueueKey,
+    group: GroupId,
+}

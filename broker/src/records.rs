@@ -2,10 +2,10 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `checks` | the permissions, limits and quotas that records pass, whatever their protocol |
+//! | `checks` | the permissions and limits that records pass, whatever their protocol |
 //! | `produce`, `batches` | appends: one validation, then one proposal a batch |
 //! | `pipeline`, `retries` | requests with many batches, and their order on a connection |
-//! | `shares` | a principal's share of the waiting appends |
+//! | `budget` | a principal's share of the waiting appends |
 //! | `unanswered` | repeats the refused batches of a client that takes no answers |
 //! | `fetch` | reads from one or several logs, waiting for new records |
 //! | `committed` | hides the records of aborted transactions |
@@ -14,6 +14,7 @@
 //! | `zone_reads` | which replica serves a consumer in a zone |
 //! | `offsets` | ends of a log, and what its replica on this node lacks |
 //! | `history` | records by time, ends of leader epochs |
+//! | `traffic` | counts the records and bytes of each channel |
 //! | `verify` | reads that look for damage |
 //! | `sizes` | sizes of logs on disk |
 
@@ -21,6 +22,7 @@ mod archive;
 mod archive_questions;
 pub(crate) mod batches;
 pub(crate) mod browse;
+pub(crate) mod budget;
 mod checks;
 pub(crate) mod committed;
 pub(crate) mod fetch;
@@ -29,11 +31,128 @@ pub(crate) mod offsets;
 pub(crate) mod pipeline;
 pub(crate) mod produce;
 mod retries;
-pub(crate) mod shares;
 pub(crate) mod sizes;
 #[cfg(feature = "traces")]
 pub(crate) mod traces;
+pub(crate) mod traffic;
 mod unanswered;
 mod verify;
 pub(crate) mod watch;
 pub(crate) mod zone_reads;
+
+use std::sync::Arc;
+
+use crate::channels::{self, Channels};
+use crate::context::Context;
+use crate::fairness::FairSemaphore;
+use crate::forwarding::{self, Forwarder};
+use crate::transactions::{self, Transactions};
+
+/// Lookups by time that run at once. Each may decompress a batch, which takes up to
+/// [`tidelog_wire::limits::DECOMPRESSED_BYTES_MAX`] of memory.
+const TIME_LOOKUPS_MAX: usize = 4;
+
+/// Questions to the archive that run at once. Each keeps a thread and its answer, also while the store is silent.
+/// So one principal gets only a quarter of them.
+const ARCHIVE_READS_MAX: usize = 64;
+
+/// The records of all logs, for one client.
+#[derive(Clone, Copy, Debug)]
+pub struct Records<'a> {
+    context: &'a Arc<Context>,
+    shared: &'a Arc<Shared>,
+}
+
+/// What all callers share.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    forwarding: Arc<forwarding::Shared>,
+    channels: Arc<channels::Shared>,
+    transactions: Arc<transactions::Shared>,
+    budgets: budget::AppendBudgets,
+    traffic: traffic::Meters,
+    searches: committed::Searches,
+    time_lookups: FairSemaphore,
+    browsing: FairSemaphore,
+    batch_checks: FairSemaphore,
+    verifying: FairSemaphore,
+    archive_reads: FairSemaphore,
+    #[cfg(feature = "traces")]
+    tracer: std::sync::OnceLock<traces::Tracer>,
+}
+
+impl Shared {
+    pub(crate) fn new(
+        context: &Context,
+        budgets: budget::AppendBudgets,
+        forwarding: &Arc<forwarding::Shared>,
+        channels: &Arc<channels::Shared>,
+        transactions: &Arc<transactions::Shared>,
+    ) -> Self {
+        Self {
+            forwarding: Arc::clone(forwarding),
+            channels: Arc::clone(channels),
+            transactions: Arc::clone(transactions),
+            budgets,
+            traffic: traffic::Meters::new(context.effects().now()),
+            searches: committed::Searches::default(),
+            time_lookups: FairSemaphore::new(TIME_LOOKUPS_MAX),
+            browsing: FairSemaphore::new(browse::BROWSING_MAX),
+            batch_checks: FairSemaphore::new(batches::threads(context.effects().processors)),
+            verifying: FairSemaphore::new(1),
+            archive_reads: FairSemaphore::with_share(ARCHIVE_READS_MAX, ARCHIVE_READS_MAX / 4),
+            #[cfg(feature = "traces")]
+            tracer: std::sync::OnceLock::new(),
+        }
+    }
+
+    pub(crate) const fn serve<'a>(self: &'a Arc<Self>, context: &'a Arc<Context>) -> Records<'a> {
+        Records { context, shared: self }
+    }
+}
+
+impl<'a> Records<'a> {
+    fn forwarder(self) -> Forwarder<'a> {
+        self.shared.forwarding.serve(self.context)
+    }
+
+    fn channels(self) -> Channels<'a> {
+        self.shared.channels.serve(self.context)
+    }
+
+    fn transactions(self) -> Transactions<'a> {
+        self.shared.transactions.serve(self.context)
+    }
+
+    fn to_handle(self) -> RecordsHandle {
+        RecordsHandle { context: Arc::clone(self.context), shared: Arc::clone(self.shared) }
+    }
+
+    /// What this node has acknowledged and served.
+    pub(crate) fn traffic(self) -> &'a traffic::Meters {
+        &self.shared.traffic
+    }
+
+    /// The threads that look up times in logs.
+    pub(crate) fn time_lookups(self) -> &'a FairSemaphore {
+        &self.shared.time_lookups
+    }
+
+    /// The threads that decompress batches.
+    pub(crate) fn batch_checks(self) -> &'a FairSemaphore {
+        &self.shared.batch_checks
+    }
+}
+
+/// [`Records`] for work that outlives a call.
+#[derive(Debug)]
+struct RecordsHandle {
+    context: Arc<Context>,
+    shared: Arc<Shared>,
+}
+
+impl RecordsHandle {
+    const fn records(&self) -> Records<'_> {
+        self.shared.serve(&self.context)
+    }
+}

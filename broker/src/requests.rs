@@ -1,94 +1,173 @@
 //! Requests of the native protocol as calls of the broker: one match from requests to methods.
 //!
-//! The native front-end receives such requests from clients. The admin API builds them itself, and [`forwarding`]
+//! The native front-end receives such requests from clients. The admin API builds them itself, and [`crate::forwarding`]
 //! takes them to the node that must answer. Each method checks the permissions, so nothing here does.
+//!
+//! It also joins the few calls that need a feature above their own.
 //!
 //! Not here: requests with batches, whose order and memory the front-end controls.
 
-pub(crate) mod forwarding;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use tidelog_node::runtime::BrokerService;
+use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{
-    Answer, BackupStep, ChannelOptions, ChannelStart, NewChannel, Request, SettingInfo,
+    Answer, BackupStep, ChannelOptions, ChannelStart, ErrorReply, Forwarded, NewChannel, Request, SettingInfo,
 };
 
+use crate::forwarding::{ANSWER_BYTES_MAX, Local, has_letters};
+use crate::transactions::peers;
 use crate::{
-    Acknowledged, Balance, Broker, BrokerError, DescribedSetting, Isolation, NewSettings, SettingChange,
-    SettingSource,
+    Balance, Broker, BrokerError, Context, DescribedSetting, Features, Isolation, Later, NewSettings,
+    SettingChange, SettingSource,
 };
+
+/// Longest wait for a quota.
+const QUOTA_WAIT_MAX: Duration = Duration::from_secs(30);
 
 impl Broker {
     /// Answers a request without batches on this node.
+    #[must_use]
     pub fn answer(&self, request: Request) -> BoxFuture<'_, Result<Answer, BrokerError>> {
         // On the heap, because some requests ask all nodes, and so call this method again.
         Box::pin(answer(self, request))
     }
-}
 
-impl From<Acknowledged> for Answer {
-    fn from(Acknowledged { base_offset, last_offset, chain, append_time, duplicate }: Acknowledged) -> Self {
-        Self::Produced { base_offset, last_offset, chain, append_time, duplicate }
+    /// Answers a request on the node that must do so: the leader or the coordinator. Only `Produce` has a `payload`,
+    /// of at most 2 MiB. Repeats the request for 3 s while no node can take it.
+    ///
+    /// Records count for the client's quota on this node, because a wait on the leader would block other forwarded requests.
+    pub async fn call(&self, request: Request, payload: Bytes) -> Result<Answer, ErrorReply> {
+        let bytes = payload.len();
+        self.access()
+            .within_quota(request, bytes, QUOTA_WAIT_MAX, |request| {
+                Box::pin(self.forwarder().route(request, payload))
+            })
+            .await
+    }
+
+    /// Lets one node answer a request, once.
+    pub async fn call_node(&self, node: NodeId, request: Request) -> Result<Answer, ErrorReply> {
+        self.forwarder().call_node(node, request).await
+    }
+
+    /// Lets this node and all connected members answer a request at the same time. Returns the answers that came
+    /// `within` this time, ordered by node. Errors are left out.
+    pub async fn call_all(&self, request: Request, within: Duration) -> Vec<(NodeId, Answer)> {
+        self.forwarder().call_all(request, within).await
+    }
+
+    /// Drains `node`: the cluster moves all its replicas away. Returns once that is committed.
+    /// With `force`, also if the cluster then no longer survives the loss of a zone, or keeps only damaged copies.
+    pub async fn drain_node(&self, node: NodeId, force: bool) -> Result<(), BrokerError> {
+        self.cluster().drain_node(node, force, self.monitoring().intact_only_on(node)).await
+    }
+
+    async fn answer_with(&self, request: Request, payload: Bytes) -> Result<Answer, BrokerError> {
+        if let Request::Queues(request) = request {
+            return self.queues().answer(request, payload).await;
+        }
+        let Request::Produce { .. } = request else { return self.answer(request).await };
+        self.records().append(&request, payload).await.await.map(Answer::from)
     }
 }
 
+impl Local for Features {
+    fn answer(
+        self: Arc<Self>,
+        context: Arc<Context>,
+        request: Request,
+        payload: Bytes,
+    ) -> Later<Result<Answer, BrokerError>> {
+        Box::pin(async move { Broker { context, features: self }.answer_with(request, payload).await })
+    }
+}
+
+/// Answers the requests that other nodes forward. The answer is empty if nothing was done.
+pub(crate) fn service(features: Weak<Features>) -> Arc<BrokerService> {
+    Arc::new(move |bytes| {
+        let own = features.upgrade().map(Broker::of);
+        Box::pin(async move {
+            if bytes.first() == Some(&peers::FIRST_BYTE) {
+                let Some(coordinator) = own.and_then(|own| own.transactions().coordinator().cloned()) else {
+                    return Bytes::new();
+                };
+                return coordinator.answer(&bytes).await;
+            }
+            let (Some(own), Ok(forwarded)) = (own, Forwarded::decode(&bytes)) else { return Bytes::new() };
+            let Forwarded { principal, certificate, request, payload } = forwarded;
+            let (node, what, is_unlimited) = (own.node(), request.name(), has_letters(&request));
+            let broker = own.serving(own.for_caller(principal, None, certificate));
+            let answer = broker.answer_with(request, payload.into()).await.map_err(|error| error.reply());
+            let encoded = Forwarded::encode_answer(&answer)
+                .ok()
+                .filter(|bytes| is_unlimited || bytes.len() <= ANSWER_BYTES_MAX);
+            let too_long =
+                || Forwarded::encode_answer(&Err(BrokerError::NoAnswer { node, what }.reply())).ok();
+            encoded.or_else(too_long).unwrap_or_default()
+        })
+    })
+}
+
 async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError> {
+    let (records, channels, cluster) = (broker.records(), broker.channels(), broker.cluster());
     let done = |()| Answer::Done;
     match request {
-        Request::Metadata { channels } => broker.metadata(channels.as_deref()).map(Answer::Metadata),
+        Request::Metadata { channels: wanted } => cluster.metadata(wanted.as_deref()).map(Answer::Metadata),
         Request::CreateChannels { channels, options } => create(broker, channels, options).await,
-        Request::Archive => broker.archive().await.map(Answer::Archive),
-        Request::Backup(step) => broker.back_up(step).await.map(Answer::Backup),
+        Request::Archive => records.archive().await.map(Answer::Archive),
+        Request::Backup(step) => records.back_up(step).await.map(Answer::Backup),
         Request::ExpiringBackup { step, keep_ms } => expiring_backup(broker, step, keep_ms).await,
         Request::Cut { token, group, step } => {
-            broker.cut((token, group), step).await.map(|noted| Answer::Cut { noted })
+            broker.transactions().backup_barrier(token, group, step).await.map(|noted| Answer::Cut { noted })
         }
         Request::Settings { channel } => settings(broker, &channel).await.map(Answer::Settings),
         Request::ConfigureChannel { channel, partitions, set, reset } => {
-            configure(broker, &channel, partitions, (set, reset)).await.map(done)
+            configure(broker, &channel, partitions, set, reset).await.map(done)
         }
         Request::DeleteChannel { name, generation } => {
-            let deleted = broker.delete_channel(&name, generation).await;
+            let deleted = channels.delete_channel(&name, generation).await;
             deleted.map(|generation| Answer::ChannelDeleted { generation })
         }
-        Request::Trim { log, to } => {
-            broker.trim(log, to).await.map(|log_start| Answer::Trimmed { log_start })
-        }
-        Request::InitProducer => broker.init_producer().await.map(|id| Answer::Producer { id, epoch: 0 }),
+        Request::Trim { log, to } => Ok(Answer::Trimmed { log_start: channels.trim(log, to).await? }),
+        Request::InitProducer => channels.init_producer().await.map(|id| Answer::Producer { id, epoch: 0 }),
         Request::OffsetAt { log, at, any_replica } => {
-            broker.offset_at(log, at, any_replica).await.map(|offset| Answer::Offset { offset })
+            records.offset_at(log, at, any_replica).await.map(|offset| Answer::Offset { offset })
         }
         Request::ChainAt { log, offset } => {
-            broker.chain_at(log, offset).await.map(|chain| Answer::Chain { chain })
+            records.chain_at(log, offset).await.map(|chain| Answer::Chain { chain })
         }
-        Request::Verify { log, from } => broker.verify(log, from).await.map(Answer::Verified),
-        Request::SetCursor { log, name, offset } => broker.set_cursor(log, name, offset).await.map(done),
-        Request::Cursors { log, name } => broker.cursors(log, name.as_deref()).await.map(Answer::Cursors),
+        Request::Verify { log, from } => records.verify(log, from).await.map(Answer::Verified),
+        Request::SetCursor { log, name, offset } => channels.set_cursor(log, name, offset).await.map(done),
+        Request::Cursors { log, name } => channels.cursors(log, name.as_deref()).await.map(Answer::Cursors),
         Request::NodeStatus { with_logs } => {
-            broker.node_status(with_logs).await.map(|status| Answer::NodeStatus(Box::new(status)))
+            cluster.node_status(with_logs).await.map(|status| Answer::NodeStatus(Box::new(status)))
         }
-        Request::Cluster => broker.members().await.map(|members| Answer::Cluster(Box::new(members))),
+        Request::Cluster => cluster.members().await.map(|members| Answer::Cluster(Box::new(members))),
         Request::TransferLeader { group, to } => {
-            broker.transfer_leader(group, to).await.map(|()| Answer::TransferStarted)
+            cluster.transfer_leader(group, to).await.map(|()| Answer::TransferStarted)
         }
         Request::DrainNode { node, force } => broker.drain_node(node, force).await.map(done),
-        Request::AddZone { zone } => broker.add_zone(zone).await.map(done),
-        Request::RemoveZone { zone } => broker.remove_zone(zone).await.map(done),
-        Request::KeepNode { node } => broker.keep_node(node).await.map(done),
-        Request::MoveVotes { node } => broker.move_votes(node).await.map(done),
-        Request::ForgetNode { node } => broker.forget_node(node).await.map(done),
+        Request::AddZone { zone } => cluster.add_zone(zone).await.map(done),
+        Request::RemoveZone { zone } => cluster.remove_zone(zone).await.map(done),
+        Request::KeepNode { node } => cluster.keep_node(node).await.map(done),
+        Request::MoveVotes { node } => cluster.move_votes(node).await.map(done),
+        Request::ForgetNode { node } => cluster.forget_node(node).await.map(done),
         Request::Rebalance { dry_run } => {
-            let balanced = broker.rebalance(dry_run).await;
+            let balanced = cluster.rebalance(dry_run).await;
             balanced.map(|Balance { replicas, leaders }| Answer::Balance { replicas, leaders })
         }
-        Request::Consumers(request) => broker.consumers(request).await,
-        Request::Access(request) => broker.access(request).await,
-        Request::Health(request) => broker.answer_health(request).await,
-        Request::Events(request) => broker.events(request).await.map(Answer::Events),
-        Request::Usage(request) => broker.usage(request).await.map(Answer::Usage),
-        Request::Browse(request) => broker.browse(request).await.map(Answer::Browsed),
+        Request::Consumers(request) => broker.consumer_groups().answer(request).await,
+        Request::Access(request) => broker.access().answer(request).await,
+        Request::Health(request) => broker.monitoring().answer_health(request).await,
+        Request::Events(request) => broker.monitoring().events(request).await.map(Answer::Events),
+        Request::Usage(request) => broker.monitoring().usage(request).await.map(Answer::Usage),
+        Request::Browse(request) => records.browse(request).await.map(Answer::Browsed),
         Request::BrowseCommitted(request) => {
-            broker.browse_with(request, Isolation::Committed).await.map(Answer::Browsed)
+            records.browse_with(request, Isolation::Committed).await.map(Answer::Browsed)
         }
         Request::Transactions(request) => broker.transactions().answer(request).await,
         Request::Queues(request) => broker.queues().answer(request, Bytes::new()).await,
@@ -104,7 +183,7 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
 }
 
 async fn expiring_backup(broker: &Broker, step: BackupStep, keep_ms: u64) -> Result<Answer, BrokerError> {
-    broker.back_up_for(step, Some(keep_ms)).await.map(Answer::Backup)
+    broker.records().back_up_for(step, Some(keep_ms)).await.map(Answer::Backup)
 }
 
 async fn create(
@@ -116,9 +195,9 @@ async fn create(
     let named = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let settings = match start {
         ChannelStart::Restored(_) => NewSettings::restored(named)?,
-        ChannelStart::Continue | ChannelStart::At(_) => broker.new_settings(named, replicas)?,
+        ChannelStart::Continue | ChannelStart::At(_) => broker.channels().new_settings(named, replicas)?,
     };
-    let created = broker.create_channels(channels, start, &settings).await?;
+    let created = broker.channels().create_channels(channels, start, &settings).await?;
     Ok(Answer::ChannelsCreated(created.into_iter().map(|one| one.map_err(|error| error.reply())).collect()))
 }
 
@@ -131,7 +210,7 @@ async fn settings(broker: &Broker, channel: &str) -> Result<Vec<SettingInfo>, Br
             SettingInfo { name, value, is_set, can_change: setting.can_change(), is_enforced: has_effect };
         (has_effect || source != SettingSource::Default).then_some(info)
     };
-    Ok(broker.settings(channel)?.into_iter().filter_map(info).collect())
+    Ok(broker.channels().settings(channel)?.into_iter().filter_map(info).collect())
 }
 
 /// Changes the settings of a channel, and then its number of partitions.
@@ -139,11 +218,12 @@ async fn configure(
     broker: &Broker,
     channel: &str,
     partitions: Option<u32>,
-    (set, reset): (Vec<(String, String)>, Vec<String>),
+    set: Vec<(String, String)>,
+    reset: Vec<String>,
 ) -> Result<(), BrokerError> {
     let reset = reset.into_iter().map(|name| (name, SettingChange::Reset));
     let changes = reset.chain(set.into_iter().map(|(name, value)| (name, SettingChange::Set(value))));
-    broker.configure_channel(channel, None, partitions, &changes.collect()).await
+    broker.channels().configure_channel(channel, None, partitions, &changes.collect()).await
 }
 
 #[cfg(test)]
@@ -161,13 +241,13 @@ mod tests {
         let own = node.broker(LIMITS);
         let new =
             NewChannel { name: "orders".to_owned(), partitions: 1, replicas: None, segment_bytes: None };
-        own.create_channel(new).await.unwrap();
+        own.channels().create_channel(new).await.unwrap();
         change_access(&own, AccessRequest::Allow(acl("user:alice", "alter", "channel:orders"))).await;
         let alice = own.serve_as(Principal::User("alice".to_owned()));
-        let nothing = || (Vec::new(), Vec::new());
-        assert_eq!(configure(&alice, "orders", Some(3), nothing()).await, Ok(()));
-        let set = (vec![("retention.ms".to_owned(), "1".to_owned())], Vec::new());
-        let denied = configure(&alice, "orders", Some(4), set).await;
+
+        assert_eq!(configure(&alice, "orders", Some(3), Vec::new(), Vec::new()).await, Ok(()));
+        let set = vec![("retention.ms".to_owned(), "1".to_owned())];
+        let denied = configure(&alice, "orders", Some(4), set, Vec::new()).await;
         assert!(matches!(denied, Err(BrokerError::Denied { .. })), "{denied:?}");
     }
 }

@@ -143,7 +143,7 @@ pub fn acl(principal: &str, operations: &str, resource: &str) -> Acl {
 /// Changes users or rules. A new cluster adopts the apply version that it needs within moments.
 pub async fn change_access(broker: &Broker, request: AccessRequest) {
     loop {
-        match broker.access(request.clone()).await {
+        match broker.access().answer(request.clone()).await {
             Err(BrokerError::NotReady { .. }) => tokio::task::yield_now().await,
             other => return assert_eq!(other, Ok(Answer::Done)),
         }
@@ -274,8 +274,10 @@ pub async fn begin_transaction(broker: &Arc<Broker>, id: &str, channel: &str, va
     };
     let (channel, records) = (crate::ChannelRef::Name(channel), transactional_batch_of(producer, value));
     let batch = crate::PartitionBatch { channel, partition: 0, records, refusal: None };
-    let pipeline = crate::ProducePipeline::new(Arc::clone(broker));
-    let produced = pipeline.produce_in(Some((id, crate::Protocol::New)), vec![batch], TIMEOUT).await;
+    let pipeline = broker.records().pipeline();
+    let produced = pipeline
+        .produce_in(Some(crate::InTransaction { id, protocol: crate::Protocol::New }), vec![batch], TIMEOUT)
+        .await;
     produced.await.remove(0).result.unwrap().unwrap();
     producer
 }

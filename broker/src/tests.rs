@@ -2,6 +2,7 @@
 
 mod access;
 mod browse;
+mod budgets;
 mod certificates;
 mod checks;
 mod cluster;
@@ -12,16 +13,16 @@ mod queue_usage;
 mod queues;
 mod quotas;
 mod settings;
-mod shares;
 mod usage;
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage as _};
 use tidelog_wire::batch::Codec;
-use tidelog_wire::ids::{Generation, Offset, Partition};
+use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::protocol::{ChannelStart, CursorInfo, FetchRequest, NewChannel, OffsetSpec};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
@@ -29,7 +30,7 @@ use super::*;
 use crate::test_node::{GROUP, LIMITS, TestNode, batch_of};
 
 async fn channel(broker: &Broker, name: &str) -> LogId {
-    let generation = broker.create_channel(new(name)).await.unwrap().generation;
+    let generation = broker.channels().create_channel(new(name)).await.unwrap().generation;
     LogId { generation, partition: Partition(0) }
 }
 
@@ -37,10 +38,16 @@ async fn channel(broker: &Broker, name: &str) -> LogId {
 async fn copy(
     broker: &Arc<Broker>,
     log: LogId,
-    (base, chain): (Offset, tidelog_wire::ids::Chain),
-    (batch, after): (Bytes, Option<tidelog_wire::ids::Chain>),
+    base: Offset,
+    chain: tidelog_wire::ids::Chain,
+    batch: Bytes,
+    after: Option<tidelog_wire::ids::Chain>,
 ) -> Result<Acknowledged, BrokerError> {
-    broker.append(&tidelog_wire::protocol::Request::Copy { log, base, chain, after }, batch).await.await
+    broker
+        .records()
+        .append(&tidelog_wire::protocol::Request::Copy { log, base, chain, after }, batch)
+        .await
+        .await
 }
 
 fn new(name: &str) -> NewChannel {
@@ -81,7 +88,7 @@ impl ResponseBudget for Counted {
 }
 
 async fn fetched(broker: &Broker, request: FetchRequest) -> Result<Fetched, BrokerError> {
-    broker.fetch(&request, &mut Counted::default()).await
+    broker.records().fetch(&request, &mut Counted::default()).await
 }
 
 /// Longest time for an answer that does not wait for a deadline.
@@ -104,7 +111,7 @@ async fn an_acknowledged_batch_is_fetched_as_it_was_sent() {
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
     let batch = batch_of(&["paid", "shipped"]);
-    let acknowledged = broker.produce(log, batch.clone()).await.unwrap();
+    let acknowledged = broker.records().produce(log, batch.clone()).await.unwrap();
     assert_eq!((acknowledged.base_offset, acknowledged.last_offset), (Offset(0), Offset(1)));
     let found = fetched(&broker, fetch(log, 0)).await.unwrap();
     assert_eq!(found.batches.iter().map(sent).collect::<Vec<_>>(), [sent(&batch)]);
@@ -120,7 +127,8 @@ async fn batches_are_proposed_in_the_order_of_calls_however_late_they_are_awaite
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
     let batches = ["a", "b", "c", "d", "e"].map(|value| batch_of(&[value]));
-    let mut answers: Vec<_> = batches.iter().map(|batch| broker.produce(log, batch.clone())).collect();
+    let mut answers: Vec<_> =
+        batches.iter().map(|batch| broker.records().produce(log, batch.clone())).collect();
     while let Some(answer) = answers.pop() {
         let offset = u64::try_from(answers.len()).unwrap();
         assert_eq!(answer.await.unwrap().base_offset, Offset(offset));
@@ -134,13 +142,13 @@ async fn a_stale_generation_is_told_which_one_is_current() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     let old = channel(&broker, "orders").await;
-    broker.delete_channel("orders", None).await.unwrap();
-    let error = broker.produce(old, batch_of(&["x"])).await.unwrap_err();
+    broker.channels().delete_channel("orders", None).await.unwrap();
+    let error = broker.records().produce(old, batch_of(&["x"])).await.unwrap_err();
     assert!(matches!(error, BrokerError::UnknownLog { .. }), "{error}");
     let new = channel(&broker, "orders").await;
     let mismatch = BrokerError::GenerationMismatch { asked: old.generation, current: new.generation };
-    assert_eq!(broker.produce(old, batch_of(&["x"])).await, Err(mismatch.clone()));
-    assert_eq!(broker.delete_channel("orders", Some(old.generation)).await, Err(mismatch));
+    assert_eq!(broker.records().produce(old, batch_of(&["x"])).await, Err(mismatch.clone()));
+    assert_eq!(broker.channels().delete_channel("orders", Some(old.generation)).await, Err(mismatch));
 }
 
 #[tokio::test]
@@ -149,15 +157,15 @@ async fn what_does_not_exist_is_an_error_that_says_what_there_is() {
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
     let beyond = LogId { partition: Partition(2), ..log };
-    let text = broker.produce(beyond, batch_of(&["x"])).await.unwrap_err().to_string();
+    let text = broker.records().produce(beyond, batch_of(&["x"])).await.unwrap_err().to_string();
     assert!(text.contains("the channel has 2 partitions"), "{text}");
     let unknown = LogId { generation: Generation(99), ..log };
     assert!(matches!(fetched(&broker, fetch(unknown, 0)).await, Err(BrokerError::NotReady { .. })));
-    let error = broker.delete_channel("nothing", None).await.unwrap_err();
+    let error = broker.channels().delete_channel("nothing", None).await.unwrap_err();
     assert_eq!(error, BrokerError::UnknownChannel { name: "nothing".to_owned() });
-    let error = broker.create_channel(new("orders")).await.unwrap_err();
+    let error = broker.channels().create_channel(new("orders")).await.unwrap_err();
     assert_eq!(error, BrokerError::ChannelExists { name: "orders".to_owned() });
-    let error = broker.transfer_leader(GroupId(99), NodeId(0)).await.unwrap_err();
+    let error = broker.cluster().transfer_leader(GroupId(99), NodeId(0)).await.unwrap_err();
     assert!(matches!(error, BrokerError::InvalidRequest { .. }), "{error}");
 }
 
@@ -167,7 +175,7 @@ async fn what_does_not_exist_is_an_error_that_says_what_there_is() {
 async fn a_transfer_to_the_leader_itself_is_complete() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
-    let transfer = broker.transfer_leader(GROUP, NodeId(0));
+    let transfer = broker.cluster().transfer_leader(GROUP, NodeId(0));
     assert_eq!(tokio::time::timeout(PROMPT, transfer).await, Ok(Ok(())));
 }
 
@@ -177,16 +185,16 @@ async fn offsets_outside_of_the_log_are_refused_with_its_bounds() {
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
     for value in ["a", "b", "c"] {
-        broker.produce(log, batch_of(&[value])).await.unwrap();
+        broker.records().produce(log, batch_of(&[value])).await.unwrap();
     }
-    assert_eq!(broker.trim(log, Offset(1)).await, Ok(Offset(1)));
+    assert_eq!(broker.channels().trim(log, Offset(1)).await, Ok(Offset(1)));
     let out = |asked| BrokerError::OffsetOutOfRange { log, asked, start: Offset(1), end: Offset(3) };
     assert_eq!(fetched(&broker, fetch(log, 0)).await, Err(out(Offset(0))));
     assert_eq!(fetched(&broker, fetch(log, 4)).await, Err(out(Offset(4))));
-    assert_eq!(broker.trim(log, Offset(4)).await, Err(out(Offset(4))));
-    assert_eq!(broker.offset_at(log, OffsetSpec::Earliest, false).await, Ok(Offset(1)));
-    assert_eq!(broker.offset_at(log, OffsetSpec::Latest, false).await, Ok(Offset(3)));
-    assert_eq!(broker.offset_at(log, OffsetSpec::Time(TimestampMs(0)), false).await, Ok(Offset(1)));
+    assert_eq!(broker.channels().trim(log, Offset(4)).await, Err(out(Offset(4))));
+    assert_eq!(broker.records().offset_at(log, OffsetSpec::Earliest, false).await, Ok(Offset(1)));
+    assert_eq!(broker.records().offset_at(log, OffsetSpec::Latest, false).await, Ok(Offset(3)));
+    assert_eq!(broker.records().offset_at(log, OffsetSpec::Time(TimestampMs(0)), false).await, Ok(Offset(1)));
 }
 
 /// Story: kafkajs sent a record with an old time and one without, which gets the current time. It wrote
@@ -203,10 +211,10 @@ async fn a_record_is_found_by_its_time_although_the_header_has_an_earlier_one() 
             assert_eq!(pushed, Ok(Pushed::Taken));
         }
         let sent = builder.build(None).unwrap().with_max_timestamp(TimestampMs(1_000));
-        let base = broker.produce(log, sent.into_bytes()).await.unwrap().base_offset;
-        let found = broker.offset_at(log, OffsetSpec::Time(TimestampMs(2_000)), false).await;
+        let base = broker.records().produce(log, sent.into_bytes()).await.unwrap().base_offset;
+        let found = broker.records().offset_at(log, OffsetSpec::Time(TimestampMs(2_000)), false).await;
         assert_eq!(found, Ok(Offset(base.get() + 1)), "{codec:?}");
-        broker.trim(log, Offset(base.get() + 2)).await.unwrap();
+        broker.channels().trim(log, Offset(base.get() + 2)).await.unwrap();
     }
 }
 
@@ -216,16 +224,16 @@ async fn a_batch_above_the_limit_and_bytes_that_are_no_batch_are_not_appended() 
     let broker = node.broker(Limits { batch_bytes: 200, ..LIMITS });
     let log = channel(&broker, "orders").await;
     let large = batch_of(&["x".repeat(300).as_str()]);
-    let error = broker.produce(log, large.clone()).await.unwrap_err();
+    let error = broker.records().produce(log, large.clone()).await.unwrap_err();
     let bytes = u64::try_from(large.len()).unwrap();
     assert_eq!(error, BrokerError::BatchTooLarge { bytes, max: 200 });
-    let error = broker.produce(log, Bytes::from_static(b"no batch")).await.unwrap_err();
+    let error = broker.records().produce(log, Bytes::from_static(b"no batch")).await.unwrap_err();
     assert!(matches!(error, BrokerError::InvalidBatch { .. }), "{error}");
     let mut damaged = batch_of(&["x"]).to_vec();
     *damaged.last_mut().unwrap() ^= 1;
-    let error = broker.produce(log, Bytes::from(damaged)).await.unwrap_err();
+    let error = broker.records().produce(log, Bytes::from(damaged)).await.unwrap_err();
     assert!(matches!(error, BrokerError::CorruptBatch { .. }), "{error}");
-    assert_eq!(broker.offset_at(log, OffsetSpec::Latest, false).await, Ok(Offset(0)));
+    assert_eq!(broker.records().offset_at(log, OffsetSpec::Latest, false).await, Ok(Offset(0)));
 }
 
 #[tokio::test]
@@ -235,7 +243,7 @@ async fn a_waiting_fetch_is_woken_by_the_batch_it_waits_for() {
     let log = channel(&broker, "orders").await;
     let fetching = waiting(&broker, fetch(log, 0)).await;
     let started = tokio::time::Instant::now();
-    broker.produce(log, batch_of(&["late"])).await.unwrap();
+    broker.records().produce(log, batch_of(&["late"])).await.unwrap();
     assert_eq!(fetching.await.unwrap().unwrap().batches.len(), 1);
     assert!(started.elapsed() < Duration::from_secs(30), "it did not wait for its time to pass");
 }
@@ -261,8 +269,8 @@ async fn a_node_that_stops_answers_waiting_fetches_and_takes_nothing_new() {
     let found = tokio::time::timeout(PROMPT, fetching).await.expect("the stop ends the fetch");
     assert!(found.unwrap().unwrap().batches.is_empty());
     let stopping = BrokerError::Propose(ProposeError::Stopping);
-    assert_eq!(broker.produce(log, batch_of(&["x"])).await, Err(stopping));
-    assert_eq!(broker.readiness().await.stage, Stage::Stopping);
+    assert_eq!(broker.records().produce(log, batch_of(&["x"])).await, Err(stopping));
+    assert_eq!(broker.cluster().readiness().await.stage, Stage::Stopping);
 }
 
 #[tokio::test]
@@ -271,13 +279,13 @@ async fn a_fetch_keeps_to_its_bytes_but_always_gives_one_batch() {
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
     for value in ["a", "b", "c"] {
-        broker.produce(log, batch_of(&[value])).await.unwrap();
+        broker.records().produce(log, batch_of(&[value])).await.unwrap();
     }
     let one = batch_of(&["a"]).len();
     let tiny = FetchRequest { max_bytes: 1, ..fetch(log, 0) };
     // The fetch reserves memory for what it may read, and keeps what it has read.
     let mut budget = Counted::default();
-    assert_eq!(broker.fetch(&tiny, &mut budget).await.unwrap().batches.len(), 1);
+    assert_eq!(broker.records().fetch(&tiny, &mut budget).await.unwrap().batches.len(), 1);
     assert_eq!((budget.most, budget.bytes), (LIMITS.batch_bytes, one));
     let two = FetchRequest { max_bytes: u32::try_from(2 * one).unwrap(), ..fetch(log, 0) };
     let found = fetched(&broker, two).await.unwrap();
@@ -291,15 +299,15 @@ async fn a_fetch_keeps_to_its_bytes_but_always_gives_one_batch() {
 async fn a_fetch_without_free_budget_is_told_to_retry() {
     let node = TestNode::start().await;
     let log = channel(&node.broker(LIMITS), "orders").await;
-    node.broker(LIMITS).produce(log, batch_of(&["x"])).await.unwrap();
+    node.broker(LIMITS).records().produce(log, batch_of(&["x"])).await.unwrap();
     let hasty = node.broker(Limits { request: Duration::from_millis(20), ..LIMITS });
     let mut full = Counted { full: true, ..Counted::default() };
-    let error = hasty.fetch(&fetch(log, 0), &mut full).await.unwrap_err();
+    let error = hasty.records().fetch(&fetch(log, 0), &mut full).await.unwrap_err();
     assert!(matches!(error, BrokerError::NotReady { .. }), "{error}");
     let broker = node.broker(LIMITS);
     let stopping = async { broker.begin_stop() };
     let request = fetch(log, 0);
-    let (error, ()) = tokio::join!(broker.fetch(&request, &mut full), stopping);
+    let (error, ()) = tokio::join!(broker.records().fetch(&request, &mut full), stopping);
     assert_eq!(error, Err(ProposeError::Stopping.into()));
 }
 
@@ -310,8 +318,8 @@ async fn lookups_by_time_take_turns() {
     let node = TestNode::start().await;
     let log = channel(&node.broker(LIMITS), "orders").await;
     let broker = node.broker(Limits { request: Duration::from_millis(20), ..LIMITS });
-    let others = broker.shared.time_lookups.block().await;
-    let look_up = || broker.offset_at(log, OffsetSpec::Time(TimestampMs(0)), false);
+    let others = broker.records().time_lookups().block().await;
+    let look_up = || broker.records().offset_at(log, OffsetSpec::Time(TimestampMs(0)), false);
     let error = look_up().await.unwrap_err();
     assert!(matches!(error, BrokerError::NotReady { .. }), "{error}");
     drop(others);
@@ -345,7 +353,7 @@ async fn a_damaged_range_costs_its_offsets_and_no_others() {
         let broker = node.broker(LIMITS);
         let log = channel(&broker, "orders").await;
         for value in ["the first", "the second", "the third"] {
-            broker.produce(log, batch_of(&[value])).await.unwrap();
+            broker.records().produce(log, batch_of(&[value])).await.unwrap();
         }
         log
     };
@@ -355,7 +363,7 @@ async fn a_damaged_range_costs_its_offsets_and_no_others() {
     let error = fetched(&broker, fetch(log, 1)).await.unwrap_err();
     assert_eq!(error, BrokerError::DamagedRange { log, start: Offset(1), end: Offset(2) });
     assert_eq!(fetched(&broker, fetch(log, 2)).await.unwrap().batches.len(), 1);
-    let piece = broker.verify(log, Offset(0)).await.unwrap();
+    let piece = broker.records().verify(log, Offset(0)).await.unwrap();
     assert_eq!(
         piece.bad.iter().map(|bad| (bad.start, bad.end)).collect::<Vec<_>>(),
         [(Offset(1), Offset(2))]
@@ -370,7 +378,7 @@ async fn a_fetch_that_waits_on_a_log_that_ends_is_told_at_once() {
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
     let fetching = waiting(&broker, fetch(log, 0)).await;
-    broker.delete_channel("orders", None).await.unwrap();
+    broker.channels().delete_channel("orders", None).await.unwrap();
     let error = tokio::time::timeout(PROMPT, fetching).await.unwrap().unwrap().unwrap_err();
     assert!(matches!(error, BrokerError::UnknownLog { .. }), "{error}");
 }
@@ -386,11 +394,11 @@ async fn a_fetch_that_wakes_after_the_removal_of_its_log_is_told_of_the_deletion
     let mut fetching = Box::pin(fetched(&broker, FetchRequest { max_wait_ms: 30_000, ..fetch(log, 0) }));
     assert!(futures_util::FutureExt::now_or_never(fetching.as_mut()).is_none());
 
-    broker.delete_channel("orders", None).await.unwrap();
-    let deadline = broker.shared.effects.after(test_node::TIMEOUT);
+    broker.channels().delete_channel("orders", None).await.unwrap();
+    let deadline = broker.effects().after(test_node::TIMEOUT);
     while !matches!(reader.read(Offset(0), 1), Err(tidelog_engine::log::ReadError::Removed { .. })) {
-        assert!(!broker.shared.effects.has_passed(deadline), "checkpoints remove the log");
-        broker.produce(other, batch_of(&["x"])).await.unwrap();
+        assert!(!broker.effects().has_passed(deadline), "checkpoints remove the log");
+        broker.records().produce(other, batch_of(&["x"])).await.unwrap();
         node.handle().request_checkpoints();
     }
     let error = fetching.await.unwrap_err();
@@ -404,9 +412,9 @@ async fn a_log_that_closes_during_a_lookup_has_no_start() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     let (reader, _) = broker.reader(channel(&broker, "orders").await, false).await.unwrap();
-    assert_eq!(broker.start_of(&reader), Ok(Offset(0)));
-    broker.delete_channel("orders", None).await.unwrap();
-    assert!(matches!(broker.start_of(&reader), Err(BrokerError::NotReady { .. })));
+    assert_eq!(broker.records().start_of(&reader), Ok(Offset(0)));
+    broker.channels().delete_channel("orders", None).await.unwrap();
+    assert!(matches!(broker.records().start_of(&reader), Err(BrokerError::NotReady { .. })));
 }
 
 /// Regression: a fetch that waited for more bytes dropped the batches that it had read when the
@@ -416,9 +424,9 @@ async fn a_fetch_returns_what_it_read_before_its_channel_was_deleted() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
-    broker.produce(log, batch_of(&["x"])).await.unwrap();
+    broker.records().produce(log, batch_of(&["x"])).await.unwrap();
     let fetching = waiting(&broker, FetchRequest { min_bytes: 1 << 20, ..fetch(log, 0) }).await;
-    broker.delete_channel("orders", None).await.unwrap();
+    broker.channels().delete_channel("orders", None).await.unwrap();
     let found = tokio::time::timeout(PROMPT, fetching).await.unwrap().unwrap().unwrap();
     assert_eq!((found.batches.len(), found.next_offset), (1, Offset(1)));
 }
@@ -427,17 +435,20 @@ async fn a_fetch_returns_what_it_read_before_its_channel_was_deleted() {
 async fn before_consensus_has_started_everything_is_not_ready() {
     let broker = Arc::new(Broker::new(NodeId(3), LIMITS, BTreeSet::new(), Arc::default(), Effects::system()));
     let log = LogId { generation: Generation(1), partition: Partition(0) };
-    assert!(matches!(broker.produce(log, batch_of(&["x"])).await, Err(BrokerError::NotReady { .. })));
-    assert!(matches!(broker.init_producer().await, Err(BrokerError::NotReady { .. })));
-    let readiness = broker.readiness().await;
+    assert!(matches!(
+        broker.records().produce(log, batch_of(&["x"])).await,
+        Err(BrokerError::NotReady { .. })
+    ));
+    assert!(matches!(broker.channels().init_producer().await, Err(BrokerError::NotReady { .. })));
+    let readiness = broker.cluster().readiness().await;
     assert_eq!((readiness.ready, readiness.stage), (false, Stage::Recovering));
-    assert!(broker.cluster().is_none());
+    assert!(broker.cluster().view().is_none());
 }
 
 #[tokio::test]
 async fn a_node_is_ready_once_every_group_has_a_leader() {
     let node = TestNode::start().await;
-    let readiness = node.broker(LIMITS).readiness().await;
+    let readiness = node.broker(LIMITS).cluster().readiness().await;
     assert!(readiness.ready && readiness.registered, "{readiness:?}");
     assert_eq!(
         (readiness.stage, readiness.replicas_wanted, readiness.replicas_ready),
@@ -445,7 +456,7 @@ async fn a_node_is_ready_once_every_group_has_a_leader() {
     );
 
     let alone = TestNode::start_without_quorum().await;
-    let readiness = alone.broker(LIMITS).readiness().await;
+    let readiness = alone.broker(LIMITS).cluster().readiness().await;
     assert_eq!((readiness.ready, readiness.stage), (false, Stage::Joining));
     assert_eq!(readiness.waiting_for_leader, [GroupId::META, GROUP]);
 }
@@ -454,20 +465,23 @@ async fn a_node_is_ready_once_every_group_has_a_leader() {
 #[tokio::test]
 async fn what_the_cluster_should_look_like_is_told_without_a_majority_too_and_said_to_be_old() {
     let node = TestNode::start().await;
-    assert!(node.broker(LIMITS).members().await.unwrap().current);
+    assert!(node.broker(LIMITS).cluster().members().await.unwrap().current);
     let alone = TestNode::start_without_quorum().await;
     let broker = alone.broker(Limits { request: Duration::from_millis(20), ..LIMITS });
-    let members = broker.members().await.unwrap();
+    let members = broker.cluster().members().await.unwrap();
     assert_eq!((members.current, members.nodes.len()), (false, 3));
     let no_leader = BrokerError::Propose(ProposeError::NoLeader { group: GroupId::META });
-    assert_eq!(broker.init_producer().await, Err(no_leader));
+    assert_eq!(broker.channels().init_producer().await, Err(no_leader));
 }
 
 #[tokio::test]
 async fn producer_ids_are_never_handed_out_twice() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
-    assert_ne!(broker.init_producer().await.unwrap(), broker.init_producer().await.unwrap());
+    assert_ne!(
+        broker.channels().init_producer().await.unwrap(),
+        broker.channels().init_producer().await.unwrap()
+    );
 }
 
 #[tokio::test]
@@ -475,15 +489,15 @@ async fn cursors_are_read_by_name_or_all() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
-    broker.produce(log, batch_of(&["a", "b"])).await.unwrap();
+    broker.records().produce(log, batch_of(&["a", "b"])).await.unwrap();
     for (name, offset) in [("reader", 1), ("writer", 2)] {
-        broker.set_cursor(log, name.to_owned(), Some(Offset(offset))).await.unwrap();
+        broker.channels().set_cursor(log, name.to_owned(), Some(Offset(offset))).await.unwrap();
     }
-    let one = broker.cursors(log, Some("reader")).await.unwrap();
+    let one = broker.channels().cursors(log, Some("reader")).await.unwrap();
     assert_eq!(one, [CursorInfo { name: "reader".to_owned(), offset: Offset(1) }]);
-    assert_eq!(broker.cursors(log, None).await.unwrap().len(), 2);
-    assert_eq!(broker.cursors(log, Some("nobody")).await, Ok(Vec::new()));
-    let error = broker.set_cursor(log, String::new(), None).await.unwrap_err();
+    assert_eq!(broker.channels().cursors(log, None).await.unwrap().len(), 2);
+    assert_eq!(broker.channels().cursors(log, Some("nobody")).await, Ok(Vec::new()));
+    let error = broker.channels().set_cursor(log, String::new(), None).await.unwrap_err();
     assert!(matches!(error, BrokerError::InvalidRequest { .. }), "{error}");
 }
 
@@ -494,8 +508,12 @@ async fn an_idle_node_takes_a_request_for_many_partitions() {
     const PARTITIONS: u32 = 1_000;
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
-    let generation =
-        broker.create_channel(NewChannel { partitions: PARTITIONS, ..new("wide") }).await.unwrap().generation;
+    let generation = broker
+        .channels()
+        .create_channel(NewChannel { partitions: PARTITIONS, ..new("wide") })
+        .await
+        .unwrap()
+        .generation;
     let batch = |partition| PartitionBatch {
         channel: ChannelRef::Name("wide"),
         partition,
@@ -503,11 +521,12 @@ async fn an_idle_node_takes_a_request_for_many_partitions() {
         refusal: None,
     };
     let batches = (0..PARTITIONS.cast_signed()).map(batch).collect();
-    let produced = ProducePipeline::new(Arc::clone(&broker)).produce(batches, Duration::MAX).await.await;
+    let produced = broker.records().pipeline().produce(batches, Duration::MAX).await.await;
     assert_eq!(produced.iter().find(|produced| !matches!(produced.result, Some(Ok(_)))), None);
 
     let logs = (0..=PARTITIONS).map(|partition| LogId { generation, partition: Partition(partition) });
-    let mut ends = broker.list_offsets(&logs.map(|log| (log, OffsetQuery::Latest)).collect::<Vec<_>>()).await;
+    let mut ends =
+        broker.records().list_offsets(&logs.map(|log| (log, OffsetQuery::Latest)).collect::<Vec<_>>()).await;
     assert!(matches!(ends.pop(), Some(Err(BrokerError::UnknownLog { .. }))));
     assert_eq!(ends, vec![Ok(Some((Offset(1), None))); produced.len()]);
 }

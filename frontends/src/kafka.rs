@@ -42,7 +42,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use connection::Arrival;
-use login::Hashing;
+use tidelog_broker::{AUTO_COPIES, Broker, Hashing};
+
 use sessions::Sessions;
 use share_sessions::ShareSessions;
 use tidelog_tls::HostCredentials;
@@ -58,7 +59,6 @@ use crate::log_lines::Lines;
 use crate::native::NativeLimits;
 use crate::thread_shares::ThreadShares;
 use crate::{FrontEnd, StartError};
-use tidelog_broker::{AUTO_COPIES, Broker};
 
 /// Pause while no connection can be accepted, for example because the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -177,6 +177,7 @@ impl KafkaFrontEnd {
         let opened = opened.map_err(|source| StartError { front_end: "kafka", source })?;
         let connections = settings.limits.connections;
         let shared = Arc::new(Shared {
+            hashing: broker.access().hashing(login::HASHING_MAX),
             connections: Connections::new(&broker, "Kafka connections", connections),
             threads: ThreadShares::new(&broker, "Kafka requests in line for a processor"),
             budget: TotalBudget::new(&broker, "bytes of Kafka responses", settings.limits.all_answer_bytes),
@@ -189,7 +190,6 @@ impl KafkaFrontEnd {
             request_budget,
             entrance: Entrance::new(connections.div_ceil(2)),
             queue: Entrance::queue(connections),
-            hashing: Hashing::default(),
             lines: Lines::default(),
             denials: Lines::default(),
         });

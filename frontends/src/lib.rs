@@ -12,25 +12,27 @@
 //! needs no knowledge of raft, and no other folder changes. [`native`] is a complete example: its
 //! `requests` module is one match from requests to calls.
 //!
+//! The broker has a method for each feature, such as [`Broker::records`]. Its result takes the calls.
+//!
 //! | a client wants to | call | guarantee on return |
 //! |---|---|---|
-//! | produce | [`Broker::produce`] | a quorum has persisted the batch |
-//! | fetch | [`Broker::fetch`] | whole committed batches, with the records exactly as sent |
+//! | produce | [`Records::produce`] | a quorum has persisted the batch |
+//! | fetch | [`Records::fetch`] | whole committed batches, with the records exactly as sent |
 //! | wait for new records | the same, with `min_bytes` and `max_wait_ms` | enough bytes, or the time is over |
-//! | wait for commits | [`Broker::offset_at`] with `Latest` | the offset covers everything acknowledged before |
-//! | fetch from several logs at once | [`Broker::fetch_many`] | the same, with common limits |
-//! | list offsets | [`Broker::offset_at`] with `Earliest`, `Latest` or a time | one offset |
-//! | create, delete channels | [`Broker::create_channels`], [`Broker::delete_channel`] | all logs are open, or closed |
-//! | delete old records | [`Broker::trim`] | a quorum has persisted the new log start |
-//! | find the leaders | [`Broker::metadata`] | the leader of each partition, as far as this node knows |
-//! | produce idempotently | [`Broker::init_producer`] | an id that no other producer has |
-//! | store a position | [`Broker::set_cursor`], [`Broker::cursors`] | a quorum has persisted the position |
-//! | see and reset consumer groups | [`Broker::consumers`] | a quorum has persisted the change |
-//! | name channels by name or UUID | [`Broker::find_log`] | the log of a partition |
-//! | see members and replicas | [`Broker::members`], [`Broker::node_status`] | |
-//! | list and change users and permissions | [`Broker::access`] | a quorum has persisted the change |
+//! | wait for commits | [`Records::offset_at`] with `Latest` | the offset covers everything acknowledged before |
+//! | fetch from several logs at once | [`Records::fetch_many`] | the same, with common limits |
+//! | list offsets | [`Records::offset_at`] with `Earliest`, `Latest` or a time | one offset |
+//! | create, delete channels | [`Channels::create_channels`], [`Channels::delete_channel`] | all logs are open, or closed |
+//! | delete old records | [`Channels::trim`] | a quorum has persisted the new log start |
+//! | find the leaders | [`ClusterAdmin::metadata`] | the leader of each partition, as far as this node knows |
+//! | produce idempotently | [`Channels::init_producer`] | an id that no other producer has |
+//! | store a position | [`Channels::set_cursor`], [`Channels::cursors`] | a quorum has persisted the position |
+//! | see and reset consumer groups | [`ConsumerGroups::answer`] | a quorum has persisted the change |
+//! | name channels by name or UUID | [`Channels::find_log`] | the log of a partition |
+//! | see members and replicas | [`ClusterAdmin::members`], [`ClusterAdmin::node_status`] | |
+//! | list and change users and permissions | [`Access::answer`] | a quorum has persisted the change |
 //!
-//! Batches of one log are appended in the order of the calls of [`Broker::produce`]. A batch with a
+//! Batches of one log are appended in the order of the calls of [`Records::produce`]. A batch with a
 //! producer id is appended once, however often the client sends it.
 //!
 //! There is one type for the view of a node ([`NodeInfo`]), of a channel ([`ChannelInfo`]) and of a
@@ -57,8 +59,8 @@
 //! - Serve each connection with a broker of its own, from [`Broker::serve_as`]. It allows only what the
 //!   client may do.
 //! - Bound everything that a client can make a node hold: connections, requests, and bytes of
-//!   responses. [`Broker::fetch`] takes a [`ResponseBudget`](tidelog_broker::ResponseBudget) for that.
-//! - Call [`Broker::append`] in the order in which the batches arrive. The call proposes the batch. Its result only waits.
+//!   responses. [`Records::fetch`] takes a [`ResponseBudget`](tidelog_broker::ResponseBudget) for that.
+//! - Call [`Records::append`] in the order in which the batches arrive. The call proposes the batch. Its result only waits.
 //! - Ask a [`Meter`](tidelog_broker::Meter) before you read a batch or begin a fetch. [`Broker::call`] does that itself.
 //! - Take the memory of each request from the node's [`RequestBudget`](budget::RequestBudget).
 //! - Run each request in the [`ThreadShare`](thread_shares::ThreadShare) of its principal.
@@ -66,6 +68,24 @@
 //!
 //! [`server`] starts and stops the whole node.
 //!
+//! [`Access::answer`]: tidelog_broker::Access::answer
+//! [`Channels::create_channels`]: tidelog_broker::Channels::create_channels
+//! [`Channels::cursors`]: tidelog_broker::Channels::cursors
+//! [`Channels::delete_channel`]: tidelog_broker::Channels::delete_channel
+//! [`Channels::find_log`]: tidelog_broker::Channels::find_log
+//! [`Channels::init_producer`]: tidelog_broker::Channels::init_producer
+//! [`Channels::set_cursor`]: tidelog_broker::Channels::set_cursor
+//! [`Channels::trim`]: tidelog_broker::Channels::trim
+//! [`ClusterAdmin::members`]: tidelog_broker::ClusterAdmin::members
+//! [`ClusterAdmin::metadata`]: tidelog_broker::ClusterAdmin::metadata
+//! [`ClusterAdmin::node_status`]: tidelog_broker::ClusterAdmin::node_status
+//! [`ConsumerGroups::answer`]: tidelog_broker::ConsumerGroups::answer
+//! [`Context::begin_stop`]: tidelog_broker::Context::begin_stop
+//! [`Records::append`]: tidelog_broker::Records::append
+//! [`Records::fetch`]: tidelog_broker::Records::fetch
+//! [`Records::fetch_many`]: tidelog_broker::Records::fetch_many
+//! [`Records::offset_at`]: tidelog_broker::Records::offset_at
+//! [`Records::produce`]: tidelog_broker::Records::produce
 //! [`NodeInfo`]: tidelog_wire::protocol::NodeInfo
 //! [`ChannelInfo`]: tidelog_wire::protocol::ChannelInfo
 //! [`GroupInfo`]: tidelog_wire::protocol::GroupInfo
@@ -135,7 +155,7 @@ pub fn run() -> ExitCode {
 /// One protocol that a node serves. It serves from its creation on, which needs a tokio runtime.
 pub(crate) trait FrontEnd {
     /// Refuses new requests, answers those under way, and completes within `within`. The server has
-    /// called [`Broker::begin_stop`] before, so no request waits for records that may never come.
+    /// called [`Context::begin_stop`] before, so no request waits for records that may never come.
     async fn stop(self, within: Duration);
 }
 

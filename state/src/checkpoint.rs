@@ -123,6 +123,9 @@ impl CheckpointJob {
     }
 
     /// As [`CheckpointJob::run`]. If the disk is full, calls `make_space`, and writes once more if that returns true.
+    ///
+    /// # Errors
+    /// Those of [`CheckpointJob::run`].
     pub fn run_with(self, make_space: impl FnOnce() -> bool) -> Result<CheckpointDone, ApplyError> {
         let (group, at) = (self.checkpoint.group, self.checkpoint.applied.index);
         contain(group, || {

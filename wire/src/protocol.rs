@@ -22,6 +22,7 @@ mod access;
 mod answer;
 mod backup;
 mod browse;
+mod calls;
 mod cluster;
 mod codec;
 mod consumers;
@@ -46,6 +47,7 @@ pub use answer::{
 };
 pub use backup::{ArchiveInfo, BackupProgress, BackupStep, CutStep, HOLD_MAX};
 pub use browse::{BROWSED_RECORDS_MAX, BrowseFrom, BrowseRequest, Browsed, BrowsedRecord, Excerpt};
+pub use calls::{Cluster, PendingAnswer};
 pub use cluster::{ClusterInfo, MemberGroup, MemberNode, NodeState, Want, WantedReplica};
 pub use codec::{AnswerFrame, Forwarded, RequestFrame, encode_answer, encode_request};
 pub use consumers::{

@@ -1,79 +1,143 @@
-//! The keys that a login needs: those of the user, or keys that nobody can have if there is no such user.
+//! Logins with a password, for all front-ends.
 //!
-//! The salt of a user follows from one cluster id and the name, whether the user exists or not. So a login
-//! does not reveal which users exist.
+//! 1. [`Users`] finds the keys of the user, or keys that nobody can have if there is no such user.
+//! 2. [`Hashing`] checks a password in plain text against them. With SCRAM, the front-end checks a proof instead.
+//! 3. The login lasts until the user is removed or gets another password ([`Access::login_ended`]).
+//!
+//! The salt of a user follows from one cluster id and the name, whether the user exists or not, and both cost the same
+//! time. So a login does not reveal which users exist.
+//!
+//! Not here: the messages of a login, sessions, and pauses after a wrong password (`tidelog-frontends`).
 
+use std::sync::Arc;
+
+use tidelog_state::machine::Catalogue;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::ids::ClusterId;
 use tokio::sync::Semaphore;
 
-use tidelog_broker::Broker;
-
-/// Passwords that are hashed at the same time. Each takes a processor for milliseconds, so many logins
-/// must not slow down the clients that are logged in.
-const HASHING_MAX: usize = 2;
-
-/// Limits how many passwords are hashed at the same time.
-#[derive(Debug)]
-pub(in crate::kafka) struct Hashing(Semaphore);
-
-impl Default for Hashing {
-    fn default() -> Self {
-        Self(Semaphore::new(HASHING_MAX))
-    }
-}
+use super::Access;
+use crate::effects::{Effects, Later};
 
 /// Returns the keys of a user, if the user exists.
 type FindKeys<'a> = dyn Fn(&str, ScramHash) -> Option<ScramKeys> + Send + Sync + 'a;
 
-pub(super) struct Users<'a> {
-    pub(super) keys: Box<FindKeys<'a>>,
+/// The users, as a login sees them.
+pub struct Users<'a> {
+    /// Returns the keys of a user, if the user exists.
+    pub keys: Box<FindKeys<'a>>,
     /// The cluster to which the salts belong. A restore may change it while a connection is open.
-    pub(super) cluster: Box<dyn Fn() -> ClusterId + Send + Sync + 'a>,
-    pub(super) hashing: &'a Hashing,
-}
-
-/// A user who has logged in, and the keys that the password matched.
-#[derive(Debug)]
-pub(in crate::kafka) struct User {
-    pub(in crate::kafka) name: String,
-    pub(in crate::kafka) keys: ScramKeys,
+    pub cluster: Box<dyn Fn() -> ClusterId + Send + Sync + 'a>,
 }
 
 /// The keys for a login.
 #[derive(Debug)]
-pub(super) struct Found {
-    pub(super) keys: ScramKeys,
+pub struct LoginKeys {
+    /// Those of the user, or of nobody.
+    pub keys: ScramKeys,
     /// Whether the user exists. Nobody can log in with other keys.
-    pub(super) is_known: bool,
+    pub is_known: bool,
 }
 
-impl<'a> Users<'a> {
-    /// `None` while the node has not found its cluster.
-    pub(super) fn of(broker: &'a Broker, hashing: &'a Hashing) -> Option<Self> {
-        let own = broker.identity()?.cluster;
-        let cluster = Box::new(move || broker.salt_cluster().unwrap_or(own));
-        Some(Self { keys: Box::new(move |user: &str, hash| broker.scram_keys(user, hash)), cluster, hashing })
-    }
+/// Limits how many passwords are hashed at the same time. Each takes a processor for milliseconds, so many logins must not
+/// slow down the clients that are logged in.
+#[derive(Debug)]
+pub struct Hashing {
+    threads: Arc<Semaphore>,
+    effects: Effects,
+}
 
+impl Users<'_> {
     /// Returns the keys of a user.
-    pub(super) fn find(&self, user: &str, hash: ScramHash) -> Found {
+    #[must_use]
+    pub fn find(&self, user: &str, hash: ScramHash) -> LoginKeys {
         match (self.keys)(user, hash) {
-            Some(keys) => Found { keys, is_known: true },
-            None => Found { keys: ScramKeys::of_nobody((self.cluster)(), user, hash), is_known: false },
+            Some(keys) => LoginKeys { keys, is_known: true },
+            None => LoginKeys { keys: ScramKeys::of_nobody((self.cluster)(), user, hash), is_known: false },
         }
     }
 
     /// Returns the keys for a password in plain text. Kafka's tools may have set only those of one hash function.
-    pub(super) fn find_any(&self, user: &str) -> Found {
+    #[must_use]
+    pub fn find_any(&self, user: &str) -> LoginKeys {
         let [first, second] = ScramHash::PREFERRED.map(|hash| self.find(user, hash));
         if second.is_known && !first.is_known { second } else { first }
     }
+}
 
-    /// Whether these are the keys of the password.
-    pub(super) async fn matches(&self, keys: ScramKeys, password: String) -> bool {
-        // The semaphore is never closed. The caller limits the time.
-        let _permit = self.hashing.0.acquire().await;
-        tokio::task::spawn_blocking(move || keys.matches_password(&password)).await.unwrap_or(false)
+impl Hashing {
+    /// Hashes at most `threads` passwords at a time.
+    #[must_use]
+    pub fn new(threads: usize, effects: Effects) -> Self {
+        Self { threads: Arc::new(Semaphore::new(threads)), effects }
     }
+
+    /// Whether the user exists, and has this password. The caller limits the time.
+    pub async fn matches(&self, login: &LoginKeys, password: String) -> bool {
+        let keys = login.keys.clone();
+        self.run(move || keys.matches_password(&password)).await == Some(true) && login.is_known
+    }
+
+    /// Hashes a password when it is the caller's turn. `None` if the thread has ended without a result.
+    pub async fn run<T: Send + 'static>(&self, hash: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        let turn = Arc::clone(&self.threads).acquire_owned().await.ok()?;
+        // The thread has the permit, because it goes on if the client has gone.
+        let hashing = self.effects.blocking(async move {
+            let _turn = turn;
+            hash()
+        });
+        hashing.await.ok()
+    }
+}
+
+impl<'a> Access<'a> {
+    /// The users, for a login. `None` while the node has not found its cluster.
+    #[must_use]
+    pub fn users(self) -> Option<Users<'a>> {
+        let own = self.context.identity()?.cluster;
+        let cluster = Box::new(move || self.salt_cluster().unwrap_or(own));
+        Some(Users { keys: Box::new(move |user: &str, hash| self.scram_keys(user, hash)), cluster })
+    }
+
+    /// The [`Hashing`] of a front-end. Each has its own, so the logins of one protocol do not delay those of another.
+    #[must_use]
+    pub fn hashing(self, threads: usize) -> Hashing {
+        Hashing::new(threads, self.context.effects().clone())
+    }
+
+    /// Returns what the cluster knows of a user's password, for one hash function. `None` if there is no
+    /// such user, or while [`Context::is_cut_off`](crate::Context::is_cut_off). Needs no permission, because it is
+    /// called before a client has any.
+    #[must_use]
+    pub fn scram_keys(self, user: &str, hash: ScramHash) -> Option<ScramKeys> {
+        let catalogue = self.context.access_catalogue().ok()?;
+        keys_of(&catalogue, user, hash)
+    }
+
+    /// The cluster to which the salts of all users belong, if there are any. Needs no permission, because a
+    /// login shows it.
+    #[must_use]
+    pub fn salt_cluster(self) -> Option<ClusterId> {
+        self.context.access_catalogue().ok()?.salt_cluster()
+    }
+
+    /// Completes once `keys` are no longer those of the user: the user was removed, or has another
+    /// password. The connection must then end, because it may belong to somebody else than the user.
+    #[must_use]
+    pub fn login_ended(self, user: String, keys: ScramKeys) -> Later<()> {
+        let watched = self.context.attached().map(|handle| handle.watch_catalogue());
+        Box::pin(async move {
+            let Ok(mut watched) = watched else { return };
+            let is_old =
+                |catalogue: &Arc<Catalogue>| keys_of(catalogue, &user, keys.hash).as_ref() != Some(&keys);
+            if watched.wait_for(is_old).await.is_err() {
+                // The node stops, and ends all connections itself.
+                std::future::pending::<()>().await;
+            }
+        })
+    }
+}
+
+fn keys_of(catalogue: &Catalogue, user: &str, hash: ScramHash) -> Option<ScramKeys> {
+    ScramKeys::of_user(catalogue.user(user)?, hash)
 }

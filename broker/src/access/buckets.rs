@@ -43,7 +43,8 @@ impl Buckets {
     pub(super) fn of(
         &self,
         quotas: &Quotas,
-        (user, client_id): (&str, Option<&str>),
+        user: &str,
+        client_id: Option<&str>,
         direction: Direction,
         now: Duration,
     ) -> Option<Arc<Bucket>> {
@@ -249,21 +250,21 @@ mod tests {
     fn clients_share_a_bucket_unless_they_differ_in_a_part_that_their_quota_has() {
         let quotas: Quotas = [quota(Some("ann"), None, 1000), quota(None, Some("*"), 2000)].into();
         let buckets = Buckets::default();
-        let of = |client| buckets.of(&quotas, client, Direction::Produce, SECOND);
+        let of = |(user, client_id)| buckets.of(&quotas, user, client_id, Direction::Produce, SECOND);
         let is_shared = |one, other| Arc::ptr_eq(&of(one).unwrap(), &of(other).unwrap());
         assert!(is_shared(("ann", Some("shop")), ("ann", None)));
         assert!(is_shared(("bob", Some("shop")), ("eve", Some("shop"))));
         assert!(!is_shared(("bob", Some("shop")), ("bob", Some("billing"))));
         assert!(!is_shared(("bob", Some("shop")), ("ann", Some("shop"))));
         assert!(of(("bob", None)).is_none(), "a native client has no client id");
-        assert!(buckets.of(&quotas, ("ann", None), Direction::Consume, SECOND).is_none());
+        assert!(buckets.of(&quotas, "ann", None, Direction::Consume, SECOND).is_none());
     }
 
     #[test]
     fn invented_client_ids_neither_grow_the_table_nor_cancel_a_debt() {
         let (quotas, buckets): (Quotas, _) = ([quota(Some("*"), Some("*"), 1000)].into(), Buckets::default());
         let of = |user: &str, client_id: &str, now| {
-            buckets.of(&quotas, (user, Some(client_id)), Direction::Produce, now).unwrap()
+            buckets.of(&quotas, user, Some(client_id), Direction::Produce, now).unwrap()
         };
         let count = || buckets.0.lock().unwrap().buckets.len();
         of("eve", "first", SECOND).take(100_100, 0, SECOND);

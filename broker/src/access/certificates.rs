@@ -11,24 +11,23 @@
 //! Not here: connections between nodes (`tidelog_consensus::transport`), and authorities (`tidelog_tls`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidelog_consensus::core::ProposeError;
 use tidelog_node::runtime::Confirmation;
 use tidelog_state::access::AccessChange;
 use tidelog_state::cluster::Want;
 use tidelog_state::machine::Catalogue;
-use tidelog_tls::TlsError;
+use tidelog_tls::{Credentials, HostCredentials, TlsError};
 use tidelog_wire::access::Operation;
 use tidelog_wire::certificates::{
     CLIENTS_LISTED_MAX, CertificateStatus, NOTE_BYTES_MAX, PeerCertificate, Revocation,
 };
-use tidelog_wire::ids::{CertificateId, GroupId, NodeId, ReplicaId};
+use tidelog_wire::ids::{CertificateId, GroupId, NodeId, ReplicaId, TimestampMs};
 use tidelog_wire::protocol::{AccessRequest, Answer, CertificatePurpose, Request};
 
-use super::rules::Caller;
-use crate::{Broker, BrokerError};
+use super::Access;
+use crate::error::BrokerError;
 
 /// How long the leader waits for the certificates of the other nodes.
 const REPORTS_MAX: Duration = Duration::from_secs(2);
@@ -36,8 +35,8 @@ const REPORTS_MAX: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// What a node keeps about certificates.
-#[derive(Default)]
-pub(crate) struct Certificates {
+#[derive(Debug, Default)]
+pub(super) struct Certificates {
     /// The number of open connections with each certificate. The limits of connections bound it.
     connected: Mutex<BTreeMap<PeerCertificate, usize>>,
     /// Held from the checks of a revocation until it is committed.
@@ -77,28 +76,15 @@ pub(super) fn check_note(revocation: &Revocation) -> Result<(), BrokerError> {
     Ok(())
 }
 
-impl Broker {
-    /// Returns a broker for the same client, which refuses every call once `certificate` is revoked.
-    pub fn with_certificate(&self, certificate: Option<CertificateId>) -> Arc<Self> {
-        let (principal, shared) = (self.principal.clone(), Arc::clone(&self.shared));
-        let caller =
-            principal.clone().map_or(Caller::Unlimited, |client| Caller::new(client, &shared.admins));
-        Arc::new(Self { shared, caller, principal, owner: self.owner, address: self.address, certificate })
-    }
-
-    /// Whether this node knows that the certificate is revoked.
-    pub fn is_revoked(&self, id: CertificateId) -> bool {
-        self.shared.handle.get().is_some_and(|handle| handle.catalogue().revoked().contains_key(&id))
-    }
-
+impl<'a> Access<'a> {
     /// Completes once the certificate of a client is revoked, at once if it is already. The connection must then
     /// end. Until then, the status of this node lists the certificate.
-    pub async fn certificate_revoked(&self, peer: &PeerCertificate) -> TlsError {
+    pub async fn certificate_revoked(self, peer: &PeerCertificate) -> TlsError {
         let _counted = Counted::new(&self.shared.certificates, peer);
         let mut watched = loop {
-            match self.shared.handle.get() {
+            match self.context.handle() {
                 Some(handle) => break handle.watch_catalogue(),
-                None => self.shared.effects.sleep(PAUSE).await,
+                None => self.context.effects().sleep(PAUSE).await,
             }
         };
         if watched.wait_for(|catalogue| catalogue.revoked().contains_key(&peer.id)).await.is_err() {
@@ -109,48 +95,32 @@ impl Broker {
     }
 
     /// Logs why the node does not accept the certificate of this client, at a limited rate.
-    pub fn log_certificate_refused(&self, reason: &str) {
-        self.log_refusal(reason);
+    pub fn log_certificate_refused(self, reason: &str) {
+        self.context.log_refusal(reason);
     }
 
-    /// Fails if the caller's certificate is revoked.
-    pub(super) fn check_certificate(&self) -> Result<(), BrokerError> {
-        match self.certificate {
-            Some(id) if self.is_revoked(id) => Err(BrokerError::Revoked { id }),
-            Some(_) | None => Ok(()),
-        }
-    }
-
-    /// For a change of the catalogue. A node that is cut off, or has just started, may lack a revocation. The other
-    /// nodes would accept its proposal, so it must catch up first.
-    pub(crate) async fn confirm_certificate(&self) -> Result<(), BrokerError> {
-        if self.certificate.is_some() && self.is_cut_off() && !self.catch_up_catalogue().await {
-            return Err(ProposeError::NoLeader { group: GroupId::META }.into());
-        }
-        self.check_certificate()
-    }
-
-    pub(super) async fn revocations(&self) -> Result<Answer, BrokerError> {
-        self.check_cluster(Operation::Describe)?;
+    pub(super) async fn revocations(self) -> Result<Answer, BrokerError> {
+        self.context.check_cluster(Operation::Describe)?;
         // A node that is cut off answers at once.
-        let current = self.confirmation() != Confirmation::Missing && self.catch_up_catalogue().await;
-        let catalogue = self.open()?.catalogue();
+        let current =
+            self.context.confirmation() != Confirmation::Missing && self.context.catch_up_catalogue().await;
+        let catalogue = self.context.open()?.catalogue();
         let revoked = catalogue.revoked().iter().map(|(id, revocation)| (*id, revocation.clone())).collect();
         Ok(Answer::Revocations { revoked, current })
     }
 
-    pub(super) fn certificate_status(&self) -> Result<CertificateStatus, BrokerError> {
-        self.check_cluster(Operation::Describe)?;
+    pub(super) fn certificate_status(self) -> Result<CertificateStatus, BrokerError> {
+        self.context.check_cluster(Operation::Describe)?;
         let credentials = self.shared.credentials.get();
         let kafka = credentials.and_then(|(_, kafka)| kafka.as_ref());
         let own = [
             credentials.map(|(own, _)| own.own()),
             kafka.map(|kafka| kafka.own(CertificatePurpose::Kafka)),
-            self.shared.health.admin_certificate.get().map(|admin| admin.own(CertificatePurpose::Admin)),
+            self.shared.admin_certificate.get().map(|admin| admin.own(CertificatePurpose::Admin)),
         ];
         let connected = self.shared.certificates.connected();
         Ok(CertificateStatus {
-            node: self.node(),
+            node: self.context.node(),
             own: own.into_iter().flatten().collect(),
             clients: connected.keys().take(CLIENTS_LISTED_MAX).cloned().collect(),
             is_complete: connected.len() <= CLIENTS_LISTED_MAX,
@@ -159,12 +129,12 @@ impl Broker {
 
     /// Revokes a certificate, if this node leads the meta group. Returns once that is committed.
     pub(super) async fn revoke(
-        &self,
+        self,
         id: CertificateId,
         revocation: Revocation,
         force: bool,
     ) -> Result<Answer, BrokerError> {
-        self.check_cluster(Operation::Alter)?;
+        self.context.check_cluster(Operation::Alter)?;
         check_note(&revocation)?;
         let _turn = self.revocation_turn().await?;
         if !force {
@@ -174,20 +144,30 @@ impl Broker {
     }
 
     /// Waits until no other revocation is under way. Its holder cannot undo a revocation from before the turn.
-    pub(super) async fn revocation_turn(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, BrokerError> {
-        self.check_leads(self.open()?, GroupId::META)?;
-        let turn = self.shared.effects.by(self.deadline(), self.shared.certificates.revoking.lock()).await;
+    pub(super) async fn revocation_turn(self) -> Result<tokio::sync::MutexGuard<'a, ()>, BrokerError> {
+        self.context.check_leads(self.context.open()?, GroupId::META)?;
+        let turn = self
+            .context
+            .effects()
+            .by(self.context.deadline(), self.shared.certificates.revoking.lock())
+            .await;
         let turn = turn.ok_or_else(|| BrokerError::NotReady { what: "another revocation".to_owned() })?;
-        self.confirmed_catalogue(Operation::Alter).await?;
-        self.check_certificate().map(|()| turn)
+        self.context.confirmed_catalogue(Operation::Alter).await?;
+        self.context.check_certificate().map(|()| turn)
     }
 
-    pub(super) async fn check_revocation(&self, id: CertificateId) -> Result<(), BrokerError> {
-        if self.certificate == Some(id) {
+    pub(super) async fn check_revocation(self, id: CertificateId) -> Result<(), BrokerError> {
+        if self.context.certificate == Some(id) {
             return Err(BrokerError::OwnCertificate { id });
         }
-        let (catalogue, connected) = (self.confirmed_catalogue(Operation::Alter).await?, self.connected());
-        let answers = self.own().call_all(Request::Access(AccessRequest::Certificates), REPORTS_MAX).await;
+        let (catalogue, connected) =
+            (self.context.confirmed_catalogue(Operation::Alter).await?, self.context.connected());
+        let answers = self
+            .shared
+            .forwarding
+            .own()
+            .call_all(Request::Access(AccessRequest::Certificates), REPORTS_MAX)
+            .await;
         let statuses: Vec<CertificateStatus> = answers
             .into_iter()
             .filter_map(
@@ -195,7 +175,38 @@ impl Broker {
             )
             .collect();
         let silent = connected.into_iter().filter(|node| statuses.iter().all(|status| status.node != *node));
-        judge(&catalogue, (&statuses, &silent.collect()), id)
+        judge(&catalogue, &statuses, &silent.collect(), id)
+    }
+
+    /// Sets the certificates whose expiry is a metric: that of the node, and the one for Kafka clients. A
+    /// second call changes nothing.
+    pub fn attach_credentials(self, own: Credentials, kafka: Option<HostCredentials>) {
+        if self.shared.credentials.set((own, kafka)).is_err() {
+            tracing::warn!("a broker was given credentials twice");
+        }
+    }
+
+    /// Returns when the node's current certificate expires, or `None` if it never does.
+    #[must_use]
+    pub fn certificate_expires(self) -> Option<TimestampMs> {
+        self.shared.credentials.get()?.0.expires()
+    }
+
+    /// Returns when the certificate for Kafka clients expires. `None` if it never does, or if there is
+    /// none.
+    #[must_use]
+    pub fn kafka_certificate_expires(self) -> Option<TimestampMs> {
+        self.shared.credentials.get()?.1.as_ref()?.expires()
+    }
+
+    /// Lets the verdict warn before the certificate of the admin API expires. A second call changes nothing.
+    pub fn attach_admin_certificate(self, credentials: HostCredentials) {
+        self.shared.admin_certificate.get_or_init(|| credentials);
+    }
+
+    /// Returns when the certificate of the admin API expires. `None` if it never does, or if there is none.
+    pub(crate) fn admin_certificate_expires(self) -> Option<TimestampMs> {
+        self.shared.admin_certificate.get()?.expires()
     }
 }
 
@@ -203,7 +214,8 @@ impl Broker {
 /// `silent`. The certificate may be that of a silent node, so no majority may depend on one.
 pub(crate) fn judge(
     catalogue: &Catalogue,
-    (statuses, silent): (&[CertificateStatus], &BTreeSet<NodeId>),
+    statuses: &[CertificateStatus],
+    silent: &BTreeSet<NodeId>,
     id: CertificateId,
 ) -> Result<(), BrokerError> {
     for own in statuses.iter().flat_map(|status| &status.own) {

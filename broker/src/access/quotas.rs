@@ -17,13 +17,17 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tidelog_wire::access::Principal;
 use tidelog_wire::ids::LogId;
 use tidelog_wire::lengths::{narrow, wide};
+use tidelog_wire::protocol::{Answer, Browsed, ErrorReply, Request};
 use tidelog_wire::quotas::{ANONYMOUS, Direction};
 
 use super::buckets::Bucket;
-use crate::Broker;
+use super::{Access, Shared};
+use crate::context::Context;
+use crate::error::BrokerError;
 
 /// Longest sleep before the first waiting request looks at its quota again.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
@@ -43,7 +47,8 @@ const REMEMBERED_MAX: usize = 1024;
 /// Applies the quotas to the requests of one connection. They also hold for administrators, but not for nodes.
 #[derive(Debug)]
 pub struct Meter {
-    broker: Arc<Broker>,
+    context: Arc<Context>,
+    shared: Arc<Shared>,
     /// The key is that of [`Meter::admit_fetch`].
     fetches: Mutex<BTreeMap<Option<LogId>, Fetches>>,
 }
@@ -82,22 +87,67 @@ impl Drop for Admitted {
     }
 }
 
-impl Meter {
-    /// For the connection whose broker this is.
+impl Access<'_> {
+    /// The meter for a connection of this client.
     #[must_use]
-    pub fn new(broker: Arc<Broker>) -> Self {
-        Self { broker, fetches: Mutex::default() }
+    pub fn meter(self) -> Meter {
+        Meter {
+            context: Arc::clone(self.context),
+            shared: Arc::clone(self.shared),
+            fetches: Mutex::default(),
+        }
     }
 
+    /// Lets `answer` answer a request with a payload of `bytes`. A request that appends or browses first waits for the
+    /// client's quota, for at most `wait_max`. After that it fails, and nothing was done.
+    pub async fn within_quota<'a>(
+        self,
+        request: Request,
+        bytes: usize,
+        wait_max: Duration,
+        answer: impl FnOnce(Request) -> BoxFuture<'a, Result<Answer, ErrorReply>>,
+    ) -> Result<Answer, ErrorReply> {
+        let browses = matches!(request, Request::Browse(_) | Request::BrowseCommitted(_));
+        if self.context.principal.is_none() || !(browses || request.takes_payload()) {
+            return answer(request).await;
+        }
+        let meter = self.meter();
+        let turn =
+            async { if browses { meter.admit_page().await } else { meter.admit_produce(None, bytes).await } };
+        let turn = self.context.effects().timeout(wait_max, Box::pin(turn)).await;
+        let late =
+            |_| BrokerError::OverQuota { node: self.context.node(), seconds: wait_max.as_secs() }.reply();
+        let Some(mut admitted) = turn.map_err(late)? else { return answer(request).await };
+        if !browses {
+            admitted.settle_produce();
+        }
+        let answered = answer(request).await;
+        if let Ok(Answer::Browsed(page)) = &answered {
+            meter.settle_fetch(&mut admitted, None, shown_bytes(page));
+        }
+        answered
+    }
+}
+
+/// The bytes of the keys, values and headers in a page.
+fn shown_bytes(page: &Browsed) -> usize {
+    let excerpts = page.records.iter().flat_map(|record| {
+        let headers = record.headers.iter().flat_map(|(name, value)| value.iter().chain([name]));
+        record.key.iter().chain(&record.value).chain(headers)
+    });
+    excerpts.map(|excerpt| excerpt.bytes.len()).sum()
+}
+
+impl Meter {
     /// Whether anybody has a quota. If not, the front-end needs no other call.
     pub fn has_quotas(&self) -> bool {
-        self.broker.shared.handle.get().is_some_and(|handle| !handle.catalogue().quotas().is_empty())
+        self.context.handle().is_some_and(|handle| !handle.catalogue().quotas().is_empty())
     }
 
     /// Waits until the client may write, and counts `bytes`. `None` if it has no quota, or if the node stops. Also
     /// `None` if it may write to no channel: it could otherwise block a bucket that it shares with others.
     pub async fn admit_produce(&self, client_id: Option<&str>, bytes: usize) -> Option<Admitted> {
-        if !self.broker.may_write() {
+        if !self.context.may_write() {
             return None;
         }
         self.admit(Direction::Produce, client_id, wide(bytes), self.now()).await
@@ -116,8 +166,8 @@ impl Meter {
         timeout: Duration,
         backlog: Duration,
     ) -> Option<Admitted> {
-        let (effects, since) = (&self.broker.shared.effects, self.now());
-        while self.broker.may_write() && !self.broker.is_stopping() {
+        let (effects, since) = (self.context.effects(), self.now());
+        while self.context.may_write() && !self.context.is_stopping() {
             let waited = self.now().saturating_sub(since);
             let open = until_expiry(waited, timeout).min(until_expiry(waited + backlog, timeout));
             if open.is_zero() {
@@ -200,26 +250,26 @@ impl Meter {
                 }
                 tokio::select! {
                     biased;
-                    () = self.broker.stopped() => return None,
+                    () = self.context.stopped() => return None,
                     () = waiter.woken() => {}
-                    () = self.broker.shared.effects.sleep(debt.min(SLEEP_MAX)) => {}
+                    () = self.context.effects().sleep(debt.min(SLEEP_MAX)) => {}
                 }
             }
         }
     }
 
     fn bucket(&self, direction: Direction, client_id: Option<&str>) -> Option<Arc<Bucket>> {
-        let user = match self.broker.principal.as_ref()? {
+        let user = match self.context.principal.as_ref()? {
             Principal::Anonymous => ANONYMOUS,
             Principal::Client(name) | Principal::User(name) => name.as_str(),
         };
-        let catalogue = self.broker.shared.handle.get()?.catalogue();
-        self.broker.shared.buckets.of(catalogue.quotas(), (user, client_id), direction, self.now())
+        let catalogue = self.context.handle()?.catalogue();
+        self.shared.buckets.of(catalogue.quotas(), user, client_id, direction, self.now())
     }
 
     fn count(&self, direction: Direction, kind: &'static str, time: Duration) {
         if time >= COUNTED_MIN {
-            self.broker.counts().observe_throttle(direction, kind, time);
+            self.context.counts().observe_throttle(direction, kind, time);
         }
     }
 
@@ -238,7 +288,7 @@ impl Meter {
     }
 
     fn now(&self) -> Duration {
-        self.broker.shared.effects.now()
+        self.context.effects().now()
     }
 }
 

@@ -5,7 +5,6 @@
 //! password, end.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use tidelog_state::access::AccessChange;
 use tidelog_state::command::MetaCommand;
@@ -16,10 +15,11 @@ use tidelog_wire::access::{Acl, InvalidAccess, Operation, Principal, UserKeys};
 use tidelog_wire::protocol::{AccessRequest, Answer, ArchivedAccess};
 use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
 
+use super::Access;
 use super::certificates::check_note;
-use crate::{Broker, BrokerError};
+use crate::error::BrokerError;
 
-impl Broker {
+impl Access<'_> {
     /// Lists or changes users, permissions and quotas. Changes are durable on a quorum on return. Only the
     /// leader of the meta group makes them, and any node lists.
     ///
@@ -27,22 +27,22 @@ impl Broker {
     /// [`BrokerError`]. Except for
     /// [`ProposeError::MayHaveCommitted`](tidelog_consensus::core::ProposeError::MayHaveCommitted),
     /// nothing was changed, and a change may be repeated.
-    pub async fn access(&self, request: AccessRequest) -> Result<Answer, BrokerError> {
+    pub async fn answer(self, request: AccessRequest) -> Result<Answer, BrokerError> {
         let change = match request {
             AccessRequest::Users => {
-                self.check_cluster(Operation::Describe)?;
-                self.catch_up_catalogue().await;
-                let catalogue = self.open()?.catalogue();
+                self.context.check_cluster(Operation::Describe)?;
+                self.context.catch_up_catalogue().await;
+                let catalogue = self.context.open()?.catalogue();
                 return Ok(Answer::Users(catalogue.users().map(str::to_owned).collect()));
             }
             AccessRequest::Acls => {
-                self.check_cluster(Operation::Describe)?;
-                self.catch_up_catalogue().await;
-                return Ok(Answer::Acls(self.open()?.catalogue().rules().collect()));
+                self.context.check_cluster(Operation::Describe)?;
+                self.context.catch_up_catalogue().await;
+                return Ok(Answer::Acls(self.context.open()?.catalogue().rules().collect()));
             }
             AccessRequest::SaltCluster => {
-                let catalogue = self.confirmed_catalogue(Operation::Alter).await?;
-                let own = self.attached()?.identity().cluster;
+                let catalogue = self.context.confirmed_catalogue(Operation::Alter).await?;
+                let own = self.context.attached()?.identity().cluster;
                 return Ok(Answer::SaltCluster(catalogue.salt_cluster().unwrap_or(own)));
             }
             AccessRequest::SetUser { name, keys } => {
@@ -54,8 +54,8 @@ impl Broker {
             }
             AccessRequest::AddUser { name, keys } => {
                 // A restore also brings the users whose salt one of Kafka's tools has chosen.
-                check_salt(&*self.confirmed_catalogue(Operation::Alter).await?, &name, &keys)?;
-                match self.open()?.catalogue().user(&name) {
+                check_salt(&*self.context.confirmed_catalogue(Operation::Alter).await?, &name, &keys)?;
+                match self.context.open()?.catalogue().user(&name) {
                     Some(known) if *known == *keys => return Ok(Answer::Done),
                     Some(_) => return Err(BrokerError::UserExists { name }),
                     None => AccessChange::SetUser { name: named(name)?, keys: *keys },
@@ -66,7 +66,7 @@ impl Broker {
                 return self.revoke(id, revocation, force).await;
             }
             AccessRequest::Reinstate { id } => {
-                self.check_cluster(Operation::Alter)?;
+                self.context.check_cluster(Operation::Alter)?;
                 let _turn = self.revocation_turn().await?;
                 return self.propose_access(AccessChange::Reinstate { id }).await;
             }
@@ -82,13 +82,13 @@ impl Broker {
             AccessRequest::Allow(acl) => AccessChange::Allow(checked(acl)?),
             AccessRequest::Withdraw(acl) => AccessChange::Withdraw(checked(acl)?),
         };
-        self.check_cluster(Operation::Alter)?;
+        self.context.check_cluster(Operation::Alter)?;
         self.propose_access(change).await
     }
 
     /// Makes the checks of the plain requests. The entry itself decides what stays removed.
-    async fn restore_access(&self, item: ArchivedAccess) -> Result<Answer, BrokerError> {
-        let catalogue = self.confirmed_catalogue(Operation::Alter).await?;
+    async fn restore_access(self, item: ArchivedAccess) -> Result<Answer, BrokerError> {
+        let catalogue = self.context.confirmed_catalogue(Operation::Alter).await?;
         let mut turn = None;
         match &item {
             ArchivedAccess::Rule(rule) => drop(checked(rule.clone())?),
@@ -115,8 +115,8 @@ impl Broker {
         Ok(answer)
     }
 
-    pub(super) async fn propose_access(&self, change: AccessChange) -> Result<Answer, BrokerError> {
-        match self.meta(MetaCommand::ChangeAccess(change)).await? {
+    pub(super) async fn propose_access(self, change: AccessChange) -> Result<Answer, BrokerError> {
+        match self.context.meta(MetaCommand::ChangeAccess(change)).await? {
             Outcome::Noted => Ok(Answer::Done),
             Outcome::Refused(refusal) => Err((&refusal).into()),
             outcome => Err(BrokerError::unexpected(&outcome)),
@@ -124,27 +124,27 @@ impl Broker {
     }
 
     /// All rules. Fails if this node cannot confirm that it has the newest ones.
-    pub async fn rules(&self) -> Result<Vec<Acl>, BrokerError> {
-        Ok(self.confirmed_catalogue(Operation::Describe).await?.rules().collect())
+    pub async fn rules(self) -> Result<Vec<Acl>, BrokerError> {
+        Ok(self.context.confirmed_catalogue(Operation::Describe).await?.rules().collect())
     }
 
     /// All quotas, ascending by entity. Fails if this node cannot confirm that it has the newest ones.
-    pub async fn quotas(&self) -> Result<Vec<(Entity, Rates)>, BrokerError> {
-        let catalogue = self.confirmed_catalogue(Operation::DescribeConfigs).await?;
+    pub async fn quotas(self) -> Result<Vec<(Entity, Rates)>, BrokerError> {
+        let catalogue = self.context.confirmed_catalogue(Operation::DescribeConfigs).await?;
         Ok(catalogue.quotas().iter().map(|(entity, rates)| (entity.clone(), *rates)).collect())
     }
 
     /// Each node checks the change itself: a leader of an older release could not even decode it.
-    async fn change_quota(&self, change: QuotaChange, dry_run: bool) -> Result<Answer, BrokerError> {
-        let catalogue = self.confirmed_catalogue(Operation::AlterConfigs).await?;
+    async fn change_quota(self, change: QuotaChange, dry_run: bool) -> Result<Answer, BrokerError> {
+        let catalogue = self.context.confirmed_catalogue(Operation::AlterConfigs).await?;
         catalogue.check_quota(&change).map_err(|refusal| BrokerError::from(&refusal))?;
         if dry_run { Ok(Answer::Done) } else { self.propose_access(AccessChange::ChangeQuota(change)).await }
     }
 
     /// The hash functions for which each user has a password, with its iterations. Fails if this node cannot confirm
     /// that it has the newest users.
-    pub async fn mechanisms(&self) -> Result<BTreeMap<String, Vec<(ScramHash, u32)>>, BrokerError> {
-        let catalogue = self.confirmed_catalogue(Operation::Describe).await?;
+    pub async fn mechanisms(self) -> Result<BTreeMap<String, Vec<(ScramHash, u32)>>, BrokerError> {
+        let catalogue = self.context.confirmed_catalogue(Operation::Describe).await?;
         let users = catalogue.user_keys().map(|(name, keys)| {
             let of = |hash| Some((hash, ScramKeys::of_user(keys, hash)?.iterations.get()));
             (name.to_owned(), [ScramHash::Sha256, ScramHash::Sha512].into_iter().filter_map(of).collect())
@@ -152,23 +152,10 @@ impl Broker {
         Ok(users.collect())
     }
 
-    /// The catalogue with all changes that were acknowledged before the call, for a client that has the permission
-    /// `operation` on the cluster.
-    pub(crate) async fn confirmed_catalogue(
-        &self,
-        operation: Operation,
-    ) -> Result<Arc<Catalogue>, BrokerError> {
-        self.check_cluster(operation)?;
-        if !self.catch_up_catalogue().await {
-            return Err(BrokerError::NotReady { what: "the meta group".to_owned() });
-        }
-        Ok(self.open()?.catalogue())
-    }
-
     /// Refuses keys by which a login would show that the user exists. The first user may have the salt of
     /// any cluster, because all other names then follow it.
-    async fn check_keys(&self, name: &str, keys: &UserKeys) -> Result<(), BrokerError> {
-        let catalogue = self.confirmed_catalogue(Operation::Alter).await?;
+    async fn check_keys(self, name: &str, keys: &UserKeys) -> Result<(), BrokerError> {
+        let catalogue = self.context.confirmed_catalogue(Operation::Alter).await?;
         if !scram::salt_cluster(keys, name).is_some_and(|found| scram::has_usual_salt(keys, found, name)) {
             let reason = "the keys of the password have another salt or other iterations than this node \
                           expects: use a client of the same version";

@@ -8,42 +8,44 @@ use std::sync::Arc;
 use tidelog_state::channels::{CHANNELS_MAX, Channel, PARTITIONS_MAX};
 use tidelog_wire::access::{Operation, ResourceKind};
 
-use crate::health::Monitor;
-use crate::shares::{Budget, InUse, Share, Stored};
-use crate::{Broker, BrokerError};
+use super::Channels;
+use crate::error::BrokerError;
+use crate::fairness::{Budget, Budgets, InUse, Share, Stored};
 
 #[derive(Debug)]
-pub(crate) struct ChannelShares {
+pub(crate) struct ChannelBudgets {
     channels: Arc<Budget>,
     partitions: Arc<Budget>,
 }
 
-impl ChannelShares {
-    pub(crate) fn new(health: &Monitor) -> Self {
+impl ChannelBudgets {
+    pub(crate) fn new(budgets: &Budgets) -> Self {
         let task = "Delete channels that this principal may create or alter and does not need: see `tidelog channel list`.";
-        let budget = |what, total: u32| health.budget(what, total.into(), task);
+        let budget = |what, total: u32| budgets.budget(what, total.into(), task);
         Self { channels: budget("channels", CHANNELS_MAX), partitions: budget("partitions", PARTITIONS_MAX) }
     }
 }
 
-impl Broker {
+impl Channels<'_> {
     /// Checks that the client may add so many channels and partitions. Keep the result until this node knows them.
     ///
     /// # Errors
     /// [`BrokerError::InvalidRequest`]: the client would exceed its share.
-    pub fn admit_partitions(&self, channels: u64, partitions: u64) -> Result<Vec<Share>, BrokerError> {
-        let Some(client) = self.limited_client().filter(|_| partitions > 0) else { return Ok(Vec::new()) };
-        let (catalogue, shares) = (self.attached()?.catalogue(), &self.shared.channel_shares);
+    pub fn admit_partitions(self, channels: u64, partitions: u64) -> Result<Vec<Share>, BrokerError> {
+        let Some(client) = self.context.limited_client().filter(|_| partitions > 0) else {
+            return Ok(Vec::new());
+        };
+        let (catalogue, shares) = (self.context.attached()?.catalogue(), &self.shared.budgets);
         let is_own = |channel: &&Channel| {
-            let may = |operation| self.may(operation, ResourceKind::Channel, &channel.name);
+            let may = |operation| self.context.may(operation, ResourceKind::Channel, &channel.name);
             may(Operation::Create)
                 || may(Operation::Alter)
-                || self.may(Operation::Create, ResourceKind::Cluster, "")
+                || self.context.may(Operation::Create, ResourceKind::Cluster, "")
         };
         let admit = |what: &str, budget: &Arc<Budget>, amount, size: fn(&Channel) -> u64| {
             let all = catalogue.channels().map(size).sum();
             let count = || Stored { own: catalogue.channels().filter(is_own).map(size).sum(), all };
-            budget.admit((client, amount), all, count).map_err(|InUse { used, max, .. }| {
+            budget.admit(client, amount, all, count).map_err(|InUse { used, max, .. }| {
                 let reason = format!(
                     "{client} would have {used} {what}, but its share of the cluster is {max}: delete channels that it \
                      may create or alter"

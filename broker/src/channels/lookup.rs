@@ -7,10 +7,12 @@ use tidelog_engine::seeded;
 use tidelog_state::channels::{self, ChannelState};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition};
+use tidelog_wire::ids::{ChannelUuid, Generation, LeaderEpoch, LogId, NodeId, Offset, Partition};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
-use crate::{Broker, BrokerError, place};
+use super::Channels;
+use crate::error::BrokerError;
+use crate::place;
 
 /// The topics in which Kafka keeps its own state. Tools read them, and would take an empty channel of
 /// such a name for a cluster without commits or transactions.
@@ -53,7 +55,7 @@ impl FoundChannel {
         self.catalogue.channel_of(self.generation).map(|channel| (channel.uuid, channel.partitions()))
     }
 
-    /// As [`Broker::leader_epoch`].
+    /// As [`Channels::leader_epoch`].
     #[must_use]
     pub fn leader_epoch(&self, partition: Partition) -> Option<LeaderEpoch> {
         let log = LogId { generation: self.generation, partition };
@@ -74,7 +76,7 @@ fn leadership(
     Some((LeaderEpoch(channel.epoch_base.checked_add(term)?), status.leader))
 }
 
-impl Broker {
+impl Channels<'_> {
     /// Returns the log of a partition, for a call that needs the permission `operation`.
     ///
     /// # Errors
@@ -84,7 +86,7 @@ impl Broker {
     ///   the client may not see it.
     /// - [`BrokerError::UnknownLog`]: the channel has no such partition.
     pub fn find_log(
-        &self,
+        self,
         channel: ChannelRef<'_>,
         partition: i32,
         operation: Operation,
@@ -92,21 +94,21 @@ impl Broker {
         self.find_channel(channel, operation)?.log(partition)
     }
 
-    /// As [`Broker::find_log`], once for all partitions of a channel that a request names.
+    /// As [`Channels::find_log`], once for all partitions of a channel that a request names.
     pub fn find_channel(
-        &self,
+        self,
         channel: ChannelRef<'_>,
         operation: Operation,
     ) -> Result<FoundChannel, BrokerError> {
-        let handle = self.open()?;
+        let handle = self.context.open()?;
         let catalogue = handle.catalogue();
         match channel {
             // A request has the name once, and its answer has an error for each partition.
             ChannelRef::Name(name) if name.len() > CHANNEL_NAME_BYTES_MAX => {
                 return Err(BrokerError::UnknownChannel { name: format!("({} bytes)", name.len()) });
             }
-            ChannelRef::Name(name) => self.check_channel(operation, name)?,
-            ChannelRef::Uuid(_) => self.check_lists()?,
+            ChannelRef::Name(name) => self.context.check_channel(operation, name)?,
+            ChannelRef::Uuid(_) => self.context.check_lists()?,
         }
         let found = match channel {
             ChannelRef::Name(name) => catalogue.channel(name),
@@ -115,7 +117,8 @@ impl Broker {
                 if seeded!(IgnoreGeneration) {
                     found = found.or_else(|| catalogue.channels().last());
                 }
-                found.filter(|found| self.may(Operation::Describe, ResourceKind::Channel, &found.name))
+                found
+                    .filter(|found| self.context.may(Operation::Describe, ResourceKind::Channel, &found.name))
             }
         };
         let Some(found) = found.filter(|found| found.is_live()) else {
@@ -129,15 +132,16 @@ impl Broker {
     }
 
     /// Whether this node knows the channel as active, and the client may see it.
-    pub fn shows_channel(&self, channel: ChannelRef<'_>) -> bool {
-        let Ok(catalogue) = self.attached().map(|handle| handle.catalogue()) else { return false };
+    #[must_use]
+    pub fn shows_channel(self, channel: ChannelRef<'_>) -> bool {
+        let Ok(catalogue) = self.context.attached().map(|handle| handle.catalogue()) else { return false };
         let found = match channel {
             ChannelRef::Name(name) => catalogue.channel(name),
             ChannelRef::Uuid(uuid) => catalogue.channel_with(uuid),
         };
         found.is_some_and(|found| {
             found.state == ChannelState::Active
-                && self.may(Operation::Describe, ResourceKind::Channel, &found.name)
+                && self.context.may(Operation::Describe, ResourceKind::Channel, &found.name)
         })
     }
 
@@ -154,37 +158,49 @@ impl Broker {
     }
 
     /// Returns the name of the channel with this UUID, if this node knows it and the client may see it.
-    pub fn channel_name(&self, uuid: ChannelUuid) -> Option<String> {
-        let name = self.attached().ok()?.catalogue().channel_with(uuid)?.name.clone();
-        self.may(Operation::Describe, ResourceKind::Channel, &name).then_some(name)
+    #[must_use]
+    pub fn channel_name(self, uuid: ChannelUuid) -> Option<String> {
+        let name = self.context.attached().ok()?.catalogue().channel_with(uuid)?.name.clone();
+        self.context.may(Operation::Describe, ResourceKind::Channel, &name).then_some(name)
     }
 
     /// Returns the name of the channel of `log`, if this node knows it and the client may see it.
-    pub fn channel_name_of(&self, log: LogId) -> Option<String> {
-        self.check_log(Operation::Describe, log).ok()?;
-        Some(self.attached().ok()?.catalogue().channel_of(log.generation)?.name.clone())
+    #[must_use]
+    pub fn channel_name_of(self, log: LogId) -> Option<String> {
+        self.context.check_log(Operation::Describe, log).ok()?;
+        Some(self.context.attached().ok()?.catalogue().channel_of(log.generation)?.name.clone())
     }
 
     /// Returns the oldest offset of `log`, if this node has a replica.
-    pub fn log_start(&self, log: LogId) -> Option<Offset> {
-        self.check_log(Operation::Describe, log).ok()?;
-        self.attached().ok()?.log_start(log)
+    #[must_use]
+    pub fn log_start(self, log: LogId) -> Option<Offset> {
+        self.context.check_log(Operation::Describe, log).ok()?;
+        self.context.attached().ok()?.log_start(log)
     }
 
     /// Returns the current leader epoch of `log`. `None` if this node has no replica of the log.
-    pub fn leader_epoch(&self, log: LogId) -> Option<LeaderEpoch> {
+    #[must_use]
+    pub fn leader_epoch(self, log: LogId) -> Option<LeaderEpoch> {
         self.leadership(log).map(|(epoch, _)| epoch)
     }
 
-    /// As [`Broker::leader_epoch`], with the leader of that epoch if this node knows it.
-    pub fn leadership(&self, log: LogId) -> Option<(LeaderEpoch, Option<NodeId>)> {
-        self.check_log(Operation::Describe, log).ok()?;
-        let handle = self.attached().ok()?;
+    /// As [`Channels::leader_epoch`], with the leader of that epoch if this node knows it.
+    #[must_use]
+    pub fn leadership(self, log: LogId) -> Option<(LeaderEpoch, Option<NodeId>)> {
+        self.context.check_log(Operation::Describe, log).ok()?;
+        let handle = self.context.attached().ok()?;
         leadership(&handle.catalogue(), &handle.group_status(), log)
     }
 
-    /// Returns the leader of the meta group, if this node knows it. Kafka calls it the controller.
-    pub fn meta_leader(&self) -> Option<NodeId> {
-        self.attached().ok()?.reported_leader(GroupId::META)
+    /// Checks the permission to create a channel. As in Kafka, a rule for the cluster is enough. Nobody
+    /// may create a channel with a reserved name.
+    pub fn check_creation(self, name: &str) -> Result<(), BrokerError> {
+        if Self::is_reserved_name(name) {
+            return Err(BrokerError::ReservedName { name: name.to_owned() });
+        }
+        if self.context.may(Operation::Create, ResourceKind::Cluster, "") {
+            return Ok(());
+        }
+        self.context.check_channel(Operation::Create, name)
     }
 }

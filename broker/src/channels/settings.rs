@@ -17,8 +17,8 @@ use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{Generation, LogId};
 
-use crate::cluster::views::CURRENT_MAX;
-use crate::{Broker, BrokerError};
+use super::Channels;
+use crate::error::BrokerError;
 
 /// At the end of a name: all channels with the rest as their prefix.
 const ANY: char = '*';
@@ -95,13 +95,13 @@ impl<'a> Subject<'a> {
     }
 }
 
-impl Broker {
+impl Channels<'_> {
     /// Checks the settings of a new channel with `replicas`.
     ///
     /// # Errors
     /// [`BrokerError::InvalidRequest`] with the name of the first setting that is refused.
     pub fn new_settings<'a>(
-        &self,
+        self,
         wanted: impl IntoIterator<Item = (&'a str, &'a str)>,
         replicas: Option<u32>,
     ) -> Result<NewSettings, BrokerError> {
@@ -110,33 +110,23 @@ impl Broker {
         Ok(new)
     }
 
-    /// Completes once this node knows all changes of channels that were committed before the call.
-    /// Gives up after a moment if the meta group has no leader, and returns `false`. The last known
-    /// state is then the best answer.
-    pub async fn catch_up_catalogue(&self) -> bool {
-        match self.open() {
-            Ok(handle) => handle.confirm_catalogue(CURRENT_MAX.min(self.shared.limits.request)).await,
-            Err(_) => false,
-        }
-    }
-
     /// Returns all settings of a channel or a prefix, by name, as this node knows them.
-    pub fn settings(&self, name: &str) -> Result<Vec<DescribedSetting>, BrokerError> {
+    pub fn settings(self, name: &str) -> Result<Vec<DescribedSetting>, BrokerError> {
         self.check_settings(Operation::DescribeConfigs, name)?;
-        let catalogue = self.open()?.catalogue();
+        let catalogue = self.context.open()?.catalogue();
         Ok(self.describe(&catalogue, &self.subject(&catalogue, name)?))
     }
 
     /// Returns the settings that the new channel `name` gets.
     pub fn settings_of_new(
-        &self,
+        self,
         name: &str,
         new: &NewSettings,
         replicas: u32,
     ) -> Result<Vec<DescribedSetting>, BrokerError> {
-        let segment_bytes = self.shared.limits.segment_bytes;
+        let segment_bytes = self.context.limits().segment_bytes;
         let subject = Subject { name, own: &new.stored, replicas: Some(replicas), segment_bytes };
-        Ok(self.describe(&self.open()?.catalogue(), &subject))
+        Ok(self.describe(&self.context.open()?.catalogue(), &subject))
     }
 
     /// Changes settings of a channel or a prefix, from any node. With `only_check`, nothing is changed.
@@ -146,30 +136,31 @@ impl Broker {
     /// [`ProposeError::MayHaveCommitted`](tidelog_consensus::core::ProposeError::MayHaveCommitted),
     /// nothing was changed.
     pub async fn change_settings(
-        &self,
+        self,
         name: &str,
         changes: &BTreeMap<String, SettingChange>,
         only_check: bool,
     ) -> Result<(), BrokerError> {
-        self.change_settings_of((name, None), changes, only_check).await
+        self.change_settings_of(name, None, changes, only_check).await
     }
 
-    /// As [`Broker::change_settings`]. If a generation is given, only that one is changed.
+    /// As [`Channels::change_settings`]. If a generation is given, only that one is changed.
     pub(super) async fn change_settings_of(
-        &self,
-        (name, generation): (&str, Option<Generation>),
+        self,
+        name: &str,
+        generation: Option<Generation>,
         changes: &BTreeMap<String, SettingChange>,
         only_check: bool,
     ) -> Result<(), BrokerError> {
         self.check_settings(Operation::AlterConfigs, name)?;
         // Another node may have created or changed the channel a moment ago.
-        let is_current = self.catch_up_catalogue().await;
+        let is_current = self.context.catch_up_catalogue().await;
         let is_relative =
             |change: &SettingChange| matches!(change, SettingChange::Append(_) | SettingChange::Subtract(_));
         if !is_current && changes.values().any(is_relative) {
             return Err(BrokerError::NotReady { what: format!("the newest value of a list of `{name}`") });
         }
-        let catalogue = self.open()?.catalogue();
+        let catalogue = self.context.open()?.catalogue();
         if generation.is_some() {
             current_generation(&catalogue, name, generation)?;
         }
@@ -200,27 +191,31 @@ impl Broker {
                 MetaCommand::ChangeChannel { generation, change: ChannelChange::Settings { set, reset } }
             }
         };
-        self.change_catalogue(command).await.map(drop)
+        self.context.change_catalogue(command).await.map(drop)
     }
 
     /// The settings of a prefix need a permission for the cluster.
-    fn check_settings(&self, operation: Operation, name: &str) -> Result<(), BrokerError> {
-        if name.ends_with(ANY) { self.check_cluster(operation) } else { self.check_channel(operation, name) }
+    fn check_settings(self, operation: Operation, name: &str) -> Result<(), BrokerError> {
+        if name.ends_with(ANY) {
+            self.context.check_cluster(operation)
+        } else {
+            self.context.check_channel(operation, name)
+        }
     }
 
-    fn subject<'a>(&self, catalogue: &'a Catalogue, name: &'a str) -> Result<Subject<'a>, BrokerError> {
+    fn subject<'a>(self, catalogue: &'a Catalogue, name: &'a str) -> Result<Subject<'a>, BrokerError> {
         static NONE: Settings = Settings::new();
         let Some(name) = name.strip_suffix(ANY) else {
             return Ok(Subject::channel(catalogue, existing(catalogue, name)?));
         };
         let own = catalogue.defaults_of(name).unwrap_or(&NONE);
-        Ok(Subject { name, own, replicas: None, segment_bytes: self.shared.limits.segment_bytes })
+        Ok(Subject { name, own, replicas: None, segment_bytes: self.context.limits().segment_bytes })
     }
 
-    fn describe(&self, catalogue: &Catalogue, subject: &Subject<'_>) -> Vec<DescribedSetting> {
+    fn describe(self, catalogue: &Catalogue, subject: &Subject<'_>) -> Vec<DescribedSetting> {
         let (all, has_archive) = (catalogue.settings_with(subject.name, subject.own), self.has_archive());
         let of_node = BTreeMap::from([
-            (Setting::MaxMessageBytes, self.shared.limits.batch_bytes.to_string()),
+            (Setting::MaxMessageBytes, self.context.limits().batch_bytes.to_string()),
             (Setting::SegmentBytes, all.segment_bytes(subject.segment_bytes).to_string()),
             (Setting::MinInsyncReplicas, majority(self.copies(subject.replicas)).to_string()),
         ]);
@@ -243,7 +238,7 @@ impl Broker {
 
     /// Refuses values that promise more than this cluster does for a channel with `replicas`. A prefix has
     /// no number, and may promise only what holds for every channel in every cluster.
-    fn check_promises(&self, set: &Settings, replicas: Option<u32>) -> Result<(), BrokerError> {
+    fn check_promises(self, set: &Settings, replicas: Option<u32>) -> Result<(), BrokerError> {
         let (wanted, majority) = (set.number(Setting::MinInsyncReplicas), majority(replicas.unwrap_or(1)));
         if wanted > i64::from(majority) {
             let allowed = match replicas {
@@ -259,28 +254,30 @@ impl Broker {
         Ok(())
     }
 
-    fn has_archive(&self) -> bool {
-        self.attached().is_ok_and(|handle| handle.archive_url().is_some())
+    fn has_archive(self) -> bool {
+        self.context.attached().is_ok_and(|handle| handle.archive_url().is_some())
     }
 
     /// Returns the number of replicas of a new channel that asks for `replicas`.
-    pub fn copies(&self, replicas: Option<u32>) -> u32 {
-        let nodes = self.open().map_or(0, |handle| handle.catalogue().nodes().count());
+    #[must_use]
+    pub fn copies(self, replicas: Option<u32>) -> u32 {
+        let nodes = self.context.open().map_or(0, |handle| handle.catalogue().nodes().count());
         let default =
             if u32::try_from(nodes).is_ok_and(|nodes| nodes < AUTO_COPIES) { 1 } else { AUTO_COPIES };
         replicas.map_or(default, |asked| asked | 1)
     }
 
     /// Whether the `cleanup.policy` of `log` lacks `delete`, so that the last record of each key must stay.
-    pub fn keeps_every_key(&self, log: LogId) -> Result<bool, BrokerError> {
-        self.check_log(Operation::Describe, log)?;
-        let catalogue = self.attached()?.catalogue();
+    pub fn keeps_every_key(self, log: LogId) -> Result<bool, BrokerError> {
+        self.context.check_log(Operation::Describe, log)?;
+        let catalogue = self.context.attached()?.catalogue();
         Ok(catalogue.channel_of(log.generation).is_some_and(|channel| !catalogue.settings(channel).deletes()))
     }
 
     /// Whether the records of `log` get the time of their append.
-    pub fn stamps_append_time(&self, log: LogId) -> bool {
-        let Ok(handle) = self.attached() else { return false };
+    #[must_use]
+    pub fn stamps_append_time(self, log: LogId) -> bool {
+        let Ok(handle) = self.context.attached() else { return false };
         let catalogue = handle.catalogue();
         let channel = catalogue.channel_of(log.generation);
         channel.is_some_and(|channel| catalogue.settings(channel).stamps_append_time())

@@ -17,12 +17,13 @@ use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::Request;
 
-use crate::{Broker, BrokerError};
+use super::ClusterAdmin;
+use crate::error::BrokerError;
 
 /// Hand-overs at a time. Each takes one of the few turns for requests to other nodes.
 const HAND_OVERS_MAX: usize = 2;
 
-/// The result of [`Broker::elect_preferred`] for one group.
+/// The result of [`ClusterAdmin::elect_preferred`] for one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Election {
     /// The preferred node has taken over.
@@ -35,11 +36,11 @@ pub enum Election {
     TimedOut,
 }
 
-impl Broker {
+impl ClusterAdmin<'_> {
     /// The group of each partition, by the name of its channel. Has all channels that take records, also those that
     /// the client may not see otherwise.
-    pub async fn partition_groups(&self) -> Result<BTreeMap<String, Vec<GroupId>>, BrokerError> {
-        let catalogue = self.confirmed_catalogue(Operation::Describe).await?;
+    pub async fn partition_groups(self) -> Result<BTreeMap<String, Vec<GroupId>>, BrokerError> {
+        let catalogue = self.context.confirmed_catalogue(Operation::Describe).await?;
         let live = catalogue.channels().filter(|channel| channel.is_live());
         Ok(live
             .map(|channel| (channel.name.clone(), channel.logs().map(|(_, group)| group).collect()))
@@ -48,12 +49,13 @@ impl Broker {
 
     /// Hands each of `groups` over to its preferred leader. Returns a result for each, `within` this time.
     pub async fn elect_preferred(
-        &self,
+        self,
         groups: BTreeSet<GroupId>,
         within: Duration,
     ) -> Result<BTreeMap<GroupId, Election>, BrokerError> {
-        let (effects, deadline) = (&self.shared.effects, self.shared.effects.after(within));
-        let preferred = placement::preferred_leaders(&*self.confirmed_catalogue(Operation::Alter).await?);
+        let (effects, deadline) = (self.context.effects(), self.context.effects().after(within));
+        let preferred =
+            placement::preferred_leaders(&*self.context.confirmed_catalogue(Operation::Alter).await?);
         let elections = stream::iter(groups).map(|group| {
             let to = preferred.get(&group).copied();
             async move {
@@ -69,25 +71,45 @@ impl Broker {
         Ok(elections.buffer_unordered(HAND_OVERS_MAX).collect().await)
     }
 
-    async fn elect(&self, group: GroupId, preferred: Option<NodeId>) -> Election {
+    async fn elect(self, group: GroupId, preferred: Option<NodeId>) -> Election {
         let Some(to) = preferred else {
             return Election::Unavailable(format!("group {group} has no voter on an active node"));
         };
-        if !self.connected().contains(&to) {
+        if !self.context.connected().contains(&to) {
             return Election::Unavailable(format!("the preferred leader, node {to}, is not connected"));
         }
         // For its target, this request only checks that it leads.
         let transfer = || Request::TransferLeader { group, to };
-        if self.call_node(to, transfer()).await.is_ok() {
+        if self.forwarder().call_node(to, transfer()).await.is_ok() {
             return Election::NotNeeded;
         }
-        let handed = self.call(transfer(), Bytes::new()).await;
-        match (self.call_node(to, transfer()).await, handed) {
+        let handed = self.forwarder().route(transfer(), Bytes::new()).await;
+        match (self.forwarder().call_node(to, transfer()).await, handed) {
             (Ok(_), _) => Election::Done,
             (Err(_), Err(error)) | (Err(error), Ok(_)) => Election::Unavailable(format!(
                 "the preferred leader, node {to}, has not taken over: {}",
                 error.message
             )),
         }
+    }
+
+    /// Hands the leadership of `group` over to node `to`. Returns once another node leads, or at once
+    /// if `to` is this node.
+    ///
+    /// # Errors
+    /// [`BrokerError`]; the leader may have changed all the same.
+    pub async fn transfer_leader(self, group: GroupId, to: NodeId) -> Result<(), BrokerError> {
+        self.context.check_cluster(Operation::Alter)?;
+        let handle = self.context.open()?;
+        // A node without a replica of the group knows no leader either, so the catalogue decides
+        // whether there is such a group.
+        if handle.catalogue().group(group).is_none() {
+            return Err(BrokerError::InvalidRequest { reason: format!("there is no group {group}") });
+        }
+        // An election may have moved the leadership there already.
+        if to == self.context.node() {
+            return self.context.check_leads(handle, group);
+        }
+        Ok(handle.transfer(group, Some(to), self.context.limits().request).await?)
     }
 }

@@ -9,10 +9,11 @@ use tidelog_node::placement;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::ids::{GroupId, LogId, NodeId};
 use tidelog_wire::zones::is_zone_name;
 
-use crate::{Broker, BrokerError};
+use super::ClusterAdmin;
+use crate::error::BrokerError;
 
 /// What distributes replicas and leaders evenly, one text for each step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,14 +24,18 @@ pub struct Balance {
     pub leaders: Vec<String>,
 }
 
-impl Broker {
-    /// Drains `node`: the cluster moves all its replicas away. Returns once that is committed.
-    /// With `force`, also if the cluster then no longer survives the loss of a zone, or keeps only damaged copies.
-    pub async fn drain_node(&self, node: NodeId, force: bool) -> Result<(), BrokerError> {
-        self.check_cluster(Operation::Alter)?;
-        let handle = self.open()?;
-        self.check_leads(handle, GroupId::META)?;
-        if !force && let Some(log) = self.intact_only_on(node).await? {
+impl ClusterAdmin<'_> {
+    /// Begins to remove `node`. `only_copy` finds a log of which it may have the only intact copy.
+    pub(crate) async fn drain_node(
+        self,
+        node: NodeId,
+        force: bool,
+        only_copy: impl Future<Output = Result<Option<LogId>, BrokerError>>,
+    ) -> Result<(), BrokerError> {
+        self.context.check_cluster(Operation::Alter)?;
+        let handle = self.context.open()?;
+        self.context.check_leads(handle, GroupId::META)?;
+        if !force && let Some(log) = only_copy.await? {
             let reason = format!(
                 "it may have the only intact copy of {}: wait until `tidelog health` shows no damage",
                 handle.describe_log(log)
@@ -52,25 +57,25 @@ impl Broker {
     /// # Errors
     /// [`BrokerError::InvalidRequest`] if no replica is left on the node; [`BrokerError::Propose`]
     /// as for every command.
-    pub async fn keep_node(&self, node: NodeId) -> Result<(), BrokerError> {
-        self.check_cluster(Operation::Alter)?;
+    pub async fn keep_node(self, node: NodeId) -> Result<(), BrokerError> {
+        self.context.check_cluster(Operation::Alter)?;
         self.note(MetaCommand::KeepNode { node }).await
     }
 
     /// Declares a zone, so that nodes may use it. Returns once that is committed.
-    pub async fn add_zone(&self, zone: String) -> Result<(), BrokerError> {
-        self.check_cluster(Operation::Alter)?;
+    pub async fn add_zone(self, zone: String) -> Result<(), BrokerError> {
+        self.context.check_cluster(Operation::Alter)?;
         self.note(MetaCommand::AddZone { zone: zone_name(zone)? }).await
     }
 
     /// Removes a zone that no node is in. Returns once that is committed.
-    pub async fn remove_zone(&self, zone: String) -> Result<(), BrokerError> {
-        self.check_cluster(Operation::Alter)?;
+    pub async fn remove_zone(self, zone: String) -> Result<(), BrokerError> {
+        self.context.check_cluster(Operation::Alter)?;
         self.note(MetaCommand::RemoveZone { zone: zone_name(zone)? }).await
     }
 
-    async fn note(&self, command: MetaCommand) -> Result<(), BrokerError> {
-        match self.meta(command).await? {
+    async fn note(self, command: MetaCommand) -> Result<(), BrokerError> {
+        match self.context.meta(command).await? {
             Outcome::Noted => Ok(()),
             Outcome::Refused(refusal) => Err((&refusal).into()),
             outcome => Err(BrokerError::unexpected(&outcome)),
@@ -80,13 +85,13 @@ impl Broker {
     /// Gives another node the vote in each group in which only `node` votes, if a connected node
     /// has a replica of the group. Then `node` can be replaced without loss. Returns once that is
     /// committed.
-    pub async fn move_votes(&self, node: NodeId) -> Result<(), BrokerError> {
-        self.check_cluster(Operation::Alter)?;
-        let handle = self.open()?;
-        self.check_leads(handle, GroupId::META)?;
+    pub async fn move_votes(self, node: NodeId) -> Result<(), BrokerError> {
+        self.context.check_cluster(Operation::Alter)?;
+        let handle = self.context.open()?;
+        self.context.check_leads(handle, GroupId::META)?;
         for [to, from] in placement::move_votes(&handle.catalogue(), node, &handle.connected()) {
             // Proposed together, so that no other plan can come between the two.
-            let (to, from) = tokio::join!(self.meta(to), self.meta(from));
+            let (to, from) = tokio::join!(self.context.meta(to), self.context.meta(from));
             for outcome in [to?, from?] {
                 if let Outcome::Refused(refusal) = outcome {
                     return Err(BrokerError::Unsafe { node, reason: refusal.to_string() });
@@ -97,8 +102,8 @@ impl Broker {
     }
 
     /// Ends the membership of `node`, which must have no replica any more.
-    pub async fn forget_node(&self, node: NodeId) -> Result<(), BrokerError> {
-        self.check_cluster(Operation::Alter)?;
+    pub async fn forget_node(self, node: NodeId) -> Result<(), BrokerError> {
+        self.context.check_cluster(Operation::Alter)?;
         self.change_member(node, MetaCommand::ForgetNode { node }).await
     }
 
@@ -108,10 +113,10 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`] of the first hand-over that failed. The ones before it are done.
-    pub async fn rebalance(&self, dry_run: bool) -> Result<Balance, BrokerError> {
-        self.check_cluster(if dry_run { Operation::Describe } else { Operation::Alter })?;
-        let handle = self.open()?;
-        self.check_leads(handle, GroupId::META)?;
+    pub async fn rebalance(self, dry_run: bool) -> Result<Balance, BrokerError> {
+        self.context.check_cluster(if dry_run { Operation::Describe } else { Operation::Alter })?;
+        let handle = self.context.open()?;
+        self.context.check_leads(handle, GroupId::META)?;
         let (catalogue, alive) = (handle.catalogue(), handle.connected());
         let preferred = placement::preferred_leaders(&catalogue);
         let mut balance = Balance { replicas: placement::rebalance(&catalogue, &alive), leaders: Vec::new() };
@@ -122,15 +127,15 @@ impl Broker {
                 continue;
             }
             balance.leaders.push(format!("group {group}: leader from node {from} to node {to}"));
-            if !dry_run && from == self.shared.node {
-                handle.transfer(group, Some(to), self.shared.limits.request).await?;
+            if !dry_run && from == self.context.node() {
+                handle.transfer(group, Some(to), self.context.limits().request).await?;
             }
         }
         Ok(balance)
     }
 
-    async fn change_member(&self, node: NodeId, command: MetaCommand) -> Result<(), BrokerError> {
-        match self.meta(command).await? {
+    async fn change_member(self, node: NodeId, command: MetaCommand) -> Result<(), BrokerError> {
+        match self.context.meta(command).await? {
             Outcome::Noted => Ok(()),
             Outcome::Refused(refusal) => Err(BrokerError::Unsafe { node, reason: refusal.to_string() }),
             outcome => Err(BrokerError::unexpected(&outcome)),

@@ -7,7 +7,7 @@ use tidelog_node::placement::{Missing, ReplicaReadiness};
 use tidelog_node::runtime;
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
 
-use crate::Broker;
+use super::ClusterAdmin;
 
 /// Most replicas that one answer lists in `waiting_for`.
 const WAITING_MAX: usize = 50;
@@ -125,12 +125,12 @@ pub struct HaltedReplica {
     pub reason: String,
 }
 
-impl Broker {
+impl ClusterAdmin<'_> {
     /// Checks whether this node is ready: the catalogue knows this start, and the leaders of its
     /// groups confirm that its replicas count. Asks the leaders, which takes up to 1.3 s if one
     /// does not answer.
-    pub async fn readiness(&self) -> Readiness {
-        let handle = self.shared.handle.get();
+    pub async fn readiness(self) -> Readiness {
+        let handle = self.context.handle();
         let found = match handle {
             Some(handle) => handle.readiness().await,
             None => runtime::Readiness::default(),
@@ -140,7 +140,7 @@ impl Broker {
             groups.iter().filter(|status| status.leader.is_none()).map(|status| status.group).collect();
         let hangs = handle.and_then(runtime::NodeHandle::apply_hangs);
         let waiting_for: Vec<_> = found.replicas.iter().filter_map(waiting).collect();
-        let stage = if self.is_stopping() {
+        let stage = if self.context.is_stopping() {
             Stage::Stopping
         } else if groups.is_empty() && !handle.is_some_and(runtime::NodeHandle::is_empty) {
             Stage::Recovering
@@ -150,7 +150,7 @@ impl Broker {
             Stage::Joining
         };
         let (fetched, reused) =
-            (&self.shared.metrics.snapshot_bytes_fetched, &self.shared.metrics.snapshot_bytes_reused);
+            (&self.context.metrics().snapshot_bytes_fetched, &self.context.metrics().snapshot_bytes_reused);
         Readiness {
             ready: stage == Stage::Serving,
             stage,
@@ -167,7 +167,7 @@ impl Broker {
                 .and_then(|handle| handle.unknown_because())
                 .filter(|_| !found.registered),
             entries_to_apply: groups.iter().map(|status| lag(status)).sum(),
-            recovery: recovery(&self.shared.metrics),
+            recovery: recovery(self.context.metrics()),
             recovery_notes: handle.map(|handle| handle.recovery_notes().to_vec()).unwrap_or_default(),
         }
     }

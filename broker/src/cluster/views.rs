@@ -10,7 +10,7 @@
 //! | a replica of this node | [`GroupInfo`] | the status of the raft core |
 //! | a log of this node | [`LogInfo`] | the reader of the log |
 //!
-//! Not here: members and their targets (`super::members` changes them, [`Broker::members`] shows
+//! Not here: members and their targets (`super::members` changes them, [`ClusterAdmin::members`] shows
 //! them).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,10 +32,10 @@ use tidelog_wire::protocol::{
     RemovedInfo, ReplicaRole, Want, WantedReplica,
 };
 
-use crate::{Broker, BrokerError, place, read_barrier};
-
-/// Longest wait of [`Broker::members`] for a majority of the meta group.
-pub(crate) const CURRENT_MAX: Duration = Duration::from_secs(1);
+use super::ClusterAdmin;
+use crate::context::CURRENT_MAX;
+use crate::error::BrokerError;
+use crate::place::{self, read_barrier};
 
 /// How long a status waits for the sizes of logs. Without an answer, they are unknown.
 const SIZES_MAX: Duration = Duration::from_secs(1);
@@ -57,12 +57,12 @@ pub struct ClusterView {
     pub logs: Vec<LogInfo>,
 }
 
-impl Broker {
+impl ClusterAdmin<'_> {
     /// Returns all nodes, and the channels named `wanted` or all channels, with the leader of each
     /// partition. Channels that do not exist, or that the client may not see, are missing in the answer.
-    pub fn metadata(&self, wanted: Option<&[String]>) -> Result<MetadataInfo, BrokerError> {
-        self.check_lists()?;
-        let handle = self.open()?;
+    pub fn metadata(self, wanted: Option<&[String]>) -> Result<MetadataInfo, BrokerError> {
+        self.context.check_lists()?;
+        let handle = self.context.open()?;
         let catalogue = handle.catalogue();
         let nodes: Vec<_> = catalogue.nodes().map(node_info).collect();
         // A catalogue without nodes has not arrived yet. To answer "no channels" would be a guess.
@@ -76,8 +76,8 @@ impl Broker {
     /// Adds the expected leader of each partition that has no replica on this node. Such a node does not
     /// hear of elections. So it names a connected node that refers clients to the leader, or is it.
     /// Also adds the leaders that only peers know, because the link to them is dead.
-    pub fn add_expected_leaders(&self, found: &mut MetadataInfo) {
-        let Ok(handle) = self.attached() else { return };
+    pub fn add_expected_leaders(self, found: &mut MetadataInfo) {
+        let Ok(handle) = self.context.attached() else { return };
         let partitions = found.channels.iter_mut().flat_map(|channel| &mut channel.partitions);
         let mut expected = None;
         for partition in partitions.filter(|partition| partition.leader.is_none()) {
@@ -90,21 +90,16 @@ impl Broker {
     }
 
     /// The nodes that clients should not use, because they have been down or cut off for some seconds.
-    pub fn gone_nodes(&self) -> BTreeSet<NodeId> {
-        self.attached().map(NodeHandle::gone_nodes).unwrap_or_default()
-    }
-
-    /// This node, and the members that are connected to it.
-    pub fn connected(&self) -> BTreeSet<NodeId> {
-        self.attached().map(NodeHandle::connected).unwrap_or_default()
+    pub fn gone_nodes(self) -> BTreeSet<NodeId> {
+        self.context.attached().map(NodeHandle::gone_nodes).unwrap_or_default()
     }
 
     /// Returns nodes and groups as members, with the target of each group. [`ClusterInfo::current`]
     /// says whether the answer includes everything that was committed before the call.
-    pub async fn members(&self) -> Result<ClusterInfo, BrokerError> {
-        self.check_cluster(Operation::Describe)?;
-        let handle = self.open()?;
-        let within = CURRENT_MAX.min(self.shared.limits.request);
+    pub async fn members(self) -> Result<ClusterInfo, BrokerError> {
+        self.context.check_cluster(Operation::Describe)?;
+        let handle = self.context.open()?;
+        let within = CURRENT_MAX.min(self.context.limits().request);
         let current = read_barrier(handle, GroupId::META, within).await.is_ok();
         let catalogue = handle.catalogue();
         let groups = catalogue.groups();
@@ -120,15 +115,16 @@ impl Broker {
     }
 
     /// Returns the state of this node: readiness, replicas and, if asked for, logs.
-    pub async fn node_status(&self, with_logs: bool) -> Result<NodeStatus, BrokerError> {
-        self.check_cluster(Operation::Describe)?;
-        let handle = self.open()?;
+    pub async fn node_status(self, with_logs: bool) -> Result<NodeStatus, BrokerError> {
+        self.context.check_cluster(Operation::Describe)?;
+        let handle = self.context.open()?;
         let identity = handle.identity();
         let readiness = self.readiness().await;
         let mut logs = if with_logs { self.logs(handle) } else { Vec::new() };
         if with_logs {
             // They wait for other work on the disk, and the rest of the answer must not.
-            let sizes = self.shared.effects.timeout(SIZES_MAX, self.log_sizes(|_, _| true)).await;
+            let sizes =
+                self.context.effects().timeout(SIZES_MAX, self.records().log_sizes(|_, _| true)).await;
             let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
             let sizes: BTreeMap<LogId, u64> = sizes.into_iter().map(|size| (size.log, size.bytes)).collect();
             logs.iter_mut().for_each(|info| info.bytes = sizes.get(&info.log).copied());
@@ -152,21 +148,21 @@ impl Broker {
             },
             groups: handle.group_status().iter().map(|status| group_info(status)).collect(),
             logs,
-            certificate_expires: self.certificate_expires(),
-            disk: disk_info(self.metrics()),
-            removed: removed_info(self.metrics()),
+            certificate_expires: self.access().certificate_expires(),
+            disk: disk_info(self.context.metrics()),
+            removed: removed_info(self.context.metrics()),
         })
     }
 
     /// Returns the cluster as this node knows it. `None` before consensus has started, and for clients
     /// without the permission to see it. Answers also while the node stops.
-    pub fn cluster(&self) -> Option<ClusterView> {
-        self.check_cluster(Operation::Describe).ok()?;
-        let handle = self.attached().ok()?;
+    pub fn view(self) -> Option<ClusterView> {
+        self.context.check_cluster(Operation::Describe).ok()?;
+        let handle = self.context.attached().ok()?;
         let catalogue = handle.catalogue();
         Some(ClusterView {
             cluster_id: handle.identity().cluster,
-            node: self.shared.node,
+            node: self.context.node(),
             nodes: catalogue.nodes().map(node_info).collect(),
             channels: self.channels(handle, &catalogue, None),
             groups: handle.group_status().iter().map(|status| group_info(status)).collect(),
@@ -176,7 +172,7 @@ impl Broker {
 
     /// The channels named `wanted`, or all, by name, as far as the client may see them.
     fn channels(
-        &self,
+        self,
         handle: &NodeHandle,
         catalogue: &Catalogue,
         wanted: Option<&[String]>,
@@ -185,7 +181,7 @@ impl Broker {
             Some(names) => names.iter().filter_map(|name| catalogue.channel(name)).collect(),
             None => catalogue.channels().collect(),
         };
-        found.retain(|channel| self.may(Operation::Describe, ResourceKind::Channel, &channel.name));
+        found.retain(|channel| self.context.may(Operation::Describe, ResourceKind::Channel, &channel.name));
         found.sort_unstable_by(|left, right| left.name.cmp(&right.name));
         found.dedup_by_key(|channel| channel.generation);
         found.into_iter().map(|channel| channel_info(handle, catalogue, channel)).collect()
@@ -193,9 +189,10 @@ impl Broker {
 
     /// The logs of this node that the catalogue still has. Their chains can confirm a guess of the
     /// records, so the client must be allowed to read them.
-    fn logs(&self, handle: &NodeHandle) -> Vec<LogInfo> {
+    fn logs(self, handle: &NodeHandle) -> Vec<LogInfo> {
         let catalogue = handle.catalogue();
-        let may_read = |channel: &&Channel| self.may(Operation::Read, ResourceKind::Channel, &channel.name);
+        let may_read =
+            |channel: &&Channel| self.context.may(Operation::Read, ResourceKind::Channel, &channel.name);
         let logs = catalogue.channels().filter(may_read).flat_map(Channel::logs);
         let here = logs.filter_map(|(log, group)| {
             let reader = handle.reader(log)?;

@@ -1,9 +1,9 @@
 //! Permissions: who calls the broker, and whether the call is allowed.
 //!
 //! 1. The node itself and the principals in `access.admins` may do everything. A check of their calls
-//!    is one comparison, and one lookup if they have a certificate ([`certificates`]).
-//! 2. Everyone else needs a rule of the catalogue. The broker of a connection keeps the rules of its
-//!    own principal ([`rules`]), and selects them again when the rules in the catalogue change.
+//!    is one comparison, and one lookup if they have a certificate.
+//! 2. Everyone else needs a rule of the catalogue. The context of a connection keeps the rules of its
+//!    own principal ([`super::rules`]), and selects them again when the rules in the catalogue change.
 //!    So a check allocates nothing, and stays fast with thousands of rules.
 //!
 //! Every public method that reads or changes data of the cluster begins with a check, so a front-end
@@ -26,55 +26,21 @@
 //! | `describe` | the cluster | see nodes, users, rules and certificates |
 //! | `alter` | the cluster | change them, and everything inside of consumer groups |
 
-pub(crate) mod buckets;
-pub(crate) mod certificates;
-pub(crate) mod quotas;
-mod refusals;
-pub(crate) mod rules;
-pub(crate) mod throttle;
-mod users;
-
-use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
 
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::seeded;
 use tidelog_node::runtime::Confirmation;
-use tidelog_state::command::Owner;
 use tidelog_state::machine::Catalogue;
-use tidelog_tls::scram::{ScramHash, ScramKeys};
-use tidelog_wire::access::{Operation, Resource, ResourceKind};
-use tidelog_wire::ids::{ClusterId, GroupId, LogId};
+use tidelog_wire::access::{Operation, Principal, Resource, ResourceKind};
+use tidelog_wire::ids::{CertificateId, GroupId, LogId};
 
-use super::{Broker, BrokerError, Later, Principal};
-use crate::shares::{Budget, InUse, Share, Stored};
-use rules::Caller;
+use super::Context;
+use super::rules::Caller;
+use crate::error::BrokerError;
+use crate::fairness::{Budget, InUse, Share, Stored};
 
-impl Broker {
-    /// Returns the broker for one connection. It shares everything with this one, and allows each call
-    /// only if `principal` has the permission.
-    pub fn serve_as(self: &Arc<Self>, principal: Principal) -> Arc<Self> {
-        self.serve_from(principal, None)
-    }
-
-    /// As [`Broker::serve_as`]. The log names `address` if a request is refused. Its port is 0 if that is unknown.
-    pub fn serve_from(self: &Arc<Self>, principal: Principal, address: Option<SocketAddr>) -> Arc<Self> {
-        let caller = Caller::new(principal.clone(), &self.shared.admins);
-        Arc::new(Self {
-            shared: Arc::clone(&self.shared),
-            caller,
-            owner: Owner::of(&principal),
-            principal: Some(principal),
-            address,
-            certificate: None,
-        })
-    }
-
-    /// The broker of the node itself, which may do everything. For results that all clients share.
-    pub(crate) fn own(&self) -> Self {
-        Self::of(Arc::clone(&self.shared))
-    }
-
+impl Context {
     /// The client whose permissions limit the calls. `None` for the node itself and administrators.
     pub const fn limited_client(&self) -> Option<&Principal> {
         match &self.caller {
@@ -83,21 +49,24 @@ impl Broker {
         }
     }
 
-    /// Takes `amount` of a budget for resources without an owner. Each counts for the clients with the permission `owning`.
+    /// Takes `amount` of a budget for resources without an owner. Each counts for the clients with the permission `owning`
+    /// on it.
     /// `sizes` has what each name uses, and their sum is not above `at_most`.
     pub(crate) fn admit_stored<'a>(
         &self,
-        (budget, owning): (&Arc<Budget>, (Operation, ResourceKind)),
+        budget: &Arc<Budget>,
+        owning: Operation,
+        kind: ResourceKind,
         amount: u64,
         at_most: u64,
         sizes: impl Iterator<Item = (&'a str, u64)>,
     ) -> Result<Option<Share>, InUse> {
         let Some(client) = self.limited_client().filter(|_| amount > 0) else { return Ok(None) };
         let add = |Stored { own, all }, (name, size)| {
-            let is_own = self.may(owning.0, owning.1, name);
+            let is_own = self.may(owning, kind, name);
             Stored { own: if is_own { own + size } else { own }, all: all + size }
         };
-        budget.admit((client, amount), at_most, || sizes.fold(Stored::default(), add)).map(Some)
+        budget.admit(client, amount, at_most, || sizes.fold(Stored::default(), add)).map(Some)
     }
 
     /// Whether this node has not confirmed its catalogue since its start, or for too long. It may then
@@ -106,44 +75,15 @@ impl Broker {
         self.confirmation() == Confirmation::Missing
     }
 
-    /// Completes once [`Broker::is_cut_off`].
+    /// Completes once [`Context::is_cut_off`].
     pub async fn cut_off(&self) {
         if let Ok(handle) = self.attached() {
             handle.cut_off().await;
         }
     }
 
-    fn confirmation(&self) -> Confirmation {
+    pub(crate) fn confirmation(&self) -> Confirmation {
         self.attached().map_or(Confirmation::Missing, |handle| handle.confirmation())
-    }
-
-    /// Returns what the cluster knows of a user's password, for one hash function. `None` if there is no
-    /// such user, or while [`Broker::is_cut_off`]. Needs no permission, because it is called before a
-    /// client has any.
-    pub fn scram_keys(&self, user: &str, hash: ScramHash) -> Option<ScramKeys> {
-        let catalogue = self.access_catalogue().ok()?;
-        keys_of(&catalogue, user, hash)
-    }
-
-    /// The cluster to which the salts of all users belong, if there are any. Needs no permission, because a
-    /// login shows it.
-    pub fn salt_cluster(&self) -> Option<ClusterId> {
-        self.access_catalogue().ok()?.salt_cluster()
-    }
-
-    /// Completes once `keys` are no longer those of the user: the user was removed, or has another
-    /// password. The connection must then end, because it may belong to somebody else than the user.
-    pub fn login_ended(&self, user: String, keys: ScramKeys) -> Later<()> {
-        let watched = self.attached().map(|handle| handle.watch_catalogue());
-        Box::pin(async move {
-            let Ok(mut watched) = watched else { return };
-            let is_old =
-                |catalogue: &Arc<Catalogue>| keys_of(catalogue, &user, keys.hash).as_ref() != Some(&keys);
-            if watched.wait_for(is_old).await.is_err() {
-                // The node stops, and ends all connections itself.
-                std::future::pending::<()>().await;
-            }
-        })
     }
 
     /// Checks a permission. The methods of the broker do this themselves. A front-end only needs it for
@@ -153,7 +93,7 @@ impl Broker {
     /// [`BrokerError::Denied`]; [`BrokerError::NotReady`] if this node may not know all rules yet.
     pub fn check(&self, operation: Operation, kind: ResourceKind, name: &str) -> Result<(), BrokerError> {
         let allowed = self.allows(operation, kind, Some(name))?;
-        self.deny_unless(allowed, operation, (kind, Some(name)), || {
+        self.deny_unless(allowed, operation, kind, Some(name), || {
             Resource { kind, name: name.to_owned() }.to_string()
         })
     }
@@ -184,24 +124,12 @@ impl Broker {
         let (kind, catalogue) = (ResourceKind::Channel, self.attached()?.catalogue());
         let name = catalogue.name_of(log.generation);
         let allowed = self.allows(operation, kind, name)?;
-        self.deny_unless(allowed, operation, (kind, name), || {
+        self.deny_unless(allowed, operation, kind, name, || {
             match name.filter(|name| self.may(Operation::Describe, kind, name)) {
                 Some(name) => Resource { kind, name: name.to_owned() }.to_string(),
                 None => format!("log {log}"),
             }
         })
-    }
-
-    /// Checks the permission to create a channel. As in Kafka, a rule for the cluster is enough. Nobody
-    /// may create a channel with a reserved name.
-    pub fn check_creation(&self, name: &str) -> Result<(), BrokerError> {
-        if Self::is_reserved_name(name) {
-            return Err(BrokerError::ReservedName { name: name.to_owned() });
-        }
-        if self.may(Operation::Create, ResourceKind::Cluster, "") {
-            return Ok(());
-        }
-        self.check_channel(Operation::Create, name)
     }
 
     /// Whether the client may write to any channel. If not, it has no use for large buffers or threads.
@@ -213,7 +141,7 @@ impl Broker {
     /// fails until the cluster has its origin, because earlier ids would be the same in every cluster.
     pub(crate) fn check_producer(&self) -> Result<(), BrokerError> {
         let allowed = self.allows(Operation::Write, ResourceKind::Channel, None)?;
-        self.deny_unless(allowed, Operation::Write, (ResourceKind::Cluster, None), || {
+        self.deny_unless(allowed, Operation::Write, ResourceKind::Cluster, None, || {
             "any channel".to_owned()
         })?;
         self.attached()?;
@@ -263,7 +191,8 @@ impl Broker {
         &self,
         allowed: bool,
         operation: Operation,
-        (kind, name): (ResourceKind, Option<&str>),
+        kind: ResourceKind,
+        name: Option<&str>,
         resource: impl FnOnce() -> String,
     ) -> Result<(), BrokerError> {
         match &self.caller {
@@ -282,20 +211,38 @@ impl Broker {
     }
 
     /// The catalogue, for decisions about access. Fails while this node is cut off.
-    fn access_catalogue(&self) -> Result<Arc<Catalogue>, BrokerError> {
+    pub(crate) fn access_catalogue(&self) -> Result<Arc<Catalogue>, BrokerError> {
         let handle = self.attached()?;
         if seeded!(ServeWhileCutOff) {
             return Ok(handle.catalogue());
         }
         if self.is_cut_off() { Err(unconfirmed()) } else { Ok(handle.catalogue()) }
     }
+
+    /// Whether this node knows that the certificate is revoked.
+    pub fn is_revoked(&self, id: CertificateId) -> bool {
+        self.shared.handle.get().is_some_and(|handle| handle.catalogue().revoked().contains_key(&id))
+    }
+
+    /// Fails if the caller's certificate is revoked.
+    pub(crate) fn check_certificate(&self) -> Result<(), BrokerError> {
+        match self.certificate {
+            Some(id) if self.is_revoked(id) => Err(BrokerError::Revoked { id }),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// For a change of the catalogue. A node that is cut off, or has just started, may lack a revocation. The other
+    /// nodes would accept its proposal, so it must catch up first.
+    pub(crate) async fn confirm_certificate(&self) -> Result<(), BrokerError> {
+        if self.certificate.is_some() && self.is_cut_off() && !self.catch_up_catalogue().await {
+            return Err(ProposeError::NoLeader { group: GroupId::META }.into());
+        }
+        self.check_certificate()
+    }
 }
 
 fn unconfirmed() -> BrokerError {
     let what = "the list of users and permissions, which this node cannot confirm with a majority,";
     BrokerError::NotReady { what: what.to_owned() }
-}
-
-fn keys_of(catalogue: &Catalogue, user: &str, hash: ScramHash) -> Option<ScramKeys> {
-    ScramKeys::of_user(catalogue.user(user)?, hash)
 }

@@ -2,11 +2,10 @@
 
 use tidelog_state::cluster::events::quoted;
 use tidelog_wire::access::Operation;
-use tidelog_wire::kafka::ErrorCode;
 
-use crate::Broker;
+use super::Context;
 
-impl Broker {
+impl Context {
     /// Logs that the client lacks a permission.
     pub(super) fn log_denial(&self, operation: Operation, resource: &str) {
         self.log_refusal(&format!(
@@ -17,18 +16,7 @@ impl Broker {
         ));
     }
 
-    /// Logs a refused `request` about a consumer group, if `code` means that a limit is reached.
-    pub(crate) fn log_group_limit(&self, request: &str, name: &str, code: ErrorCode) {
-        if matches!(code, ErrorCode::GROUP_MAX_SIZE_REACHED | ErrorCode::INVALID_COMMIT_OFFSET_SIZE) {
-            self.log_refusal(&format!(
-                "E2152 refused a {request} of consumer group {}, because a limit of groups, members or bytes is reached: \
-                 see `tidelog health`, and delete unused groups with `tidelog group delete`",
-                quoted(name)
-            ));
-        }
-    }
-
-    pub(super) fn log_refusal(&self, line: &str) {
+    pub(crate) fn log_refusal(&self, line: &str) {
         let Some(left_out) = self.shared.refusals.admit(self.shared.effects.now(), &self.principal, line)
         else {
             return;

@@ -7,7 +7,7 @@
 //!   with another one of the set. So the only one that can cover a name is the greatest one that is not
 //!   above the name. Proof: everything between a prefix and the name begins with that prefix.
 //!
-//! Not here: who is a principal, and what an operation needs ([`crate::access`]).
+//! Not here: who is a principal, and what an operation needs ([`super::permissions`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -1,25 +1,14 @@
-//! Fair shares: what all clients of a node use together, no principal can use up.
-//!
-//! - A [`Budget`] is an amount: connections, memory, groups, partitions. **A principal gets at most three quarters of what
-//!   the others leave.** So a lone tenant can use most of a budget, and something is left however many are at their limit.
-//!   The rule is the dynamic threshold of shared switch buffers (Choudhury and Hahne, 1998).
-//! - [`Turns`] are threads for expensive work. Principals take turns, however many requests each has waiting.
-//!
-//! Administrators have no share, but what they hold counts for the others, except appends. The health verdict names a principal that has
-//! asked for more than its share within the last minute.
-//!
-//! Not here: the memory for requests, which waiting clients get by fair queuing (`tidelog-frontends`).
+//! An amount with a share for each principal, and the refusals that the verdict reports.
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidelog_node::runtime::Clock;
 use tidelog_wire::access::Principal;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A refusal is reported for this long.
 const REPORTED: Duration = Duration::from_secs(60);
@@ -132,7 +121,8 @@ impl Budget {
     /// below what all principals have stored. `count` is called only if that does not suffice to decide.
     pub(crate) fn admit(
         self: &Arc<Self>,
-        (owner, amount): (&Principal, u64),
+        owner: &Principal,
+        amount: u64,
         at_most: u64,
         count: impl FnOnce() -> Stored,
     ) -> Result<Share, InUse> {
@@ -149,7 +139,8 @@ impl Budget {
     /// Takes `amount` for `owner` in a queue that has space for `space` at the moment, and at most for the total.
     pub(crate) fn enqueue(
         self: &Arc<Self>,
-        (owner, amount): (&Principal, u64),
+        owner: &Principal,
+        amount: u64,
         space: u64,
     ) -> Result<Share, InUse> {
         let (mut share, missing) = (self.share(Some(owner)), self.total.saturating_sub(space));
@@ -309,54 +300,5 @@ impl Share {
 impl Drop for Share {
     fn drop(&mut self) {
         drop(self.resize(0));
-    }
-}
-
-/// A number of turns for work on threads. A principal has at most that many requests that run or are in the queue. Its others
-/// wait before the queue. So a request waits for one turn of each other principal.
-#[derive(Debug)]
-pub(crate) struct Turns {
-    /// Requests of one principal that run or are in the queue.
-    own_max: usize,
-    queue: Arc<Semaphore>,
-    gates: Mutex<BTreeMap<Option<Principal>, Weak<Semaphore>>>,
-}
-
-/// A turn. The next one begins when this value is dropped.
-#[derive(Debug)]
-pub(crate) struct Turn {
-    _permits: [OwnedSemaphorePermit; 2],
-}
-
-impl Turns {
-    pub(crate) fn new(count: usize) -> Self {
-        Self::with_share(count, count)
-    }
-
-    /// Turns of which one principal gets at most `own_max`.
-    pub(crate) fn with_share(count: usize, own_max: usize) -> Self {
-        Self { own_max, queue: Arc::new(Semaphore::new(count)), gates: Mutex::default() }
-    }
-
-    /// Waits for a turn of `client`. The semaphores are never closed, so the result is never `None`.
-    pub(crate) async fn take(&self, client: &Option<Principal>) -> Option<Turn> {
-        let own = self.gate(client).acquire_owned().await.ok()?;
-        Some(Turn { _permits: [Arc::clone(&self.queue).acquire_owned().await.ok()?, own] })
-    }
-
-    fn gate(&self, client: &Option<Principal>) -> Arc<Semaphore> {
-        let mut gates = self.gates.lock().unwrap_or_else(PoisonError::into_inner);
-        gates.get(client).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let gate = Arc::new(Semaphore::new(self.own_max));
-            gates.retain(|_, gate| gate.strong_count() > 0);
-            gates.insert(client.clone(), Arc::downgrade(&gate));
-            gate
-        })
-    }
-
-    /// Takes as many turns as one principal can have.
-    #[cfg(test)]
-    pub(crate) async fn block(&self) -> OwnedSemaphorePermit {
-        Arc::clone(&self.queue).acquire_many_owned(self.own_max.try_into().unwrap()).await.unwrap()
     }
 }

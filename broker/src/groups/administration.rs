@@ -16,9 +16,8 @@ use tidelog_wire::protocol::EventKind;
 
 use super::coordinator::{Located, Missing};
 use super::group::{CLASSIC, CONSUMER, Group};
-use super::requests::ConsumerGroups;
 use super::state::GroupState;
-use super::{positions, subscriptions};
+use super::{ConsumerGroups, positions, subscriptions};
 
 impl ConsumerGroups<'_> {
     /// The groups in one raft group that the client may see, each with its number of members.
@@ -45,7 +44,7 @@ impl ConsumerGroups<'_> {
     /// Lists the groups that this node coordinates and the client may see. Tools ask every node. Fails while the list
     /// would be incomplete.
     pub fn list(self) -> Result<Vec<ListedGroup>, ErrorCode> {
-        self.client.check_lists().map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
+        self.context.check_lists().map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
         let mut all = Vec::new();
         for group in self.coordinator()?.led_groups() {
             let found = self.stored_by(group).map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
@@ -72,7 +71,7 @@ impl ConsumerGroups<'_> {
     /// Deletes a group with its offsets, unless it has members.
     pub async fn delete(self, name: &str) -> Result<(), ErrorCode> {
         self.delete_without_event(name).await?;
-        self.client.note_event(EventKind::Group, format!("deleted consumer group {}", quoted(name)));
+        self.context.note_event(EventKind::Group, format!("deleted consumer group {}", quoted(name)));
         Ok(())
     }
 
@@ -121,7 +120,7 @@ impl ConsumerGroups<'_> {
         let topics = topics.collect();
         if delete_standing_for(located, &catalogue, &logs).await? {
             let (name, of) = (quoted(located.name), catalogue.affected(logs));
-            self.client.note_event(
+            self.context.note_event(
                 EventKind::Group,
                 format!("deleted the offsets of consumer group {name} in {of}"),
             );

@@ -30,12 +30,12 @@ use tidelog_state::groups::{Membership, MembershipChange};
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::kafka::{ErrorCode, JoinGroupResponse, JoinGroupResponseMember, SyncGroupResponse};
 
-use super::GroupSettings;
 use super::member::{MEMBER_BYTES, Member};
 use super::messages::{Answers, Join, Reply, Sender, Sync, Ticket, not_joined, not_synced};
 use super::state::{GroupEvent, GroupState};
 use super::stored::{CLASSIC_KIND, Unsaved, read_members, text, text_of};
 use super::subscriptions;
+use crate::limits::GroupSettings;
 
 #[derive(Debug)]
 pub(super) struct ClassicGroup {
@@ -123,7 +123,7 @@ impl ClassicGroup {
         let mut out = FieldWriter::new();
         out.put(&CLASSIC_KIND).put(&self.state);
         out.put(&text(&self.protocol_type)).put(&text(&self.protocol)).put(&text(&self.leader));
-        self.unsaved.take((self.epoch, out), &self.members, Member::encode)
+        self.unsaved.take(self.epoch, out, &self.members, Member::encode)
     }
 
     /// A member joins. The answer comes when the join phase ends.
@@ -158,7 +158,7 @@ impl ClassicGroup {
                     self.wait_for_join(now, ticket, &id, out);
                 }
             }
-            Ok(Identity::Restarted { old, new }) => self.replace(now, ticket, (&old, new), join, out),
+            Ok(Identity::Restarted { old, new }) => self.replace(now, ticket, &old, &new, join, out),
             Err(error) => {
                 let new_id = error == ErrorCode::MEMBER_ID_REQUIRED;
                 let member_id = if new_id { join.new_id } else { member_id };
@@ -228,7 +228,8 @@ impl ClassicGroup {
         &mut self,
         now: Duration,
         ticket: Ticket,
-        (old, new): (&str, String),
+        old: &str,
+        new: &str,
         join: Join,
         out: &mut Answers,
     ) {
@@ -243,18 +244,18 @@ impl ClassicGroup {
         };
         let may_skip = join.may_skip;
         member.update(now, join);
-        self.members.insert(new.clone(), member);
+        self.members.insert(new.to_owned(), member);
         let was_leader = self.leader == old;
         // The saved group must not have the old id, which would fence the new one.
         self.unsaved.note(old);
-        self.unsaved.note(&new);
+        self.unsaved.note(new);
         if was_leader {
-            self.leader.clone_from(&new);
+            new.clone_into(&mut self.leader);
         }
         if self.state != GroupState::Stable || !is_same || self.choose_protocol() != self.protocol {
-            return self.wait_for_join(now, ticket, &new, out);
+            return self.wait_for_join(now, ticket, new, out);
         }
-        self.answer_join(now, ticket, &new, out);
+        self.answer_join(now, ticket, new, out);
         if let Some((_, Reply::Joined(joined))) = out.last_mut().filter(|_| was_leader) {
             joined.skip_assignment = may_skip;
             if !may_skip {

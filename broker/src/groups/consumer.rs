@@ -28,11 +28,11 @@ use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::LogId;
 use tidelog_wire::kafka::ErrorCode;
 
-use super::GroupSettings;
 use super::messages::{Heard, Heartbeat, Sender};
 use super::patterns::Pattern;
 use super::positions::Topic;
 use super::stored::{CONSUMER_KIND, Unsaved, read_members};
+use crate::limits::GroupSettings;
 use assignors::{Assignor, Plan};
 use members::{AWAY, ConsumerMember};
 
@@ -118,7 +118,7 @@ impl ConsumerProtocolGroup {
         };
         let mut out = FieldWriter::new();
         out.put(&CONSUMER_KIND).put(&topics);
-        self.unsaved.take((self.epoch, out), &self.members, ConsumerMember::encode)
+        self.unsaved.take(self.epoch, out, &self.members, ConsumerMember::encode)
     }
 
     /// The patterns of members for which the group knows no topics yet. It assigns nothing until it does.

@@ -7,7 +7,7 @@
 //! Before a raft group stores a new consumer group, the coordinator claims the name in the catalogue. It gives up
 //! the claims of groups that are gone once an hour. [`Claim`](tidelog_state::groups::Claim) says why that is safe.
 
-pub(crate) mod shares;
+pub(crate) mod budget;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -24,14 +24,14 @@ use tidelog_wire::ids::{GroupId, Term};
 use tidelog_wire::kafka::ErrorCode;
 use tokio::sync::{Notify, oneshot, watch};
 
-use super::GroupSettings;
+use super::ConsumerGroups;
 use super::group::Group;
 use super::messages::{Answers, Reply, Ticket};
 use super::patterns::Patterns;
 use super::shard::{HOUR, Output, Shard};
-use crate::Broker;
 use crate::effects::{Deadline, Effects};
-use shares::NODE_MEMBER_BYTES_MAX;
+use crate::limits::GroupSettings;
+use budget::NODE_MEMBER_BYTES_MAX;
 
 /// The coordinator checks this often which raft groups the node leads.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -82,7 +82,7 @@ pub(super) struct Located<'a> {
     pub(super) group: GroupId,
     pub(super) name: &'a str,
     /// The client that asks.
-    client: &'a Broker,
+    client: ConsumerGroups<'a>,
 }
 
 impl Coordinator {
@@ -90,7 +90,8 @@ impl Coordinator {
     pub(crate) fn start(
         node: NodeHandle,
         effects: Effects,
-        (settings, timeout): (GroupSettings, Duration),
+        settings: GroupSettings,
+        timeout: Duration,
         stopping: watch::Receiver<bool>,
     ) -> Arc<Self> {
         let (patterns, led, sooner) = (Patterns::new(effects.clone()), Mutex::default(), Arc::default());
@@ -109,7 +110,7 @@ impl Coordinator {
     /// too old to know where it is. So the meta group decides.
     pub(super) async fn locate<'a>(
         self: &'a Arc<Self>,
-        client: &'a Broker,
+        client: ConsumerGroups<'a>,
         name: &'a str,
         missing: Missing,
     ) -> Result<Located<'a>, ErrorCode> {
@@ -443,7 +444,7 @@ impl Located<'_> {
                 return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
             }
             let of_group =
-                coordinator.read_applied(group, |state| client.admit_group((state, &led.shard), name))??;
+                coordinator.read_applied(group, |state| client.admit_group(state, &led.shard, name))??;
             let _shares = [share, of_group, client.admit_members(&led.shard, bytes)?];
             let epoch = coordinator.read_applied(group, |state| match state.group(name) {
                 Some(stored) => Ok(stored.membership.epoch),
@@ -452,7 +453,7 @@ impl Located<'_> {
             })??;
             led.last_ticket += 1;
             let ticket = led.last_ticket;
-            led.shard.change(now, (name, epoch), out, |group, out| request(group, now, ticket, out))?;
+            led.shard.change(now, name, epoch, out, |group, out| request(group, now, ticket, out))?;
             let (sender, receiver) = oneshot::channel();
             led.waiting.insert(ticket, sender);
             Ok(receiver)
@@ -481,7 +482,7 @@ impl Located<'_> {
             let (is_settled, claim) = (shard.is_settled(name), claim_of(&self.catalogue(), group, name));
             let (is_stored, command, shares) = coordinator.read_applied(group, |state| {
                 let command = command(state.group(name), is_settled, claim);
-                let shares = command.as_ref().map(|command| client.admit_offsets((state, shard), command));
+                let shares = command.as_ref().map(|command| client.admit_offsets(state, shard, command));
                 shares.transpose().map(|shares| (state.group(name).is_some(), command, shares))
             })??;
             if command.is_none() && is_stored {
@@ -542,7 +543,7 @@ fn code_of(result: &Result<Outcome, ProposeError>, too_large: ErrorCode) -> Resu
             Err(too_large)
         }
         Ok(Outcome::Refused(Refusal::NotCoordinator)) => Err(ErrorCode::NOT_COORDINATOR),
-        // The next attempt asks the home again.
+        // The next attempt asks the transaction coordinator again.
         Ok(Outcome::Refused(Refusal::Transaction { .. } | Refusal::ApplyVersionTooLow { .. })) => {
             Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
         }

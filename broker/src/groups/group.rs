@@ -16,11 +16,11 @@ use tidelog_wire::fields::{FieldReader, MalformedField};
 use tidelog_wire::ids::LogId;
 use tidelog_wire::kafka::ErrorCode;
 
-use super::GroupSettings;
 use super::classic::ClassicGroup;
 use super::consumer::ConsumerProtocolGroup;
 use super::messages::{Answers, Sender};
 use super::stored::{CLASSIC_KIND, CONSUMER_KIND, Unsaved};
+use crate::limits::GroupSettings;
 
 /// Kafka's name of classic groups.
 pub(super) const CLASSIC: &str = "classic";

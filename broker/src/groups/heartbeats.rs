@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_state::channels::{CHANNELS_MAX, Channel};
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::access::Operation;
-use tidelog_wire::access::Principal;
+use tidelog_wire::access::{Operation, Principal};
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{Generation, LogId, Partition};
 use tidelog_wire::kafka::{
@@ -22,8 +21,7 @@ use super::member::MEMBER_BYTES;
 use super::members::millis;
 use super::messages::{ClientInfo, Heard, Heartbeat, Reply, Sender};
 use super::patterns::Pattern;
-use super::positions;
-use super::requests::ConsumerGroups;
+use super::{ConsumerGroups, positions};
 
 /// `member_type` of a member that uses `group.protocol=consumer`.
 const MEMBER_TYPE: i8 = 1;
@@ -60,7 +58,7 @@ impl ConsumerGroups<'_> {
         if request.member_id.is_empty() && request.member_epoch == 0 {
             request.member_id = self.new_id(client.id)?;
         }
-        let mut heartbeat = heartbeat(&located.catalogue(), self.client.limited_client(), request)?;
+        let mut heartbeat = heartbeat(&located.catalogue(), self.context.limited_client(), request)?;
         (heartbeat.client_id, heartbeat.client_host) = (client.id.to_owned(), client.host.to_owned());
         let mut bytes = heartbeat.names.as_ref().map_or(0, names_bytes);
         if bytes > 0 {
@@ -96,7 +94,7 @@ impl ConsumerGroups<'_> {
             });
             out.push((ticket, Reply::Heard(heard)));
         });
-        let log = |code: &ErrorCode| self.client.log_group_limit("heartbeat", name, *code);
+        let log = |code: &ErrorCode| self.log_group_limit("heartbeat", name, *code);
         let Reply::Heard(heard) = asked.await.inspect_err(log)? else {
             return Err(ErrorCode::NOT_COORDINATOR);
         };

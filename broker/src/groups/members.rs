@@ -10,11 +10,11 @@ use tidelog_wire::kafka::{
     SyncGroupResponse,
 };
 
+use super::ConsumerGroups;
 use super::coordinator::Missing;
 use super::group::Group;
 use super::member::MEMBER_BYTES;
 use super::messages::{ClientInfo, Join, Reply, Sender, Sync, not_joined, not_synced};
-use super::requests::ConsumerGroups;
 
 /// A member id begins with at most so many bytes of the client's id.
 const CLIENT_ID_BYTES: usize = 128;
@@ -76,7 +76,7 @@ impl ConsumerGroups<'_> {
                     Reply::Joined(not_joined(ErrorCode::INCONSISTENT_GROUP_PROTOCOL, join.sender.member_id)),
                 )),
             });
-            let log = |code: &ErrorCode| self.client.log_group_limit("join", located.name, *code);
+            let log = |code: &ErrorCode| self.log_group_limit("join", located.name, *code);
             let Reply::Joined(response) = asked.await.inspect_err(log)? else {
                 return Err(ErrorCode::NOT_COORDINATOR);
             };
@@ -111,7 +111,7 @@ impl ConsumerGroups<'_> {
                 Some(group) => group.sync(now, ticket, sync, out),
                 None => out.push((ticket, Reply::Synced(not_synced(ErrorCode::UNKNOWN_MEMBER_ID)))),
             });
-            let log = |code: &ErrorCode| self.client.log_group_limit("sync", located.name, *code);
+            let log = |code: &ErrorCode| self.log_group_limit("sync", located.name, *code);
             let Reply::Synced(response) = asked.await.inspect_err(log)? else {
                 return Err(ErrorCode::NOT_COORDINATOR);
             };
@@ -153,7 +153,7 @@ impl ConsumerGroups<'_> {
     /// A member id that no other member has. It begins with the client's id, as in Kafka, because tools
     /// show it.
     pub(super) fn new_id(self, client_id: &str) -> Result<String, ErrorCode> {
-        let number = self.client.shared.effects.random.number().map_err(|error| {
+        let number = self.context.effects().random.number().map_err(|error| {
             tracing::warn!(%error, "there is no random number for a member of a consumer group");
             ErrorCode::COORDINATOR_NOT_AVAILABLE
         })?;

@@ -25,8 +25,7 @@ use tidelog_wire::protocol::EventKind;
 use super::coordinator::{Located, Missing};
 use super::group::Group;
 use super::messages::Sender;
-use super::positions;
-use super::requests::ConsumerGroups;
+use super::{ConsumerGroups, positions};
 use crate::effects::Deadline;
 
 /// Offsets to commit.
@@ -58,9 +57,9 @@ impl ConsumerGroups<'_> {
         let (set, mut topics) = self.check_offsets(located, request.topics);
         if !set.is_empty()
             && let Ok(located) = located
-            && let Err(error_code) = self.commit(located, (&sender, epoch), set).await
+            && let Err(error_code) = self.commit(located, &sender, epoch, set).await
         {
-            self.client.log_group_limit("commit", located.name, error_code);
+            self.log_group_limit("commit", located.name, error_code);
             fail_accepted(&mut topics, error_code);
         }
         OffsetCommitResponse { topics, ..OffsetCommitResponse::default() }
@@ -153,7 +152,7 @@ impl ConsumerGroups<'_> {
         stable_by: Option<Deadline>,
     ) -> Result<Stored, ErrorCode> {
         let (located, effects) =
-            (self.locate(Operation::Describe, name, Missing::Leave).await?, &self.client.shared.effects);
+            (self.locate(Operation::Describe, name, Missing::Leave).await?, self.context.effects());
         loop {
             if let Some((sender, epoch)) = member.as_ref().filter(|(_, epoch)| *epoch >= 0) {
                 located.check(|group, _| match group {
@@ -199,7 +198,7 @@ impl ConsumerGroups<'_> {
             .iter()
             .any(|group| positions::current(&catalogue, group).len() < group.offsets.len())
         {
-            if !self.client.catch_up_catalogue().await {
+            if !self.context.catch_up_catalogue().await {
                 return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             }
             catalogue = located.catalogue();
@@ -213,7 +212,8 @@ impl ConsumerGroups<'_> {
     async fn commit(
         self,
         located: Located<'_>,
-        (sender, epoch): (&Sender, i32),
+        sender: &Sender,
+        epoch: i32,
         set: Offsets,
     ) -> Result<(), ErrorCode> {
         // Kafka's tools reset a group with the same request with which a consumer without membership commits. Only
@@ -229,16 +229,16 @@ impl ConsumerGroups<'_> {
                     };
                     rewound.extend(part.iter().filter(moves_back).map(|(log, _)| *log));
                 }
-                command(located, (stored, is_settled, claim), part.to_vec())
+                command(located, stored, is_settled, claim, part.to_vec())
             };
             located.commit(check, change).await?;
         }
-        let (client, shared) = (self.client, &self.client.shared);
+        let context = self.context;
         if !rewound.is_empty()
-            && shared.rewinds.admit(shared.effects.now(), &client.principal, located.name).is_some()
+            && self.shared.rewinds.admit(context.effects().now(), &context.principal, located.name).is_some()
         {
             let (name, of) = (quoted(located.name), located.catalogue().affected(rewound));
-            client.note_event(EventKind::Group, format!("moved consumer group {name} back in {of}"));
+            context.note_event(EventKind::Group, format!("moved consumer group {name} back in {of}"));
         }
         Ok(())
     }
@@ -286,7 +286,9 @@ fn check_offset(
 /// The command that commits `set`, or `None` if it changes nothing. See [`Located::commit`].
 pub(super) fn command(
     located: Located<'_>,
-    (stored, is_settled, claim): (Option<&ConsumerGroup>, bool, u64),
+    stored: Option<&ConsumerGroup>,
+    is_settled: bool,
+    claim: u64,
     mut set: Offsets,
 ) -> Option<ConsumerCommand> {
     let logs: BTreeSet<LogId> = set.iter().map(|(log, _)| *log).collect();

@@ -18,7 +18,7 @@ use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::{Operation, Principal, ResourceKind};
 use tidelog_wire::kafka::ErrorCode;
 
-use crate::access::rules::OwnRules;
+use crate::context::rules::OwnRules;
 use crate::effects::Effects;
 
 /// Longest pattern.
@@ -46,13 +46,13 @@ pub(super) struct Pattern {
 #[derive(Debug)]
 pub(super) struct Patterns {
     effects: Effects,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<MatchCache>>,
     /// Held while a pattern is compared with all topics.
     pub(super) turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct MatchCache {
     /// The results are valid for these topics and permissions.
     catalogue: Option<Arc<Catalogue>>,
     matching: BTreeMap<Pattern, Names>,
@@ -95,11 +95,11 @@ impl Patterns {
     }
 }
 
-fn lock(known: &Mutex<Known>) -> MutexGuard<'_, Known> {
+fn lock(known: &Mutex<MatchCache>) -> MutexGuard<'_, MatchCache> {
     known.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Known {
+impl MatchCache {
     fn is_of(&self, catalogue: &Catalogue) -> bool {
         self.catalogue.as_ref().is_some_and(|known| {
             known.shares_channels(catalogue) && Arc::ptr_eq(known.acls(), catalogue.acls())

@@ -2,7 +2,7 @@
 //!
 //! It reads the applied state without asking a quorum, so that it wakes no hibernated raft group.
 //!
-//! Not here: the ends of the logs (`crate::usage`).
+//! Not here: the ends of the logs (`crate::monitoring::usage`).
 
 use std::collections::BTreeMap;
 
@@ -11,16 +11,15 @@ use tidelog_wire::kafka::ErrorCode;
 use tidelog_wire::protocol::{CoordinatedGroups, GroupLag, ReadPosition};
 
 use super::administration::members;
-use super::positions;
-use super::requests::ConsumerGroups;
 use super::tools::assigned;
+use super::{ConsumerGroups, positions};
 
 impl ConsumerGroups<'_> {
     /// The `wanted` consumer groups that this node coordinates, by name. Each has a position for every partition
     /// with a commit or a member. A node that is cut off lists none, because another one may have taken over.
     pub(crate) fn read_positions(self, wanted: impl Fn(&str) -> bool) -> CoordinatedGroups {
         let mut all = CoordinatedGroups::default();
-        let coordinator = self.coordinator().ok().filter(|_| !self.client.is_cut_off());
+        let coordinator = self.coordinator().ok().filter(|_| !self.context.is_cut_off());
         for group in coordinator.map(|coordinator| coordinator.led_groups()).unwrap_or_default() {
             if let Ok(found) = self.positions_in(group, &wanted) {
                 all.stored_by.push(group);
@@ -57,7 +56,7 @@ impl ConsumerGroups<'_> {
                 name,
                 state: listed.group_state,
                 members: u32::try_from(count).unwrap_or(u32::MAX),
-                coordinator: self.client.node(),
+                coordinator: self.context.node(),
                 ..GroupLag::default()
             };
             found.push((

@@ -3,41 +3,26 @@
 
 use std::sync::Arc;
 
+use tidelog_state::cluster::events::quoted;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::kafka::ErrorCode;
 
+use super::ConsumerGroups;
 use super::coordinator::{Coordinator, Located, Missing};
-use crate::{Broker, BrokerError, place};
-
-/// The consumer groups, for one client.
-///
-/// Only the [coordinator](ConsumerGroups::coordinator_of) of a group answers its requests. Other nodes answer
-/// [`ErrorCode::NOT_COORDINATOR`]. Joins and syncs wait for other members, up to the longest rebalance timeout. The
-/// caller may drop these futures. All of them end at once after [`Broker::begin_stop`].
-#[derive(Clone, Copy, Debug)]
-pub struct ConsumerGroups<'a> {
-    pub(super) client: &'a Broker,
-}
-
-impl Broker {
-    /// The requests about consumer groups, with the permissions of this broker's client.
-    #[must_use]
-    pub const fn consumer_groups(&self) -> ConsumerGroups<'_> {
-        ConsumerGroups { client: self }
-    }
-}
+use crate::error::BrokerError;
+use crate::place;
 
 impl<'a> ConsumerGroups<'a> {
     /// The node that coordinates the group `name`, as far as this node knows.
     pub fn coordinator_of(self, name: &str) -> Result<NodeId, ErrorCode> {
         self.check_group(Operation::Describe, name)?;
-        let leader = self.client.open().ok().and_then(|handle| {
+        let leader = self.context.open().ok().and_then(|handle| {
             let group = handle.catalogue().coordinator_group(name)?;
             match handle.status(group) {
                 Some(_) => handle.reported_leader(group),
-                // As in `Broker::add_expected_leaders`.
+                // As in `ClusterAdmin::add_expected_leaders`.
                 None => place::expected_leaders(handle).remove(&group),
             }
         });
@@ -45,7 +30,7 @@ impl<'a> ConsumerGroups<'a> {
     }
 
     pub(super) fn coordinator(self) -> Result<&'a Arc<Coordinator>, ErrorCode> {
-        self.client.shared.coordinator.get().ok_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
+        self.shared.coordinator.get().ok_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
     }
 
     /// Finds a group that this node coordinates. Fails if the client may not do this with the group.
@@ -64,27 +49,38 @@ impl<'a> ConsumerGroups<'a> {
         {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
-        let located = self.coordinator()?.locate(self.client, name, missing).await;
-        located.inspect_err(|code| self.client.log_group_limit("request", name, *code))
+        let located = self.coordinator()?.locate(self, name, missing).await;
+        located.inspect_err(|code| self.log_group_limit("request", name, *code))
     }
 
     /// Checks the name of a group, and whether the client may do this with the group.
     fn check_group(self, operation: Operation, name: &str) -> Result<(), ErrorCode> {
-        let checked = self.client.check(operation, ResourceKind::ConsumerGroup, name);
+        let checked = self.context.check(operation, ResourceKind::ConsumerGroup, name);
         checked.map_err(|error| of_check(&error, ErrorCode::GROUP_AUTHORIZATION_FAILED))?;
         // A raft entry cannot hold a longer name.
         if name.is_empty() || name.len() > TEXT_BYTES_MAX { Err(ErrorCode::INVALID_GROUP_ID) } else { Ok(()) }
     }
 
     pub(super) fn check_topic(self, operation: Operation, name: &str) -> Result<(), ErrorCode> {
-        let checked = self.client.check(operation, ResourceKind::Channel, name);
+        let checked = self.context.check(operation, ResourceKind::Channel, name);
         checked.map_err(|error| of_check(&error, ErrorCode::TOPIC_AUTHORIZATION_FAILED))
     }
 
     /// Whether a list shows this group to the client. As in Kafka, the permission to see the cluster is enough.
     pub(crate) fn may_see(self, name: &str) -> bool {
-        self.client.may(Operation::Describe, ResourceKind::Cluster, "")
-            || self.client.may(Operation::Describe, ResourceKind::ConsumerGroup, name)
+        self.context.may(Operation::Describe, ResourceKind::Cluster, "")
+            || self.context.may(Operation::Describe, ResourceKind::ConsumerGroup, name)
+    }
+
+    /// Logs a refused `request` about a consumer group, if `code` means that a limit is reached.
+    pub(super) fn log_group_limit(self, request: &str, name: &str, code: ErrorCode) {
+        if matches!(code, ErrorCode::GROUP_MAX_SIZE_REACHED | ErrorCode::INVALID_COMMIT_OFFSET_SIZE) {
+            self.context.log_refusal(&format!(
+                "E2152 refused a {request} of consumer group {}, because a limit of groups, members or bytes is reached: \
+                 see `tidelog health`, and delete unused groups with `tidelog group delete`",
+                quoted(name)
+            ));
+        }
     }
 }
 

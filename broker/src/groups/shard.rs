@@ -17,10 +17,10 @@ use tidelog_state::groups::{ALL_MEMBERSHIP_BYTES_MAX, MEMBERSHIP_BYTES_MAX, Memb
 use tidelog_wire::kafka::ErrorCode;
 use tidelog_wire::lengths::wide;
 
-use super::GroupSettings;
 use super::group::Group;
 use super::messages::{Answers, Reply, Ticket};
 use super::stored::Unsaved;
+use crate::limits::GroupSettings;
 
 /// Most groups with members, or with members on their way.
 const GROUPS_MAX: usize = 4096;
@@ -188,7 +188,8 @@ impl Shard {
     pub(super) fn change(
         &mut self,
         now: Duration,
-        (name, epoch): (&str, i32),
+        name: &str,
+        epoch: i32,
         out: &mut Output,
         change: impl FnOnce(&mut Group, &mut Answers),
     ) -> Result<(), ErrorCode> {

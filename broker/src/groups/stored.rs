@@ -49,7 +49,8 @@ impl Unsaved {
     /// Returns the write that saves a group with this `epoch`, `state` and `members`.
     pub(super) fn take<M>(
         &mut self,
-        (epoch, state): (i32, FieldWriter),
+        epoch: i32,
+        state: FieldWriter,
         members: &BTreeMap<String, M>,
         encode: impl Fn(&M, &mut FieldWriter),
     ) -> MembershipChange {

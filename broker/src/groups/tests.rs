@@ -11,10 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_state::groups::Membership;
 
-use super::GroupSettings;
 use super::group::Group;
 use super::messages::{Join, Sender};
 use super::stored::Unsaved;
+use crate::GroupSettings;
 
 const LIMITS: GroupSettings = GroupSettings {
     initial_delay: Duration::from_millis(500),

@@ -22,42 +22,44 @@ use tidelog_wire::protocol::{
 use super::administration::members;
 use super::coordinator::Missing;
 use super::group::Group;
-use super::requests::ConsumerGroups;
 use super::state::GroupState;
-use super::{offsets, positions, subscriptions};
-use crate::{Broker, BrokerError, place};
+use super::{ConsumerGroups, offsets, positions, subscriptions};
+use crate::error::BrokerError;
+use crate::place;
 
-impl Broker {
+impl ConsumerGroups<'_> {
     /// Carries out a request of a tool about consumer groups.
     ///
     /// # Errors
     /// [`BrokerError`]: only the coordinator of a consumer group answers;
     /// [`BrokerError::ConsumersActive`]: its offsets cannot be changed now.
-    pub async fn consumers(&self, request: ConsumerRequest) -> Result<Answer, BrokerError> {
+    pub async fn answer(self, request: ConsumerRequest) -> Result<Answer, BrokerError> {
         let (group, name) = self.check_request(&request)?;
-        if !self.open()?.catalogue().may_coordinate(group) {
+        if !self.context.open()?.catalogue().may_coordinate(group) {
             return Ok(Answer::ConsumerGroups(Vec::new()));
         }
-        self.check_leads(self.open()?, group)?;
-        let groups = self.consumer_groups();
+        self.context.check_leads(self.context.open()?, group)?;
+
         let answer = match request {
-            ConsumerRequest::List { .. } => groups
-                .stored_by(group)
-                .map(|found| Answer::ConsumerGroups(found.into_iter().map(summary).collect())),
+            ConsumerRequest::List { .. } => self.stored_by(group).map(|found| {
+                Answer::ConsumerGroups(
+                    found.into_iter().map(|(group, members)| summary(group, members)).collect(),
+                )
+            }),
             ConsumerRequest::Describe { .. } => {
-                groups.info(&name).await.map(|info| Answer::ConsumerGroup(info.map(Box::new)))
+                self.info(&name).await.map(|info| Answer::ConsumerGroup(info.map(Box::new)))
             }
             ConsumerRequest::SetOffsets { offsets, .. } => {
-                groups.reset_offsets(&name, offsets).await.map(|()| Answer::Done)
+                self.reset_offsets(&name, offsets).await.map(|()| Answer::Done)
             }
             ConsumerRequest::CommitOffsets { offsets, .. } => {
-                groups.set_offsets(&name, offsets).await.map(|()| Answer::Done)
+                self.set_offsets(&name, offsets).await.map(|()| Answer::Done)
             }
             ConsumerRequest::DeleteEmpty { names, .. } => return self.delete_empty(group, names).await,
             ConsumerRequest::AddCommits { commits, .. } => {
-                groups.add_commits(&name, commits).await.map(|()| Answer::Done)
+                self.add_commits(&name, commits).await.map(|()| Answer::Done)
             }
-            ConsumerRequest::Delete { .. } => match groups.delete(&name).await {
+            ConsumerRequest::Delete { .. } => match self.delete(&name).await {
                 Ok(()) | Err(ErrorCode::GROUP_ID_NOT_FOUND) => Ok(Answer::Done),
                 Err(error) => Err(error),
             },
@@ -69,12 +71,12 @@ impl Broker {
 
     /// Deletes those of these consumer groups that `stored_by` stores and that have no members. Returns the
     /// ones that no longer exist. All deletions are proposed at once, so they share their syncs.
-    async fn delete_empty(&self, stored_by: GroupId, mut names: Vec<String>) -> Result<Answer, BrokerError> {
-        let catalogue = self.open()?.catalogue();
+    async fn delete_empty(self, stored_by: GroupId, mut names: Vec<String>) -> Result<Answer, BrokerError> {
+        let catalogue = self.context.open()?.catalogue();
         // A name without a claim stays in the list: an earlier attempt may have deleted its consumer group.
         names.retain(|name| catalogue.claim(name).is_none_or(|claim| claim.group == stored_by));
-        let groups = self.consumer_groups();
-        let results = join_all(names.iter().map(|name| groups.delete_without_event(name))).await;
+
+        let results = join_all(names.iter().map(|name| self.delete_without_event(name))).await;
         let (mut gone, mut deleted, mut is_complete) = (Vec::new(), Vec::new(), true);
         for (name, result) in names.iter().zip(results) {
             deleted.extend(result.is_ok().then_some(name.as_str()));
@@ -87,7 +89,8 @@ impl Broker {
         }
         if !deleted.is_empty() {
             let names = listed(deleted.iter().map(|name| quoted(name)));
-            self.note_event(EventKind::Group, format!("deleted consumer groups without members: {names}"));
+            self.context
+                .note_event(EventKind::Group, format!("deleted consumer groups without members: {names}"));
         }
         if !is_complete {
             return Err(ProposeError::MayHaveCommitted { group: stored_by }.into());
@@ -97,22 +100,24 @@ impl Broker {
         Ok(Answer::ConsumerGroups(gone.into_iter().map(dead).collect()))
     }
 
-    fn check_deletions(&self, names: &[String]) -> Result<(), BrokerError> {
-        self.check_lists()?;
+    fn check_deletions(self, names: &[String]) -> Result<(), BrokerError> {
+        self.context.check_lists()?;
         if names.len() > DELETIONS_PER_REQUEST_MAX {
             let reason =
                 format!("{} consumer groups, at most {DELETIONS_PER_REQUEST_MAX} are allowed", names.len());
             return Err(BrokerError::InvalidRequest { reason });
         }
-        names.iter().try_for_each(|name| self.check(Operation::Delete, ResourceKind::ConsumerGroup, name))
+        names
+            .iter()
+            .try_for_each(|name| self.context.check(Operation::Delete, ResourceKind::ConsumerGroup, name))
     }
 
     /// Checks permissions and limits. Returns the raft group that the request is for, and the name of its consumer group.
-    fn check_request(&self, request: &ConsumerRequest) -> Result<(GroupId, String), BrokerError> {
+    fn check_request(self, request: &ConsumerRequest) -> Result<(GroupId, String), BrokerError> {
         let (operation, name, logs) = match request {
             // The list leaves out the groups that the client may not see.
             ConsumerRequest::List { stored_by } => {
-                return self.check_lists().map(|()| (*stored_by, String::new()));
+                return self.context.check_lists().map(|()| (*stored_by, String::new()));
             }
             ConsumerRequest::Describe { name } => (Operation::Describe, name, Vec::new()),
             ConsumerRequest::Delete { name } => (Operation::Delete, name, Vec::new()),
@@ -133,22 +138,20 @@ impl Broker {
                 (Operation::Read, name, commits.iter().map(|commit| commit.log).collect())
             }
         };
-        self.check(operation, ResourceKind::ConsumerGroup, name)?;
+        self.context.check(operation, ResourceKind::ConsumerGroup, name)?;
         if logs.len() > OFFSETS_PER_REQUEST_MAX {
             let reason = format!("{} offsets, at most {OFFSETS_PER_REQUEST_MAX} are allowed", logs.len());
             return Err(BrokerError::InvalidRequest { reason });
         }
-        let catalogue = self.open()?.catalogue();
+        let catalogue = self.context.open()?.catalogue();
         for log in logs {
-            self.check_log(Operation::Read, log)?;
+            self.context.check_log(Operation::Read, log)?;
             place::group_of(&catalogue, log)?;
         }
         let lost = || BrokerError::NotReady { what: format!("a raft group for consumer group `{name}`") };
         Ok((catalogue.coordinator_group(name).ok_or_else(lost)?, name.clone()))
     }
-}
 
-impl ConsumerGroups<'_> {
     async fn info(self, name: &str) -> Result<Option<ConsumerGroupInfo>, ErrorCode> {
         let located = self.locate(Operation::Describe, name, Missing::Leave).await?;
         let stored = located.read(|stored| stored.map(ConsumerGroup::without_members)).await?;
@@ -189,7 +192,7 @@ impl ConsumerGroups<'_> {
         }));
         self.set_offsets(name, offsets).await?;
         if !moves.is_empty() {
-            self.client
+            self.context
                 .note_event(EventKind::Group, format!("reset consumer group {}: {moves}", quoted(name)));
         }
         Ok(())
@@ -204,9 +207,8 @@ impl ConsumerGroups<'_> {
             metadata: String::new(),
         };
         let set = offsets.into_iter().map(|(log, at)| (log, offset(at))).collect();
-        let command = |stored: Option<&_>, is_settled, claim| {
-            offsets::command(located, (stored, is_settled, claim), set)
-        };
+        let command =
+            |stored: Option<&_>, is_settled, claim| offsets::command(located, stored, is_settled, claim, set);
         located.commit(|group, _| group.check_empty(), command).await
     }
 
@@ -237,13 +239,13 @@ impl ConsumerGroups<'_> {
                 let offset = CommittedOffset(offset);
                 (log, ConsumerOffset { offset, leader_epoch: LeaderEpoch(-1), metadata })
             });
-            offsets::command(located, (stored, is_settled, claim), set.collect())
+            offsets::command(located, stored, is_settled, claim, set.collect())
         };
         located.commit(check, command).await
     }
 }
 
-fn summary((group, members): (ListedGroup, usize)) -> ConsumerGroupSummary {
+fn summary(group: ListedGroup, members: usize) -> ConsumerGroupSummary {
     let members = u32::try_from(members).unwrap_or(u32::MAX);
     ConsumerGroupSummary { name: group.group_id, state: group.group_state, members }
 }

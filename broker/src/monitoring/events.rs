@@ -1,41 +1,40 @@
-//! Events: reading the list, acknowledging losses, and naming the client that causes a change.
+//! Events: reading the list, and acknowledging losses.
 //!
-//! A change of the catalogue carries its cause, so its event is atomic with it. A trim or a change of a consumer
-//! group belongs to another raft group. Its event follows the change.
-//!
-//! Not here: the list, and how it is replicated (`tidelog_state::cluster::events`); refused requests (`crate::access`).
+//! Not here: the list, and how it is replicated (`tidelog_state::cluster::events`); noting events, and refused
+//! requests (`crate::context`).
 
 use std::time::Duration;
 
 use tidelog_node::runtime::Confirmation;
 use tidelog_state::command::MetaCommand;
 use tidelog_wire::access::Operation;
-use tidelog_wire::protocol::{EVENTS_PER_ANSWER_MAX, EventKind, EventPage, EventsRequest};
+use tidelog_wire::protocol::{EVENTS_PER_ANSWER_MAX, EventPage, EventsRequest};
 
-use crate::{Broker, BrokerError};
+use super::Monitoring;
+use crate::error::BrokerError;
 
-impl Broker {
+impl Monitoring<'_> {
     /// Returns a part of the list of events, as this node knows it. Works without a majority. If there is no such
     /// event yet, it waits as long as the request asks for, but no longer than a fetch may wait.
-    pub async fn events(&self, request: EventsRequest) -> Result<EventPage, BrokerError> {
-        self.check_cluster(Operation::Describe)?;
-        let (handle, EventsRequest { after, count, wait_ms }) = (self.open()?, request);
+    pub async fn events(self, request: EventsRequest) -> Result<EventPage, BrokerError> {
+        self.context.check_cluster(Operation::Describe)?;
+        let (handle, EventsRequest { after, count, wait_ms }) = (self.context.open()?, request);
         // A reader that does not wait expects the change that it has just made through another node.
         if wait_ms == 0 && handle.confirmation() == Confirmation::Recent {
-            self.catch_up_catalogue().await;
+            self.context.catch_up_catalogue().await;
         }
-        let wait = Duration::from_millis(wait_ms.into()).min(self.shared.limits.fetch_wait);
+        let wait = Duration::from_millis(wait_ms.into()).min(self.context.limits().fetch_wait);
         let mut last = handle.watch_events();
         let arrived = async {
             tokio::select! {
                 biased;
                 _ = last.wait_for(|last| *last > after.unwrap_or(0)) => {}
-                () = self.stopped() => {}
+                () = self.context.stopped() => {}
             }
         };
-        self.shared.effects.by(self.shared.effects.after(wait), arrived).await;
+        self.context.effects().by(self.context.effects().after(wait), arrived).await;
         // The permission may have ended meanwhile.
-        self.check_cluster(Operation::Describe)?;
+        self.context.check_cluster(Operation::Describe)?;
         let current = handle.confirmation() == Confirmation::Recent;
         let count = usize::try_from(count.min(EVENTS_PER_ANSWER_MAX)).unwrap_or(0);
         let (events, dropped) = handle.catalogue().events(after, count);
@@ -47,11 +46,11 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError::InvalidRequest`] if there is no such loss; otherwise as every change of the catalogue.
-    pub async fn acknowledge_loss(&self, number: u64) -> Result<(), BrokerError> {
-        self.check_cluster(Operation::Alter)?;
-        let deadline = self.deadline();
-        let is_current = self.catch_up_catalogue().await;
-        let catalogue = self.open()?.catalogue();
+    pub async fn acknowledge_loss(self, number: u64) -> Result<(), BrokerError> {
+        self.context.check_cluster(Operation::Alter)?;
+        let deadline = self.context.deadline();
+        let is_current = self.context.catch_up_catalogue().await;
+        let catalogue = self.context.open()?.catalogue();
         match catalogue.losses().find(|loss| loss.number == number) {
             Some(loss) if loss.acknowledged => return Ok(()),
             Some(_) => {}
@@ -64,22 +63,11 @@ impl Broker {
                 return Err(BrokerError::InvalidRequest { reason });
             }
         }
-        self.change_catalogue(MetaCommand::AcknowledgeLoss { number }).await?;
-        self.until(deadline, |catalogue| {
-            catalogue.losses().all(|loss| loss.number != number || loss.acknowledged)
-        })
-        .await
-    }
-
-    /// The name of the client in events. `None` for the node itself.
-    pub(crate) fn actor(&self) -> Option<String> {
-        self.principal.as_ref().map(ToString::to_string)
-    }
-
-    /// Notes an event that the client has caused.
-    pub(crate) fn note_event(&self, kind: EventKind, text: String) {
-        if let Ok(handle) = self.attached() {
-            handle.note_event(kind, self.actor(), text);
-        }
+        self.context.change_catalogue(MetaCommand::AcknowledgeLoss { number }).await?;
+        self.context
+            .until(deadline, |catalogue| {
+                catalogue.losses().all(|loss| loss.number != number || loss.acknowledged)
+            })
+            .await
     }
 }

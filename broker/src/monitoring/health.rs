@@ -21,13 +21,12 @@ mod survey;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tidelog_node::runtime::{Clock, Confirmation, NodeHandle};
-use tidelog_tls::HostCredentials;
+use tidelog_node::runtime::{Confirmation, NodeHandle};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
@@ -35,10 +34,10 @@ use tidelog_wire::protocol::{
     TransactionAnswer, TransactionRequest, UsageRequest,
 };
 
-use crate::shares::{Budget, InUse};
-use crate::usage::queues::{self, NodeQueues};
-use crate::{Broker, BrokerError, Effects};
-use report::Limit;
+use super::Monitoring;
+use crate::effects::Effects;
+use crate::error::BrokerError;
+use crate::monitoring::usage::queues::{self, NodeQueues};
 use survey::Survey;
 
 /// How long a node waits for the reports of the others.
@@ -54,74 +53,40 @@ const TIME_SPREADS: Duration = Duration::from_secs(1);
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a node keeps for its reports and verdicts.
-pub(crate) struct Monitor {
+#[derive(Debug)]
+pub(super) struct Monitor {
     /// By the monotonic clock.
     started: Duration,
     /// The newest verdict, and when its survey began. The lock lets concurrent callers share one survey.
     newest: tokio::sync::Mutex<Option<(Duration, Arc<Health>)>>,
-    limits: Mutex<Vec<Limit>>,
-    clock: Arc<dyn Clock>,
-    pub(crate) admin_certificate: OnceLock<HostCredentials>,
 }
 
 impl Monitor {
     pub(crate) fn new(effects: &Effects) -> Self {
-        let (newest, limits, admin_certificate) = Default::default();
-        Self { started: effects.now(), newest, limits, clock: Arc::clone(&effects.clock), admin_certificate }
-    }
-
-    /// As [`Broker::budget`].
-    pub(crate) fn budget(&self, what: &'static str, total: u64, task: &'static str) -> Arc<Budget> {
-        let budget = Budget::new(total, Arc::clone(&self.clock));
-        let watched = Arc::clone(&budget);
-        self.watch(Limit { what, read: Box::new(move || watched.recently_refused()), task });
-        budget
-    }
-
-    fn watch(&self, limit: Limit) {
-        self.limits.lock().unwrap_or_else(PoisonError::into_inner).push(limit);
+        Self { started: effects.now(), newest: tokio::sync::Mutex::default() }
     }
 }
 
-impl Broker {
+impl Monitoring<'_> {
     /// Returns the verdict for the whole cluster. It is at most 1 s old, so frequent calls are cheap. Takes up to
     /// 2.6 s if a node does not answer.
-    pub async fn health(&self) -> Result<Arc<Health>, BrokerError> {
-        self.check_cluster(Operation::Describe)?;
+    pub async fn health(self) -> Result<Arc<Health>, BrokerError> {
+        self.context.check_cluster(Operation::Describe)?;
         self.verdict(AGE_MAX).await
-    }
-
-    /// Lets the verdict warn before a limit of a front-end is reached. `what` is counted, in the plural. `read`
-    /// returns how much is in use, if anything is. `task` says how a person frees some of it.
-    pub fn report_limit(
-        &self,
-        what: &'static str,
-        read: impl Fn() -> Option<InUse> + Send + Sync + 'static,
-        task: &'static str,
-    ) {
-        self.shared.health.watch(Limit { what, read: Box::new(read), task });
-    }
-
-    /// Creates a budget of `total` with a share for each principal. The verdict names a principal whose share is too small.
-    /// The texts are as for [`Broker::report_limit`].
-    pub fn budget(&self, what: &'static str, total: u64, task: &'static str) -> Arc<Budget> {
-        self.shared.health.budget(what, total, task)
-    }
-
-    /// Lets the verdict warn before the certificate of the admin API expires. A second call changes nothing.
-    pub fn attach_admin_certificate(&self, credentials: HostCredentials) {
-        self.shared.health.admin_certificate.get_or_init(|| credentials);
     }
 
     /// Computes a verdict every 5 s while this node leads the meta group, until the node stops. So losses are
     /// recorded, and the log tells when the level changed, although nobody looks.
-    pub async fn watch_health(&self) {
+    pub async fn watch_health(self) {
         let watch = async {
             let (mut level, mut stalled) = (Level::Healthy, Vec::new());
             loop {
-                self.shared.effects.sleep(WATCH_INTERVAL).await;
+                self.context.effects().sleep(WATCH_INTERVAL).await;
                 stalled = self.log_stalls(&stalled);
-                let leads = self.attached().is_ok_and(|node| node.leader(GroupId::META) == Some(self.node()));
+                let leads = self
+                    .context
+                    .attached()
+                    .is_ok_and(|node| node.leader(GroupId::META) == Some(self.context.node()));
                 if leads
                     && let Ok(health) = self.verdict(AGE_MAX).await
                     && std::mem::replace(&mut level, health.level) != health.level
@@ -141,7 +106,7 @@ impl Broker {
         };
         tokio::select! {
             biased;
-            () = self.stopped() => {}
+            () = self.context.stopped() => {}
             () = watch => {}
         }
     }
@@ -151,21 +116,21 @@ impl Broker {
     /// # Errors
     /// [`BrokerError::InvalidRequest`] if the clocks of the nodes show another time; [`BrokerError::NotReady`] if this
     /// node is cut off. Nothing was changed.
-    pub async fn confirm_time(&self, time: TimestampMs) -> Result<(), BrokerError> {
-        self.check_cluster(Operation::Alter)?;
-        if !self.catch_up_catalogue().await {
+    pub async fn confirm_time(self, time: TimestampMs) -> Result<(), BrokerError> {
+        self.context.check_cluster(Operation::Alter)?;
+        if !self.context.catch_up_catalogue().await {
             return Err(BrokerError::NotReady { what: "the list of nodes".to_owned() });
         }
-        let confirmed = self.open()?.confirm_time(time).await;
+        let confirmed = self.context.open()?.confirm_time(time).await;
         if confirmed.map_err(|error| BrokerError::InvalidRequest { reason: error.to_string() })? {
-            self.note_event(EventKind::Member, "the time of the clocks was confirmed".to_owned());
-            self.shared.effects.sleep(TIME_SPREADS).await;
+            self.context.note_event(EventKind::Member, "the time of the clocks was confirmed".to_owned());
+            self.context.effects().sleep(TIME_SPREADS).await;
         }
         Ok(())
     }
 
-    pub(crate) async fn answer_health(&self, request: HealthRequest) -> Result<Answer, BrokerError> {
-        self.check_cluster(Operation::Describe)?;
+    pub(crate) async fn answer_health(self, request: HealthRequest) -> Result<Answer, BrokerError> {
+        self.context.check_cluster(Operation::Describe)?;
         match request {
             // A script may have changed something a moment ago, so no earlier verdict is good enough.
             HealthRequest::Verdict | HealthRequest::FullVerdict => {
@@ -176,11 +141,13 @@ impl Broker {
                 }
                 Ok(Answer::Health(Box::new(health)))
             }
-            HealthRequest::Report => Ok(Answer::Report(Box::new(self.report(self.open()?)))),
+            HealthRequest::Report => Ok(Answer::Report(Box::new(self.report(self.context.open()?)))),
             // It takes no turn, so clients could use up the RPCs of the node with it.
-            HealthRequest::ReportOf { .. } if self.principal.is_some() => Err(BrokerError::InvalidRequest {
-                reason: "only nodes ask for the report of another one".to_owned(),
-            }),
+            HealthRequest::ReportOf { .. } if self.context.principal.is_some() => {
+                Err(BrokerError::InvalidRequest {
+                    reason: "only nodes ask for the report of another one".to_owned(),
+                })
+            }
             HealthRequest::ReportOf { node } => {
                 let report = self.ask_report(node, HealthRequest::Report).await;
                 let missing = || BrokerError::NotReady { what: format!("the report of node {node}") };
@@ -196,9 +163,9 @@ impl Broker {
     }
 
     /// A log for which each replica has reported damage, except that of `node`.
-    pub(crate) async fn intact_only_on(&self, node: NodeId) -> Result<Option<LogId>, BrokerError> {
+    pub(crate) async fn intact_only_on(self, node: NodeId) -> Result<Option<LogId>, BrokerError> {
         let health = Box::pin(self.verdict(Duration::ZERO)).await?;
-        let catalogue = self.open()?.catalogue();
+        let catalogue = self.context.open()?.catalogue();
         let mut damaged: BTreeMap<LogId, BTreeSet<NodeId>> = BTreeMap::new();
         for report in health.nodes.iter().filter_map(|one| one.report.as_ref()) {
             for one in report.damaged.iter().chain(&report.unreadable) {
@@ -213,22 +180,26 @@ impl Broker {
     }
 
     /// A verdict whose survey began at most `age_max` before the call.
-    async fn verdict(&self, age_max: Duration) -> Result<Arc<Health>, BrokerError> {
-        let (effects, handle) = (&self.shared.effects, self.open()?);
+    async fn verdict(self, age_max: Duration) -> Result<Arc<Health>, BrokerError> {
+        let (effects, handle) = (self.context.effects(), self.context.open()?);
         let oldest = effects.now().saturating_sub(age_max);
         let mut newest = self.shared.health.newest.lock().await;
         if let Some((_, health)) = newest.as_ref().filter(|(begun, _)| *begun > oldest) {
             return Ok(Arc::clone(health));
         }
-        let (begun, own) = (effects.now(), self.own());
+        let (begun, own) = (effects.now(), self.shared.own());
         let (time, reports) = Box::pin(own.settled_reports(handle)).await;
         let (held, queues) =
-            tokio::join!(own.held_partitions(&reports), Box::pin(own.troubled_queues(&reports)));
+            tokio::join!(own.held_partitions(&reports), Box::pin(own.stuck_queues(&reports)));
         let is_confirmed = handle.confirmation() != Confirmation::Missing;
         let catalogue = handle.catalogue();
         let directories = handle.other_directories();
-        let survey =
-            Survey { held, queues, directories, ..Survey::new(&catalogue, (self.node(), time), &reports) };
+        let survey = Survey {
+            held,
+            queues,
+            directories,
+            ..Survey::new(&catalogue, self.context.node(), time, &reports)
+        };
         let survey = Survey { stamp: handle.append_time(), time_doubt: handle.time_doubt(), ..survey };
         let (mut health, losses) = findings::judge(survey, is_confirmed);
         if handle.is_retired() {
@@ -245,13 +216,13 @@ impl Broker {
 
     /// The reports, and when they were asked for. They are not of one moment: the old leader of a group may report after a
     /// planned change, and the new one before it. So a group whose voters run is in trouble only if it stays so.
-    async fn settled_reports(&self, handle: &NodeHandle) -> (TimestampMs, BTreeMap<NodeId, NodeReport>) {
-        let effects = &self.shared.effects;
+    async fn settled_reports(self, handle: &NodeHandle) -> (TimestampMs, BTreeMap<NodeId, NodeReport>) {
+        let effects = self.context.effects();
         let mut again = AGAIN_AT.map(|time| effects.after(time)).into_iter();
         loop {
             let (time, reports) = (effects.clock.wall(), self.reports(self.report(handle)).await);
             let may_settle =
-                Survey::new(&handle.catalogue(), (self.node(), time), &reports).may_change_leader();
+                Survey::new(&handle.catalogue(), self.context.node(), time, &reports).may_change_leader();
             match again.find(|at| may_settle && !effects.has_passed(*at)) {
                 Some(at) => effects.sleep_until(at).await,
                 None => return (time, reports),
@@ -260,8 +231,8 @@ impl Broker {
     }
 
     /// Logs the stalled tasks of this node that are not `known`. Returns the names of all.
-    fn log_stalls(&self, known: &[&str]) -> Vec<&'static str> {
-        let stalls = self.attached().map(|handle| handle.watchdog().stalls()).unwrap_or_default();
+    fn log_stalls(self, known: &[&str]) -> Vec<&'static str> {
+        let stalls = self.context.attached().map(|handle| handle.watchdog().stalls()).unwrap_or_default();
         for stall in stalls.iter().filter(|stall| !known.contains(&stall.task)) {
             tracing::error!("{stall}");
         }
@@ -269,7 +240,7 @@ impl Broker {
     }
 
     /// The reports of all nodes that answer, with the `own` one.
-    async fn reports(&self, own: NodeReport) -> BTreeMap<NodeId, NodeReport> {
+    async fn reports(self, own: NodeReport) -> BTreeMap<NodeId, NodeReport> {
         let asked = own.connected.iter().map(|node| self.ask_report(*node, HealthRequest::Report));
         let near: Vec<NodeReport> = join_all(asked).await.into_iter().flatten().collect();
         let known: BTreeSet<NodeId> = own.connected.iter().copied().chain([own.node]).collect();
@@ -283,10 +254,11 @@ impl Broker {
 
     /// The oldest open transaction of each partition, from the nodes that have reported. A report cannot contain them,
     /// because nodes of release 0.1 could not decode it.
-    async fn held_partitions(&self, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<OpenRecords> {
+    async fn held_partitions(self, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<OpenRecords> {
         let ask = |node: &NodeId| {
-            let asked = self.send(*node, Request::Transactions(TransactionRequest::Held), Bytes::new());
-            self.shared.effects.timeout(REPORTS_MAX, asked)
+            let asked =
+                self.forwarder().send(*node, Request::Transactions(TransactionRequest::Held), Bytes::new());
+            self.context.effects().timeout(REPORTS_MAX, asked)
         };
         let nodes = reports.keys().filter(|_| self.transactions().are_supported());
         let answers = join_all(nodes.map(ask)).await.into_iter().flatten().flatten();
@@ -298,21 +270,22 @@ impl Broker {
     }
 
     /// The work queues that may be a finding, from the nodes that have reported. A cluster with nodes of release 0.1 has no subscription.
-    async fn troubled_queues(&self, reports: &BTreeMap<NodeId, NodeReport>) -> NodeQueues {
+    async fn stuck_queues(self, reports: &BTreeMap<NodeId, NodeReport>) -> NodeQueues {
         let ask = |node: &NodeId| {
             let request = Request::Usage(UsageRequest::NodeQueues { with_ages: false });
-            self.shared.effects.timeout(REPORTS_MAX, self.send(*node, request, Bytes::new()))
+            self.context.effects().timeout(REPORTS_MAX, self.forwarder().send(*node, request, Bytes::new()))
         };
         let has_subscribed =
-            self.attached().is_ok_and(|handle| handle.catalogue().share_groups().subscriptions() > 0);
+            self.context.attached().is_ok_and(|handle| handle.catalogue().share_groups().subscriptions() > 0);
         let answers = join_all(reports.keys().filter(|_| has_subscribed).map(ask)).await;
         queues::merged(answers.into_iter().flatten().flatten())
     }
 
     /// Takes no turn of the forwarded requests, so that slow ones never make a node look silent.
-    async fn ask_report(&self, node: NodeId, request: HealthRequest) -> Option<NodeReport> {
-        let asked = self.send(node, Request::Health(request), Bytes::new());
-        let Answer::Report(report) = self.shared.effects.timeout(REPORTS_MAX, asked).await.ok()?.ok()? else {
+    async fn ask_report(self, node: NodeId, request: HealthRequest) -> Option<NodeReport> {
+        let asked = self.forwarder().send(node, Request::Health(request), Bytes::new());
+        let Answer::Report(report) = self.context.effects().timeout(REPORTS_MAX, asked).await.ok()?.ok()?
+        else {
             return None;
         };
         Some(*report)

@@ -32,7 +32,7 @@ use tidelog_engine::directory::RecoveryCounts;
 use tidelog_wire::ids::{NodeId, TimestampMs};
 use tidelog_wire::lengths::wide;
 
-use crate::Broker;
+use super::Monitoring;
 use samples::{Samples, label};
 
 /// Longest wait for a part of the page. Prometheus gets the rest without it.
@@ -52,31 +52,31 @@ fn gauge(page: &mut Registry, name: &str, help: &str, value: Option<u64>) {
     }
 }
 
-impl Broker {
+impl Monitoring<'_> {
     /// All metrics of this node, for Prometheus. `log_lines_lost` comes from the program that writes the log.
-    pub async fn metrics_page(&self, log_lines_lost: u64) -> String {
-        let (own, effects) = (self.own(), &self.shared.effects);
-        let (deadline, handle) = (effects.after(PART_WITHIN), self.attached().ok());
+    pub async fn metrics_page(self, log_lines_lost: u64) -> String {
+        let (own, effects) = (self.shared.own(), self.context.effects());
+        let (deadline, handle) = (effects.after(PART_WITHIN), self.context.attached().ok());
         let (readiness, health, sizes, lags, queues) = tokio::join!(
-            Box::pin(self.readiness()),
+            Box::pin(self.cluster().readiness()),
             Box::pin(async { effects.by(deadline, own.health()).await?.ok() }),
             Box::pin(async { effects.by(deadline, own.replica_sizes(handle?)).await }),
             Box::pin(async {
-                effects.by(deadline, own.own_lags(handle?)).await.filter(|_| !own.is_cut_off())
+                effects.by(deadline, own.own_lags(handle?)).await.filter(|_| !own.context.is_cut_off())
             }),
             Box::pin(async {
                 effects
                     .by(deadline, Box::pin(own.own_queues(handle?, true)))
                     .await
-                    .filter(|_| !own.is_cut_off())
+                    .filter(|_| !own.context.is_cut_off())
             }),
         );
         let process =
             effects.by(effects.after(PART_WITHIN), effects.blocking(async { process::read() })).await;
-        let (metrics, mut page) = (self.metrics(), Registry::default());
+        let (metrics, mut page) = (self.context.metrics(), Registry::default());
         verdict::publish(&mut page, health.as_deref());
         process.into_iter().flatten().flatten().for_each(|process| process.publish(&mut page));
-        self.counts().register(&mut page);
+        self.context.counts().register(&mut page);
         let help = "Log lines dropped because standard error was not read in time.";
         register(&mut page, "tidelog_log_lines_lost_total", help, ConstCounter::new(log_lines_lost));
         let seconds = |time: TimestampMs| u64::try_from(time.get() / 1000).unwrap_or(0);
@@ -84,9 +84,9 @@ impl Broker {
             /// 1 if the node is ready: all its replicas count.
             "tidelog_ready" u64::from(readiness.ready);
             /// Expiry of the node's certificate, in seconds since 1970. Missing if it never expires.
-            "tidelog_certificate_expiry_timestamp_seconds" self.certificate_expires().map(seconds);
+            "tidelog_certificate_expiry_timestamp_seconds" self.access().certificate_expires().map(seconds);
             /// Expiry of the certificate for Kafka clients, in seconds since 1970. Missing if it never expires.
-            "tidelog_kafka_certificate_expiry_timestamp_seconds" self.kafka_certificate_expires().map(seconds);
+            "tidelog_kafka_certificate_expiry_timestamp_seconds" self.access().kafka_certificate_expires().map(seconds);
             /// Size of raft log and segments on disk in bytes.
             "tidelog_disk_used_bytes" metrics.raft_log_bytes.get().saturating_add(metrics.segment_bytes.get());
             /// Groups whose leader this node knows.
@@ -98,7 +98,8 @@ impl Broker {
             let (usage, sizes) = (&self.shared.usage, sizes.as_ref().map(|sizes| sizes.1.as_slice()));
             names::channels(
                 &mut page,
-                usage,
+                usage.names_max(),
+                self.records().traffic(),
                 &handle.catalogue(),
                 sizes.unwrap_or_default(),
                 health.as_deref(),
@@ -106,8 +107,8 @@ impl Broker {
             names::consumer_groups(&mut page, usage.names_max(), lags.as_deref());
             let queues = queues.as_deref().and_then(Option::as_ref);
             queues::publish(&mut page, usage.names_max(), &handle.catalogue(), queues);
-            transactions::publish(&mut page, &own, handle);
-            raft(&mut page, self.node(), &handle.group_status());
+            transactions::publish(&mut page, own, handle);
+            raft(&mut page, self.context.node(), &handle.group_status());
             if let Some(transport) = handle.transport() {
                 transport.metrics().publish(&mut page);
             }

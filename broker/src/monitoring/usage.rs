@@ -9,7 +9,6 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `traffic` | counts records and bytes of each channel |
 //! | `channels` | sizes and rates of channels |
 //! | `unread` | what lies behind a position in a log, and how old it is |
 //! | `lag` | the lag of consumer groups, and its trend |
@@ -18,7 +17,7 @@
 //! | `history` | the last hour |
 //! | `cache` | shares results, and limits their cost |
 //!
-//! Not here: the page for Prometheus (`crate::metrics_page`).
+//! Not here: the page for Prometheus (`crate::monitoring::metrics_page`).
 
 mod cache;
 mod channels;
@@ -26,7 +25,7 @@ mod history;
 pub(crate) mod lag;
 pub(crate) mod queues;
 mod starts;
-mod traffic;
+
 mod unread;
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -35,7 +34,9 @@ use std::time::Duration;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::protocol::{SAMPLE_SECONDS, TREND_SECONDS, UsageAnswer, UsageRequest};
 
-use crate::{Broker, BrokerError, Effects, Shared};
+use super::{Monitoring, Shared};
+use crate::effects::Effects;
+use crate::error::BrokerError;
 
 /// Most channels, and most consumer groups, with series of their own, unless the server says otherwise.
 const NAMES_DEFAULT: usize = 1_000;
@@ -43,7 +44,6 @@ const NAMES_DEFAULT: usize = 1_000;
 /// What a node remembers about its use.
 #[derive(Debug)]
 pub(crate) struct Usage {
-    pub(crate) traffic: traffic::Meters,
     channels: channels::Sizes,
     append_times: unread::AppendTimes,
     lags: lag::Lags,
@@ -56,7 +56,6 @@ pub(crate) struct Usage {
 impl Usage {
     pub(crate) fn new(effects: &Effects) -> Self {
         Self {
-            traffic: traffic::Meters::new(effects.now()),
             channels: channels::Sizes::default(),
             append_times: unread::AppendTimes::default(),
             lags: lag::Lags::default(),
@@ -72,17 +71,17 @@ impl Usage {
     }
 }
 
-impl Broker {
+impl Monitoring<'_> {
     /// Returns sizes, rates or lags of the whole cluster, as far as the client may see them. Waits about a second
     /// for a node that does not answer. In a large cluster the answer may be some seconds old.
     ///
     /// # Errors
     /// [`BrokerError::Denied`]; [`BrokerError::NotReady`], also if the coordinator of the one consumer group that
     /// was asked for does not answer.
-    pub async fn usage(&self, request: UsageRequest) -> Result<UsageAnswer, BrokerError> {
+    pub async fn usage(self, request: UsageRequest) -> Result<UsageAnswer, BrokerError> {
         self.check_usage(&request)?;
-        let (own, handle) = (self.own(), self.open()?);
-        let may_see = |channel: &str| self.may(Operation::Describe, ResourceKind::Channel, channel);
+        let (own, handle) = (self.shared.own(), self.context.open()?);
+        let may_see = |channel: &str| self.context.may(Operation::Describe, ResourceKind::Channel, channel);
         Ok(match request {
             UsageRequest::Channels => {
                 let all = own.channel_usage(handle).await;
@@ -104,7 +103,7 @@ impl Broker {
             UsageRequest::History => UsageAnswer::History(own.history().await.to_vec()),
             UsageRequest::NodeChannels => {
                 let sizes = own.replica_sizes(handle).await.1.clone();
-                let rates = self.shared.usage.traffic.rates(self.shared.effects.now());
+                let rates = self.records().traffic().rates(self.context.effects().now());
                 UsageAnswer::NodeChannels { sizes, rates }
             }
             UsageRequest::NodeGroups { from, only } => {
@@ -114,7 +113,8 @@ impl Broker {
                 UsageAnswer::NodeUnread(own.unread_here(handle, &positions).await?)
             }
             UsageRequest::NodeHistory => {
-                let (samples, now) = (self.shared.usage.history.samples(), self.shared.effects.clock.wall());
+                let (samples, now) =
+                    (self.shared.usage.history.samples(), self.context.effects().clock.wall());
                 UsageAnswer::NodeHistory { samples, now }
             }
             UsageRequest::Queues => {
@@ -133,21 +133,23 @@ impl Broker {
 
     /// Starts to take the samples for rates, trends and the last hour, until the node stops. The metrics get
     /// series for at most `names_max` channels, and as many consumer groups and subscriptions. A second call changes nothing.
-    pub fn start_sampling(&self, names_max: usize) {
+    pub fn start_sampling(self, names_max: usize) {
         if self.shared.usage.names_max.set(names_max).is_ok() {
-            let effects = &self.shared.effects;
-            self.spawn_watched("samples", take_samples(Arc::downgrade(&self.shared), effects.clone()));
+            let effects = self.context.effects();
+            self.context.spawn_watched("samples", take_samples(Arc::downgrade(self.shared), effects.clone()));
         }
     }
 
-    fn check_usage(&self, request: &UsageRequest) -> Result<(), BrokerError> {
+    fn check_usage(self, request: &UsageRequest) -> Result<(), BrokerError> {
         match request {
-            UsageRequest::Channels | UsageRequest::Groups | UsageRequest::Queues => self.check_lists(),
+            UsageRequest::Channels | UsageRequest::Groups | UsageRequest::Queues => {
+                self.context.check_lists()
+            }
             UsageRequest::Group { name } => {
-                self.check(Operation::Describe, ResourceKind::ConsumerGroup, name)
+                self.context.check(Operation::Describe, ResourceKind::ConsumerGroup, name)
             }
             UsageRequest::Starts { channel } => {
-                self.check(Operation::Describe, ResourceKind::Channel, channel)
+                self.context.check(Operation::Describe, ResourceKind::Channel, channel)
             }
             UsageRequest::History
             | UsageRequest::NodeStarts(_)
@@ -155,31 +157,32 @@ impl Broker {
             | UsageRequest::NodeGroups { .. }
             | UsageRequest::NodeUnread(_)
             | UsageRequest::NodeQueues { .. }
-            | UsageRequest::NodeHistory => self.check_cluster(Operation::Describe),
+            | UsageRequest::NodeHistory => self.context.check_cluster(Operation::Describe),
         }
     }
 
     /// Ends an interval of rates and of the last hour.
-    pub(crate) fn take_sample(&self) {
-        let Shared { usage, effects, .. } = &*self.shared;
-        let Ok(handle) = self.attached() else { return };
+    pub(crate) fn take_sample(self) {
+        let effects = self.context.effects();
+        let Ok(handle) = self.context.attached() else { return };
         let catalogue = handle.catalogue();
-        usage.traffic.sample(effects.now(), |generation| catalogue.channel_of(generation).is_some());
-        usage.history.sample(effects, self.counts(), self.metrics());
+        self.records()
+            .traffic()
+            .sample(effects.now(), |generation| catalogue.channel_of(generation).is_some());
+        self.shared.usage.history.sample(effects, self.context.counts(), self.context.metrics());
     }
 }
 
 async fn take_samples(shared: Weak<Shared>, effects: Effects) {
     for round in 1_u64.. {
         effects.sleep(history::until_next_sample(effects.clock.wall())).await;
-        let Some(broker) = shared.upgrade().map(Broker::of).filter(|broker| !broker.is_stopping()) else {
-            return;
-        };
-        broker.take_sample();
+        let Some(shared) = shared.upgrade().filter(|shared| !shared.own.is_stopping()) else { return };
+        let own = shared.own();
+        own.take_sample();
         if round.is_multiple_of(TREND_SECONDS / SAMPLE_SECONDS) {
             // It must not delay the next sample.
             let within = Duration::from_secs(SAMPLE_SECONDS / 2);
-            let both = async { tokio::join!(broker.extend_trends(), Box::pin(broker.follow_queues())) };
+            let both = async { tokio::join!(own.extend_trends(), Box::pin(own.follow_queues())) };
             effects.timeout(within, both).await.unwrap_or_default();
         }
     }

@@ -13,9 +13,10 @@ use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 use tidelog_wire::limits::MIB;
 use tidelog_wire::records::with_records;
 
+use super::WorkQueues;
 use super::delays::Delays;
-use super::pages::{Access, Found, Page};
-use crate::{Broker, Isolation};
+use super::pages::{Access, Page, RecordLookup};
+use crate::records::committed::Isolation;
 
 /// Most bytes that the queues of a node have read ahead. They share them as they share the cache of times.
 pub(super) const AHEAD_BYTES_MAX: usize = 16 * MIB;
@@ -103,7 +104,7 @@ impl Pass {
     }
 
     /// Reads the wanted records, and keeps the earliest ones that fit. Ends at the first read that fails.
-    pub(super) async fn read(&mut self, broker: &Broker, log: (LogId, Isolation)) {
+    pub(super) async fn read(&mut self, queues: WorkQueues<'_>, log: LogId, isolation: Isolation) {
         let mut page = None::<Page>;
         for due in std::mem::take(&mut self.wanted) {
             let (_, offset) = due;
@@ -111,14 +112,14 @@ impl Pass {
                 continue;
             }
             if page.as_ref().is_none_or(|page| offset >= page.next) {
-                page = broker.read_page(log, offset, Access::Sequential).await.ok();
+                page = queues.read_page(log, isolation, offset, Access::Sequential).await.ok();
             }
-            match page.as_ref().map_or(Found::Later, |page| page.find(offset)) {
-                Found::Record(record, batch) if record.bytes.len() < self.bytes_max => {
+            match page.as_ref().map_or(RecordLookup::Later, |page| page.find(offset)) {
+                RecordLookup::Record(record, batch) if record.bytes.len() < self.bytes_max => {
                     self.keep(due, with_records(batch, &[&record.bytes]).bytes());
                 }
-                Found::Record(..) | Found::Nothing(_) => {}
-                Found::Later | Found::Spent => return,
+                RecordLookup::Record(..) | RecordLookup::Nothing(_) => {}
+                RecordLookup::Later | RecordLookup::Spent => return,
             }
         }
     }

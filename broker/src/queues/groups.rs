@@ -19,11 +19,13 @@ use tidelog_wire::protocol::{
     Request, SettingInfo, ShareGroupInfo, ShareGroupSummary,
 };
 
-use super::requests::{WorkQueues, queue_of, settings_of};
+use super::WorkQueues;
+use super::requests::{queue_of, settings_of};
 use super::settings::{self, COPIES, DEAD_LETTERS, PRINCIPAL, ShareSettings};
 use super::subscriptions::check_channel;
 use super::workers::Worker;
-use crate::{BrokerError, place};
+use crate::error::BrokerError;
+use crate::place;
 
 impl<'a> WorkQueues<'a> {
     /// Answers a request of the native protocol, except for a take.
@@ -40,13 +42,13 @@ impl<'a> WorkQueues<'a> {
                 self.configure(&group, changes.collect(), only_new).await
             }
             QueueRequest::Subscribe { group, channel, starts, tenant } => {
-                self.subscribe_for((&group, &channel), starts, tenant.map(Owner)).await
+                self.subscribe_for(&group, &channel, starts, tenant.map(Owner)).await
             }
             QueueRequest::Acknowledge {
                 group,
                 records: Acknowledgements { log, holder, ranges },
                 report,
-            } => self.acknowledge((&group, &Worker::with_token(holder)), (log, ranges), report).await,
+            } => self.acknowledge(&group, &Worker::with_token(holder), log, ranges, report).await,
             QueueRequest::Reset { group, starts } => self.reset(&group, starts).await,
             QueueRequest::Delete { group, channel } => {
                 self.delete(&group, channel.as_deref()).await.map(drop)
@@ -59,28 +61,26 @@ impl<'a> WorkQueues<'a> {
             }
             QueueRequest::Settle { group, log, offsets, action } => {
                 return Ok(Answer::Queues(QueueAnswer::Settled(
-                    self.settle((&group, log), offsets, action).await?,
+                    self.settle(&group, log, offsets, action).await?,
                 )));
             }
             QueueRequest::DeadLetters { group, log, from, count, with_reports } => {
-                let listed = self.dead_letters((&group, log), (from, count), with_reports).await?;
+                let listed = self.dead_letters(&group, log, from, count, with_reports).await?;
                 return Ok(Answer::Queues(QueueAnswer::DeadLetters(listed)));
             }
             QueueRequest::Manage { queue, stored_by, step } => {
                 return self.manage(queue, stored_by, step).await;
             }
             QueueRequest::Restore { group, log } => {
-                return Ok(Answer::Queues(QueueAnswer::Restored(
-                    self.restore((&group, log), &payload).await?,
-                )));
+                return Ok(Answer::Queues(QueueAnswer::Restored(self.restore(&group, log, &payload).await?)));
             }
             QueueRequest::Relink { group, log, copies } => {
-                return Ok(Answer::Queues(QueueAnswer::Relinked(self.relink((&group, log), copies).await?)));
+                return Ok(Answer::Queues(QueueAnswer::Relinked(self.relink(&group, log, copies).await?)));
             }
             QueueRequest::WriteLetters { log, frees_space, exceeds_limit } => {
                 return self
-                    .client
-                    .write_letters((log, payload), frees_space, exceeds_limit)
+                    .records()
+                    .write_letters(log, payload, frees_space, exceeds_limit)
                     .await
                     .map(Answer::from);
             }
@@ -90,9 +90,7 @@ impl<'a> WorkQueues<'a> {
                 )));
             }
             QueueRequest::Reserve(reservation) => {
-                return Ok(Answer::Queues(QueueAnswer::Reserved(
-                    self.client.note_reservation(&reservation)?,
-                )));
+                return Ok(Answer::Queues(QueueAnswer::Reserved(self.note_reservation(&reservation)?)));
             }
             QueueRequest::Take(_) => {
                 Err(BrokerError::InvalidRequest { reason: "Take cannot be forwarded".to_owned() })
@@ -104,7 +102,7 @@ impl<'a> WorkQueues<'a> {
     /// All settings of a group as this node knows them, also before it exists.
     pub fn settings(self, group: &str) -> Result<Vec<SettingInfo>, BrokerError> {
         self.check_group(Operation::DescribeConfigs, group)?;
-        Ok(settings::describe(&stored_settings(&self.client.open()?.catalogue(), group)))
+        Ok(settings::describe(&stored_settings(&self.context.open()?.catalogue(), group)))
     }
 
     /// Checks what [`WorkQueues::configure`] would change. To decide where dead letters go, the client needs `read`
@@ -129,8 +127,8 @@ impl<'a> WorkQueues<'a> {
             settings
                 .dead_letters
                 .iter()
-                .try_for_each(|target| self.client.check_channel(Operation::Write, target))?;
-            channels.clone().try_for_each(|channel| self.client.check_channel(Operation::Read, channel))?;
+                .try_for_each(|target| self.context.check_channel(Operation::Write, target))?;
+            channels.clone().try_for_each(|channel| self.context.check_channel(Operation::Read, channel))?;
         }
         let new_target = settings.dead_letters.as_ref().filter(|new| old_target.as_ref() != Some(*new));
         new_target.into_iter().try_for_each(|target| self.check_new_target(&catalogue, target))?;
@@ -145,14 +143,14 @@ impl<'a> WorkQueues<'a> {
         let none = Settings::default();
         let own =
             catalogue.channel(target).filter(|found| found.is_live()).map_or(&none, |found| &found.settings);
-        let may = |operation| self.client.may(operation, ResourceKind::Channel, target);
+        let may = |operation| self.context.may(operation, ResourceKind::Channel, target);
         let may_choose_settings = may(Operation::AlterConfigs)
             || may(Operation::Create)
-            || self.client.may(Operation::Create, ResourceKind::Cluster, "");
+            || self.context.may(Operation::Create, ResourceKind::Cluster, "");
         if may_choose_settings || !catalogue.settings_with(target, own).removes_finished() {
             return Ok(());
         }
-        self.client.check_channel(Operation::Read, target)
+        self.context.check_channel(Operation::Read, target)
     }
 
     /// `retention.finished` spares a channel only while it is a dead-letter channel. So it must stay one while it may have
@@ -208,13 +206,13 @@ impl<'a> WorkQueues<'a> {
             }
         }
         self.check_settings(group, &changes).await?;
-        let before = self.client.open()?.catalogue();
+        let before = self.context.open()?.catalogue();
         let _share = self.admit_group(&before, group)?;
         if moves_letters(&changes) {
-            let is_administrator = self.client.may(Operation::Alter, ResourceKind::Cluster, "");
+            let is_administrator = self.context.may(Operation::Alter, ResourceKind::Cluster, "");
             let named =
                 changes.remove(PRINCIPAL).flatten().filter(|name| is_administrator && !name.is_empty());
-            let principal = named.or_else(|| self.client.principal.as_ref().map(ToString::to_string));
+            let principal = named.or_else(|| self.context.principal.as_ref().map(ToString::to_string));
             // A batch for the old channel may still wait, and needs a principal.
             let had_target = settings_of(&before, group).dead_letters.is_some();
             let keeps_target = changes
@@ -227,7 +225,7 @@ impl<'a> WorkQueues<'a> {
         );
         let after = self.change(group, ShareChange::Configure { changes, only_new }).await?;
         if stored_settings(&before, group) != stored_settings(&after, group) {
-            self.client
+            self.context
                 .note_event(EventKind::Group, format!("configured share group {}: {text}", quoted(group)));
         }
         Ok(())
@@ -235,33 +233,32 @@ impl<'a> WorkQueues<'a> {
 
     /// The groups that the client may see, by name.
     pub async fn list(self) -> Result<Vec<ShareGroupSummary>, BrokerError> {
-        self.client.check_lists()?;
+        self.context.check_lists()?;
         let catalogue = self.current_catalogue().await?;
         let visible =
-            catalogue.share_groups().iter().filter(|(name, _)| self.client.consumer_groups().may_see(name));
+            catalogue.share_groups().iter().filter(|(name, _)| self.consumer_groups().may_see(name));
         Ok(visible
             .map(|(name, _)| ShareGroupSummary {
                 name: name.to_owned(),
-                channels: self.channels(&catalogue, name),
+                channels: self.visible_channels(&catalogue, name),
             })
             .collect())
     }
 
     /// The groups that have ever subscribed, that this node coordinates and the client may see. Kafka's tools ask every node.
     pub fn coordinated(self) -> Result<Vec<ListedGroup>, BrokerError> {
-        self.client.check_lists()?;
-        let handle = self.client.open()?;
-        let (catalogue, here) = (handle.catalogue(), Some(self.client.node()));
+        self.context.check_lists()?;
+        let handle = self.context.open()?;
+        let (catalogue, here) = (handle.catalogue(), Some(self.context.node()));
         let is_listed = |name: &&str| {
             catalogue.share_groups().has_subscribed(name)
                 && catalogue.coordinator_group(name).is_some_and(|group| handle.leader(group) == here)
-                && self.client.consumer_groups().may_see(name)
+                && self.consumer_groups().may_see(name)
         };
         let group = |name: &str| ListedGroup {
             group_id: name.to_owned(),
             protocol_type: "share".to_owned(),
-            group_state: if self.client.shared.share_members.count(name) > 0 { "Stable" } else { "Empty" }
-                .to_owned(),
+            group_state: if self.shared.members.count(name) > 0 { "Stable" } else { "Empty" }.to_owned(),
             group_type: "Share".to_owned(),
         };
         Ok(catalogue.share_groups().iter().map(|(name, _)| name).filter(is_listed).map(group).collect())
@@ -270,15 +267,15 @@ impl<'a> WorkQueues<'a> {
     /// Whether a share group that has ever subscribed has this name, as far as this node knows. `false` without a permission to see it.
     #[must_use]
     pub fn exists(self, group: &str) -> bool {
-        self.client.may(Operation::Describe, ResourceKind::ConsumerGroup, group)
+        self.context.may(Operation::Describe, ResourceKind::ConsumerGroup, group)
             && self
-                .client
+                .context
                 .attached()
                 .is_ok_and(|handle| handle.catalogue().share_groups().has_subscribed(group))
     }
 
     /// The subscribed names that the client may see.
-    fn channels(self, catalogue: &Catalogue, group: &str) -> Vec<String> {
+    fn visible_channels(self, catalogue: &Catalogue, group: &str) -> Vec<String> {
         let names = catalogue.share_groups().get(group).into_iter().flat_map(|found| found.channels.keys());
         names.filter(|name| self.may_see_channel(name)).cloned().collect()
     }
@@ -296,7 +293,7 @@ impl<'a> WorkQueues<'a> {
             client: member.client_id,
             host: member.client_host.trim_start_matches('/').to_owned(),
         });
-        let (members, channels) = (members.collect(), self.channels(&catalogue, group));
+        let (members, channels) = (members.collect(), self.visible_channels(&catalogue, group));
         let (queues, unknown) = self.states(&catalogue, group, logs_of(&catalogue, &channels)).await;
         let settings = match self.settings(group) {
             Err(BrokerError::Denied { .. }) => Vec::new(),
@@ -358,8 +355,11 @@ impl<'a> WorkQueues<'a> {
             count: 1,
             with_reports: false,
         };
-        let own = self.client.own();
-        let answer = Box::pin(own.call(Request::Queues(request), Bytes::new()))
+
+        let answer = self
+            .shared
+            .cluster
+            .call(Request::Queues(request), Bytes::new())
             .await
             .map_err(BrokerError::Forwarded)?;
         Ok(!matches!(answer, Answer::Queues(QueueAnswer::DeadLetters(found)) if found.is_empty()))
@@ -372,7 +372,7 @@ impl<'a> WorkQueues<'a> {
         let (catalogue, starts) = (self.current_catalogue().await?, BTreeMap::from_iter(starts));
         let mut by_channel: BTreeMap<Generation, Vec<_>> = BTreeMap::new();
         for (&log, &start) in &starts {
-            self.client.check_log(Operation::Read, log)?;
+            self.context.check_log(Operation::Read, log)?;
             by_channel
                 .entry(log.generation)
                 .or_default()
@@ -395,7 +395,7 @@ impl<'a> WorkQueues<'a> {
                 continue;
             };
             self.subscribe(group, name, Vec::new()).await?;
-            let queue = queue_of(&self.client.open()?.catalogue(), group, *first)?;
+            let queue = queue_of(&self.context.open()?.catalogue(), group, *first)?;
             let moves = listed(
                 starts.iter().map(|(_, (log, offset))| format!("{name}/{} to {offset}", log.partition)),
             );
@@ -406,7 +406,7 @@ impl<'a> WorkQueues<'a> {
             } else {
                 ""
             };
-            self.client.note_event(
+            self.context.note_event(
                 EventKind::Group,
                 format!("reset share group {}: {moves}{forgotten}", quoted(group)),
             );
@@ -417,7 +417,7 @@ impl<'a> WorkQueues<'a> {
     /// Deletes the group's queues for one channel name, or the whole group. Returns whether there was anything to delete.
     pub async fn delete(self, group: &str, channel: Option<&str>) -> Result<bool, BrokerError> {
         self.coordinate(Operation::Delete, group)?;
-        channel.into_iter().try_for_each(|name| self.client.check_channel(Operation::Read, name))?;
+        channel.into_iter().try_for_each(|name| self.context.check_channel(Operation::Read, name))?;
         let catalogue = self.current_catalogue().await?;
         let Some(found) = catalogue.share_groups().get(group) else { return Ok(false) };
         let chosen = found.channels.iter().filter(|(name, _)| channel.is_none_or(|channel| channel == *name));
@@ -430,7 +430,7 @@ impl<'a> WorkQueues<'a> {
         self.change(group, ShareChange::Delete { queues, with_group: channel.is_none() }).await?;
         let part =
             channel.map(|name| format!("the queues for channel {} of ", quoted(name))).unwrap_or_default();
-        self.client.note_event(EventKind::Group, format!("deleted {part}share group {}", quoted(group)));
+        self.context.note_event(EventKind::Group, format!("deleted {part}share group {}", quoted(group)));
         Ok(true)
     }
 }

@@ -9,11 +9,11 @@ use tokio::sync::oneshot;
 
 use super::ahead::Pass;
 use super::delays::Search;
-use super::draft::SessionEnd;
 use super::letters::copies::CopiedRecords;
 use super::letters::writing::Step;
-use super::parcel::{Ask, Parcel};
-use crate::BrokerError;
+use super::packing::{AcquiredRecords, Ask};
+use super::pending_state::SessionEnd;
+use crate::error::BrokerError;
 
 /// Where an answer goes. The client may be gone.
 pub(super) type Answering<T> = oneshot::Sender<Result<T, BrokerError>>;
@@ -21,11 +21,11 @@ pub(super) type Answering<T> = oneshot::Sender<Result<T, BrokerError>>;
 #[derive(Debug)]
 pub(super) enum Job {
     /// Locks records.
-    Take(Ask, Answering<Parcel>),
+    Take(Ask, Answering<AcquiredRecords>),
     /// Ends or renews locks.
     Acknowledge(Acknowledging),
     /// Both in one round, and so in one entry.
-    AcknowledgeAndTake(Acknowledging, Ask, Answering<Parcel>),
+    AcknowledgeAndTake(Acknowledging, Ask, Answering<AcquiredRecords>),
     /// Retries or discards dead letters.
     Settle(Settling, Answering<Settled>),
     /// Points letters to the copies of their logs. Each copy comes with its end.
@@ -38,14 +38,14 @@ pub(super) enum Job {
     Lost(Vec<(Offset, DeadLetter)>),
     /// Only begins a round. With `passes_delayed`, the queue moves on to its next record that is not delayed.
     Look { passes_delayed: bool },
-    /// A search of the draft with this number has ended.
+    /// A search of the pending state with this number has ended.
     Searched(u64, Result<Box<Search>, BrokerError>),
-    /// The draft with this number has read delayed records ahead.
+    /// The pending state with this number has read delayed records ahead.
     ReadAhead(u64, Box<Pass>),
-    /// The draft with this number has read records from their letters.
+    /// The pending state with this number has read records from their letters.
     Copied(u64, Result<CopiedRecords, BrokerError>),
     /// The step for dead letters that began in the round with this number has ended.
-    Lettered(u64, Result<Step, String>),
+    DeadLettersWritten(u64, Result<Step, String>),
 }
 
 /// What a worker says about its records in one queue.
@@ -87,7 +87,7 @@ impl Job {
             | Self::Searched(..)
             | Self::ReadAhead(..)
             | Self::Copied(..)
-            | Self::Lettered(..) => {}
+            | Self::DeadLettersWritten(..) => {}
         }
     }
 }
@@ -95,22 +95,22 @@ impl Job {
 /// The answers of one round. They wait for its entry.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
-    pub(super) taken: Vec<(Holder, Result<Parcel, BrokerError>, Answering<Parcel>)>,
+    pub(super) taken: Vec<(Holder, Result<AcquiredRecords, BrokerError>, Answering<AcquiredRecords>)>,
     pub(super) done: Vec<(Result<(), BrokerError>, Answering<()>)>,
     pub(super) settled: Vec<(Result<Settled, BrokerError>, Answering<Settled>)>,
 }
 
 impl Answers {
-    /// Sends them, or the error of the entry instead. Returns the parcels that nobody waits for any more.
-    pub(super) fn send(&mut self, stored: &Result<(), BrokerError>) -> Vec<(Holder, Parcel)> {
+    /// Sends them, or the error of the entry instead. Returns the records that nobody waits for any more.
+    pub(super) fn send(&mut self, stored: &Result<(), BrokerError>) -> Vec<(Holder, AcquiredRecords)> {
         for (result, to) in self.done.drain(..) {
             drop(to.send(stored.clone().and(result)));
         }
         for (result, to) in self.settled.drain(..) {
             drop(to.send(stored.clone().and(result)));
         }
-        let left = self.taken.drain(..).filter_map(|(holder, parcel, to)| {
-            Some((holder, to.send(stored.clone().and(parcel)).err()?.ok()?))
+        let left = self.taken.drain(..).filter_map(|(holder, acquired, to)| {
+            Some((holder, to.send(stored.clone().and(acquired)).err()?.ok()?))
         });
         left.collect()
     }

@@ -1,7 +1,7 @@
 //! The task of one queue, at the leader of its log.
 //!
 //! Each round:
-//! 1. checks that this node leads, and that its draft is the stored queue;
+//! 1. checks that this node leads, and that its pending state is the stored queue;
 //! 2. decides all jobs that wait: first the ends of locks, then new locks;
 //! 3. proposes the difference as one entry, and answers once that is applied;
 //! 4. starts the work that may take long: a search for delayed records, a read ahead of them, dead letters, and reads
@@ -10,7 +10,7 @@
 //! One entry at a time is enough, because the jobs that arrive meanwhile share the next one. The next round also waits
 //! briefly for the workers that this one has answered.
 //!
-//! A round with an acknowledgement always writes, also if it refuses it: only a commit proves that the draft was current.
+//! A round with an acknowledgement always writes, also if it refuses it: only a commit proves that the pending state was current.
 //!
 //! The task ends when its queue needs no timer and has had no job for a while, or when this node no longer leads.
 
@@ -33,19 +33,21 @@ use tokio::sync::{SemaphorePermit, mpsc, oneshot, watch};
 
 use super::ahead::{AHEAD_BYTES_MAX, Ahead};
 use super::delays::Search;
-use super::draft::{Draft, Now, Removals, Source};
 use super::jobs::{Acknowledging, Answers, Job, Settling};
 use super::letters::copies::{self, Copies};
 use super::letters::notices::Dead;
 use super::letters::writing::{self, Step};
-use super::pages::{Access, Found, Pages};
-use super::parcel::{Ask, Company, Packing, Parcel};
+use super::packing::{AcquiredRecords, Ask, Company, Packing};
+use super::pages::{Access, Pages, RecordLookup};
+use super::pending_state::{Now, PendingState, Removals, Source};
 use super::requests::tenant_of;
 use super::settings::ShareSettings;
 use super::space::Space;
 use super::table::Running;
-use crate::effects::Deadline;
-use crate::{Broker, BrokerError, Effects, place};
+use super::{Shared, WorkQueues};
+use crate::effects::{Deadline, Effects};
+use crate::error::BrokerError;
+use crate::place;
 
 /// Most jobs that wait for one queue, and most jobs of one round.
 const JOBS_MAX: usize = 4096;
@@ -60,15 +62,15 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 /// Each queue may cache so many delayed records, however many queues have some.
 const CACHED_MIN: usize = 4;
 
-impl Broker {
+impl WorkQueues<'_> {
     /// Passes a job to the task of a queue, which is started if necessary. The caller has checked the permission.
-    pub(super) fn send_job(&self, key: QueueKey, group: GroupId, job: Job) {
-        let mut running = self.shared.queues.running();
+    pub(super) fn send_job(self, key: QueueKey, group: GroupId, job: Job) {
+        let mut running = self.shared.table.running();
         let task = running.entry(key).or_insert_with(|| {
             let (inbox, jobs) = mpsc::channel(JOBS_MAX);
-            let task = Task { broker: Arc::new(self.own()), key, group, inbox: inbox.clone() };
-            self.spawn_watched("work queue", task.run(jobs));
-            Running { inbox, trouble: None }
+            let task = Task { shared: Arc::clone(self.shared), key, group, inbox: inbox.clone() };
+            self.context.spawn_watched("work queue", task.run(jobs));
+            Running { inbox, last_error: None }
         });
         if let Err(refused) = task.inbox.try_send(job) {
             refused
@@ -77,8 +79,8 @@ impl Broker {
         }
     }
 
-    pub(super) fn queue_clocks(&self, handle: &NodeHandle) -> Now {
-        Now { clock: self.shared.effects.now(), agreed: handle.cluster_time(), wall: handle.append_time() }
+    pub(super) fn queue_clocks(self, handle: &NodeHandle) -> Now {
+        Now { clock: self.context.effects().now(), agreed: handle.cluster_time(), wall: handle.append_time() }
     }
 }
 
@@ -116,23 +118,23 @@ impl Awaited {
 
 #[derive(Clone)]
 struct Task {
-    broker: Arc<Broker>,
+    shared: Arc<Shared>,
     key: QueueKey,
     group: GroupId,
     inbox: mpsc::Sender<Job>,
 }
 
-/// A draft, with what the task knows beside it.
-struct Loaded {
+/// A pending state, with what the task knows beside it.
+struct QueueLeader {
     task: Task,
-    /// Tells the results of its own searches and letters from those of earlier drafts.
+    /// Tells the results of its own searches and letters from those of earlier pending states.
     number: u64,
     term: Term,
     share_group: String,
-    draft: Draft,
+    state: PendingState,
     pages: Pages,
     ahead: Ahead,
-    /// Dropping it ends the draft's searches, reads and letters.
+    /// Dropping it ends the pending state's searches, reads and letters.
     alive: watch::Sender<()>,
     /// The number of its delayed records, as the table knows it.
     delayed: u64,
@@ -144,18 +146,18 @@ struct Loaded {
     /// The number of this round.
     round: u64,
     /// The round that has begun the running step for dead letters.
-    lettering: Option<u64>,
+    letters_round: Option<u64>,
     /// The end of the dead records that the last such step could choose from.
-    lettered_to: Offset,
+    letters_next: Offset,
     removes_finished: bool,
-    read_trouble: Option<String>,
-    letter_trouble: Option<String>,
+    read_error: Option<String>,
+    letter_error: Option<String>,
 }
 
 impl Task {
     async fn run(self, mut inbox: mpsc::Receiver<Job>) {
-        let (effects, mut stopped) = (&self.broker.shared.effects, self.broker.stopped());
-        let (mut loaded, mut loads, mut jobs) = (None::<Loaded>, 0, Vec::new());
+        let (effects, mut stopped) = (self.shared.own.effects(), self.shared.own.stopped());
+        let (mut leader, mut loads, mut jobs) = (None::<QueueLeader>, 0, Vec::new());
         let (mut next, mut idle_at) = (effects.after(TICK), effects.after(IDLE_MAX));
         let mut awaited = Awaited { jobs: 0, until: next };
         loop {
@@ -169,11 +171,11 @@ impl Task {
             let (begun, looping) =
                 (effects.now(), jobs.iter().filter(|job| matches!(job, Job::AcknowledgeAndTake(..))).count());
             loads += 1;
-            let (result, is_needed) = match self.load(loaded.take(), loads).await {
+            let (result, is_needed) = match self.load(leader.take(), loads).await {
                 Ok(mut current) => {
                     let result = Box::pin(current.round(std::mem::take(&mut jobs))).await;
                     let is_needed = current.needs_timer() || !effects.has_passed(idle_at);
-                    loaded = result.is_ok().then_some(current);
+                    leader = result.is_ok().then_some(current);
                     (result, is_needed)
                 }
                 Err(error) => {
@@ -182,20 +184,20 @@ impl Task {
                 }
             };
             awaited = Awaited::after_round(effects, begun, looping + inbox.len());
-            let expiry = loaded.as_ref().and_then(|loaded| loaded.draft.next_expiry()).map(Deadline);
+            let expiry = leader.as_ref().and_then(|leader| leader.state.next_expiry()).map(Deadline);
             next = expiry
                 .into_iter()
                 .fold(effects.after(if result.is_ok() { TICK } else { PAUSE }), Deadline::min);
             if !is_needed {
                 // Under the lock, so that no job arrives in between.
-                let mut running = self.broker.shared.queues.running();
+                let mut running = self.shared.table.running();
                 if inbox.is_empty() {
                     running.remove(&self.key);
                     return;
                 }
             }
         }
-        self.broker.shared.queues.running().remove(&self.key);
+        self.shared.table.running().remove(&self.key);
     }
 
     fn not_ready(&self) -> BrokerError {
@@ -206,25 +208,25 @@ impl Task {
         handle.readers().queues(self.group).ok_or_else(|| self.not_ready())
     }
 
-    /// Returns `known` with the current settings, or a new draft with this `number` if the queue has changed otherwise.
-    async fn load(&self, known: Option<Loaded>, number: u64) -> Result<Loaded, BrokerError> {
-        let Self { broker, key, group, .. } = self;
-        let handle = broker.open()?;
+    /// Returns `known` with the current settings, or a new pending state with this `number` if the queue has changed otherwise.
+    async fn load(&self, known: Option<QueueLeader>, number: u64) -> Result<QueueLeader, BrokerError> {
+        let (Self { key, group, .. }, queues) = (self, self.shared.own());
+        let handle = queues.context.open()?;
         let term = serving_term(handle, *group)?;
         let tenant = tenant_of(&handle.catalogue(), *key);
         let (revision, space) = self.stored(handle)?.read(|queues| {
             let stored = queues.all().get(key);
             (
                 stored.map(|queue| queue.revision),
-                Space::of(stored, tenant, queues, broker.shared.limits.unfinished_records),
+                Space::of(stored, tenant, queues, self.shared.own.limits().unfinished_records),
             )
         });
         let known = known
-            .filter(|known| known.term == term && known.draft.queue.revision == revision.unwrap_or_default());
+            .filter(|known| known.term == term && known.state.queue.revision == revision.unwrap_or_default());
         // An earlier leader may have deleted the queue, and a new one would begin at the first record.
         if known.is_none()
             && revision.is_none()
-            && !handle.confirm_catalogue(broker.shared.limits.request).await
+            && !handle.confirm_catalogue(queues.context.limits().request).await
         {
             return Err(self.not_ready());
         }
@@ -236,23 +238,26 @@ impl Task {
         let reads_alike = |known: &ShareSettings| {
             (known.isolation, known.orders_by_key) == (settings.isolation, settings.orders_by_key)
         };
-        let mut loaded = match known.filter(|known| reads_alike(&known.draft.settings)) {
+        let mut leader = match known.filter(|known| reads_alike(&known.state.settings)) {
             Some(known) => known,
-            None => self.begin_draft((handle, channel), (name, settings.clone()), (term, number))?,
+            None => self.begin_leading(handle, channel, name, settings.clone(), term, number)?,
         };
-        (loaded.round, loaded.removes_finished) = (number, catalogue.settings(channel).removes_finished());
-        (loaded.draft.settings, loaded.draft.space) = (settings, space);
-        Ok(loaded)
+        (leader.round, leader.removes_finished) = (number, catalogue.settings(channel).removes_finished());
+        (leader.state.settings, leader.state.space) = (settings, space);
+        Ok(leader)
     }
 
     /// Copies the stored queue, or begins one at the first record of its log.
-    fn begin_draft(
+    fn begin_leading(
         &self,
-        (handle, channel): (&NodeHandle, &Channel),
-        (share_group, settings): (&str, ShareSettings),
-        (term, number): (Term, u64),
-    ) -> Result<Loaded, BrokerError> {
-        let (Self { broker, key, .. }, now) = (self, self.broker.queue_clocks(handle));
+        handle: &NodeHandle,
+        channel: &Channel,
+        share_group: &str,
+        settings: ShareSettings,
+        term: Term,
+        number: u64,
+    ) -> Result<QueueLeader, BrokerError> {
+        let (key, now) = (&self.key, self.shared.own().queue_clocks(handle));
         let queue = self.stored(handle)?.read(|queues| queues.all().get(key).cloned());
         let mut first = channel.first_offset(key.log.partition);
         if seeded!(LaterLogAtEnd) {
@@ -260,15 +265,15 @@ impl Task {
         }
         let mut queue = queue.unwrap_or_else(|| Queue::at(first, now.wall));
         queue.progress.tenant = tenant_of(&handle.catalogue(), *key);
-        let sessions = broker.shared.queues.sessions();
+        let sessions = self.shared.table.sessions();
         let exists = |holder| matches!(holder, Holder::Worker(_)) || sessions.contains(&holder);
-        Ok(Loaded {
+        Ok(QueueLeader {
             task: self.clone(),
             number,
             term,
             share_group: share_group.to_owned(),
             pages: Pages::new(key.log, settings.isolation),
-            draft: Draft::of(queue, (settings, channel.settings.delays()), now, exists),
+            state: PendingState::of(queue, settings, channel.settings.delays(), now, exists),
             ahead: Ahead::default(),
             alive: watch::Sender::default(),
             delayed: 0,
@@ -276,26 +281,26 @@ impl Task {
             passed_to: None,
             copies: Copies::default(),
             round: number,
-            lettering: None,
-            lettered_to: Offset::ZERO,
+            letters_round: None,
+            letters_next: Offset::ZERO,
             removes_finished: false,
-            read_trouble: None,
-            letter_trouble: None,
+            read_error: None,
+            letter_error: None,
         })
     }
 
     /// Waits for a turn to read much of the log, from `start` on.
     async fn turn_to_scan(&self, start: Option<Offset>) -> Option<SemaphorePermit<'_>> {
-        let reader = self.broker.attached().ok().and_then(|handle| handle.reader(self.key.log));
+        let reader = self.shared.own.attached().ok().and_then(|handle| handle.reader(self.key.log));
         let (is_local, table) =
-            (reader.is_some_and(|reader| start >= Some(reader.start())), &self.broker.shared.queues);
+            (reader.is_some_and(|reader| start >= Some(reader.start())), &self.shared.table);
         if is_local { &table.searches } else { &table.archive_searches }.acquire().await.ok()
     }
 
     /// Returns records that nobody waits for any more. If the inbox is full, their locks expire.
-    fn hand_back(&self, holder: Holder, parcel: &Parcel) {
+    fn hand_back(&self, holder: Holder, acquired: &AcquiredRecords) {
         let kind = AcknowledgeType::Return;
-        let all = parcel.acquired.iter().map(|range| Acknowledgement {
+        let all = acquired.ranges.iter().map(|range| Acknowledgement {
             first: range.first,
             last: range.last,
             kind,
@@ -305,46 +310,47 @@ impl Task {
     }
 }
 
-impl Drop for Loaded {
+impl Drop for QueueLeader {
     fn drop(&mut self) {
-        self.task.broker.shared.queues.share_cache(0, self.delayed, 0);
+        self.task.shared.table.share_cache(0, self.delayed, 0);
     }
 }
 
-impl Loaded {
+impl QueueLeader {
     fn needs_timer(&self) -> bool {
-        let counts = self.draft.queue.counts();
+        let counts = self.state.queue.counts();
         counts.locked + counts.dead > 0
-            || !self.draft.queue.spans.is_empty()
-            || self.draft.delays.is_searching()
+            || !self.state.queue.spans.is_empty()
+            || self.state.delays.is_searching()
     }
 
     fn is_at_limit(&self) -> bool {
-        let Draft { queue, settings, space, .. } = &self.draft;
+        let PendingState { queue, settings, space, .. } = &self.state;
         queue.counts().locked >= settings.locks_max || queue.records().len() >= space.records_max
     }
 
-    /// After an error, the draft is of no use.
+    /// After an error, the pending state is of no use.
     async fn round(&mut self, jobs: Vec<Job>) -> Result<(), BrokerError> {
-        let broker = Arc::clone(&self.task.broker);
-        let (handle, table) = (broker.attached()?, &broker.shared.queues);
+        let shared = Arc::clone(&self.task.shared);
+        let queues = shared.own();
+        let (handle, table) = (queues.context.attached()?, &queues.shared.table);
         let (now, was_at_limit, mut answers) =
-            (broker.queue_clocks(handle), self.is_at_limit(), Answers::default());
-        let delayed = self.draft.queue.delayed();
+            (queues.queue_clocks(handle), self.is_at_limit(), Answers::default());
+        let delayed = self.state.queue.delayed();
         let before = std::mem::replace(&mut self.delayed, delayed);
-        self.draft.delays.capacity =
-            table.share_cache(broker.shared.limits.delayed_cached, before, delayed).max(CACHED_MIN);
-        let was_searching = self.draft.delays.is_searching();
-        // No step for letters could be stored then. So name the trouble here, which also allows a discard.
+        self.state.delays.capacity =
+            table.share_cache(queues.context.limits().delayed_cached, before, delayed).max(CACHED_MIN);
+        let was_searching = self.state.delays.is_searching();
+        // No step for letters could be stored then. So name the error here, which also allows a discard.
         let is_exhausted = handle.is_exhausted(self.task.group);
         if is_exhausted {
-            let has_dead = self.draft.queue.counts().dead > 0;
-            self.letter_trouble = has_dead.then(|| "the disks are too full for any dead letter".to_owned());
+            let has_dead = self.state.queue.counts().dead > 0;
+            self.letter_error = has_dead.then(|| "the disks are too full for any dead letter".to_owned());
         }
-        Box::pin(self.decide_all(jobs, (handle, now), &mut answers)).await;
+        Box::pin(self.decide_all(jobs, handle, now, &mut answers)).await;
         self.pages.end_round(&table.pages);
         if now.clock >= self.asked_at.saturating_add(TICK) {
-            self.pages = Pages::new(self.task.key.log, self.draft.settings.isolation);
+            self.pages = Pages::new(self.task.key.log, self.state.settings.isolation);
         }
         if seeded!(ConfirmBeforeCommit) || seeded!(DeliverBeforeCommit) {
             answer_early(&mut answers);
@@ -354,11 +360,14 @@ impl Loaded {
             Ok(wake) => (Ok(()), wake),
             Err(error) => (Err(error), TimestampMs::ZERO),
         };
-        answers.send(&stored).into_iter().for_each(|(holder, parcel)| self.task.hand_back(holder, &parcel));
+        answers
+            .send(&stored)
+            .into_iter()
+            .for_each(|(holder, acquired)| self.task.hand_back(holder, &acquired));
         stored?;
-        self.draft.extend_new_locks(now, broker.queue_clocks(handle));
-        let has_searched = was_searching && !self.draft.delays.is_searching();
-        if self.draft.queue.progress.wake < wake || was_at_limit && !self.is_at_limit() || has_searched {
+        self.state.extend_new_locks(now, queues.queue_clocks(handle));
+        let has_searched = was_searching && !self.state.delays.is_searching();
+        if self.state.queue.progress.wake < wake || was_at_limit && !self.is_at_limit() || has_searched {
             table.wake(&self.share_group);
         }
         self.begin_search(now);
@@ -367,9 +376,9 @@ impl Loaded {
             self.begin_letters(handle);
         }
         self.begin_copies(now);
-        let of_letters = self.letter_trouble.clone().map(|text| (StuckCause::DeadLetters, text));
-        let trouble = of_letters.or_else(|| Some((StuckCause::Unreadable, self.read_trouble.clone()?)));
-        table.running().entry(self.task.key).and_modify(|running| running.trouble = trouble);
+        let of_letters = self.letter_error.clone().map(|text| (StuckCause::DeadLetters, text));
+        let last_error = of_letters.or_else(|| Some((StuckCause::Unreadable, self.read_error.clone()?)));
+        table.running().entry(self.task.key).and_modify(|running| running.last_error = last_error);
         Ok(())
     }
 
@@ -380,9 +389,9 @@ impl Loaded {
     }
 
     /// Decides the ends of locks, and then new locks.
-    async fn decide_all(&mut self, jobs: Vec<Job>, (handle, now): (&NodeHandle, Now), answers: &mut Answers) {
+    async fn decide_all(&mut self, jobs: Vec<Job>, handle: &NodeHandle, now: Now, answers: &mut Answers) {
         let mut asks = Vec::with_capacity(jobs.len());
-        self.draft.follow_log(self.removals(handle));
+        self.state.follow_log(self.removals(handle));
         for job in jobs {
             if matches!(job, Job::Take(..) | Job::Look { .. }) {
                 asks.push(job);
@@ -393,8 +402,8 @@ impl Loaded {
                 self.decide(job, now, answers).await;
             }
         }
-        self.draft.expire(now);
-        self.draft.delays.prune(&mut self.draft.queue, self.draft.removals.start);
+        self.state.expire(now);
+        self.state.delays.prune(&mut self.state.queue, self.state.removals.start);
         for job in asks {
             self.decide(job, now, answers).await;
         }
@@ -409,43 +418,45 @@ impl Loaded {
             }
             Job::Acknowledge(job) => answers.done.push((self.acknowledge(&job, now).await, job.to)),
             Job::Settle(job, to) => answers.settled.push((self.settle(job), to)),
-            Job::LettersStart(first) => self.draft.follow_letters(first),
-            Job::Lost(lost) => self.draft.forget_lost(&lost),
+            Job::LettersStart((target, start)) => self.state.follow_letters(target, start),
+            Job::Lost(lost) => self.state.forget_lost(&lost),
             Job::Relink(copies, to) => {
-                self.draft.relink(&copies);
+                self.state.relink(&copies);
                 answers.done.push((Ok(()), to));
             }
-            Job::EndSession(holder, end) => self.draft.end_session(holder, end, now),
-            Job::Look { passes_delayed: true } if self.passed_to != Some(self.draft.queue.progress.next) => {
+            Job::EndSession(holder, end) => self.state.end_session(holder, end, now),
+            Job::Look { passes_delayed: true } if self.passed_to != Some(self.state.queue.progress.next) => {
                 let probe = Ask {
                     holder: Holder::Worker(0),
                     records_max: 1,
                     bytes_max: 0,
                     company: Company::OtherLogs,
                 };
-                let has_met = self.take(probe, now).await.is_ok_and(|parcel| parcel.needs.is_some());
-                self.passed_to = has_met.then_some(self.draft.queue.progress.next);
+                let has_met = self.take(probe, now).await.is_ok_and(|acquired| acquired.needs.is_some());
+                self.passed_to = has_met.then_some(self.state.queue.progress.next);
             }
             Job::Searched(number, result) if number == self.number => {
-                self.read_trouble =
+                self.read_error =
                     result.as_ref().err().map(|error| format!("cannot read delayed records: {error}"));
-                self.draft.delays.end_search(result.ok().map(|search| *search));
+                self.state.delays.end_search(result.ok().map(|search| *search));
             }
             Job::ReadAhead(number, pass) if number == self.number => {
-                self.ahead.end(*pass, self.draft.queue.progress.mark);
+                self.ahead.end(*pass, self.state.queue.progress.mark);
             }
             Job::Copied(number, result) if number == self.number => {
-                self.read_trouble =
+                self.read_error =
                     result.as_ref().err().map(|error| format!("cannot read a dead letter: {error}"));
-                self.copies.end(result.ok()).into_iter().for_each(|offset| self.draft.schedule(offset));
+                self.copies.end(result.ok()).into_iter().for_each(|offset| self.state.schedule(offset));
             }
-            Job::Lettered(round, result) if Some(round) == self.lettering => self.end_letters(result),
+            Job::DeadLettersWritten(round, result) if Some(round) == self.letters_round => {
+                self.end_letters(result);
+            }
             Job::AcknowledgeAndTake(..)
             | Job::Look { .. }
             | Job::Searched(..)
             | Job::ReadAhead(..)
             | Job::Copied(..)
-            | Job::Lettered(..) => {}
+            | Job::DeadLettersWritten(..) => {}
         }
     }
 
@@ -455,15 +466,15 @@ impl Loaded {
         Settling { offsets, action, starts, compacted }: Settling,
     ) -> Result<Settled, BrokerError> {
         let not_ready = |what: &str| BrokerError::NotReady { what: what.to_owned() };
-        let awaits_letters = self.draft.awaits_letters(&offsets);
-        if awaits_letters && self.letter_trouble.is_none() {
+        let awaits_letters = self.state.awaits_letters(&offsets);
+        if awaits_letters && self.letter_error.is_none() {
             return Err(not_ready("a record whose dead letter is being written"));
         }
-        let settled = self.draft.settle((offsets, &compacted), action, |(log, offset)| {
+        let settled = self.state.settle(offsets, &compacted, action, |(log, offset)| {
             starts.get(&log).is_none_or(|start| offset >= *start)
         });
         if awaits_letters && settled.is_some() {
-            self.lettering = None;
+            self.letters_round = None;
         }
         settled.ok_or_else(|| not_ready("space for so many unfinished records"))
     }
@@ -475,12 +486,12 @@ impl Loaded {
         must_write: bool,
         now: Now,
     ) -> Result<TimestampMs, BrokerError> {
-        let Some(change) = self.draft.change(must_write, now) else {
-            return Ok(self.draft.queue.progress.wake);
+        let Some(change) = self.state.change(must_write, now) else {
+            return Ok(self.state.queue.progress.wake);
         };
-        let Task { broker, key, group, .. } = &self.task;
+        let (Task { key, group, .. }, queues) = (&self.task, self.task.shared.own());
         let command = Command::Queues(QueueCommand::Change { key: *key, change: Box::new(change) });
-        let revision = match handle.submit(*group, command, broker.shared.limits.request).await? {
+        let revision = match handle.submit(*group, command, queues.context.limits().request).await? {
             Outcome::QueuesChanged { revision } => revision,
             Outcome::Refused(Refusal::Queue { reason: QueueRefusal::Stale | QueueRefusal::Full }) => {
                 return Err(self.task.not_ready());
@@ -492,15 +503,15 @@ impl Loaded {
                 return Err(BrokerError::of_outcome(key.log, &outcome));
             }
         };
-        let before = self.draft.applied(revision);
-        let (after, counts) = (self.draft.queue.progress, &broker.shared.counts);
+        let before = self.state.applied(revision);
+        let (after, counts) = (self.state.queue.progress, queues.context.counts());
         counts.queue_given_up.inc_by(after.given_up - before.given_up);
         if let records @ 1.. = after.removed.saturating_sub(before.removed) {
             counts.queue_removed.inc_by(records);
             let (log, group) = (handle.describe_log(key.log), quoted(&self.share_group));
             let text = format!("{log} has lost {records} records that share group {group} had not finished");
             tracing::warn!("{text}");
-            if broker.shared.queues.is_removal_event_due(key.queue, now.clock) {
+            if queues.shared.table.is_removal_event_due(key.queue, now.clock) {
                 handle.note_event(EventKind::Group, None, text);
             }
         }
@@ -509,29 +520,31 @@ impl Loaded {
 
     async fn acknowledge(&mut self, job: &Acknowledging, now: Now) -> Result<(), BrokerError> {
         let lost = |offset| BrokerError::LockLost { log: self.task.key.log, offset };
-        for offset in self.draft.check(job.holder, &job.ranges).map_err(lost)? {
-            match self.pages.find(&self.task.broker, offset, Access::Single).await? {
-                Found::Record(record, _) if self.draft.is_delayed(record) => return Err(lost(offset)),
-                Found::Record(..) | Found::Nothing(_) => {}
-                Found::Later | Found::Spent => return Err(self.task.not_ready()),
+        for offset in self.state.check(job.holder, &job.ranges).map_err(lost)? {
+            match self.pages.find(self.task.shared.own(), offset, Access::Single).await? {
+                RecordLookup::Record(record, _) if self.state.is_delayed(record) => return Err(lost(offset)),
+                RecordLookup::Record(..) | RecordLookup::Nothing(_) => {}
+                RecordLookup::Later | RecordLookup::Spent => return Err(self.task.not_ready()),
             }
         }
-        self.draft.acknowledge(&job.ranges, job.report.as_deref(), now);
+        self.state.acknowledge(&job.ranges, job.report.as_deref(), now);
         Ok(())
     }
 
     /// Locks records. A record that cannot be read is an error only if there is no other.
-    async fn take(&mut self, ask: Ask, now: Now) -> Result<Parcel, BrokerError> {
-        let (broker, mut packing, mut failed) = (Arc::clone(&self.task.broker), Packing::new(ask), None);
-        let reader = broker.attached()?.reader(self.task.key.log).ok_or_else(|| self.task.not_ready())?;
-        let end = reader.seeing(self.draft.settings.isolation.visible()).end();
+    async fn take(&mut self, ask: Ask, now: Now) -> Result<AcquiredRecords, BrokerError> {
+        let shared = Arc::clone(&self.task.shared);
+        let (queues, mut packing, mut failed) = (shared.own(), Packing::new(ask), None);
+        let reader =
+            queues.context.attached()?.reader(self.task.key.log).ok_or_else(|| self.task.not_ready())?;
+        let end = reader.seeing(self.state.settings.isolation.visible()).end();
         let knows_keys = self.read_keys().await.unwrap_or_else(|error| failed.replace(error).is_some());
-        let start = broker.attached()?.log_start(self.task.key.log);
+        let start = queues.context.attached()?.log_start(self.task.key.log);
         while knows_keys
             && !packing.is_full()
-            && let Some(source) = self.draft.source(now, end, packing.takes_retries())
+            && let Some(source) = self.state.source(now, end, packing.takes_retries())
         {
-            let mark @ (_, offset) = self.draft.queue.progress.mark;
+            let mark @ (_, offset) = self.state.queue.progress.mark;
             if let Some(batch) = self.ahead.take(mark).filter(|_| start.is_some_and(|start| offset >= start))
             {
                 self.pages.put(offset, batch);
@@ -540,66 +553,69 @@ impl Loaded {
                 Source::Waiting((_, offset)) => (offset, Access::Single),
                 Source::Next(offset) => (offset, Access::Sequential),
             };
-            let found = self.pages.find(&broker, offset, access).await.unwrap_or_else(|error| {
+            let found = self.pages.find(queues, offset, access).await.unwrap_or_else(|error| {
                 failed = Some(error);
-                Found::Later
+                RecordLookup::Later
             });
             let copy = self
-                .draft
+                .state
                 .record(offset)
                 .and_then(|record| record.copy)
-                .filter(|_| matches!(found, Found::Nothing(_)));
+                .filter(|_| matches!(found, RecordLookup::Nothing(_)));
             let found = copy.map_or(found, |letter| self.copies.find(offset, letter));
             match (found, source) {
-                (Found::Record(record, _), _) if !self.draft.offer(source, record, now) => {}
-                (Found::Record(record, batch), _)
+                (RecordLookup::Record(record, _), _) if !self.state.offer(source, record, now) => {}
+                (RecordLookup::Record(record, batch), _)
                     if !packing.fits(record, batch)
-                        || !packing.admits(self.draft.batch_max(offset), copy.is_some()) =>
+                        || !packing.admits(self.state.batch_max(offset), copy.is_some()) =>
                 {
                     break;
                 }
-                (Found::Record(record, batch), _) => {
-                    packing.add(record, batch, self.draft.lock(record, ask.holder, now));
+                (RecordLookup::Record(record, batch), _) => {
+                    packing.add(record, batch, self.state.lock(record, ask.holder, now));
                 }
-                (Found::Nothing(end), _) => {
+                (RecordLookup::Nothing(end), _) => {
                     // Retention and compaction go on during a round.
-                    self.draft.follow_log(self.removals(broker.attached()?));
-                    self.draft.skip(source, end);
+                    self.state.follow_log(self.removals(queues.context.attached()?));
+                    self.state.skip(source, end);
                 }
-                (Found::Later, Source::Waiting(due)) => self.draft.postpone(due, now),
-                (Found::Later | Found::Spent, _) => break,
+                (RecordLookup::Later, Source::Waiting(due)) => self.state.postpone(due, now),
+                (RecordLookup::Later | RecordLookup::Spent, _) => break,
             }
         }
         if failed.is_some() || !packing.is_empty() {
-            self.read_trouble = failed.as_ref().map(|error| format!("cannot read a record: {error}"));
+            self.read_error = failed.as_ref().map(|error| format!("cannot read a record: {error}"));
         }
         failed.filter(|_| packing.is_empty()).map_or_else(|| Ok(packing.finish()), Err)
     }
 
     /// Reads the keys of unfinished records. Returns whether all are known.
     async fn read_keys(&mut self) -> Result<bool, BrokerError> {
-        let Some(keys) = &mut self.draft.keys else { return Ok(true) };
+        let Some(keys) = &mut self.state.keys else { return Ok(true) };
         while let Some(&offset) = keys.unread.first() {
-            match self.pages.find(&self.task.broker, offset, Access::Single).await? {
-                Found::Record(record, _) => keys.note(offset, record.key_hash),
-                Found::Nothing(_) => keys.note(offset, None),
-                Found::Later | Found::Spent => return Ok(false),
+            match self.pages.find(self.task.shared.own(), offset, Access::Single).await? {
+                RecordLookup::Record(record, _) => keys.note(offset, record.key_hash),
+                RecordLookup::Nothing(_) => keys.note(offset, None),
+                RecordLookup::Later | RecordLookup::Spent => return Ok(false),
             };
         }
         Ok(true)
     }
 
-    /// Runs `work` beside the rounds of this draft, and passes its result on as a job. After a failure, it pauses first.
+    /// Runs `work` beside the rounds of this pending state, and passes its result on as a job. After a failure, it pauses first.
     fn spawn(&self, work: impl Future<Output = Job> + Send + 'static) {
-        let (inbox, effects) = (self.task.inbox.clone(), self.task.broker.shared.effects.clone());
+        let (inbox, effects) = (self.task.inbox.clone(), self.task.shared.own.effects().clone());
         let mut alive = self.alive.subscribe();
-        self.task.broker.shared.effects.executor.spawn(Box::pin(async move {
+        self.task.shared.own.effects().executor.spawn(Box::pin(async move {
             let job = tokio::select! {
                 biased;
                 _ = alive.changed() => return,
                 job = work => job,
             };
-            if matches!(job, Job::Searched(_, Err(_)) | Job::Copied(_, Err(_)) | Job::Lettered(_, Err(_))) {
+            if matches!(
+                job,
+                Job::Searched(_, Err(_)) | Job::Copied(_, Err(_)) | Job::DeadLettersWritten(_, Err(_))
+            ) {
                 effects.sleep(TICK).await;
             }
             drop(inbox.send(job).await);
@@ -607,41 +623,43 @@ impl Loaded {
     }
 
     fn begin_search(&mut self, now: Now) {
-        let Some(search) = self.draft.delays.begin_search(&self.draft.queue, now.wall) else { return };
-        let (task, number, settings) = (self.task.clone(), self.number, self.draft.settings.clone());
+        let Some(search) = self.state.delays.begin_search(&self.state.queue, now.wall) else { return };
+        let (task, number, settings) = (self.task.clone(), self.number, self.state.settings.clone());
         self.spawn(
             async move { Job::Searched(number, Box::pin(read_spans(&task, &settings, search)).await) },
         );
     }
 
     fn begin_read_ahead(&mut self, now: Now) {
-        let cached_max = self.task.broker.shared.limits.delayed_cached.max(CACHED_MIN);
-        let bytes_max = AHEAD_BYTES_MAX / cached_max * self.draft.delays.capacity;
-        let Some(mut pass) = self.ahead.begin(&self.draft.delays, now.wall, bytes_max) else { return };
-        let (task, number, isolation) = (self.task.clone(), self.number, self.draft.settings.isolation);
+        let cached_max = self.task.shared.own.limits().delayed_cached.max(CACHED_MIN);
+        let bytes_max = AHEAD_BYTES_MAX / cached_max * self.state.delays.capacity;
+        let Some(mut pass) = self.ahead.begin(&self.state.delays, now.wall, bytes_max) else { return };
+        let (task, number, isolation) = (self.task.clone(), self.number, self.state.settings.isolation);
         self.spawn(async move {
             let _turn = task.turn_to_scan(pass.start()).await;
-            Box::pin(pass.read(&task.broker, (task.key.log, isolation))).await;
+            Box::pin(pass.read(task.shared.own(), task.key.log, isolation)).await;
             Job::ReadAhead(number, Box::new(pass))
         });
     }
 
     fn begin_copies(&mut self, now: Now) {
-        let Some(wanted) = self.copies.begin(now.clock, |offset| self.draft.is_deliverable(offset, now))
+        let Some(wanted) = self.copies.begin(now.clock, |offset| self.state.is_deliverable(offset, now))
         else {
             return;
         };
-        let (Task { broker, key, .. }, number) = (self.task.clone(), self.number);
-        let origin = (key.log, self.draft.queue.progress.tenant);
-        self.spawn(async move { Job::Copied(number, Box::pin(copies::read(&broker, origin, wanted)).await) });
+        let (Task { shared, key, .. }, number) = (self.task.clone(), self.number);
+        let tenant = self.state.queue.progress.tenant;
+        self.spawn(async move {
+            Job::Copied(number, Box::pin(copies::read(shared.own(), key.log, tenant, wanted)).await)
+        });
     }
 
     fn begin_letters(&mut self, handle: &NodeHandle) {
-        let queue = &self.draft.queue;
+        let queue = &self.state.queue;
         if queue.counts().dead == 0 {
-            self.letter_trouble = None;
+            self.letter_error = None;
         }
-        if self.lettering.is_some() || queue.counts().dead == 0 {
+        if self.letters_round.is_some() || queue.counts().dead == 0 {
             return;
         }
         let dead = |offset: &Offset| {
@@ -655,14 +673,14 @@ impl Loaded {
             && oldest.is_some_and(|(offset, _)| handle.is_awaited_by_full_disks(self.task.key.log, *offset));
         // Retention may wait for a delayed record, or for another queue of the tenant. Neither goes on before a letter does.
         let is_blocking = self.removes_finished
-            && queue.records().len() >= self.draft.space.records_max
+            && queue.records().len() >= self.state.space.records_max
             && oldest.map(|(offset, _)| offset) == queue.records().keys().next();
         let dead = match queue.outbox.as_ref().filter(|outbox| !outbox.offsets.is_empty()) {
             Some(outbox) => outbox.offsets.iter().filter_map(dead).collect(),
             None => {
                 // After a failure, the next records get their turn: only these may be too large.
-                let takes_turns = self.letter_trouble.is_some() && !is_awaited;
-                let from = if takes_turns { self.lettered_to } else { Offset::ZERO };
+                let takes_turns = self.letter_error.is_some() && !is_awaited;
+                let from = if takes_turns { self.letters_next } else { Offset::ZERO };
                 let some = |from| {
                     queue
                         .records()
@@ -674,32 +692,35 @@ impl Loaded {
                 let some = Some::<Vec<_>>(some(from))
                     .filter(|found| !found.is_empty())
                     .unwrap_or_else(|| some(Offset::ZERO));
-                self.lettered_to = some.last().map_or(Offset::ZERO, |(dead, _)| dead.offset.plus(1));
+                self.letters_next = some.last().map_or(Offset::ZERO, |(dead, _)| dead.offset.plus(1));
                 some
             }
         };
-        let (Task { broker, key, .. }, number, outbox) =
+        let (Task { shared, key, .. }, number, outbox) =
             (self.task.clone(), self.round, queue.outbox.clone());
-        self.lettering = Some(number);
+        self.letters_round = Some(number);
         let is_awaited = is_awaited || is_blocking;
         self.spawn(async move {
-            Job::Lettered(number, Box::pin(writing::advance(&broker, key, outbox, dead, is_awaited)).await)
+            Job::DeadLettersWritten(
+                number,
+                Box::pin(writing::advance(shared.own(), key, outbox, dead, is_awaited)).await,
+            )
         });
     }
 
     fn end_letters(&mut self, result: Result<Step, String>) {
         let (log, group) = (self.task.key.log, &self.share_group);
-        let trouble = result.as_ref().err().cloned();
+        let last_error = result.as_ref().err().cloned();
         if let (None, Some(reason)) =
-            (std::mem::replace(&mut self.letter_trouble, trouble), &self.letter_trouble)
+            (std::mem::replace(&mut self.letter_error, last_error), &self.letter_error)
         {
             tracing::warn!(%log, group, "dead letters wait: {reason}");
         }
-        self.lettering = None;
+        self.letters_round = None;
         let Ok(Step { finished, outbox }) = result else { return };
-        finished.iter().for_each(|&(offset, letter, has_copy)| self.draft.give_up(offset, letter, has_copy));
+        finished.iter().for_each(|&(offset, letter, has_copy)| self.state.give_up(offset, letter, has_copy));
         match outbox {
-            Some(outbox) => self.draft.set_outbox(outbox),
+            Some(outbox) => self.state.set_outbox(outbox),
             None => {
                 let offsets: Vec<u64> = finished.iter().map(|(offset, ..)| offset.get()).collect();
                 tracing::warn!(%log, group, ?offsets, "records are given up, and their share group has no dead-letter channel");
@@ -714,11 +735,11 @@ async fn read_spans(
     settings: &ShareSettings,
     mut search: Search,
 ) -> Result<Box<Search>, BrokerError> {
-    let (broker, log) = (&task.broker, task.key.log);
+    let (queues, log) = (task.shared.own(), task.key.log);
     let _turn = task.turn_to_scan(search.start()).await;
     while let Some((mut from, end)) = search.next_span() {
         while from < end {
-            let page = broker.read_page((log, settings.isolation), from, Access::Sequential).await?;
+            let page = queues.read_page(log, settings.isolation, from, Access::Sequential).await?;
             if page.next <= from {
                 return Err(BrokerError::NotReady { what: format!("offset {from} of log {log}") });
             }

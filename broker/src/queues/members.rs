@@ -22,11 +22,13 @@ use tidelog_wire::kafka::{
 };
 use tidelog_wire::lengths::wide;
 
+use super::WorkQueues;
 use super::leader::serving_term;
-use super::requests::{WorkQueues, active};
-use crate::health::Monitor;
-use crate::shares::{Budget, Share};
-use crate::{Broker, BrokerError, ClientInfo};
+use super::requests::active;
+use crate::channels::Channels;
+use crate::error::BrokerError;
+use crate::fairness::{Budget, Budgets, Share};
+use crate::groups::ClientInfo;
 
 /// Members send a heartbeat this often.
 const HEARTBEAT_MS: i32 = 1_000;
@@ -50,7 +52,7 @@ pub(crate) struct Members {
 }
 
 /// A member's description without its topics, and the names of those.
-type Known = (DescribedShareMember, Arc<BTreeSet<String>>);
+type ListedMember = (DescribedShareMember, Arc<BTreeSet<String>>);
 
 #[derive(Debug)]
 struct Member {
@@ -66,9 +68,9 @@ struct Member {
 }
 
 impl Members {
-    pub(crate) fn new(health: &Monitor) -> Self {
+    pub(crate) fn new(budgets: &Budgets) -> Self {
         let task = "Find the program that starts ever new share consumers: see `tidelog group describe`.";
-        let budget = health.budget("bytes of members of share groups", BYTES_MAX, task);
+        let budget = budgets.budget("bytes of members of share groups", BYTES_MAX, task);
         Self { groups: Mutex::default(), leading: Mutex::default(), budget }
     }
 
@@ -81,7 +83,8 @@ impl Members {
         &self,
         handle: &NodeHandle,
         led: &[(GroupId, Term)],
-        (now, session): (Duration, Duration),
+        now: Duration,
+        session: Duration,
     ) {
         let mut leading = self.leading.lock().unwrap_or_else(PoisonError::into_inner);
         let since = |group, term| {
@@ -106,18 +109,18 @@ impl WorkQueues<'_> {
     /// Checks the permission, and that this node coordinates the group. Returns the raft group whose leader does that.
     pub(super) fn coordinate(self, operation: Operation, name: &str) -> Result<(GroupId, Term), BrokerError> {
         self.check_group(operation, name)?;
-        let handle = self.client.open()?;
+        let handle = self.context.open()?;
         let lost = || BrokerError::NotReady { what: "a raft group for share groups".to_owned() };
         let group = handle.catalogue().coordinator_group(name).ok_or_else(lost)?;
         Ok((group, serving_term(handle, group)?))
     }
 
     /// The members of a group that this node coordinates. Fails for a few seconds after it has taken over.
-    pub(super) fn members(self, name: &str) -> Result<Vec<Known>, BrokerError> {
+    pub(super) fn members(self, name: &str) -> Result<Vec<ListedMember>, BrokerError> {
         let (group, term) = self.coordinate(Operation::Describe, name)?;
-        let (all, now) = (&self.client.shared.share_members, self.client.shared.effects.now());
+        let (all, now) = (&self.shared.members, self.context.effects().now());
         let since = all.leading.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied();
-        if self.client.is_cut_off()
+        if self.context.is_cut_off()
             || !since.is_some_and(|(known, since)| known == term && now >= since.saturating_add(KNOWN_AFTER))
         {
             return Err(BrokerError::NotReady {
@@ -139,13 +142,13 @@ impl WorkQueues<'_> {
     }
 
     /// As [`WorkQueues::members`], but a new coordinator waits until it knows them.
-    pub(super) async fn await_members(self, name: &str) -> Result<Vec<Known>, BrokerError> {
-        let effects = &self.client.shared.effects;
-        let deadline = effects.after(2 * KNOWN_AFTER).min(self.client.deadline());
+    pub(super) async fn await_members(self, name: &str) -> Result<Vec<ListedMember>, BrokerError> {
+        let effects = self.context.effects();
+        let deadline = effects.after(2 * KNOWN_AFTER).min(self.context.deadline());
         loop {
             match self.members(name) {
                 Err(BrokerError::NotReady { .. })
-                    if !self.client.is_cut_off() && !effects.has_passed(deadline) =>
+                    if !self.context.is_cut_off() && !effects.has_passed(deadline) =>
                 {
                     effects.sleep(KNOWN_AFTER / 30).await;
                 }
@@ -161,7 +164,7 @@ impl WorkQueues<'_> {
         name: &str,
         bytes_left: &mut usize,
     ) -> Result<Vec<DescribedShareMember>, BrokerError> {
-        let (members, catalogue) = (self.members(name)?, self.client.attached()?.catalogue());
+        let (members, catalogue) = (self.members(name)?, self.context.attached()?.catalogue());
         let mut spend = |bytes: usize| {
             *bytes_left = bytes_left.saturating_sub(bytes);
             let reason = "the partitions of all members do not fit into one answer: describe fewer groups at once, or use \
@@ -170,7 +173,7 @@ impl WorkQueues<'_> {
                 .then_some(())
                 .ok_or_else(|| BrokerError::InvalidRequest { reason: reason.to_owned() })
         };
-        let assign = |(mut member, names): Known| {
+        let assign = |(mut member, names): ListedMember| {
             for name in names.iter().filter(|name| self.may_see_channel(name)) {
                 spend(TOPIC_BYTES + 2 * name.len())?;
                 member.subscribed_topic_names.push(name.clone());
@@ -191,7 +194,7 @@ impl WorkQueues<'_> {
     }
 
     pub(super) fn may_see_channel(self, name: &str) -> bool {
-        self.client.may(Operation::Describe, ResourceKind::Channel, name)
+        self.context.may(Operation::Describe, ResourceKind::Channel, name)
     }
 
     /// Adds a member to its group, keeps it there or removes it. The group subscribes to the member's topics first.
@@ -210,7 +213,7 @@ impl WorkQueues<'_> {
             subscribed_topic_names: named,
         } = request;
         self.coordinate(Operation::Read, &name)?;
-        let all = &self.client.shared.share_members;
+        let all = &self.shared.members;
         let mut response = ShareGroupHeartbeatResponse {
             member_id: Some(id.clone()),
             member_epoch: epoch,
@@ -230,17 +233,18 @@ impl WorkQueues<'_> {
             return Err(BrokerError::InvalidRequest { reason });
         }
         let is_full = named.is_some();
-        let named = named
-            .map(|names| Arc::new(names.into_iter().filter(|name| Broker::is_channel_name(name)).collect()));
+        let named = named.map(|names| {
+            Arc::new(names.into_iter().filter(|name| Channels::is_channel_name(name)).collect())
+        });
         let known = || all.groups().get(&name)?.get(&id).map(|member| Arc::clone(&member.names));
         let Some(names): Option<Arc<BTreeSet<String>>> = named.or_else(known) else { return Ok(None) };
         for channel in names.iter() {
-            self.client.check_channel(Operation::Read, channel)?;
-            if active(&self.client.open()?.catalogue(), &name, channel).is_none() {
+            self.context.check_channel(Operation::Read, channel)?;
+            if active(&self.context.open()?.catalogue(), &name, channel).is_none() {
                 self.subscribe(&name, channel, Vec::new()).await?;
             }
         }
-        let catalogue = self.client.open()?.catalogue();
+        let catalogue = self.context.open()?.catalogue();
         let assigned: Vec<_> =
             channels(&catalogue, names.iter()).map(|channel| (channel.uuid, channel.partitions())).collect();
         let topics = assigned
@@ -254,8 +258,8 @@ impl WorkQueues<'_> {
             rack: rack_id,
             client_id: client.id.to_owned(),
             client_host: client.host.to_owned(),
-            heard: self.client.shared.effects.now(),
-            share: all.budget.share(self.client.limited_client()),
+            heard: self.context.effects().now(),
+            share: all.budget.share(self.context.limited_client()),
         };
         response.member_epoch = self.store(name, id, member)?;
         response.heartbeat_interval_ms = HEARTBEAT_MS;
@@ -265,7 +269,7 @@ impl WorkQueues<'_> {
 
     /// Adds or replaces a member. Returns its epoch, which rises with each change of its partitions.
     fn store(self, group: String, id: String, mut member: Member) -> Result<i32, BrokerError> {
-        let mut groups = self.client.shared.share_members.groups();
+        let mut groups = self.shared.members.groups();
         let members = groups.entry(group.clone()).or_default();
         let (epoch, is_same, rack) = match members.remove(&id) {
             Some(known) => (known.epoch.max(member.epoch), known.assigned == member.assigned, known.rack),
@@ -277,7 +281,7 @@ impl WorkQueues<'_> {
             .chain(&member.rack)
             .chain(&*member.names);
         let bytes = MEMBER_BYTES + TOPIC_BYTES * member.names.len() + texts.map(String::len).sum::<usize>();
-        if members.len() >= self.client.shared.limits.groups.members_max
+        if members.len() >= self.context.limits().groups.members_max
             || member.share.resize(wide(bytes)).is_err()
         {
             return Err(BrokerError::TooManyMembers { group });

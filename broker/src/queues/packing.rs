@@ -34,7 +34,7 @@ pub(super) enum Company {
     OtherLogs,
 }
 
-/// Records of different kinds never share a parcel.
+/// Records of different kinds are never delivered together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Kind {
     /// A new record must not fail with a retry.
@@ -45,18 +45,18 @@ struct Kind {
 
 /// The records that one request has locked in one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Parcel {
+pub struct AcquiredRecords {
     /// Batches with these records, in order.
     pub batches: Vec<Bytes>,
     /// Their offsets, in order.
-    pub acquired: Vec<Acquired>,
+    pub ranges: Vec<Acquired>,
     /// Set if a record may have killed a worker: the most jobs that should run at once with it.
     pub jobs_max: Option<u16>,
     /// The bytes that the next record needs, if not even that one has fitted.
     pub(super) needs: Option<usize>,
 }
 
-impl Parcel {
+impl AcquiredRecords {
     /// The size of its batches.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -67,7 +67,7 @@ impl Parcel {
 /// The bytes and the deliveries of records.
 type Records = BTreeMap<Offset, (Bytes, u32)>;
 
-/// A parcel that still takes records.
+/// [`AcquiredRecords`] that still take more.
 #[derive(Debug)]
 pub(super) struct Packing {
     ask: Ask,
@@ -77,12 +77,19 @@ pub(super) struct Packing {
     bytes: usize,
     /// That of its records, once it has admitted one.
     kind: Option<Kind>,
-    parcel: Parcel,
+    acquired: AcquiredRecords,
 }
 
 impl Packing {
     pub(super) fn new(ask: Ask) -> Self {
-        Self { ask, batches: BTreeMap::new(), records: 0, bytes: 0, kind: None, parcel: Parcel::default() }
+        Self {
+            ask,
+            batches: BTreeMap::new(),
+            records: 0,
+            bytes: 0,
+            kind: None,
+            acquired: AcquiredRecords::default(),
+        }
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -116,7 +123,7 @@ impl Packing {
         let needs =
             if is_huge(&record.bytes) { batch.bytes().len() } else { HEADER_BYTES + record.bytes.len() };
         let fits = self.bytes + needs <= self.ask.bytes_max && (self.is_empty() || !is_huge(&record.bytes));
-        self.parcel.needs = (!fits && self.is_empty()).then_some(needs);
+        self.acquired.needs = (!fits && self.is_empty()).then_some(needs);
         fits
     }
 
@@ -129,26 +136,26 @@ impl Packing {
         (self.records, self.bytes) = (self.records + 1, self.bytes + record.bytes.len());
         self.ask.records_max = self.ask.records_max.min(locked.batch_max.map_or(usize::MAX, usize::from));
         let jobs_max = locked.batch_max.filter(|_| locked.is_suspect);
-        self.parcel.jobs_max = self.parcel.jobs_max.into_iter().chain(jobs_max).min();
+        self.acquired.jobs_max = self.acquired.jobs_max.into_iter().chain(jobs_max).min();
     }
 
-    pub(super) fn finish(self) -> Parcel {
-        let mut parcel = self.parcel;
+    pub(super) fn finish(self) -> AcquiredRecords {
+        let mut acquired = self.acquired;
         for (batch, records) in self.batches.into_values() {
             let parts: Vec<&[u8]> = records.values().map(|(bytes, _)| bytes.as_ref()).collect();
             let batch =
                 if parts.iter().any(|part| is_huge(part)) { batch } else { with_records(&batch, &parts) };
-            parcel.batches.push(batch.bytes().clone());
+            acquired.batches.push(batch.bytes().clone());
             for (offset, (_, deliveries)) in records {
-                match parcel.acquired.last_mut() {
+                match acquired.ranges.last_mut() {
                     Some(before) if before.last.plus(1) == offset && before.deliveries == deliveries => {
                         before.last = offset;
                     }
-                    _ => parcel.acquired.push(Acquired { first: offset, last: offset, deliveries }),
+                    _ => acquired.ranges.push(Acquired { first: offset, last: offset, deliveries }),
                 }
             }
         }
-        parcel
+        acquired
     }
 }
 

@@ -14,8 +14,11 @@ use tidelog_wire::limits::{KIB, MIB};
 use tidelog_wire::records::{EncodedRecord, EncodedRecords, Record, Records, with_records};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::WorkQueues;
 use crate::effects::Deadline;
-use crate::{Broker, BrokerError, FetchLimits, Isolation, LogFetch, ResponseBudget};
+use crate::error::BrokerError;
+use crate::records::committed::Isolation;
+use crate::records::fetch::{FetchLimits, LogFetch, ResponseBudget};
 
 /// Most bytes of kept pages on a node.
 pub(super) const KEPT_BYTES_MAX: usize = 24 * MIB;
@@ -60,7 +63,7 @@ pub(super) struct Page {
 
 /// What a log has at an offset.
 #[derive(Debug)]
-pub(super) enum Found<'a> {
+pub(super) enum RecordLookup<'a> {
     Record(&'a EncodedRecord, &'a AnyBatch),
     /// No record for the queue, up to this offset.
     Nothing(Offset),
@@ -98,48 +101,48 @@ impl Pages {
 
     pub(super) async fn find(
         &mut self,
-        broker: &Broker,
+        queues: WorkQueues<'_>,
         offset: Offset,
         access: Access,
-    ) -> Result<Found<'_>, BrokerError> {
+    ) -> Result<RecordLookup<'_>, BrokerError> {
         let has =
             |slot: &Slot| slot.page.as_ref().is_some_and(|page| (page.from..page.next).contains(&offset));
         let is_sequential = has(&self.sequential) || access == Access::Sequential && !has(&self.single);
         let slot = if is_sequential { &mut self.sequential } else { &mut self.single };
         if !has(slot) {
-            let effects = &broker.shared.effects;
+            let effects = queues.context.effects();
             if slot.spent >= ROUND_BYTES || slot.until.is_some_and(|until| effects.has_passed(until)) {
-                return Ok(Found::Spent);
+                return Ok(RecordLookup::Spent);
             }
             slot.until.get_or_insert_with(|| effects.after(ROUND_TIME));
             let is_archived =
-                broker.attached()?.reader(self.log).is_some_and(|reader| offset < reader.start());
+                queues.context.attached()?.reader(self.log).is_some_and(|reader| offset < reader.start());
             if is_archived && self.is_archive_slow {
-                return Ok(Found::Later);
+                return Ok(RecordLookup::Later);
             }
             (slot.page, slot.kept, slot.spent) = (None, None, slot.spent + READ_BYTES_MIN);
-            let reading = Box::pin(broker.read_page((self.log, self.isolation), offset, access));
+            let reading = Box::pin(queues.read_page(self.log, self.isolation, offset, access));
             let read =
                 if is_archived { effects.timeout(ARCHIVE_WAIT, reading).await } else { Ok(reading.await) };
             self.is_archive_slow |= read.is_err();
-            let Ok(page) = read else { return Ok(Found::Later) };
+            let Ok(page) = read else { return Ok(RecordLookup::Later) };
             slot.spent += slot.page.insert(page?).bytes.saturating_sub(READ_BYTES_MIN);
         }
-        Ok(slot.page.as_ref().map_or(Found::Later, |page| page.find(offset)))
+        Ok(slot.page.as_ref().map_or(RecordLookup::Later, |page| page.find(offset)))
     }
 
     /// The record at `offset`, in a round of its own. `None` if the log has none there.
     pub(super) async fn decoded(
         &mut self,
-        broker: &Broker,
+        queues: WorkQueues<'_>,
         offset: Offset,
     ) -> Result<Option<Record>, BrokerError> {
-        self.end_round(&broker.shared.queues.pages);
+        self.end_round(&queues.shared.table.pages);
         let log = self.log;
-        let batch = match self.find(broker, offset, Access::Single).await? {
-            Found::Record(record, batch) => with_records(batch, &[&record.bytes]),
-            Found::Nothing(_) => return Ok(None),
-            Found::Later | Found::Spent => {
+        let batch = match self.find(queues, offset, Access::Single).await? {
+            RecordLookup::Record(record, batch) => with_records(batch, &[&record.bytes]),
+            RecordLookup::Nothing(_) => return Ok(None),
+            RecordLookup::Later | RecordLookup::Spent => {
                 return Err(BrokerError::NotReady { what: format!("offset {offset} of log {log}") });
             }
         };
@@ -171,13 +174,13 @@ impl Page {
         Self { from, next, batches: Vec::new(), records: Vec::new(), bytes: 0 }
     }
 
-    pub(super) fn find(&self, offset: Offset) -> Found<'_> {
+    pub(super) fn find(&self, offset: Offset) -> RecordLookup<'_> {
         let first = self.records.get(self.records.partition_point(|(record, _)| record.offset < offset));
         match first.and_then(|(record, place)| Some((record, self.batches.get(*place)?))) {
-            Some((record, batch)) if record.offset == offset => Found::Record(record, batch),
-            Some((record, _)) => Found::Nothing(record.offset),
-            None if offset < self.next => Found::Nothing(self.next),
-            None => Found::Later,
+            Some((record, batch)) if record.offset == offset => RecordLookup::Record(record, batch),
+            Some((record, _)) => RecordLookup::Nothing(record.offset),
+            None if offset < self.next => RecordLookup::Nothing(self.next),
+            None => RecordLookup::Later,
         }
     }
 
@@ -219,18 +222,19 @@ impl ResponseBudget for OwnMemory {
     fn shrink(&mut self, _: usize) {}
 }
 
-impl Broker {
+impl WorkQueues<'_> {
     /// Reads a page from the offset `from` on. It covers no offset if nothing can be read now.
     pub(super) async fn read_page(
-        &self,
-        (log, isolation): (LogId, Isolation),
+        self,
+        log: LogId,
+        isolation: Isolation,
         from: Offset,
         access: Access,
     ) -> Result<Page, BrokerError> {
         let (bytes_max, _) = access.size();
         let request = LogFetch { log, offset: from, bytes_max, any_replica: true, isolation };
         let limits = FetchLimits { bytes_min: 0, bytes_max, wait: Duration::ZERO };
-        let fetched = match self.read_logs(&[request], limits, &mut OwnMemory).await.pop() {
+        let fetched = match self.records().read_logs(&[request], limits, &mut OwnMemory).await.pop() {
             Some(Ok(fetched)) => fetched,
             Some(Err(BrokerError::OffsetOutOfRange { start, .. })) if from < start => {
                 return Ok(Page::empty(from, start));
@@ -245,10 +249,11 @@ impl Broker {
         if batches.iter().all(|batch| batch.codec() == Codec::None) {
             return page.decode(batches, access).map_err(failed);
         }
-        let Some(turn) = self.turn(&self.shared.batch_checks, self.deadline()).await else {
+        let Some(turn) = self.context.turn(self.records().batch_checks(), self.context.deadline()).await
+        else {
             return Ok(Page::empty(from, from));
         };
-        let decoding = self.shared.effects.blocking(async move { (page.decode(batches, access), turn).0 });
+        let decoding = self.context.effects().blocking(async move { (page.decode(batches, access), turn).0 });
         decoding.await.map_err(|error| failed(error.to_string()))?.map_err(failed)
     }
 }

@@ -1,7 +1,7 @@
 //! The leader's copy of one queue, with the decisions that no entry has yet. It does no I/O.
 //!
-//! Every decision changes the copy at once, so the next one sees it. [`Draft::change`] returns the difference to the last
-//! entry. If that is not applied, the leader drops the draft, and copies the stored queue again.
+//! Every decision changes the copy at once, so the next one sees it. [`PendingState::change`] returns the difference to the last
+//! entry. If that is not applied, the leader drops the pending state, and copies the stored queue again.
 //!
 //! **Failures** are a release, an expired lock and a lost session. The cause may be any record of the delivery. So each failure
 //! shrinks the batches that have the record, and only a delivery that was alone can be its last one. After an expired lock or
@@ -95,7 +95,7 @@ pub(super) struct Removals {
 
 /// See the module documentation.
 #[derive(Debug)]
-pub(super) struct Draft {
+pub(super) struct PendingState {
     pub(super) queue: Queue,
     pub(super) settings: ShareSettings,
     pub(super) delays: Delays,
@@ -120,19 +120,20 @@ pub(super) struct Draft {
     retries: BTreeSet<Due>,
 }
 
-impl Draft {
+impl PendingState {
     /// Begins with a stored queue. All its locks begin again. Those of sessions that do not exist here end at once, unless
     /// their workers could then overlap with others on one key.
     pub(super) fn of(
         queue: Queue,
-        (settings, has_delays): (ShareSettings, bool),
+        settings: ShareSettings,
+        has_delays: bool,
         now: Now,
         exists: impl Fn(Holder) -> bool,
     ) -> Self {
         let records = queue.records().clone();
         let mut keys = settings.orders_by_key.then(Keys::default);
         keys.iter_mut().for_each(|keys| keys.unread.extend(records.keys()));
-        let mut draft = Self {
+        let mut state = Self {
             delays: Delays::of(&queue, 0),
             stored: queue.progress,
             space: Space::of(None, queue.progress.tenant, &Queues::default(), UNFINISHED_MAX),
@@ -151,15 +152,15 @@ impl Draft {
         };
         for (offset, record) in records {
             match record.state {
-                RecordState::Locked(holder) if exists(holder) || draft.keys.is_some() => {
-                    draft.start_lock(offset, now);
+                RecordState::Locked(holder) if exists(holder) || state.keys.is_some() => {
+                    state.start_lock(offset, now);
                 }
-                RecordState::Locked(_) => draft.hand_back(offset, record),
-                RecordState::Waiting(_) => draft.schedule(offset),
+                RecordState::Locked(_) => state.hand_back(offset, record),
+                RecordState::Waiting(_) => state.schedule(offset),
                 RecordState::Dead(_) => {}
             }
         }
-        draft
+        state
     }
 
     pub(super) fn record(&self, offset: Offset) -> Option<Unfinished> {
@@ -260,7 +261,7 @@ impl Draft {
 }
 
 // The ends of locks.
-impl Draft {
+impl PendingState {
     /// Checks acknowledgements that do not overlap. Fails with the first offset that `holder` may not acknowledge. Returns the
     /// offsets that are finished unless their records are delayed ones.
     pub(super) fn check(
@@ -300,7 +301,7 @@ impl Draft {
         Ok(doubtful)
     }
 
-    /// Carries out acknowledgements that have passed [`Draft::check`].
+    /// Carries out acknowledgements that have passed [`PendingState::check`].
     pub(super) fn acknowledge(
         &mut self,
         acknowledgements: &[Acknowledgement],
@@ -316,9 +317,9 @@ impl Draft {
             match kind {
                 AcknowledgeType::Accept => self.finish(offset, |progress| &mut progress.accepted),
                 AcknowledgeType::Release { delay_ms } => {
-                    self.fail((offset, record), Failure::Released, delay_ms, now);
+                    self.fail(offset, record, Failure::Released, delay_ms, now);
                 }
-                AcknowledgeType::Reject => self.fail((offset, record), Failure::Rejected, None, now),
+                AcknowledgeType::Reject => self.fail(offset, record, Failure::Rejected, None, now),
                 AcknowledgeType::Renew => self.start_lock(offset, now),
                 AcknowledgeType::Return => self.hand_back(offset, record),
             }
@@ -342,7 +343,8 @@ impl Draft {
 
     fn fail(
         &mut self,
-        (offset, record): (Offset, Unfinished),
+        offset: Offset,
+        record: Unfinished,
         failure: Failure,
         delay_ms: Option<u32>,
         now: Now,
@@ -379,11 +381,11 @@ impl Draft {
     pub(super) fn expire(&mut self, now: Now) {
         while self.next_expiry().is_some_and(|end| end <= now.clock) {
             let offset = self.expiries.pop_first().map(|(_, offset)| offset);
-            if let Some(locked) = offset
+            if let Some((offset, record)) = offset
                 .filter(|offset| self.locks.contains_key(offset))
                 .and_then(|offset| Some((offset, self.record(offset)?)))
             {
-                self.fail(locked, Failure::Expired, None, now);
+                self.fail(offset, record, Failure::Expired, None, now);
             }
         }
     }
@@ -394,7 +396,7 @@ impl Draft {
         let own: Vec<_> = locked.filter(|(_, record)| record.state == RecordState::Locked(holder)).collect();
         for (offset, record) in own {
             match end {
-                SessionEnd::Lost => self.fail((offset, record), Failure::SessionEnded, None, now),
+                SessionEnd::Lost => self.fail(offset, record, Failure::SessionEnded, None, now),
                 SessionEnd::CutOff if self.keys.is_some() => {}
                 SessionEnd::Closed | SessionEnd::CutOff => self.hand_back(offset, record),
             }
@@ -403,7 +405,7 @@ impl Draft {
 }
 
 // Deliveries.
-impl Draft {
+impl PendingState {
     /// The most records of a delivery that has this one.
     pub(super) fn batch_max(&self, offset: Offset) -> Option<u16> {
         self.settings.batch_max(0).or_else(|| self.record(offset)?.batch_max)
@@ -499,7 +501,7 @@ impl Draft {
         due
     }
 
-    /// Locks a record that [`Draft::offer`] has allowed. Returns its new state.
+    /// Locks a record that [`PendingState::offer`] has allowed. Returns its new state.
     pub(super) fn lock(&mut self, record: &EncodedRecord, holder: Holder, now: Now) -> Unfinished {
         let (offset, before) = (record.offset, self.record(record.offset).unwrap_or(NEW));
         let locked = Unfinished {
@@ -530,7 +532,7 @@ impl Draft {
         progress.next = progress.next.max(end);
     }
 
-    /// Counts a record as removed, unless [`Draft::follow_log`] has just done that.
+    /// Counts a record as removed, unless [`PendingState::follow_log`] has just done that.
     fn lose(&mut self, offset: Offset) {
         if self.record(offset).is_some() {
             self.finish(offset, |progress| &mut progress.removed);
@@ -572,7 +574,7 @@ impl Draft {
 }
 
 // Dead records.
-impl Draft {
+impl PendingState {
     fn awaits_letter(&self, offset: Offset) -> bool {
         self.record(offset).is_some_and(|record| matches!(record.state, RecordState::Dead(_)))
     }
@@ -613,7 +615,7 @@ impl Draft {
     }
 
     /// The log `target` has no letter below `start`. Forgets the dead letters that have lost their records, too.
-    pub(super) fn follow_letters(&mut self, (target, start): Letter) {
+    pub(super) fn follow_letters(&mut self, target: LogId, start: Offset) {
         self.forget_all(Offset::ZERO..self.removals.start, |dead| {
             dead.letter.is_some_and(|(log, offset)| log == target && offset < start)
         });
@@ -657,7 +659,8 @@ impl Draft {
     /// them. The log has lost the `compacted` ones. `is_kept` says whether a letter still exists.
     pub(super) fn settle(
         &mut self,
-        (mut offsets, compacted): (BTreeSet<Offset>, &BTreeSet<Offset>),
+        mut offsets: BTreeSet<Offset>,
+        compacted: &BTreeSet<Offset>,
         action: DeadLetterAction,
         is_kept: impl Fn(Letter) -> bool,
     ) -> Option<Settled> {
@@ -721,10 +724,11 @@ mod tests {
         for (at_opening, removed) in [((0, 0), 90), ((90, 0), 90), ((90, 90), 0)] {
             let mut queue = Queue::at(Offset::ZERO, TimestampMs::ZERO);
             queue.progress.goal_sum = goal_sum(goal(at_opening));
-            let mut draft = Draft::of(queue, (ShareSettings::of(&BTreeMap::new()), false), now, |_| true);
-            draft.follow_log(Removals { goal: goal((90, 90)), ..Removals::default() });
-            draft.skip(Source::Next(Offset::ZERO), Offset(99));
-            assert!(draft.queue.progress.removed == removed && draft.queue.is_balanced());
+            let mut state =
+                PendingState::of(queue, ShareSettings::of(&BTreeMap::new()), false, now, |_| true);
+            state.follow_log(Removals { goal: goal((90, 90)), ..Removals::default() });
+            state.skip(Source::Next(Offset::ZERO), Offset(99));
+            assert!(state.queue.progress.removed == removed && state.queue.is_balanced());
         }
     }
 
@@ -736,12 +740,12 @@ mod tests {
         let (offset, due) = (Offset(1), TimestampMs(500));
         let mut queue = Queue::at(offset, TimestampMs::ZERO);
         queue.progress.mark = (TimestampMs(9_000), Offset::ZERO);
-        let mut draft = Draft::of(queue, (ShareSettings::of(&BTreeMap::new()), true), at(100), |_| true);
+        let mut state = PendingState::of(queue, ShareSettings::of(&BTreeMap::new()), true, at(100), |_| true);
         let record =
             EncodedRecord { offset, key_hash: None, deliver_at: Some(due), bytes: bytes::Bytes::new() };
-        assert!(!draft.offer(Source::Next(offset), &record, at(100)));
-        assert_eq!(draft.source(at(499), Offset(2), true), None);
-        assert_eq!(draft.source(at(500), Offset(2), true), Some(Source::Waiting((due, offset))));
-        assert!(draft.offer(Source::Waiting((due, offset)), &record, at(500)));
+        assert!(!state.offer(Source::Next(offset), &record, at(100)));
+        assert_eq!(state.source(at(499), Offset(2), true), None);
+        assert_eq!(state.source(at(500), Offset(2), true), Some(Source::Waiting((due, offset))));
+        assert!(state.offer(Source::Waiting((due, offset)), &record, at(500)));
     }
 }

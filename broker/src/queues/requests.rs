@@ -23,18 +23,15 @@ use tokio::sync::oneshot;
 use super::jobs::{Acknowledging, Answering, Job};
 use super::settings::ShareSettings;
 use super::workers::Worker;
-use crate::{Broker, BrokerError, Later, place};
-
-/// The work queues and share groups, for one client.
-#[derive(Clone, Copy, Debug)]
-pub struct WorkQueues<'a> {
-    pub(super) client: &'a Broker,
-}
+use super::{QueueLocation, WorkQueues};
+use crate::effects::Later;
+use crate::error::BrokerError;
+use crate::place;
 
 /// Acknowledgements that wait for a take, to share its entries. Dropping this sends those that are left.
 #[derive(Debug)]
 pub struct PendingAcknowledgements<'a> {
-    broker: &'a Broker,
+    queues: WorkQueues<'a>,
     pub(super) waiting: BTreeMap<QueueKey, (GroupId, Acknowledging)>,
 }
 
@@ -42,7 +39,7 @@ impl PendingAcknowledgements<'_> {
     /// Sends them to their queues.
     pub(super) fn send(&mut self) {
         for (key, (group, job)) in std::mem::take(&mut self.waiting) {
-            self.broker.send_job(key, group, Job::Acknowledge(job));
+            self.queues.send_job(key, group, Job::Acknowledge(job));
         }
     }
 }
@@ -53,45 +50,40 @@ impl Drop for PendingAcknowledgements<'_> {
     }
 }
 
-impl Broker {
-    /// The requests about work queues, with the permissions of this broker's client.
-    #[must_use]
-    pub const fn queues(&self) -> WorkQueues<'_> {
-        WorkQueues { client: self }
-    }
-}
-
 impl<'a> WorkQueues<'a> {
     /// An empty list for [`WorkQueues::acknowledge_with_take`].
     #[must_use]
     pub const fn pending(self) -> PendingAcknowledgements<'a> {
-        PendingAcknowledgements { broker: self.client, waiting: BTreeMap::new() }
+        PendingAcknowledgements { queues: self, waiting: BTreeMap::new() }
     }
 
     /// Begins a session for a `member` of `group`, which has the same id on all nodes. Its locks end when it is dropped.
     pub fn session(self, group: &str, member: &str) -> Result<Worker, BrokerError> {
         self.check_group(Operation::Read, group)?;
-        Worker::session(self.client, group, member)
+        Worker::session(self, group, member)
     }
 
     /// How long the locks of `group` last.
     pub fn lock_duration(self, group: &str) -> Result<Duration, BrokerError> {
         self.check_group(Operation::Read, group)?;
-        Ok(settings_of(&self.client.attached()?.catalogue(), group).lock)
+        Ok(settings_of(&self.context.attached()?.catalogue(), group).lock)
     }
 
     /// Ends or renews locks of `worker` in one log: all or none. A finished record is no error.
     ///
     /// The request is queued **before this function returns**. The future completes once a quorum has the change. It fails
     /// with [`BrokerError::LockLost`] if the worker lacks a lock. The records that it gives up get the `report`.
+    #[must_use]
     pub fn acknowledge(
         self,
-        worker: (&str, &Worker),
-        (log, ranges): (LogId, Vec<Acknowledgement>),
+        group: &str,
+        worker: &Worker,
+        log: LogId,
+        ranges: Vec<Acknowledgement>,
         report: Option<FailureReport>,
     ) -> Later<Result<(), BrokerError>> {
         let mut pending = self.pending();
-        let result = self.acknowledge_with_take(worker, (log, ranges), &mut pending);
+        let result = self.acknowledge_with_take(group, worker, log, ranges, &mut pending);
         let report = report.map(|report| Box::new(report.shortened()));
         pending.waiting.values_mut().for_each(|(_, job)| job.report.clone_from(&report));
         result
@@ -100,26 +92,28 @@ impl<'a> WorkQueues<'a> {
     /// As [`WorkQueues::acknowledge`], but the request waits in `pending` for [`WorkQueues::take`].
     pub fn acknowledge_with_take(
         self,
-        (group, worker): (&str, &Worker),
-        (log, mut ranges): (LogId, Vec<Acknowledgement>),
+        group: &str,
+        worker: &Worker,
+        log: LogId,
+        mut ranges: Vec<Acknowledgement>,
         pending: &mut PendingAcknowledgements<'_>,
     ) -> Later<Result<(), BrokerError>> {
         ranges.sort_unstable_by_key(|one| one.first);
         match self.locate(group, log).and_then(|found| check_ranges(&ranges).map(|()| found)) {
-            Ok((key, stored_by)) => {
+            Ok(QueueLocation { key, group: stored_by }) => {
                 if ranges.iter().any(|range| range.kind != AcknowledgeType::Renew) {
-                    worker.member().iter().for_each(|member| member.has_acknowledged(self.client));
+                    worker.member().iter().for_each(|member| member.has_acknowledged(self));
                 }
                 let (to, answer) = oneshot::channel();
                 let job = Acknowledging { holder: worker.holder, ranges, report: None, to };
                 if let Some((_, earlier)) = pending.waiting.insert(key, (stored_by, job)) {
-                    self.client.send_job(key, stored_by, Job::Acknowledge(earlier));
+                    self.send_job(key, stored_by, Job::Acknowledge(earlier));
                 }
                 answered(answer, stored_by)
             }
             Err(error) => {
-                let own = self.client.own();
-                Box::pin(async move { Err(own.queues().confirmed(error).await) })
+                let shared = Arc::clone(self.shared);
+                Box::pin(async move { Err(shared.own().confirmed(error).await) })
             }
         }
     }
@@ -131,26 +125,29 @@ impl<'a> WorkQueues<'a> {
                 format!("the name of a share group has 1 to {TEXT_BYTES_MAX} bytes, not {}", name.len());
             return Err(BrokerError::InvalidRequest { reason });
         }
-        self.client.check(operation, ResourceKind::ConsumerGroup, name)
+        self.context.check(operation, ResourceKind::ConsumerGroup, name)
     }
 
     /// Finds the queue of `group` for a log that this node leads.
-    pub(super) fn locate(self, group: &str, log: LogId) -> Result<(QueueKey, GroupId), BrokerError> {
+    pub(super) fn locate(self, group: &str, log: LogId) -> Result<QueueLocation, BrokerError> {
         self.check_group(Operation::Read, group)?;
-        self.client.check_log(Operation::Read, log)?;
-        let handle = self.client.open()?;
-        let stored_by = self.client.led_group(handle, log)?;
-        Ok((QueueKey { log, queue: queue_of(&handle.catalogue(), group, log)? }, stored_by))
+        self.context.check_log(Operation::Read, log)?;
+        let handle = self.context.open()?;
+        let stored_by = self.context.led_group(handle, log)?;
+        Ok(QueueLocation {
+            key: QueueKey { log, queue: queue_of(&handle.catalogue(), group, log)? },
+            group: stored_by,
+        })
     }
 
     /// Sends a job to the task of a queue.
     pub(super) fn ask<T: Send + 'static>(
         self,
-        (key, group): (QueueKey, GroupId),
+        QueueLocation { key, group }: QueueLocation,
         job: impl FnOnce(Answering<T>) -> Job,
     ) -> Later<Result<T, BrokerError>> {
         let (to, answer) = oneshot::channel();
-        self.client.send_job(key, group, job(to));
+        self.send_job(key, group, job(to));
         answered(answer, group)
     }
 
@@ -158,8 +155,8 @@ impl<'a> WorkQueues<'a> {
     pub(super) async fn confirmed(self, error: BrokerError) -> BrokerError {
         let BrokerError::NotSubscribed { group, channel } = &error else { return error };
         let is_missing = |catalogue: Arc<Catalogue>| active(&catalogue, group, channel).is_none();
-        if self.client.catch_up_catalogue().await
-            && self.client.attached().is_ok_and(|handle| is_missing(handle.catalogue()))
+        if self.context.catch_up_catalogue().await
+            && self.context.attached().is_ok_and(|handle| is_missing(handle.catalogue()))
         {
             return error;
         }

@@ -12,7 +12,8 @@ use tidelog_wire::access::Principal;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::protocol::SettingInfo;
 
-use crate::{BrokerError, Isolation};
+use crate::error::BrokerError;
+use crate::records::committed::Isolation;
 
 /// The setting that names the principal for whom the nodes write the letters.
 pub(super) const PRINCIPAL: &str = "errors.deadletterqueue.principal";

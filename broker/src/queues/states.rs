@@ -9,10 +9,10 @@ use tidelog_wire::ids::{Generation, GroupId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{QueueInfo, StuckCause};
 
+use super::WorkQueues;
 use super::requests::tenant_of;
 use super::settings::ShareSettings;
 use super::space::Space;
-use crate::Broker;
 
 /// A queue, with what monitoring needs beside its description.
 #[derive(Debug)]
@@ -30,21 +30,22 @@ pub(crate) struct QueueState {
     pub(crate) holds_retention: bool,
 }
 
-impl Broker {
+impl WorkQueues<'_> {
     /// The applied state of a queue, without its oldest record and the channels of its letters. `None` if its log is not open
     /// here, or if this node does not know its group.
     pub(crate) fn queue_state(
-        &self,
+        self,
         handle: &NodeHandle,
         catalogue: &Catalogue,
-        (key, group): (QueueKey, GroupId),
+        key: QueueKey,
+        group: GroupId,
     ) -> Option<QueueState> {
         let settings = ShareSettings::of(&catalogue.share_groups().owner(key.queue)?.1.settings);
         let reader = handle.reader(key.log)?;
         let (visible_end, end) = (reader.seeing(settings.isolation.visible()).end(), reader.end());
         let log_start = handle.log_start(key.log)?;
-        let trouble = self.shared.queues.running().get(&key).and_then(|running| running.trouble.clone());
-        let alone = self.shared.limits.unfinished_records;
+        let last_error = self.shared.table.running().get(&key).and_then(|running| running.last_error.clone());
+        let alone = self.context.limits().unfinished_records;
         let info = |queue: &Queue, all: &Queues| {
             let (counts, progress) = (queue.counts(), queue.progress);
             let max = Space::of(Some(queue), tenant_of(catalogue, key), all, alone).records_max;
@@ -57,7 +58,7 @@ impl Broker {
                         .to_owned()
                 }
             });
-            let (cause, trouble) = trouble.clone().or(limit.map(|text| (StuckCause::Full, text))).unzip();
+            let (cause, trouble) = last_error.clone().or(limit.map(|text| (StuckCause::Full, text))).unzip();
             let info = QueueInfo {
                 log: key.log,
                 start: queue.start(),
@@ -92,28 +93,28 @@ impl Broker {
         }))
     }
 
-    /// The description in [`Broker::queue_state`], with the channels of its letters. That reads all its dead letters.
+    /// The description in [`WorkQueues::queue_state`], with the channels of its letters. That reads all its dead letters.
     pub(super) fn queue_info(
-        &self,
+        self,
         handle: &NodeHandle,
         catalogue: &Catalogue,
-        (key, group): (QueueKey, GroupId),
+        key: QueueKey,
+        group: GroupId,
     ) -> Option<QueueInfo> {
-        let info = self.queue_state(handle, catalogue, (key, group))?.info;
+        let info = self.queue_state(handle, catalogue, key, group)?.info;
         let found =
             handle.readers().queues(group)?.read(|queues| queues.all().get(&key).map(letter_channels));
         Some(QueueInfo { letter_channels: found.unwrap_or_default(), ..info })
     }
 
     /// Adds the time of each queue's oldest record. That reads one batch of each queue with unfinished records.
-    pub(crate) async fn with_oldest(
-        &self,
-        handle: &NodeHandle,
-        mut queues: Vec<QueueInfo>,
-    ) -> Vec<QueueInfo> {
-        let Some(turn) = self.turn(&self.shared.time_lookups, self.deadline()).await else { return queues };
+    pub(crate) async fn with_oldest(self, handle: &NodeHandle, mut queues: Vec<QueueInfo>) -> Vec<QueueInfo> {
+        let Some(turn) = self.context.turn(self.records().time_lookups(), self.context.deadline()).await
+        else {
+            return queues;
+        };
         let (handle, without) = (handle.clone(), queues.clone());
-        let reading = self.shared.effects.blocking(async move {
+        let reading = self.context.effects().blocking(async move {
             for queue in queues.iter_mut().filter(|queue| queue.unfinished() > 0) {
                 let reader = handle.reader(queue.log);
                 queue.oldest = reader

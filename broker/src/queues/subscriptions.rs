@@ -26,10 +26,13 @@ use tidelog_wire::protocol::{
     Answer, EventKind, OffsetSpec, QueueAnswer, QueueRequest, QueueStart, QueueStep, Request,
 };
 
-use super::requests::{WorkQueues, active, settings_of, tenant_of};
+use super::requests::{active, settings_of, tenant_of};
 use super::settings::{ShareSettings, Start};
-use crate::shares::Share;
-use crate::{BrokerError, Isolation, place, read_barrier};
+use super::{QueueLocation, WorkQueues};
+use crate::error::BrokerError;
+use crate::fairness::Share;
+use crate::place::{self, read_barrier};
+use crate::records::committed::Isolation;
 
 impl WorkQueues<'_> {
     /// Gives the group a queue for each log of the name `channel`, now and later, unless it has them.
@@ -43,21 +46,22 @@ impl WorkQueues<'_> {
         channel: &str,
         starts: Vec<(LogId, Offset)>,
     ) -> Result<(), BrokerError> {
-        self.subscribe_for((group, channel), starts, None).await
+        self.subscribe_for(group, channel, starts, None).await
     }
 
     /// As [`WorkQueues::subscribe`]. A new subscription gets the `restored` tenant instead of this client.
     pub(super) async fn subscribe_for(
         self,
-        (group, channel): (&str, &str),
+        group: &str,
+        channel: &str,
         starts: Vec<(LogId, Offset)>,
         restored: Option<Owner>,
     ) -> Result<(), BrokerError> {
         if restored.is_some() {
-            self.client.check_cluster(Operation::Alter)?;
+            self.context.check_cluster(Operation::Alter)?;
         }
         self.coordinate(Operation::Read, group)?;
-        self.client.check_channel(Operation::Read, channel)?;
+        self.context.check_channel(Operation::Read, channel)?;
         let before = self.current_catalogue().await?;
         if active(&before, group, channel).is_some() {
             return Ok(());
@@ -70,7 +74,7 @@ impl WorkQueues<'_> {
             self.check_no_consumers(group).await?;
         }
         let shares = (self.admit_group(&before, group)?, self.admit_subscription(&before, channel)?);
-        let own = self.client.limited_client().map_or_else(|| Owner::of_share_group(group), Owner::of);
+        let own = self.context.limited_client().map_or_else(|| Owner::of_share_group(group), Owner::of);
         let tenant = restored.unwrap_or(own);
         let catalogue =
             self.change(group, ShareChange::Subscribe { channel: channel.to_owned(), tenant }).await?;
@@ -93,7 +97,7 @@ impl WorkQueues<'_> {
             Start::Latest if settings.isolation == Isolation::Committed => OffsetSpec::Stable,
             Start::Latest => OffsetSpec::Latest,
             Start::Ago(ms) => OffsetSpec::Time(TimestampMs(
-                self.client.open()?.append_time().get().saturating_sub(ms).max(0),
+                self.context.open()?.append_time().get().saturating_sub(ms).max(0),
             )),
         };
         let logs = catalogue
@@ -111,7 +115,7 @@ impl WorkQueues<'_> {
             .into_iter()
             .try_for_each(|answer| answer.map(drop))?;
         self.change(group, ShareChange::Activate { channel: channel.to_owned(), queue }).await?;
-        self.client.note_event(
+        self.context.note_event(
             EventKind::Group,
             format!("subscribed share group {} to channel {}", quoted(group), quoted(channel)),
         );
@@ -119,7 +123,7 @@ impl WorkQueues<'_> {
     }
 
     async fn check_no_consumers(self, group: &str) -> Result<(), BrokerError> {
-        match self.client.own().consumer_groups().describe(group).await {
+        match self.shared.own().consumer_groups().describe(group).await {
             Ok(None) => Ok(()),
             Ok(Some(_)) => Err(BrokerError::ConsumerGroupExists { name: group.to_owned() }),
             Err(_) => {
@@ -130,9 +134,16 @@ impl WorkQueues<'_> {
 
     /// Checks that the client has a share for the group, if that is new. Keep the result until it is stored.
     pub(super) fn admit_group(self, catalogue: &Catalogue, name: &str) -> Result<Option<Share>, BrokerError> {
-        let (all, budget) = (catalogue.share_groups(), &self.client.shared.queues.groups);
+        let (all, budget) = (catalogue.share_groups(), &self.shared.table.groups);
         let (amount, sizes) = (all.get(name).is_none().into(), all.iter().map(|(name, _)| (name, 1)));
-        let admitted = self.client.admit_stored((budget, OWNING), amount, wide(all.iter().len()), sizes);
+        let admitted = self.context.admit_stored(
+            budget,
+            Operation::Read,
+            ResourceKind::ConsumerGroup,
+            amount,
+            wide(all.iter().len()),
+            sizes,
+        );
         admitted.map_err(|_| over_share("share groups"))
     }
 
@@ -143,20 +154,27 @@ impl WorkQueues<'_> {
             .share_groups()
             .iter()
             .map(|(name, group)| (name, group.channels.keys().map(|name| queues(name)).sum()));
-        let (budget, at_most) = (&self.client.shared.queues.subscriptions, u64::from(u32::MAX));
-        self.client
-            .admit_stored((budget, OWNING), queues(channel), at_most, sizes)
+        let (budget, at_most) = (&self.shared.table.subscriptions, u64::from(u32::MAX));
+        self.context
+            .admit_stored(
+                budget,
+                Operation::Read,
+                ResourceKind::ConsumerGroup,
+                queues(channel),
+                at_most,
+                sizes,
+            )
             .map_err(|_| over_share("queues"))
     }
 
     /// The catalogue with all changes from before the call.
     pub(super) async fn current_catalogue(self) -> Result<Arc<Catalogue>, BrokerError> {
-        if !self.client.catch_up_catalogue().await {
+        if !self.context.catch_up_catalogue().await {
             return Err(BrokerError::NotReady {
                 what: "the list of share groups, which needs a majority,".to_owned(),
             });
         }
-        Ok(self.client.open()?.catalogue())
+        Ok(self.context.open()?.catalogue())
     }
 
     /// Changes a group in the catalogue, and returns that with the change.
@@ -165,7 +183,7 @@ impl WorkQueues<'_> {
         group: &str,
         change: ShareChange,
     ) -> Result<Arc<Catalogue>, BrokerError> {
-        self.client
+        self.context
             .change_catalogue(MetaCommand::ChangeShareGroup { name: group.to_owned(), change })
             .await?;
         let unknown = |_| ProposeError::MayHaveCommitted { group: GroupId::META }.into();
@@ -181,11 +199,11 @@ impl WorkQueues<'_> {
     ) -> Vec<Result<Answer, BrokerError>> {
         let mut by_group: BTreeMap<GroupId, Vec<T>> = BTreeMap::new();
         items.for_each(|(group, item)| by_group.entry(group).or_default().push(item));
-        let own = self.client.own();
+
         let calls: Vec<_> = by_group
             .into_iter()
             .map(|(stored_by, items)| {
-                own.call(
+                self.shared.cluster.call(
                     Request::Queues(QueueRequest::Manage { queue, stored_by, step: step(items) }),
                     Bytes::new(),
                 )
@@ -201,20 +219,19 @@ impl WorkQueues<'_> {
         stored_by: GroupId,
         step: QueueStep,
     ) -> Result<Answer, BrokerError> {
-        let broker = self.client;
-        broker.check_cluster(Operation::Alter)?;
-        let handle = broker.open()?;
-        broker.check_leads(handle, stored_by)?;
-        read_barrier(handle, stored_by, broker.shared.limits.request).await?;
+        self.context.check_cluster(Operation::Alter)?;
+        let handle = self.context.open()?;
+        self.context.check_leads(handle, stored_by)?;
+        read_barrier(handle, stored_by, self.context.limits().request).await?;
         let catalogue = self.current_catalogue().await?;
         let (wanted, replaces) = match step {
             QueueStep::Describe(logs) => {
                 let infos = logs.into_iter().take(LOGS_PER_ENTRY_MAX);
                 let infos = infos.filter_map(|log| {
-                    broker.queue_info(handle, &catalogue, (QueueKey { log, queue }, stored_by))
+                    self.queue_info(handle, &catalogue, QueueKey { log, queue }, stored_by)
                 });
                 return Ok(Answer::Queues(QueueAnswer::States(
-                    broker.with_oldest(handle, infos.collect()).await,
+                    self.with_oldest(handle, infos.collect()).await,
                 )));
             }
             QueueStep::Open(starts) => (starts, false),
@@ -237,7 +254,7 @@ impl WorkQueues<'_> {
             let not_open = || BrokerError::NotReady { what: format!("log {log}") };
             let first = handle.log_start(log).ok_or_else(not_open)?;
             let unseen = match start {
-                QueueStart::Position(at) => first..broker.offset_at(log, at, true).await?,
+                QueueStart::Position(at) => first..self.records().offset_at(log, at, true).await?,
                 QueueStart::Offset(offset) => offset.max(first)..offset.max(first),
             };
             let goal = handle.compaction_goal(log).unwrap_or_default();
@@ -252,7 +269,7 @@ impl WorkQueues<'_> {
         }
         let command =
             Command::Queues(QueueCommand::Open { queue, starts, replaces, time: handle.append_time() });
-        match handle.submit(stored_by, command, broker.shared.limits.request).await? {
+        match handle.submit(stored_by, command, self.context.limits().request).await? {
             Outcome::QueuesChanged { .. } => Ok(Answer::Done),
             Outcome::Refused(refusal) => Err((&refusal).into()),
             outcome => Err(BrokerError::unexpected(&outcome)),
@@ -261,14 +278,10 @@ impl WorkQueues<'_> {
 
     /// Replaces the queue of `group` in a log that this node leads by an `encoded` [`QueueChange`] that makes a whole one.
     /// Returns `false`, and changes nothing, if a worker or an operator has used the queue.
-    pub(super) async fn restore(
-        self,
-        (group, log): (&str, LogId),
-        encoded: &[u8],
-    ) -> Result<bool, BrokerError> {
-        self.client.check_cluster(Operation::Alter)?;
-        let (handle, catalogue) = (self.client.open()?, self.current_catalogue().await?);
-        let (key, stored_by) = self.locate(group, log)?;
+    pub(super) async fn restore(self, group: &str, log: LogId, encoded: &[u8]) -> Result<bool, BrokerError> {
+        self.context.check_cluster(Operation::Alter)?;
+        let (handle, catalogue) = (self.context.open()?, self.current_catalogue().await?);
+        let QueueLocation { key, group: stored_by } = self.locate(group, log)?;
         let invalid =
             |error| BrokerError::InvalidRequest { reason: format!("the queue cannot be decoded: {error}") };
         let mut change = Box::new(QueueChange::from_bytes(encoded).map_err(invalid)?);
@@ -281,9 +294,9 @@ impl WorkQueues<'_> {
         }
         change.progress.tenant = tenant_of(&catalogue, key);
         let command = Command::Queues(QueueCommand::Restore { key, change });
-        match handle.submit(stored_by, command, self.client.shared.limits.request).await? {
+        match handle.submit(stored_by, command, self.context.limits().request).await? {
             Outcome::QueuesChanged { .. } => {
-                self.client.shared.queues.wake(group);
+                self.shared.table.wake(group);
                 Ok(true)
             }
             outcome if outcome == QueueRefusal::InUse.into() => Ok(false),
@@ -292,9 +305,6 @@ impl WorkQueues<'_> {
         }
     }
 }
-
-/// A group counts for each principal with this permission.
-const OWNING: (Operation, ResourceKind) = (Operation::Read, ResourceKind::ConsumerGroup);
 
 fn over_share(what: &str) -> BrokerError {
     BrokerError::InvalidRequest {

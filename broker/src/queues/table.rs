@@ -15,8 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, watch}
 use super::jobs::Job;
 use super::pages::KEPT_BYTES_MAX;
 use super::workers::reservations::Member;
-use crate::health::Monitor;
-use crate::shares::Budget;
+use crate::fairness::{Budget, Budgets};
 
 /// Searches for delayed records that run at once on the node's disk, and as many in the archive.
 const SEARCHES_MAX: usize = 2;
@@ -36,7 +35,7 @@ const EVENT_PAUSE: Duration = Duration::from_secs(600);
 pub(super) struct Running {
     pub(super) inbox: mpsc::Sender<Job>,
     /// Why it cannot read its log or write its dead letters.
-    pub(super) trouble: Option<(StuckCause, String)>,
+    pub(super) last_error: Option<(StuckCause, String)>,
 }
 
 #[derive(Debug)]
@@ -58,7 +57,7 @@ pub(crate) struct QueueTable {
     tenant_copies: Mutex<BTreeMap<Owner, Arc<Semaphore>>>,
     /// Bytes of kept pages.
     pub(super) pages: Arc<Semaphore>,
-    pub(crate) searches: Semaphore,
+    pub(super) searches: Semaphore,
     pub(super) archive_searches: Semaphore,
     letters: Semaphore,
     pub(super) reservations: Semaphore,
@@ -67,7 +66,7 @@ pub(crate) struct QueueTable {
 }
 
 impl QueueTable {
-    pub(crate) fn new(health: &Monitor) -> Self {
+    pub(crate) fn new(budgets: &Budgets) -> Self {
         let task =
             "Find the program that uses ever new share groups, and delete them: see `tidelog group list`.";
         Self {
@@ -85,8 +84,8 @@ impl QueueTable {
             archive_searches: Semaphore::new(SEARCHES_MAX),
             letters: Semaphore::new(LETTER_BATCHES_MAX),
             reservations: Semaphore::new(RESERVATIONS_MAX),
-            groups: health.budget("share groups", wide(SHARE_GROUPS_MAX), task),
-            subscriptions: health.budget("queues of share groups", wide(SUBSCRIPTIONS_MAX), task),
+            groups: budgets.budget("share groups", wide(SHARE_GROUPS_MAX), task),
+            subscriptions: budgets.budget("queues of share groups", wide(SUBSCRIPTIONS_MAX), task),
         }
     }
 

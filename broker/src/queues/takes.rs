@@ -31,16 +31,19 @@ use tidelog_wire::protocol::{
 };
 use tokio::sync::{Notify, watch};
 
-use super::draft::Now;
 use super::jobs::Job;
-use super::parcel::{Ask, Company, Parcel};
-use super::requests::{PendingAcknowledgements, WorkQueues, queue_of, settings_of};
+use super::packing::{AcquiredRecords, Ask, Company};
+use super::pending_state::Now;
+use super::requests::{PendingAcknowledgements, queue_of, settings_of};
 use super::settings::ShareSettings;
 use super::space::Space;
 use super::workers::Worker;
 use super::workers::reservations::Turn;
+use super::{QueueLocation, WorkQueues};
 use crate::effects::Deadline;
-use crate::{BrokerError, RESPONSE_BYTES_OWN, ResponseBudget, place};
+use crate::error::BrokerError;
+use crate::place;
+use crate::records::fetch::{RESPONSE_BYTES_OWN, ResponseBudget};
 
 /// Most logs from which one request takes records.
 const LOGS_MAX: usize = 64;
@@ -73,14 +76,14 @@ pub struct TakeLimits {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TakenRecords {
     /// The logs with locked records or with an error.
-    pub logs: Vec<(LogId, Result<Parcel, BrokerError>)>,
+    pub logs: Vec<(LogId, Result<AcquiredRecords, BrokerError>)>,
     /// Whether a log has a record that the request has not taken.
     pub has_work: bool,
 }
 
 /// What a replica on this node shows of one queue.
 struct Look {
-    place: (QueueKey, GroupId),
+    place: QueueLocation,
     /// The log, as the group sees it.
     reader: LogReader,
     /// The revision of the queue and the end of the log.
@@ -100,7 +103,10 @@ struct Look {
 }
 
 /// They wake a request: the queues of its group, and the reservations of its member.
-type Changes = (watch::Receiver<()>, Option<watch::Receiver<()>>);
+struct Changes {
+    of_group: watch::Receiver<()>,
+    of_member: Option<watch::Receiver<()>>,
+}
 
 /// One pass over the logs of a request.
 struct Survey<'a> {
@@ -128,31 +134,32 @@ impl WorkQueues<'_> {
     /// waiting, records may stay locked until their locks end.
     pub async fn take(
         self,
-        (group, worker): (&str, &Worker),
-        (logs, limits): (&[LogId], TakeLimits),
+        group: &str,
+        worker: &Worker,
+        logs: &[LogId],
+        limits: TakeLimits,
         mut pending: PendingAcknowledgements<'_>,
         budget: &mut impl ResponseBudget,
     ) -> Result<TakenRecords, BrokerError> {
-        let (broker, effects) = (self.client, &self.client.shared.effects);
-        let mut deadline = effects.after(limits.wait.min(broker.shared.limits.fetch_wait));
+        let effects = self.context.effects();
+        let mut deadline = effects.after(limits.wait.min(self.context.limits().fetch_wait));
         let mut asked: BTreeMap<LogId, ((RaftIndex, Offset), Deadline)> = BTreeMap::new();
         let mut pause = RESERVED_PAUSES.0;
         loop {
             self.check_group(Operation::Read, group)?;
-            let handle = broker.open()?;
-            let changes =
-                (broker.shared.queues.watch(group), worker.member().map(|one| one.changed.subscribe()));
-            let (catalogue, now) = (handle.catalogue(), broker.queue_clocks(handle));
+            let handle = self.context.open()?;
+            let changes = self.changes(group, worker);
+            let (catalogue, now) = (handle.catalogue(), self.queue_clocks(handle));
             let (settings, unfinished_max) =
-                (settings_of(&catalogue, group), broker.shared.limits.unfinished_records);
+                (settings_of(&catalogue, group), self.context.limits().unfinished_records);
             let survey = Survey { handle, catalogue, settings, unfinished_max, now };
             let (mut looks, mut taken) = self.look_at(&survey, group, logs).await;
             asked.retain(|_, (_, until)| !effects.has_passed(*until));
             let is_new =
-                |look: &&Look| asked.get(&look.place.0.log).is_none_or(|(seen, _)| *seen != look.seen);
+                |look: &&Look| asked.get(&look.place.key.log).is_none_or(|(seen, _)| *seen != look.seen);
             let mut busy: Vec<&Look> = looks.iter().filter(|look| look.work > 0).filter(is_new).collect();
             if busy.len() > 1 {
-                let first = usize::try_from(broker.random_token()?).unwrap_or_default() % busy.len();
+                let first = usize::try_from(self.random_token()?).unwrap_or_default() % busy.len();
                 busy.rotate_left(first);
             }
             let company = survey.company(&looks, worker.holder, &pending);
@@ -161,8 +168,8 @@ impl WorkQueues<'_> {
                 Some((company, _turn)) if !busy.is_empty() => {
                     is_idle = false;
                     let asking = Asking { worker, company, limits, pending: &mut pending };
-                    for look in self.take_from(&busy, asking, (budget, &mut taken)).await? {
-                        asked.insert(look.place.0.log, (look.seen, effects.after(PAUSE)));
+                    for look in self.take_from(&busy, asking, budget, &mut taken).await? {
+                        asked.insert(look.place.key.log, (look.seen, effects.after(PAUSE)));
                     }
                     if let (Some(member), Company::Nothing, Some((log, Err(_)))) =
                         (worker.member(), company, taken.logs.last())
@@ -188,8 +195,8 @@ impl WorkQueues<'_> {
             }
             if is_idle {
                 let until = asked.values().map(|(_, until)| *until).fold(deadline.min(until), Deadline::min);
-                self.wait(&looks, (now, until), changes).await;
-                if broker.is_stopping() {
+                self.wait(&looks, now, until, changes).await;
+                if self.context.is_stopping() {
                     return Ok(taken);
                 }
             }
@@ -208,15 +215,15 @@ impl WorkQueues<'_> {
         let company = company?;
         let Some(member) = worker.member() else { return Some((company, None)) };
         let may_reserve = |look: &&Look| {
-            look.has_due_lone_record && !member.is_paused(look.place.0.log, self.client.shared.effects.now())
+            look.has_due_lone_record && !member.is_paused(look.place.key.log, self.context.effects().now())
         };
         let Some(lone) = busy.iter().position(may_reserve) else {
-            return Some((Company::EarlierRecords, Some(member.share(self.client)?)));
+            return Some((Company::EarlierRecords, Some(member.share(self)?)));
         };
         busy.swap(0, lone);
         pending.send();
         // Few requests get here, so the others need no memory for it.
-        let turn = Box::pin(member.reserve(self.client, company == Company::Nothing)).await?;
+        let turn = Box::pin(member.reserve(self, company == Company::Nothing)).await?;
         Some((company, Some(turn)))
     }
 
@@ -231,21 +238,23 @@ impl WorkQueues<'_> {
         let mut pending = self.pending();
         let acknowledge = |Acknowledgements { log, holder, ranges }: &Acknowledgements| {
             self.acknowledge_with_take(
-                (group, &Worker::with_token(*holder)),
-                (*log, ranges.clone()),
+                group,
+                &Worker::with_token(*holder),
+                *log,
+                ranges.clone(),
                 &mut pending,
             )
         };
         let acknowledging: Vec<_> = acknowledgements.iter().take(LOGS_MAX).map(acknowledge).collect();
         let (first, lock) =
             (LogId { generation: *generation, partition: Partition(0) }, self.lock_duration(group)?);
-        self.client.check_log(Operation::Read, first)?;
-        let handle = self.client.open()?;
+        self.context.check_log(Operation::Read, first)?;
+        let handle = self.context.open()?;
         let catalogue = handle.catalogue();
         place::group_of(&catalogue, first)?;
         let all = catalogue.channel_of(*generation).into_iter().flat_map(|channel| channel.logs());
         let logs: Vec<LogId> = all
-            .filter(|(_, group)| handle.leader(*group) == Some(self.client.node()))
+            .filter(|(_, group)| handle.leader(*group) == Some(self.context.node()))
             .map(|(log, _)| log)
             .collect();
         let size = |number: &u32| usize::try_from(*number).unwrap_or(usize::MAX);
@@ -256,8 +265,8 @@ impl WorkQueues<'_> {
             wait,
             asks_in_turn: false,
         };
-        let holder = self.client.random_token()?;
-        let found = self.take((group, &Worker::with_token(holder)), (&logs, limits), pending, budget).await?;
+        let holder = self.random_token()?;
+        let found = self.take(group, &Worker::with_token(holder), &logs, limits, pending, budget).await?;
         let is_acknowledged =
             join_all(acknowledging).await.into_iter().flatten().count() == acknowledgements.len();
         let lock_ms = u32::try_from(lock.as_millis()).unwrap_or(u32::MAX);
@@ -268,11 +277,11 @@ impl WorkQueues<'_> {
         );
         for (log, result) in found.logs {
             match result {
-                Ok(parcel) => {
-                    let bytes = u32::try_from(parcel.bytes()).unwrap_or(u32::MAX);
-                    taken.logs.push(TakenLog { log, bytes, acquired: parcel.acquired });
-                    taken.jobs_max = taken.jobs_max.or(parcel.jobs_max.map(u32::from));
-                    batches.extend(parcel.batches);
+                Ok(acquired) => {
+                    let bytes = u32::try_from(acquired.bytes()).unwrap_or(u32::MAX);
+                    taken.logs.push(TakenLog { log, bytes, acquired: acquired.ranges });
+                    taken.jobs_max = taken.jobs_max.or(acquired.jobs_max.map(u32::from));
+                    batches.extend(acquired.batches);
                 }
                 // The worker asks all nodes anyway.
                 Err(error) => {
@@ -289,7 +298,7 @@ impl WorkQueues<'_> {
         for logs in logs.chunk_by(|one, next| one.generation == next.generation) {
             let Some(&first) = logs.first() else { continue };
             let queue = match self
-                .client
+                .context
                 .check_log(Operation::Read, first)
                 .and_then(|()| queue_of(&survey.catalogue, group, first))
             {
@@ -300,9 +309,9 @@ impl WorkQueues<'_> {
             for &log in logs {
                 let look = queue.clone().and_then(|queue| {
                     let stored_by = place::group_of(&survey.catalogue, log)?;
-                    self.client.check_leads(survey.handle, stored_by)?;
+                    self.context.check_leads(survey.handle, stored_by)?;
                     let not_ready = || BrokerError::NotReady { what: format!("log {log}") };
-                    survey.look((QueueKey { log, queue }, stored_by)).ok_or_else(not_ready)
+                    survey.look(QueueKey { log, queue }, stored_by).ok_or_else(not_ready)
                 });
                 match look {
                     Ok(look) => looks.push(look),
@@ -313,28 +322,38 @@ impl WorkQueues<'_> {
         (looks, failed)
     }
 
+    /// Reserves memory for the response. If that takes time, the `pending` acknowledgements go ahead.
+    async fn reserve(
+        self,
+        budget: &mut impl ResponseBudget,
+        bytes: usize,
+        pending: &mut PendingAcknowledgements<'_>,
+    ) -> Result<(), BrokerError> {
+        let mut growing = std::pin::pin!(budget.grow(bytes));
+        if growing.as_mut().now_or_never().is_none() {
+            pending.send();
+            let no_memory = || BrokerError::NotReady { what: "memory for the response".to_owned() };
+            self.context.effects().by(self.context.deadline(), growing).await.ok_or_else(no_memory)?;
+        }
+        Ok(())
+    }
+
     /// Asks the first of the `busy` logs for records, and adds them to `taken`. Returns the logs that were asked.
     async fn take_from<'a>(
         self,
         busy: &[&'a Look],
         Asking { worker, company, limits, pending }: Asking<'_, '_>,
-        (budget, taken): (&mut impl ResponseBudget, &mut TakenRecords),
+        budget: &mut impl ResponseBudget,
+        taken: &mut TakenRecords,
     ) -> Result<Vec<&'a Look>, BrokerError> {
-        let (is_probe, effects) = (limits.records_max == 0, &self.client.shared.effects);
+        let (is_probe, effects) = (limits.records_max == 0, self.context.effects());
         let bytes_max = if is_probe { 0 } else { limits.bytes_max.min(RESPONSE_BYTES_OWN) };
-        let no_memory = || BrokerError::NotReady { what: "memory for the response".to_owned() };
-        {
-            let mut growing = std::pin::pin!(budget.grow(bytes_max));
-            if growing.as_mut().now_or_never().is_none() {
-                pending.send();
-                effects.by(self.client.deadline(), growing).await.ok_or_else(no_memory)?;
-            }
-        }
+        self.reserve(budget, bytes_max, pending).await?;
         let parts = divide(busy, if is_probe { LOGS_MAX } else { limits.records_max });
         let (records, is_alone) =
             (parts.iter().map(|(_, records)| records).sum::<usize>(), is_probe || parts.len() == 1);
         let ask = |look: &Look, (records_max, bytes_max), is_alone, first: Option<(_, _)>| {
-            worker.note(look.place.0, look.place.1);
+            worker.note(look.place.key, look.place.group);
             let company = if is_alone { company } else { Company::OtherLogs };
             let ask = Ask { holder: worker.holder, records_max, bytes_max, company };
             self.ask(look.place, |to| match first {
@@ -345,17 +364,20 @@ impl WorkQueues<'_> {
         let asking: Vec<_> = parts
             .iter()
             .map(|(look, own)| {
-                ask(look, (*own, bytes_max * own / records), is_alone, pending.waiting.remove(&look.place.0))
+                let first = pending.waiting.remove(&look.place.key);
+                ask(look, (*own, bytes_max * own / records), is_alone, first)
             })
             .collect();
         pending.send();
         let (results, mut bytes, mut large) = (join_all(asking).await, 0, None);
         for (place, ((look, _), result)) in parts.iter().zip(results).enumerate() {
-            bytes += result.as_ref().map_or(0, Parcel::bytes);
+            bytes += result.as_ref().map_or(0, AcquiredRecords::bytes);
             match result {
-                Ok(Parcel { needs: Some(needs), .. }) => large = large.or(Some((*look, needs, place == 0))),
-                Ok(parcel) if parcel.batches.is_empty() => {}
-                result => taken.logs.push((look.place.0.log, result)),
+                Ok(AcquiredRecords { needs: Some(needs), .. }) => {
+                    large = large.or(Some((*look, needs, place == 0)));
+                }
+                Ok(acquired) if acquired.batches.is_empty() => {}
+                result => taken.logs.push((look.place.key.log, result)),
             }
         }
         taken.has_work = is_probe && large.is_some();
@@ -368,36 +390,42 @@ impl WorkQueues<'_> {
         {
             let growing = budget.grow(bytes + needs);
             let grown = if bytes == 0 {
-                effects.by(self.client.deadline(), growing).await
+                effects.by(self.context.deadline(), growing).await
             } else {
                 growing.now_or_never()
             };
             let result = match grown {
                 Some(()) => ask(look, (1, needs), bytes == 0, None).await,
-                None => Ok(Parcel::default()),
+                None => Ok(AcquiredRecords::default()),
             };
-            bytes += result.as_ref().map_or(0, Parcel::bytes);
-            taken.logs.extend(
-                Some((look.place.0.log, result))
-                    .filter(|(_, result)| !result.as_ref().is_ok_and(|parcel| parcel.batches.is_empty())),
-            );
+            bytes += result.as_ref().map_or(0, AcquiredRecords::bytes);
+            if !result.as_ref().is_ok_and(|acquired| acquired.batches.is_empty()) {
+                taken.logs.push((look.place.key.log, result));
+            }
         }
         budget.shrink(bytes);
-        for (log, parcel) in taken.logs.iter().filter_map(|(log, result)| Some((*log, result.as_ref().ok()?)))
+        for (log, acquired) in
+            taken.logs.iter().filter_map(|(log, result)| Some((*log, result.as_ref().ok()?)))
         {
-            self.client.count_fetched(log, &parcel.batches);
+            self.records().count_fetched(log, &acquired.batches);
         }
         Ok(parts.into_iter().map(|(look, _)| look).collect())
+    }
+
+    fn changes(self, group: &str, worker: &Worker) -> Changes {
+        let of_group = self.shared.table.watch(group);
+        Changes { of_group, of_member: worker.member().map(|one| one.changed.subscribe()) }
     }
 
     /// Completes once one of the queues may have work, or at the deadline.
     async fn wait(
         self,
         looks: &[Look],
-        (now, deadline): (Now, Deadline),
-        (mut of_group, of_member): Changes,
+        now: Now,
+        deadline: Deadline,
+        Changes { mut of_group, of_member }: Changes,
     ) {
-        let (effects, appended) = (&self.client.shared.effects, Arc::new(Notify::new()));
+        let (effects, appended) = (self.context.effects(), Arc::new(Notify::new()));
         let subscribe = |look: &Look| {
             let appended = Arc::clone(&appended);
             look.reader.on_advance(look.seen.1, Box::new(move || appended.notify_one()))
@@ -416,7 +444,7 @@ impl WorkQueues<'_> {
             _ = of_group.changed() => {}
             Some(_) = async { Some(of_member?.changed().await) } => {}
             () = effects.sleep_until(until) => {}
-            () = self.client.stopped() => {}
+            () = self.context.stopped() => {}
         }
     }
 }
@@ -437,7 +465,7 @@ fn divide<'a>(busy: &[&'a Look], records_max: usize) -> Vec<(&'a Look, usize)> {
 
 impl Survey<'_> {
     /// `None` if this node has no replica of the log.
-    fn look(&self, (key, group): (QueueKey, GroupId)) -> Option<Look> {
+    fn look(&self, key: QueueKey, group: GroupId) -> Option<Look> {
         let reader = self.handle.reader(key.log)?.seeing(self.settings.isolation.visible());
         let end = reader.end();
         let look = |queue: &Queue, all: &Queues| {
@@ -461,7 +489,7 @@ impl Survey<'_> {
                     && matches!(record.state, RecordState::Waiting(due) if self.now.has_reached(due))
             };
             Look {
-                place: (key, group),
+                place: QueueLocation { key, group },
                 reader,
                 seen: (queue.revision, end),
                 work,
@@ -495,7 +523,7 @@ impl Survey<'_> {
             // The same round may make such a record. The next pass then finds out what the session holds.
             return Some(Company::EarlierRecords);
         }
-        for Look { place: (key, group), .. } in looks {
+        for Look { place: QueueLocation { key, group }, .. } in looks {
             let ranges = pending.waiting.get(key).map_or(&[][..], |(_, job)| &job.ranges);
             let stays = |offset: Offset| {
                 let range = ranges.get(ranges.partition_point(|range| range.last < offset));
@@ -530,7 +558,7 @@ impl Survey<'_> {
                 .into_iter()
                 .flat_map(|channel| channel.logs());
             for (log, stored_by) in logs.filter(|(_, stored_by)| self.handle.leader(*stored_by) != here) {
-                match self.look((QueueKey { log, queue: subscription.queue }, stored_by)) {
+                match self.look(QueueKey { log, queue: subscription.queue }, stored_by) {
                     Some(look) if look.work > 0 && look.is_neglected => wait = Some(UNKNOWN_ELSEWHERE),
                     Some(look) if look.work > 0 => return (Vec::new(), Some(WORK_ELSEWHERE)),
                     Some(look) => looks.push(look),

@@ -28,38 +28,34 @@ use super::jobs::Job;
 use super::leader::serving_term;
 use super::letters::lost;
 use super::settings::DEAD_LETTERS;
-use crate::{Broker, Effects, Shared};
+use super::{Shared, WorkQueues};
+use crate::effects::Effects;
 
 const TICK: Duration = Duration::from_millis(500);
 
 /// Runs until the broker stops or is dropped.
-pub(crate) async fn run(shared: Weak<Shared>, effects: Effects) {
+pub(super) async fn run(shared: Weak<Shared>, effects: Effects) {
     let turn = Arc::new(Semaphore::new(1));
     loop {
         effects.sleep(TICK).await;
-        let Some(broker) = shared.upgrade().map(Broker::of).filter(|broker| !broker.is_stopping()) else {
-            return;
-        };
-        let Ok(handle) = broker.attached() else { continue };
+        let Some(shared) = shared.upgrade().filter(|shared| !shared.own.is_stopping()) else { return };
+        let queues = shared.own();
+        let Ok(handle) = queues.context.attached() else { continue };
         let groups = handle.groups().into_iter().filter(|group| *group != GroupId::META);
         let led: Vec<_> =
             groups.filter_map(|group| Some((group, serving_term(handle, group).ok()?))).collect();
-        broker.shared.share_members.advance(
-            handle,
-            &led,
-            (effects.now(), broker.shared.limits.groups.session),
-        );
-        broker.shared.queues.prune(effects.now());
-        broker.shared.queues.members().iter().for_each(|member| member.renew(&broker, handle));
+        queues.shared.members.advance(handle, &led, effects.now(), queues.context.limits().groups.session);
+        queues.shared.table.prune(effects.now());
+        queues.shared.table.members().iter().for_each(|member| member.renew(queues, handle));
         let (catalogue, led) =
             (handle.catalogue(), led.into_iter().map(|(group, _)| group).collect::<BTreeSet<_>>());
-        led.iter().for_each(|group| look_after(&broker, (handle, &catalogue), *group));
-        follow_logs(&broker, (handle, &catalogue), &led);
-        lost::search(&broker, handle, &led, &turn);
+        led.iter().for_each(|group| look_after(queues, handle, &catalogue, *group));
+        follow_logs(queues, handle, &catalogue, &led);
+        lost::search(queues, handle, &led, &turn);
     }
 }
 
-fn look_after(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), group: GroupId) {
+fn look_after(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogue, group: GroupId) {
     let Some(stored) = handle.readers().queues(group) else { return };
     let all: Vec<_> = stored.read(|queues| {
         queues
@@ -72,20 +68,20 @@ fn look_after(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), g
     for (key, needs_timer) in all {
         if catalogue.has_deleted(key.queue) {
             keys.push(key);
-        } else if needs_timer && !broker.shared.queues.running().contains_key(&key) {
-            broker.send_job(key, group, Job::Look { passes_delayed: false });
+        } else if needs_timer && !queues.shared.table.running().contains_key(&key) {
+            queues.send_job(key, group, Job::Look { passes_delayed: false });
         }
     }
     keys.truncate(LOGS_PER_ENTRY_MAX);
     if !keys.is_empty() {
         // The next tick repeats it if it fails.
         let deleting = handle.submit(group, Command::Queues(QueueCommand::Delete { keys }), TICK);
-        broker.shared.effects.executor.spawn(Box::pin(async move { drop(deleting.await) }));
+        queues.context.effects().executor.spawn(Box::pin(async move { drop(deleting.await) }));
     }
 }
 
 /// Compares each queue with its log, also one that is not stored yet.
-fn follow_logs(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), led: &BTreeSet<GroupId>) {
+fn follow_logs(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogue, led: &BTreeSet<GroupId>) {
     let subscriptions = catalogue.share_groups().iter().flat_map(|(_, group)| {
         let target = group.settings.get(DEAD_LETTERS).and_then(|name| catalogue.channel(name));
         group.channels.iter().map(move |(name, subscription)| (name, subscription, target))
@@ -120,8 +116,8 @@ fn follow_logs(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), 
                 Some(queue) => look(queue),
                 None => look(&Queue::at(channel.first_offset(log.partition), TimestampMs::ZERO)),
             });
-            if passes_delayed || has_lost && !broker.shared.queues.running().contains_key(&key) {
-                broker.send_job(key, group, Job::Look { passes_delayed });
+            if passes_delayed || has_lost && !queues.shared.table.running().contains_key(&key) {
+                queues.send_job(key, group, Job::Look { passes_delayed });
             }
         }
     }

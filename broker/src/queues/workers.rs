@@ -12,9 +12,10 @@ use tidelog_state::queues::{Holder, QueueKey};
 use tidelog_wire::ids::GroupId;
 
 use self::reservations::Member;
-use super::draft::SessionEnd;
 use super::jobs::Job;
-use crate::{Broker, BrokerError};
+use super::pending_state::SessionEnd;
+use super::{Shared, WorkQueues};
+use crate::error::BrokerError;
 
 /// A holder of locks. If it is a session, dropping it ends them.
 #[derive(Debug)]
@@ -25,7 +26,7 @@ pub struct Worker {
 
 #[derive(Debug)]
 struct Session {
-    broker: Broker,
+    shared: Arc<Shared>,
     member: Arc<Member>,
 }
 
@@ -36,12 +37,12 @@ impl Worker {
         Self { holder: Holder::Worker(token), session: None }
     }
 
-    pub(super) fn session(broker: &Broker, group: &str, member: &str) -> Result<Self, BrokerError> {
-        let holder = Holder::Session(broker.random_token()?);
-        broker.shared.queues.sessions().insert(holder);
+    pub(super) fn session(queues: WorkQueues<'_>, group: &str, member: &str) -> Result<Self, BrokerError> {
+        let holder = Holder::Session(queues.random_token()?);
+        queues.shared.table.sessions().insert(holder);
         // Another principal must not stand in the way of a member by using its id.
-        let member = broker.shared.queues.member(group, &format!("{:x} {member}", broker.owner.0));
-        Ok(Self { holder, session: Some(Session { broker: broker.own(), member }) })
+        let member = queues.shared.table.member(group, &format!("{:x} {member}", queues.context.owner.0));
+        Ok(Self { holder, session: Some(Session { shared: Arc::clone(queues.shared), member }) })
     }
 
     /// The member, if it is a session.
@@ -62,16 +63,17 @@ impl Worker {
 
     /// Ends the locks of a session. That is a failure of their records, unless the node has ended the connection.
     pub fn end(&self) {
-        let is_cut_off = self.session.as_ref().is_some_and(|session| session.broker.is_cut_off());
+        let is_cut_off = self.session.as_ref().is_some_and(|session| session.shared.own.is_cut_off());
         self.end_as(if is_cut_off { SessionEnd::CutOff } else { SessionEnd::Lost });
     }
 
     fn end_as(&self, end: SessionEnd) {
-        let Some(Session { broker, member }) = &self.session else { return };
-        for (key, group) in member.forget(self.holder).into_iter().filter(|_| !broker.is_stopping()) {
+        let Some(Session { shared, member }) = &self.session else { return };
+        let queues = shared.own();
+        for (key, group) in member.forget(self.holder).into_iter().filter(|_| !queues.context.is_stopping()) {
             // A queue with locks has a task, unless this node has just become its leader again.
-            if broker.shared.queues.running().contains_key(&key) {
-                broker.send_job(key, group, Job::EndSession(self.holder, end));
+            if queues.shared.table.running().contains_key(&key) {
+                queues.send_job(key, group, Job::EndSession(self.holder, end));
             }
         }
     }
@@ -81,14 +83,14 @@ impl Drop for Worker {
     fn drop(&mut self) {
         self.end();
         if let Some(session) = &self.session {
-            session.broker.shared.queues.sessions().remove(&self.holder);
+            session.shared.table.sessions().remove(&self.holder);
         }
     }
 }
 
-impl Broker {
-    pub(super) fn random_token(&self) -> Result<u64, BrokerError> {
-        let number = self.shared.effects.random.number();
+impl WorkQueues<'_> {
+    pub(super) fn random_token(self) -> Result<u64, BrokerError> {
+        let number = self.context.effects().random.number();
         let number =
             number.map_err(|error| BrokerError::NotReady { what: format!("a random number ({error})") })?;
         Ok(u64::try_from(number >> 64).unwrap_or_default())

@@ -13,24 +13,18 @@ use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, Offset, TimestampMs};
 use tidelog_wire::protocol::{ArchiveInfo, BackupProgress, BackupStep};
 
+use super::Records;
 use super::fetch::{CACHE_WAIT, Gathering, Part};
 use crate::effects::Deadline;
-use crate::{Broker, BrokerError, read_barrier};
+use crate::error::BrokerError;
+use crate::place::read_barrier;
 
-impl BrokerError {
-    /// The refusal of a backup on a node without an archive.
-    pub(crate) fn no_archive() -> Self {
-        let reason = "this node has no archive: set `archive.url` in the configuration of every node";
-        Self::InvalidRequest { reason: reason.to_owned() }
-    }
-}
-
-impl Broker {
+impl Records<'_> {
     /// The archive of the cluster, and the data groups that were in use at the call and still have a replica.
-    pub async fn archive(&self) -> Result<ArchiveInfo, BrokerError> {
-        self.check_cluster(Operation::Describe)?;
-        let handle = self.open()?;
-        read_barrier(handle, GroupId::META, self.shared.limits.request).await?;
+    pub async fn archive(self) -> Result<ArchiveInfo, BrokerError> {
+        self.context.check_cluster(Operation::Describe)?;
+        let handle = self.context.open()?;
+        read_barrier(handle, GroupId::META, self.context.limits().request).await?;
         let not_ready = || BrokerError::NotReady { what: "the catalogue".to_owned() };
         let ArchiveId { cluster, origin } = handle.archive_id().ok_or_else(not_ready)?;
         let (url, catalogue) = (handle.archive_url().map(str::to_owned), handle.catalogue());
@@ -43,43 +37,43 @@ impl Broker {
     }
 
     /// Begins or continues the part of a group that this node leads in a backup.
-    pub async fn back_up(&self, step: BackupStep) -> Result<BackupProgress, BrokerError> {
+    pub async fn back_up(self, step: BackupStep) -> Result<BackupProgress, BrokerError> {
         self.back_up_for(step, None).await
     }
 
-    /// As [`Broker::back_up`]. If the step completes the backup, that expires at the age `keep_ms`.
+    /// As [`Records::back_up`]. If the step completes the backup, that expires at the age `keep_ms`.
     pub(crate) async fn back_up_for(
-        &self,
+        self,
         step: BackupStep,
         keep_ms: Option<u64>,
     ) -> Result<BackupProgress, BrokerError> {
-        self.check_cluster(Operation::Alter)?;
-        let handle = self.open()?;
-        self.check_leads(handle, step.group)?;
+        self.context.check_cluster(Operation::Alter)?;
+        let handle = self.context.open()?;
+        self.context.check_leads(handle, step.group)?;
         // Release 0.1 cannot read such a manifest.
         if keep_ms.is_some() && !handle.catalogue().has_transactions() {
             let reason = "a backup can expire only after all nodes are upgraded: omit --keep".to_owned();
             return Err(BrokerError::InvalidRequest { reason });
         }
-        handle.back_up_for(step, keep_ms, self.actor()).await.ok_or_else(BrokerError::no_archive)
+        handle.back_up_for(step, keep_ms, self.context.actor()).await.ok_or_else(BrokerError::no_archive)
     }
 
     /// The oldest offset that clients can read. Fails if the log was closed, because the reader alone does not know the archive.
-    pub(crate) fn start_of(&self, reader: &LogReader) -> Result<Offset, BrokerError> {
+    pub(crate) fn start_of(self, reader: &LogReader) -> Result<Offset, BrokerError> {
         let log = reader.log();
-        let start = self.attached()?.log_start(log);
+        let start = self.context.attached()?.log_start(log);
         Ok(start.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?.min(reader.start()))
     }
 
     /// The offsets of a log that only the archive has.
-    pub(super) fn only_archived(&self, reader: &LogReader) -> Result<Range<Offset>, BrokerError> {
+    pub(super) fn only_archived(self, reader: &LogReader) -> Result<Range<Offset>, BrokerError> {
         Ok(self.start_of(reader)?..reader.start())
     }
 
     /// Asks the archive for offset and time of the first record in `offsets` at or after `time`. Without a `time`,
     /// for the first one with the largest time.
     pub(super) async fn find_archived(
-        &self,
+        self,
         reader: &LogReader,
         offsets: Range<Offset>,
         time: Option<TimestampMs>,
@@ -94,7 +88,7 @@ impl Broker {
                 None => archive.newest_record(log, offsets).await,
             }
         };
-        self.ask_archive(reader, self.deadline(), question).await
+        self.ask_archive(reader, self.context.deadline(), question).await
     }
 
     /// Reads records that only the archive has, after those on this node. `reserve` gets the bytes that the response could
@@ -104,7 +98,7 @@ impl Broker {
     /// other records, it waits only for [`CACHE_WAIT`], and not beyond `deadline`. The store is read on, and a later fetch
     /// finds the records in the cache.
     pub(super) async fn read_archived(
-        &self,
+        self,
         mut gathering: Gathering,
         deadline: Deadline,
         mut reserve: impl FnMut(usize) -> usize,
@@ -121,13 +115,13 @@ impl Broker {
                 continue;
             }
             let until = match gathering.bytes {
-                0 => self.deadline(),
-                _ => *cached_by.get_or_insert_with(|| deadline.min(self.shared.effects.after(CACHE_WAIT))),
+                0 => self.context.deadline(),
+                _ => *cached_by.get_or_insert_with(|| deadline.min(self.context.effects().after(CACHE_WAIT))),
             };
             let (log, from) = (part.log, part.next);
             let answer = tokio::select! {
                 biased;
-                answer = self.read_archive(&part.reader, (from, left.max(1)), until) => answer,
+                answer = self.read_archive(&part.reader, from, left.max(1), until) => answer,
                 () = &mut advanced_here, if gathering.bytes == 0 => {
                     gathering.full = false;
                     break;

@@ -7,19 +7,21 @@ use tidelog_archive::{ArchiveError, ArchiveReader, ArchivedRead, ObjectError};
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::ids::{LogId, Offset};
 
+use super::Records;
 use crate::effects::Deadline;
-use crate::{Broker, BrokerError};
+use crate::error::BrokerError;
 
-impl Broker {
+impl Records<'_> {
     /// Reads archived batches from offset `from` on. A missing or damaged object causes a restore drill, so that the health
     /// verdict shows it.
     pub(super) async fn read_archive(
-        &self,
+        self,
         reader: &LogReader,
-        (from, bytes_max): (Offset, usize),
+        from: Offset,
+        bytes_max: usize,
         until: Deadline,
     ) -> Result<ArchivedRead, BrokerError> {
-        let (log, node) = (reader.log(), self.attached()?.clone());
+        let (log, node) = (reader.log(), self.context.attached()?.clone());
         // Within the question, because the client may not wait for its end.
         let read = move |archive: ArchiveReader| async move {
             let mut at = from;
@@ -38,7 +40,7 @@ impl Broker {
     /// Reports records as lost only after a quorum has confirmed that the log still has them. A replica that lags may not
     /// know yet that retention has removed them.
     pub(super) async fn ask_archive<T, F>(
-        &self,
+        self,
         reader: &LogReader,
         until: Deadline,
         question: impl FnOnce(ArchiveReader) -> F + Clone + Send + 'static,
@@ -47,16 +49,16 @@ impl Broker {
         T: Send + 'static,
         F: Future<Output = Result<T, ArchiveError>> + Send,
     {
-        let (log, start, effects) = (reader.log(), self.start_of(reader)?, &self.shared.effects);
+        let (log, start, effects) = (reader.log(), self.start_of(reader)?, self.context.effects());
         let not_ready =
             |what: &str| BrokerError::NotReady { what: format!("the archive of log {log}{what}") };
-        let archive = self.attached()?.archive_reader().cloned().ok_or_else(|| not_ready(""))?;
+        let archive = self.context.attached()?.archive_reader().cloned().ok_or_else(|| not_ready(""))?;
         let local = reader.clone();
         let ask = move |archive: ArchiveReader| async move {
             let archive = archive.before(&local).map_err(|error| moved(log, &error))?;
             question(archive).await.map_err(|error| unread(log, &error))
         };
-        let mut turn = pin!(self.turn(&self.shared.archive_reads, until));
+        let mut turn = pin!(self.context.turn(&self.shared.archive_reads, until));
         let turn = match turn.as_mut().now_or_never() {
             Some(turn) => turn,
             None => match self.ask_cache(ask.clone()(archive.cache_only()), until).await {
@@ -84,11 +86,12 @@ impl Broker {
 
     /// The answer to a question that reads only local files. It shares the threads of the lookups by time.
     async fn ask_cache<T: Send + 'static>(
-        &self,
+        self,
         question: impl Future<Output = Result<T, BrokerError>> + Send + 'static,
         until: Deadline,
     ) -> Option<T> {
-        let (turn, effects) = (self.turn(&self.shared.time_lookups, until).await?, &self.shared.effects);
+        let (turn, effects) =
+            (self.context.turn(&self.shared.time_lookups, until).await?, self.context.effects());
         let asked = effects.blocking(async move {
             let _turn = turn;
             question.await.ok()

@@ -1,6 +1,6 @@
 //! Validation of record batches, in two steps.
 //!
-//! 1. [`Broker::check_batches`] verifies the format: checksum, header, and every record. That may take
+//! 1. [`Records::check_batches`] verifies the format: checksum, header, and every record. That may take
 //!    long, so it runs beside the network threads. A front-end waits for it before it reads the next
 //!    request of a connection. So batches keep their order.
 //! 2. [`validated`] applies the settings of the channel, right before the proposal.
@@ -23,7 +23,8 @@ use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{DECOMPRESSED_BYTES_MAX, MIB};
 use tidelog_wire::records::{ControlRecord, Summary, verify};
 
-use crate::{Broker, BrokerError};
+use super::Records;
+use crate::error::BrokerError;
 
 /// A network thread verifies uncompressed batches up to this size together. It has just received
 /// these bytes, which took about as long.
@@ -122,7 +123,7 @@ impl Checked {
     }
 }
 
-/// Lets tests pass bytes where a front-end passes the result of [`Broker::check_batches`].
+/// Lets tests pass bytes where a front-end passes the result of [`Records::check_batches`].
 #[cfg(any(test, feature = "test-node"))]
 impl From<Bytes> for Checked {
     fn from(bytes: Bytes) -> Self {
@@ -130,42 +131,45 @@ impl From<Bytes> for Checked {
     }
 }
 
-impl Broker {
-    /// Verifies the batches of one request for [`Broker::produce`]. Returns a result for each, in order.
-    pub async fn check_batches(&self, batches: Vec<Bytes>) -> Vec<Checked> {
-        self.check_all(batches, Rules::Producer, self.shared.limits.request).await
+impl Records<'_> {
+    /// Verifies the batches of one request for [`Records::produce`]. Returns a result for each, in order.
+    pub async fn check_batches(self, batches: Vec<Bytes>) -> Vec<Checked> {
+        self.check_all(batches, Rules::Producer, self.context.limits().request).await
     }
 
-    /// As [`Broker::check_batches`], for a client that cannot retry.
-    pub(super) async fn check_unanswered(&self, batches: Vec<Bytes>) -> Vec<Checked> {
+    /// As [`Records::check_batches`], for a client that cannot retry.
+    pub(super) async fn check_unanswered(self, batches: Vec<Bytes>) -> Vec<Checked> {
         self.check_all(batches, Rules::Producer, UNANSWERED_MAX).await
     }
 
-    /// As [`Broker::check_batches`], for a request with a transactional id.
-    pub(super) async fn check_transactional(&self, batches: Vec<Bytes>) -> Vec<Checked> {
-        self.check_all(batches, Rules::Transaction, self.shared.limits.request).await
+    /// As [`Records::check_batches`], for a request with a transactional id.
+    pub(super) async fn check_transactional(self, batches: Vec<Bytes>) -> Vec<Checked> {
+        self.check_all(batches, Rules::Transaction, self.context.limits().request).await
     }
 
     /// Verifies a batch for an import or a restore. In a compacted log, it may lack records.
-    pub(crate) async fn check_copy(&self, batch: Bytes, is_compacted: bool) -> Checked {
+    pub(crate) async fn check_copy(self, batch: Bytes, is_compacted: bool) -> Checked {
         let rules = if is_compacted { Rules::Compacted } else { Rules::Copy };
-        self.check_all(vec![batch], rules, self.shared.limits.request)
+        self.check_all(vec![batch], rules, self.context.limits().request)
             .await
             .pop()
             .unwrap_or_else(Checked::skipped)
     }
 
-    async fn check_all(&self, batches: Vec<Bytes>, rules: Rules, within: Duration) -> Vec<Checked> {
+    async fn check_all(self, batches: Vec<Bytes>, rules: Rules, within: Duration) -> Vec<Checked> {
         if is_cheap(&batches) {
             return batches.into_iter().map(|bytes| Checked::of(bytes, rules)).collect();
         }
         let count = batches.len();
         let (mut checked, mut rest) = (Vec::with_capacity(count), batches.into_iter());
-        let deadline = self.shared.effects.after(within);
+        let deadline = self.context.effects().after(within);
         // A client without permission gets no thread. The append tells it the reason.
-        while checked.len() < count && self.may_write() && !self.shared.effects.has_passed(deadline) {
-            let Some(thread) = self.turn(&self.shared.batch_checks, deadline).await else { break };
-            let turn = self.shared.effects.blocking(async move {
+        while checked.len() < count
+            && self.context.may_write()
+            && !self.context.effects().has_passed(deadline)
+        {
+            let Some(thread) = self.context.turn(&self.shared.batch_checks, deadline).await else { break };
+            let turn = self.context.effects().blocking(async move {
                 let done = take_turn(&mut rest, rules);
                 drop(thread);
                 (done, rest)
@@ -219,7 +223,7 @@ pub(super) fn validated(
         return Err(BrokerError::KeyMissing { records: keyless });
     }
     if settings.delays() {
-        check_delivery((latest_delivery, malformed_delivery), append_time, settings)?;
+        check_delivery(latest_delivery, malformed_delivery, append_time, settings)?;
     }
     if settings.stamps_append_time() {
         batch = batch.with_append_time(append_time);
@@ -239,7 +243,8 @@ pub(super) fn validated(
 
 /// Refuses a delivery time that is malformed, or so late that retention would remove its record first.
 fn check_delivery(
-    (latest, malformed): (Option<TimestampMs>, Option<u32>),
+    latest: Option<TimestampMs>,
+    malformed: Option<u32>,
     now: TimestampMs,
     settings: &EffectiveSettings<'_>,
 ) -> Result<(), BrokerError> {
@@ -319,18 +324,18 @@ mod tests {
     async fn only_compressed_batches_of_writers_wait_for_a_thread() {
         let node = TestNode::start().await;
         let broker = node.broker(LIMITS);
-        let all = broker.shared.batch_checks.block().await;
+        let all = broker.records().batch_checks().block().await;
         let (large, small) = (inflating(), batch_of(&["x"]));
         let sizes = |checked: Vec<Checked>| checked.iter().map(Checked::len).collect::<Vec<_>>();
         let request = vec![large.clone(), large.clone(), small.clone(), large.clone()];
-        let mut waiting = Box::pin(broker.check_batches(request.clone()));
+        let mut waiting = Box::pin(broker.records().check_batches(request.clone()));
         let eve = broker.serve_as(Principal::User("eve".to_owned()));
         tokio::select! {
             biased;
             _ = &mut waiting => panic!("the network thread has decompressed a batch"),
-            checked = broker.check_batches(vec![small.clone()]) => assert_eq!(sizes(checked), [small.len()]),
+            checked = broker.records().check_batches(vec![small.clone()]) => assert_eq!(sizes(checked), [small.len()]),
         }
-        assert_eq!(sizes(eve.check_batches(vec![large]).await), [0]);
+        assert_eq!(sizes(eve.records().check_batches(vec![large]).await), [0]);
         drop(all);
         assert_eq!(sizes(waiting.await), request.iter().map(Bytes::len).collect::<Vec<_>>());
     }
@@ -348,8 +353,8 @@ mod tests {
         // The time ends before a turn, or during the wait for a thread.
         for (millis, is_busy) in [(0, false), (50, true)] {
             let broker = node.broker(Limits { request: Duration::from_millis(millis), ..LIMITS });
-            let _busy = if is_busy { Some(broker.shared.batch_checks.block().await) } else { None };
-            let checked = broker.check_batches(vec![inflating()]).await;
+            let _busy = if is_busy { Some(broker.records().batch_checks().block().await) } else { None };
+            let checked = broker.records().check_batches(vec![inflating()]).await;
             assert!(matches!(checked[..], [Checked(Err(BrokerError::NotReady { .. }))]), "{millis} ms");
         }
     }
@@ -359,7 +364,7 @@ mod tests {
     async fn batches_that_nobody_would_send_again_are_verified_beyond_the_request_limit() {
         let node = TestNode::start().await;
         let broker = node.broker(Limits { request: Duration::ZERO, ..LIMITS });
-        assert!(broker.check_unanswered(vec![inflating()]).await[0].has_records());
+        assert!(broker.records().check_unanswered(vec![inflating()]).await[0].has_records());
     }
 
     /// Story: the node acknowledged a header key that is not UTF-8, and kafka-python stopped there.
@@ -371,9 +376,9 @@ mod tests {
             let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
             assert_eq!(builder.push(TimestampMs(0), None, None, &[(key, None)]), Ok(Pushed::Taken));
             let batch = builder.build(None).unwrap().into_bytes();
-            assert_eq!(broker.check_batches(vec![batch.clone()]).await[0].0.is_ok(), is_text);
+            assert_eq!(broker.records().check_batches(vec![batch.clone()]).await[0].0.is_ok(), is_text);
             for is_compacted in [false, true] {
-                assert_eq!(broker.check_copy(batch.clone(), is_compacted).await.len(), batch.len());
+                assert_eq!(broker.records().check_copy(batch.clone(), is_compacted).await.len(), batch.len());
             }
         }
     }

@@ -20,12 +20,13 @@ use tidelog_wire::limits::MIB;
 use tidelog_wire::protocol::{
     BROWSED_RECORDS_MAX, BrowseFrom, BrowseRequest, Browsed, BrowsedRecord, Excerpt, FetchRequest, OffsetSpec,
 };
-use tidelog_wire::records::{Record, Records};
+use tidelog_wire::records::Record;
 
+use super::Records;
 use super::committed::Isolation;
 use super::fetch::{Fetched, ResponseBudget};
-use crate::shares::Turn;
-use crate::{Broker, BrokerError};
+use crate::error::BrokerError;
+use crate::fairness::FairPermit;
 
 /// Requests that run at once. Each holds one fetch, and one decompressed batch.
 pub(crate) const BROWSING_MAX: usize = 4;
@@ -42,23 +43,23 @@ const HEADERS_MAX: usize = 64;
 const HEADER_OVERHEAD: usize = size_of::<(Excerpt, Option<Excerpt>)>();
 const SEARCH_BYTES_MAX: usize = 1024;
 
-impl Broker {
+impl Records<'_> {
     /// Returns a page of records. Only the leader of the log answers.
     ///
     /// The page may end early, also without a record. Then [`Browsed::next`] is below the high watermark. It also
     /// ends before a range that cannot be read, and the request for the next page fails.
-    pub async fn browse(&self, request: BrowseRequest) -> Result<Browsed, BrokerError> {
+    pub async fn browse(self, request: BrowseRequest) -> Result<Browsed, BrokerError> {
         self.browse_with(request, Isolation::Uncommitted).await
     }
 
-    /// As [`Broker::browse`]. A page of committed records has the last stable offset as its high watermark.
+    /// As [`Records::browse`]. A page of committed records has the last stable offset as its high watermark.
     pub(crate) async fn browse_with(
-        &self,
+        self,
         request: BrowseRequest,
         isolation: Isolation,
     ) -> Result<Browsed, BrokerError> {
         let BrowseRequest { log, from, count, search } = request;
-        self.check_log(Operation::Read, log)?;
+        self.context.check_log(Operation::Read, log)?;
         if !(1..=BROWSED_RECORDS_MAX).contains(&count)
             || search.as_ref().is_some_and(|bytes| bytes.len() > SEARCH_BYTES_MAX)
         {
@@ -67,11 +68,11 @@ impl Broker {
             );
             return Err(BrokerError::InvalidRequest { reason });
         }
-        let found = self.first_page(log, (from, count), isolation).await?;
+        let found = self.first_page(log, from, count, isolation).await?;
         if found.next >= found.high_watermark {
             return Ok(found);
         }
-        let Some(turn) = self.turn(&self.shared.browsing, self.deadline()).await else {
+        let Some(turn) = self.context.turn(&self.shared.browsing, self.context.deadline()).await else {
             return Err(BrokerError::NotReady { what: "a thread for browsing".to_owned() });
         };
         let search = search.map(|bytes| Box::new(Finder::new(&bytes).into_owned()));
@@ -84,9 +85,10 @@ impl Broker {
 
     /// A page without records that begins at the right offset.
     async fn first_page(
-        &self,
+        self,
         log: LogId,
-        (from, count): (BrowseFrom, u32),
+        from: BrowseFrom,
+        count: u32,
         isolation: Isolation,
     ) -> Result<Browsed, BrokerError> {
         let log_start = self.offset_at(log, OffsetSpec::Earliest, false).await?;
@@ -103,8 +105,8 @@ impl Broker {
         Ok(Browsed { records: Vec::new(), from, next: from, log_start, high_watermark })
     }
 
-    async fn fill(&self, log: LogId, mut page: Page) -> Result<Browsed, BrokerError> {
-        let deadline = self.shared.effects.after(TIME_MAX);
+    async fn fill(self, log: LogId, mut page: Page) -> Result<Browsed, BrokerError> {
+        let deadline = self.context.effects().after(TIME_MAX);
         for _ in 0..FETCHES_MAX {
             let (offset, is_first) = (page.found.next, page.found.next == page.found.from);
             let request = FetchRequest {
@@ -125,7 +127,7 @@ impl Broker {
                 Err(error) if is_first => return Err(error),
                 Err(_) => break,
             };
-            let decoded = self.shared.effects.blocking(async move { (page.add(fetched), page) }).await;
+            let decoded = self.context.effects().blocking(async move { (page.add(fetched), page) }).await;
             let failed = |reason| BrokerError::ReadFailed { log, reason };
             let added;
             (added, page) = decoded.map_err(|error| failed(error.to_string()))?;
@@ -133,7 +135,7 @@ impl Broker {
                 Err(reason) if page.found.next == page.found.from => {
                     return Err(failed(format!("the batch at offset {offset} cannot be decoded: {reason}")));
                 }
-                Ok(()) if !page.is_complete() && !self.shared.effects.has_passed(deadline) => {}
+                Ok(()) if !page.is_complete() && !self.context.effects().has_passed(deadline) => {}
                 Ok(()) | Err(_) => break,
             }
         }
@@ -158,7 +160,7 @@ struct Page {
     search: Option<Box<Finder<'static>>>,
     decoded_bytes: usize,
     /// The page has it, because its thread goes on if the client has gone.
-    _turn: Turn,
+    _turn: FairPermit,
 }
 
 impl Page {
@@ -184,7 +186,7 @@ impl Page {
                 return Ok(());
             }
             let batch = AnyBatch::parse(bytes, BatchLimits::CAP).map_err(|error| error.to_string())?;
-            let records = Records::of(&batch).map_err(|error| error.to_string())?;
+            let records = tidelog_wire::records::Records::of(&batch).map_err(|error| error.to_string())?;
             self.decoded_bytes = self.decoded_bytes.saturating_add(records.bytes());
             for record in records {
                 let record = record.map_err(|error| error.to_string())?;

@@ -20,10 +20,9 @@ use tidelog_wire::access::Principal;
 use tidelog_wire::ids::GroupId;
 use tidelog_wire::lengths::wide;
 
-use crate::Broker;
+use super::Records;
 use crate::effects::Deadline;
-use crate::health::Monitor;
-use crate::shares::{Budget, Turns};
+use crate::fairness::{Budget, Budgets, FairSemaphore};
 
 /// How often a waiting request looks for space. The share also grows without any outcome, with the speed of the node.
 const SPACE_INTERVAL: Duration = Duration::from_millis(1);
@@ -31,34 +30,34 @@ const SPACE_INTERVAL: Duration = Duration::from_millis(1);
 const INTERVALS_NOTED: u32 = 250;
 
 #[derive(Debug)]
-pub(crate) struct AppendShares {
+pub(crate) struct AppendBudgets {
     appends: Arc<Budget>,
     bytes: Arc<Budget>,
     /// Only for the verdict. Each log checks this share itself.
     pub(super) producers: Arc<Budget>,
     /// One request of each principal looks for space. Its others wait in line.
-    line: Turns,
+    line: FairSemaphore,
     /// The intervals for which each principal has waited since that was last noted.
     waited: Mutex<BTreeMap<Principal, u32>>,
 }
 
-impl AppendShares {
-    pub(crate) fn new(health: &Monitor) -> Self {
+impl AppendBudgets {
+    pub(crate) fn new(budgets: &Budgets) -> Self {
         let task = "This principal sends more appends than the node finishes. If the disks and the other nodes are healthy, give \
                     it a quota with `tidelog quota set`, or add nodes.";
         Self {
-            appends: health.budget("waiting appends", u32::MAX.into(), task),
-            bytes: health.budget(
+            appends: budgets.budget("waiting appends", u32::MAX.into(), task),
+            bytes: budgets.budget(
                 "bytes of waiting appends",
                 CoreLimits::default().uncommitted_bytes_max,
                 task,
             ),
-            producers: health.budget(
+            producers: budgets.budget(
                 "active producers in one partition or raft group",
                 wide(OWNED_PRODUCERS_MAX),
                 "Find the application of this principal that creates ever new producers, and let it keep them.",
             ),
-            line: Turns::with_share(tokio::sync::Semaphore::MAX_PERMITS, 1),
+            line: FairSemaphore::with_share(tokio::sync::Semaphore::MAX_PERMITS, 1),
             waited: Mutex::default(),
         }
     }
@@ -76,41 +75,43 @@ impl AppendShares {
     }
 }
 
-impl Broker {
+impl Records<'_> {
     /// Takes the shares for the next batch of a request. One that has waited for its bytes is not refused.
     pub(super) fn reserve(
-        &self,
-        (node, progress): (&NodeHandle, &mut Progress),
+        self,
+        node: &NodeHandle,
+        progress: &mut Progress,
         group: GroupId,
         bytes: usize,
     ) -> Result<Option<Reservation>, ProposeError> {
-        if !progress.is_patient() {
-            return self.admit_append((node, &mut progress.admission), group, bytes);
+        if !progress.has_no_timeout() {
+            return self.admit_append(node, &mut progress.admission, group, bytes);
         }
-        let (shares, client) = (&self.shared.append_shares, self.limited_client());
+        let (shares, client) = (&self.shared.budgets, self.context.limited_client());
         let of_appends = client.map(|client| shares.appends.overdraw(client, 1));
         Ok(Some(Box::new((shares.bytes.overdraw(client, wide(bytes)), of_appends))))
     }
 
     /// Checks that the client may add a batch of `bytes` for `group`. The batches of a request share `admission`.
     pub(crate) fn admit_append(
-        &self,
-        (node, admission): (&NodeHandle, &mut Admission),
+        self,
+        node: &NodeHandle,
+        admission: &mut Admission,
         group: GroupId,
         bytes: usize,
     ) -> Result<Option<Reservation>, ProposeError> {
-        let Some(client) = self.limited_client() else { return Ok(None) };
-        let (shares, busy) = (&self.shared.append_shares, |_| node.refuse_append(group));
+        let Some(client) = self.context.limited_client() else { return Ok(None) };
+        let (shares, busy) = (&self.shared.budgets, |_| node.refuse_append(group));
         let of_bytes = match shares.bytes.used_by(client) {
             // Small batches of others must not starve one that is larger than the share.
             0 => shares.bytes.overdraw(client, wide(bytes)),
-            _ => shares.bytes.enqueue((client, wide(bytes)), u64::MAX).map_err(busy)?,
+            _ => shares.bytes.enqueue(client, wide(bytes), u64::MAX).map_err(busy)?,
         };
         if shares.appends.used_by(client) < wide(APPENDS_ASSURED) {
             *admission = Admission::Admitted;
         }
         let of_appends = match admission {
-            Admission::Open => shares.appends.enqueue((client, 1), node.appends_max()).map_err(busy)?,
+            Admission::Open => shares.appends.enqueue(client, 1, node.appends_max()).map_err(busy)?,
             Admission::Admitted | Admission::FreesSpace => shares.appends.overdraw(client, 1),
         };
         Ok(Some(Box::new((of_bytes, of_appends))))
@@ -131,7 +132,7 @@ enum Pace {
     /// Each waits for space.
     Waiting,
     /// Each waits for space and for bytes, without a deadline.
-    Patient,
+    NoTimeout,
     /// One has waited in vain. None of the rest is proposed.
     Late,
 }
@@ -140,7 +141,7 @@ impl Progress {
     /// For a request with so many `batches`. If its client `cannot_retry`, even a narrow one waits.
     pub(super) const fn new(batches: usize, cannot_retry: bool) -> Self {
         match batches > APPENDS_ASSURED {
-            _ if cannot_retry => Self { admission: Admission::Admitted, pace: Pace::Patient },
+            _ if cannot_retry => Self { admission: Admission::Admitted, pace: Pace::NoTimeout },
             true => Self { admission: Admission::Admitted, pace: Pace::Waiting },
             false => Self { admission: Admission::Open, pace: Pace::Together },
         }
@@ -151,38 +152,38 @@ impl Progress {
         Self::new(1, false)
     }
 
-    pub(super) fn is_patient(&self) -> bool {
-        self.pace == Pace::Patient
+    pub(super) fn has_no_timeout(&self) -> bool {
+        self.pace == Pace::NoTimeout
     }
 }
 
-impl Broker {
+impl Records<'_> {
     /// Waits until the client may propose the next batch of its request, which has `bytes`. False if the `deadline` comes first.
     pub(super) async fn wait_for_space(
-        &self,
+        self,
         progress: &mut Progress,
         bytes: usize,
         deadline: Deadline,
     ) -> bool {
-        if let (Ok(node), Pace::Patient) = (self.attached(), progress.pace)
+        if let (Ok(node), Pace::NoTimeout) = (self.context.attached(), progress.pace)
             && !(self.has_space(node) && self.has_bytes(bytes))
         {
             Box::pin(self.space(node, Some(bytes))).await;
         }
-        if let (Ok(node), Pace::Waiting) = (self.attached(), progress.pace)
+        if let (Ok(node), Pace::Waiting) = (self.context.attached(), progress.pace)
             && !self.has_space(node)
-            && self.shared.effects.by(deadline, Box::pin(self.space(node, None))).await.is_none()
+            && self.context.effects().by(deadline, Box::pin(self.space(node, None))).await.is_none()
         {
             progress.pace = Pace::Late;
         }
         progress.pace != Pace::Late
     }
 
-    async fn space(&self, node: &NodeHandle, bytes: Option<usize>) {
-        let (shares, effects) = (&self.shared.append_shares, &self.shared.effects);
-        let _turn = shares.line.take(&self.limited_client().cloned()).await;
+    async fn space(self, node: &NodeHandle, bytes: Option<usize>) {
+        let (shares, effects) = (&self.shared.budgets, self.context.effects());
+        let _turn = shares.line.take(&self.context.limited_client().cloned()).await;
         while !(self.has_space(node) && bytes.is_none_or(|bytes| self.has_bytes(bytes))) {
-            if let Some(client) = self.limited_client().filter(|_| !self.has_space(node)) {
+            if let Some(client) = self.context.limited_client().filter(|_| !self.has_space(node)) {
                 shares.count_wait(client, node.appends_max());
             }
             effects.sleep(SPACE_INTERVAL).await;
@@ -190,16 +191,16 @@ impl Broker {
     }
 
     /// Batches that wait use only half of what the node may have uncommitted. So the raft core rarely refuses one.
-    fn has_bytes(&self, bytes: usize) -> bool {
-        let budget = &self.shared.append_shares.bytes;
+    fn has_bytes(self, bytes: usize) -> bool {
+        let budget = &self.shared.budgets.bytes;
         budget.used().saturating_add(wide(bytes)) <= CoreLimits::default().uncommitted_bytes_max / 2
-            || budget.used_by(self.limited_client()) == 0
+            || budget.used_by(self.context.limited_client()) == 0
     }
 
     /// Wide requests leave a quarter of the share to the narrow ones of their principal, which do not wait.
-    fn has_space(&self, node: &NodeHandle) -> bool {
-        let (appends, space) = (&self.shared.append_shares.appends, node.appends_max());
-        let (own, share) = self.limited_client().map_or_else(
+    fn has_space(self, node: &NodeHandle) -> bool {
+        let (appends, space) = (&self.shared.budgets.appends, node.appends_max());
+        let (own, share) = self.context.limited_client().map_or_else(
             || {
                 let of_users = appends.used();
                 (wide(node.waiting()).saturating_sub(of_users), space.saturating_sub(of_users))

@@ -1,6 +1,6 @@
 //! The checks that records pass on their way into a log and out of it, whatever their protocol.
 //!
-//! Each batch passes [`Broker::permitted`] right before its proposal. It needs `write` on the channel, and more by its source:
+//! Each batch passes [`Records::permitted`] right before its proposal. It needs `write` on the channel, and more by its source:
 //!
 //! | source | limits of the channel | further permission |
 //! |---|---|---|
@@ -11,23 +11,21 @@
 //! | dead letters | hold, but not that of size if their principal could raise it | the queue checks those of its principal |
 //! | a restore | do not hold, because the source has acknowledged the records | `alter` on the cluster |
 //!
-//! All protocols share the buckets of the quotas. A request that has arrived completely waits in [`Broker::within_quota`].
-//! Streams of batches and fetches ask a [`Meter`] before they take memory.
+//! All protocols share the buckets of the quotas. A request that has arrived completely waits in
+//! [`Access::within_quota`](crate::Access::within_quota).
+//! Streams of batches and fetches ask a [`Meter`](crate::Meter) before they take memory.
 //!
 //! Not here: the format of a batch, and each single limit (`super::batches`).
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use tidelog_state::channels::settings::{EffectiveSettings, Setting};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{GroupId, LogId, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
-use tidelog_wire::protocol::{Answer, Browsed, ErrorReply, Request};
 
+use super::Records;
 use super::batches::{Checked, unchanged, validated};
-use crate::{Broker, BrokerError, Meter};
+use crate::error::BrokerError;
 
 /// Where a batch comes from. A copy `has_gaps` if records are missing in it or before it.
 #[derive(Clone, Copy, Debug)]
@@ -53,18 +51,18 @@ pub(super) struct Permitted {
     pub(super) records: u64,
 }
 
-impl Broker {
+impl Records<'_> {
     /// Checks that the client may append `batch` to `log` on this node, and that the channel may store it.
     pub(super) fn permitted(
-        &self,
+        self,
         log: LogId,
         batch: Checked,
         source: BatchSource,
     ) -> Result<Permitted, BrokerError> {
-        let handle = self.attached()?;
-        self.check_log(Operation::Write, log)?;
+        let handle = self.context.attached()?;
+        self.context.check_log(Operation::Write, log)?;
         // A stopping node has handed over its leadership and still names the new leader.
-        let group = self.led_group(handle, log)?;
+        let group = self.context.led_group(handle, log)?;
         let append_time = handle.stamp(group)?;
         let catalogue = handle.catalogue();
         let channel = catalogue.channel_of(log.generation);
@@ -81,11 +79,11 @@ impl Broker {
         // No transactional id owns a copied transaction, and it can hide records or hold all committed readers back.
         let can_stop_readers = batch.copies_transaction()? || batch.has_binary_header_key();
         if can_stop_readers || has_gaps {
-            self.check_cluster(Operation::Alter)?;
+            self.context.check_cluster(Operation::Alter)?;
         }
-        let is_administrator = self.may(Operation::Alter, ResourceKind::Cluster, "");
+        let is_administrator = self.context.may(Operation::Alter, ResourceKind::Cluster, "");
         if !is_administrator && settings.stamps_append_time() {
-            self.check_log(Operation::AlterConfigs, log)?;
+            self.context.check_log(Operation::AlterConfigs, log)?;
         }
         if !is_administrator || matches!(source, BatchSource::Import { .. }) && batch.has_records() {
             within_limits(batch.clone())?;
@@ -99,45 +97,8 @@ impl Broker {
     }
 
     /// The largest batch of a channel with these settings.
-    pub(crate) fn batch_bytes_max(&self, settings: &EffectiveSettings<'_>) -> usize {
+    pub(crate) fn batch_bytes_max(self, settings: &EffectiveSettings<'_>) -> usize {
         let own = settings.limit(Setting::MaxMessageBytes).and_then(|max| usize::try_from(max).ok());
-        own.unwrap_or(self.shared.limits.batch_bytes)
+        own.unwrap_or(self.context.limits().batch_bytes)
     }
-
-    /// Lets `answer` answer a request with a payload of `bytes`. A request that appends or browses first waits for the
-    /// client's quota, for at most `wait_max`. After that it fails, and nothing was done.
-    pub async fn within_quota<'a>(
-        &self,
-        (request, bytes): (Request, usize),
-        wait_max: Duration,
-        answer: impl FnOnce(Request) -> BoxFuture<'a, Result<Answer, ErrorReply>>,
-    ) -> Result<Answer, ErrorReply> {
-        let browses = matches!(request, Request::Browse(_) | Request::BrowseCommitted(_));
-        if self.principal.is_none() || !(browses || request.takes_payload()) {
-            return answer(request).await;
-        }
-        let meter = Meter::new(self.with_certificate(self.certificate));
-        let turn =
-            async { if browses { meter.admit_page().await } else { meter.admit_produce(None, bytes).await } };
-        let turn = self.shared.effects.timeout(wait_max, Box::pin(turn)).await;
-        let late = |_| BrokerError::OverQuota { node: self.node(), seconds: wait_max.as_secs() }.reply();
-        let Some(mut admitted) = turn.map_err(late)? else { return answer(request).await };
-        if !browses {
-            admitted.settle_produce();
-        }
-        let answered = answer(request).await;
-        if let Ok(Answer::Browsed(page)) = &answered {
-            meter.settle_fetch(&mut admitted, None, shown_bytes(page));
-        }
-        answered
-    }
-}
-
-/// The bytes of the keys, values and headers in a page.
-fn shown_bytes(page: &Browsed) -> usize {
-    let excerpts = page.records.iter().flat_map(|record| {
-        let headers = record.headers.iter().flat_map(|(name, value)| value.iter().chain([name]));
-        record.key.iter().chain(&record.value).chain(headers)
-    });
-    excerpts.map(|excerpt| excerpt.bytes.len()).sum()
 }

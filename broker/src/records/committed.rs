@@ -16,8 +16,9 @@ use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{LogId, Offset, ProducerId};
 use tidelog_wire::records::{TransactionEnd, instead_of_aborted};
 
+use super::Records;
 use crate::effects::Deadline;
-use crate::{Broker, BrokerError};
+use crate::error::BrokerError;
 
 /// Bytes that one step of a search reads.
 const STEP_BYTES: usize = 4 << 20;
@@ -76,7 +77,7 @@ impl Searches {
     }
 }
 
-/// What [`Broker::hide_aborted`] has done.
+/// What [`Records::hide_aborted`] has done.
 #[derive(Debug, Default)]
 pub(super) struct Hidden {
     /// The highest offset at which a replacement begins.
@@ -85,13 +86,13 @@ pub(super) struct Hidden {
     pub(super) unproven: Option<(ProducerId, Offset)>,
 }
 
-impl Broker {
+impl Records<'_> {
     /// Replaces the aborted ones of consecutive `batches` of a log. Cuts them off at the first batch whose outcome is not
     /// proven by the deadline.
     ///
     /// Fails only if no batch is left, because the search cannot read the log.
     pub(super) async fn hide_aborted(
-        &self,
+        self,
         reader: &LogReader,
         batches: &mut Vec<Bytes>,
         deadline: Deadline,
@@ -109,7 +110,7 @@ impl Broker {
                     end = end.or(Some(TransactionEnd::Committed));
                 }
                 if end.is_none() {
-                    match self.search(reader, (producer, base), deadline).await {
+                    match self.search(reader, producer, base, deadline).await {
                         Ok(found) => end = known.insert(found).of(producer, base),
                         Err(_) if seeded!(ServeUnsearched) => end = Some(TransactionEnd::Committed),
                         Err(error) if proven == 0 => return Err(error),
@@ -136,12 +137,13 @@ impl Broker {
 
     /// Searches until the outcome of a batch is proven, or until the deadline.
     pub(super) async fn search(
-        &self,
+        self,
         reader: &LogReader,
-        (producer, base): (ProducerId, Offset),
+        producer: ProducerId,
+        base: Offset,
         deadline: Deadline,
     ) -> Result<Outcomes, BrokerError> {
-        let (searches, effects) = (&self.shared.searches, &self.shared.effects);
+        let (searches, effects) = (&self.shared.searches, self.context.effects());
         let mut search = searches.find(reader.log(), base);
         while search.of(producer, base).is_none()
             && !search.join(&reader.outcomes())
@@ -162,19 +164,21 @@ impl Broker {
 
     /// Reads the next batches of a search, unless that cannot begin by the deadline.
     async fn search_on(
-        &self,
+        self,
         reader: &LogReader,
         mut search: Outcomes,
         deadline: Deadline,
     ) -> Result<Outcomes, BrokerError> {
-        let (log, from, effects) = (reader.log(), search.next(), &self.shared.effects);
+        let (log, from, effects) = (reader.log(), search.next(), self.context.effects());
         if from < reader.first_kept() {
-            let read = self.read_archive(reader, (from, STEP_BYTES), deadline).await?;
+            let read = self.read_archive(reader, from, STEP_BYTES, deadline).await?;
             search.read(&read.batches, read.next);
             return Ok(search);
         }
         // The steps share the memory of the lookups by time.
-        let Some(_turn) = self.turn(&self.shared.time_lookups, deadline).await else { return Ok(search) };
+        let Some(_turn) = self.context.turn(&self.shared.time_lookups, deadline).await else {
+            return Ok(search);
+        };
         let reader = reader.clone();
         let searched =
             effects.blocking(async move { reader.search_outcomes(&mut search, STEP_BYTES).map(|()| search) });

@@ -39,9 +39,11 @@ use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::protocol::{FetchRequest, Traffic};
 use tokio::sync::Notify;
 
+use super::Records;
 use super::committed::{Hidden, Isolation};
-use crate::effects::Deadline;
-use crate::{Broker, BrokerError, Later, place};
+use crate::effects::{Deadline, Later};
+use crate::error::BrokerError;
+use crate::place;
 
 /// Memory for responses that each connection has for itself: one batch of Kafka's largest default size.
 pub const RESPONSE_BYTES_OWN: usize = (1 << 20) + (4 << 10);
@@ -104,21 +106,21 @@ pub struct FetchLimits {
     pub wait: Duration,
 }
 
-impl Broker {
-    /// Reads committed batches from `request.offset` on, as [`Broker::fetch_many`] does.
+impl Records<'_> {
+    /// Reads committed batches from `request.offset` on, as [`Records::fetch_many`] does.
     ///
     /// Waits for `request.min_bytes`, at most `request.max_wait_ms` and the limit of this node.
     pub async fn fetch(
-        &self,
+        self,
         request: &FetchRequest,
         budget: &mut impl ResponseBudget,
     ) -> Result<Fetched, BrokerError> {
         self.fetch_with(request, Isolation::Uncommitted, budget).await
     }
 
-    /// As [`Broker::fetch`], which returns the batches of all transactions.
+    /// As [`Records::fetch`], which returns the batches of all transactions.
     pub async fn fetch_with(
-        &self,
+        self,
         request: &FetchRequest,
         isolation: Isolation,
         budget: &mut impl ResponseBudget,
@@ -143,27 +145,27 @@ impl Broker {
     /// Returns early, with fewer bytes or none, when the time is over, the node stops, or one of
     /// the logs has an error.
     pub async fn fetch_many(
-        &self,
+        self,
         requests: &[LogFetch],
         limits: FetchLimits,
         budget: &mut impl ResponseBudget,
     ) -> Vec<Result<Fetched, BrokerError>> {
         let fetched = self.read_logs(requests, limits, budget).await;
-        self.shared.counts.fetches.inc();
+        self.context.counts().fetches.inc();
         for (request, fetched) in requests.iter().zip(&fetched) {
             fetched.iter().for_each(|fetched| self.count_fetched(request.log, &fetched.batches));
         }
         fetched
     }
 
-    /// As [`Broker::fetch_many`], for the node's own use. It counts as no traffic.
+    /// As [`Records::fetch_many`], for the node's own use. It counts as no traffic.
     pub(crate) async fn read_logs(
-        &self,
+        self,
         requests: &[LogFetch],
         limits: FetchLimits,
         budget: &mut impl ResponseBudget,
     ) -> Vec<Result<Fetched, BrokerError>> {
-        let handle = match self.open() {
+        let handle = match self.context.open() {
             Ok(handle) => handle,
             Err(error) => return vec![Err(error); requests.len()],
         };
@@ -179,7 +181,7 @@ impl Broker {
             if matches!(result, Err(BrokerError::NotReady { .. }))
                 && let Err(gone) = place::group_of(&handle.catalogue(), log)
             {
-                *result = self.check_log(Operation::Read, log).and(Err(gone));
+                *result = self.context.check_log(Operation::Read, log).and(Err(gone));
             }
         }
         fetched
@@ -187,16 +189,16 @@ impl Broker {
 
     /// Checks the permission and the leader of a log, unless an earlier log of the request has shown them.
     /// Returns whether this replica may lack acknowledged records.
-    async fn check_fetch(&self, request: &LogFetch, checks: &mut Checks<'_>) -> Result<bool, BrokerError> {
+    async fn check_fetch(self, request: &LogFetch, checks: &mut Checks<'_>) -> Result<bool, BrokerError> {
         let LogFetch { log, any_replica, .. } = *request;
         let is_next_channel = checks.readable != Some(log.generation);
         if is_next_channel {
-            self.check_log(Operation::Read, log)?;
+            self.context.check_log(Operation::Read, log)?;
         }
         let group = place::group_of(&checks.catalogue, log)?;
         let mut may_lag = false;
         if !checks.led.contains(&group) {
-            (_, may_lag) = self.reader(log, any_replica).await?;
+            (_, may_lag) = self.context.reader(log, any_replica).await?;
             checks.led.extend((!may_lag).then_some(group));
         }
         if is_next_channel {
@@ -206,7 +208,7 @@ impl Broker {
         Ok(may_lag)
     }
 
-    async fn part(&self, request: &LogFetch, checks: &mut Checks<'_>) -> Result<Part, BrokerError> {
+    async fn part(self, request: &LogFetch, checks: &mut Checks<'_>) -> Result<Part, BrokerError> {
         let LogFetch { log, offset: mut asked, bytes_max, isolation, .. } = *request;
         let may_lag = self.check_fetch(request, checks).await?;
         let open = || {
@@ -247,16 +249,16 @@ impl Broker {
 
     /// Reads all parts until that is enough, and returns what they have then.
     async fn gather(
-        &self,
+        self,
         parts: Vec<Result<Part, BrokerError>>,
         limits: FetchLimits,
         budget: &mut impl ResponseBudget,
     ) -> Vec<Result<Fetched, BrokerError>> {
-        let deadline = self.shared.effects.after(limits.wait.min(self.shared.limits.fetch_wait));
-        let bytes_max = limits.bytes_max.min(self.shared.limits.fetch_bytes);
+        let deadline = self.context.effects().after(limits.wait.min(self.context.limits().fetch_wait));
+        let bytes_max = limits.bytes_max.min(self.context.limits().fetch_bytes);
         let bytes_min = limits.bytes_min.min(bytes_max).min(RESPONSE_BYTES_OWN);
         let mut deleted = self.deleted(parts.iter().flatten().map(|part| part.log).collect());
-        let mut stopped = self.stopped();
+        let mut stopped = self.context.stopped();
         let mut gathering = Gathering { parts, bytes: 0, bytes_max, full: false };
         let mut has_news = gathering.is_behind();
         loop {
@@ -268,7 +270,7 @@ impl Broker {
                     break;
                 }
             }
-            if gathering.is_complete(bytes_min) || self.shared.effects.has_passed(deadline) {
+            if gathering.is_complete(bytes_min) || self.context.effects().has_passed(deadline) {
                 break;
             }
             has_news = tokio::select! {
@@ -276,7 +278,7 @@ impl Broker {
                 // Without more records, a log has become invalid, and a read says why.
                 () = gathering.advanced() => true,
                 () = &mut deleted => break,
-                () = self.shared.effects.sleep_until(deadline) => break,
+                () = self.context.effects().sleep_until(deadline) => break,
                 () = &mut stopped => break,
             };
         }
@@ -286,8 +288,8 @@ impl Broker {
 
     /// A search may wait for the archive. So a response with common memory gives it only [`CACHE_WAIT`]. If that proves none
     /// of its batches, it frees the memory and searches on, for the next fetch.
-    async fn hide_all_aborted(&self, gathering: &mut Gathering, budget: &mut impl ResponseBudget) {
-        let (effects, is_large) = (&self.shared.effects, gathering.bytes > RESPONSE_BYTES_OWN);
+    async fn hide_all_aborted(self, gathering: &mut Gathering, budget: &mut impl ResponseBudget) {
+        let (effects, is_large) = (self.context.effects(), gathering.bytes > RESPONSE_BYTES_OWN);
         let deadline = effects.after(if is_large { CACHE_WAIT } else { SEARCH_MAX });
         let (mut waiting, mut is_empty) = (Vec::new(), true);
         for slot in &mut gathering.parts {
@@ -311,8 +313,8 @@ impl Broker {
         if is_large && is_empty {
             budget.shrink(0);
             let deadline = effects.after(SEARCH_MAX);
-            for (reader, batch, slot) in waiting {
-                if let Err(error) = self.search(&reader, batch, deadline).await {
+            for (reader, (producer, base), slot) in waiting {
+                if let Err(error) = self.search(&reader, producer, base, deadline).await {
                     *slot = Err(error);
                 }
             }
@@ -321,8 +323,8 @@ impl Broker {
 
     /// Completes once the channel of one of the logs is deleted. Its files stay until the next
     /// checkpoint, so a waiting reader learns of it much later.
-    fn deleted(&self, mut logs: Vec<LogId>) -> Later<()> {
-        let catalogue = self.attached().map(NodeHandle::watch_catalogue);
+    fn deleted(self, mut logs: Vec<LogId>) -> Later<()> {
+        let catalogue = self.context.attached().map(NodeHandle::watch_catalogue);
         Box::pin(async move {
             if let Ok(mut catalogue) = catalogue {
                 logs.dedup_by_key(|log| log.generation);
@@ -343,15 +345,15 @@ impl Broker {
 
     /// The results for the logs. While the fetch waited, a channel may have been deleted, or a
     /// permission withdrawn.
-    fn fetched(&self, parts: Vec<Result<Part, BrokerError>>) -> Vec<Result<Fetched, BrokerError>> {
-        let (catalogue, mut readable) = (self.attached().map(NodeHandle::catalogue), None);
+    fn fetched(self, parts: Vec<Result<Part, BrokerError>>) -> Vec<Result<Fetched, BrokerError>> {
+        let (catalogue, mut readable) = (self.context.attached().map(NodeHandle::catalogue), None);
         let result = |part: Result<Part, BrokerError>| {
             let Part { log, reader, marks, next, gap_to, batches, .. } = part?;
             if batches.is_empty() {
                 place::group_of(catalogue.as_ref().map_err(Clone::clone)?, log)?;
             }
             if readable != Some(log.generation) {
-                self.check_log(Operation::Read, log)?;
+                self.context.check_log(Operation::Read, log)?;
                 readable = Some(log.generation);
             }
             // Before the high watermark, so that it is never above it.
@@ -371,30 +373,27 @@ impl Broker {
         parts.into_iter().map(result).collect()
     }
 
-    pub(crate) fn count_fetched(&self, log: LogId, batches: &[Bytes]) {
+    pub(crate) fn count_fetched(self, log: LogId, batches: &[Bytes]) {
         if batches.is_empty() {
             return;
         }
         let records = |batch: &Bytes| u64::try_from(BatchHeader::parse(batch).ok()?.record_count).ok();
         let records_out = batches.iter().filter_map(records).sum();
         let bytes_out = wide(batches.iter().map(Bytes::len).sum());
-        self.shared.counts.fetch_records.inc_by(records_out);
-        self.shared.counts.fetch_bytes.inc_by(bytes_out);
-        self.shared
-            .usage
-            .traffic
-            .count(log.generation, Traffic { records_out, bytes_out, ..Traffic::default() });
+        self.context.counts().fetch_records.inc_by(records_out);
+        self.context.counts().fetch_bytes.inc_by(bytes_out);
+        self.shared.traffic.count(log.generation, Traffic { records_out, bytes_out, ..Traffic::default() });
     }
 
     /// Reads what is there, within the budget.
     async fn read_more(
-        &self,
+        self,
         gathering: Gathering,
         deadline: Deadline,
         budget: &mut impl ResponseBudget,
     ) -> Gathering {
         // A read returns at least one batch, even a larger one.
-        let least = gathering.bytes_max.max(self.shared.limits.batch_bytes).min(RESPONSE_BYTES_OWN);
+        let least = gathering.bytes_max.max(self.context.limits().batch_bytes).min(RESPONSE_BYTES_OWN);
         let mut read = self.read_reserved(gathering, least, deadline, budget).await;
         let is_covered = read.bytes <= least || has_at_once(budget, read.bytes);
         if !is_covered {
@@ -410,19 +409,19 @@ impl Broker {
     /// A fetch without batches waits for the budget up to the request limit, and then fails: an
     /// empty response would say that there are no records.
     async fn read_reserved(
-        &self,
+        self,
         mut gathering: Gathering,
         bytes: usize,
         deadline: Deadline,
         budget: &mut impl ResponseBudget,
     ) -> Gathering {
         let has_some = gathering.bytes > 0;
-        let give_up_at = if has_some { deadline } else { self.deadline() };
+        let give_up_at = if has_some { deadline } else { self.context.deadline() };
         let error = tokio::select! {
             biased;
             () = budget.grow(bytes) => None,
-            () = self.stopped() => Some(BrokerError::from(ProposeError::Stopping)),
-            () = self.shared.effects.sleep_until(give_up_at) => {
+            () = self.context.stopped() => Some(BrokerError::from(ProposeError::Stopping)),
+            () = self.context.effects().sleep_until(give_up_at) => {
                 Some(BrokerError::NotReady { what: "memory for the response".to_owned() })
             }
         };
@@ -443,7 +442,7 @@ impl Broker {
 
     /// Reads the segments. A change of the thread costs more than a small read. So this thread takes the newest batches of a
     /// few logs from the page cache, and one task reads all the rest.
-    async fn read_local(&self, mut gathering: Gathering) -> Gathering {
+    async fn read_local(self, mut gathering: Gathering) -> Gathering {
         let (count, bytes_max) = (gathering.parts.len(), gathering.bytes_max);
         if count <= CACHED_LOGS_MAX && gathering.read(|log, from, bytes| log.read_cached(from, bytes).map(Ok))
         {
@@ -453,7 +452,7 @@ impl Broker {
             gathering.read(|log, from, bytes| Some(log.read(from, bytes)));
             gathering
         };
-        self.shared.effects.blocking(reading).await.unwrap_or_else(|error| {
+        self.context.effects().blocking(reading).await.unwrap_or_else(|error| {
             let lost = || Err(BrokerError::NotReady { what: format!("a thread for reading ({error})") });
             let parts = std::iter::repeat_with(lost).take(count).collect();
             Gathering { parts, bytes: 0, bytes_max, full: true }
@@ -691,7 +690,7 @@ mod tests {
         let broker = node.broker(LIMITS);
         let name = "orders".to_owned();
         let new = NewChannel { name, partitions: 1, replicas: None, segment_bytes: None };
-        let generation = broker.create_channel(new).await.unwrap().generation;
+        let generation = broker.channels().create_channel(new).await.unwrap().generation;
         let log = LogId { generation, partition: Partition(0) };
         // The log of another engine, because this test cannot remove a log of the node.
         let (disk, dir) = (SimDisk::new(1), Path::new("/data"));
@@ -718,7 +717,7 @@ mod tests {
                 batches,
             };
             let mut budget = Unlimited;
-            let fetching = broker.gather(vec![Ok(part)], limits, &mut budget);
+            let fetching = broker.records().gather(vec![Ok(part)], limits, &mut budget);
             let ending = async {
                 drop(writer);
                 if is_removed {

@@ -4,18 +4,19 @@ use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, TimestampMs};
 
-use crate::{Broker, BrokerError};
+use super::Records;
+use crate::error::BrokerError;
 
 /// Attempts of a search by time while records leave this node.
 const SEARCHES_MAX: usize = 4;
 /// The epoch of restored and imported records. No leader has it.
 const COPIED: LeaderEpoch = LeaderEpoch(0);
 
-impl Broker {
+impl Records<'_> {
     /// Returns offset and time of the first record at or after `time`, or `None` if every record is
-    /// older. With `any_replica`, this one may lag without [`Broker::catch_up`].
+    /// older. With `any_replica`, this one may lag without [`Records::catch_up`].
     pub async fn record_at_time(
-        &self,
+        self,
         log: LogId,
         any_replica: bool,
         time: TimestampMs,
@@ -24,21 +25,21 @@ impl Broker {
     }
 
     /// Returns offset and time of the first record with the largest time, or `None` if the log is
-    /// empty. Answers from this replica, which may lag without [`Broker::catch_up`].
-    pub async fn newest_record(&self, log: LogId) -> Result<Option<(Offset, TimestampMs)>, BrokerError> {
+    /// empty. Answers from this replica, which may lag without [`Records::catch_up`].
+    pub async fn newest_record(self, log: LogId) -> Result<Option<(Offset, TimestampMs)>, BrokerError> {
         self.find_record(log, true, None).await
     }
 
     /// Searches the archived records and those on this node, for `time` or else for the largest time.
     async fn find_record(
-        &self,
+        self,
         log: LogId,
         any_replica: bool,
         time: Option<TimestampMs>,
     ) -> Result<Option<(Offset, TimestampMs)>, BrokerError> {
-        self.check_log(Operation::Describe, log)?;
+        self.context.check_log(Operation::Describe, log)?;
         for _ in 0..SEARCHES_MAX {
-            let (reader, _) = self.reader(log, any_replica).await?;
+            let (reader, _) = self.context.reader(log, any_replica).await?;
             let offsets = self.only_archived(&reader)?;
             let archived = match self.find_archived(&reader, offsets.clone(), time).await {
                 // Retention or a trim has removed what the search needed.
@@ -52,7 +53,7 @@ impl Broker {
             };
             let here = self.look_up(log, any_replica, search).await?;
             // Neither search has seen records that left this node between them.
-            let now = self.only_archived(&self.reader(log, any_replica).await?.0)?;
+            let now = self.only_archived(&self.context.reader(log, any_replica).await?.0)?;
             if now.is_empty() || now.end == offsets.end {
                 let is_here = archived.zip(here).is_none_or(|((_, archived), (_, here))| here > archived);
                 return Ok(if is_here { here.or(archived) } else { archived });
@@ -62,26 +63,26 @@ impl Broker {
     }
 
     /// Below this offset, records may be missing.
-    pub fn compacted_to(&self, log: LogId) -> Result<Offset, BrokerError> {
-        Ok(self.open()?.compaction_goal(log).unwrap_or_default().keys)
+    pub fn compacted_to(self, log: LogId) -> Result<Offset, BrokerError> {
+        Ok(self.context.open()?.compaction_goal(log).unwrap_or_default().keys)
     }
 
     /// Returns the largest leader epoch up to `epoch` that has records, and the offset after its
     /// last record. If the log has no records of so old epochs, returns `epoch` and the log start.
-    /// Only the leader answers. Without [`Broker::catch_up`], it may lack records that another replica has served.
+    /// Only the leader answers. Without [`Records::catch_up`], it may lack records that another replica has served.
     pub async fn epoch_end(
-        &self,
+        self,
         log: LogId,
         epoch: LeaderEpoch,
     ) -> Result<(LeaderEpoch, Offset), BrokerError> {
-        self.check_log(Operation::Describe, log)?;
-        Ok(self.reader(log, false).await?.0.epoch_end(epoch))
+        self.context.check_log(Operation::Describe, log)?;
+        Ok(self.context.reader(log, false).await?.0.epoch_end(epoch))
     }
 
-    /// Returns the [end of the epoch](Broker::epoch_end) `last` if a consumer at `offset` has read records that this log does
+    /// Returns the [end of the epoch](Records::epoch_end) `last` if a consumer at `offset` has read records that this log does
     /// not have. That needs a lost disk or an unsafe recovery, because clients read committed records only.
     pub async fn divergence(
-        &self,
+        self,
         log: LogId,
         offset: Offset,
         last: LeaderEpoch,
@@ -90,21 +91,21 @@ impl Broker {
             // Another replica may have told the client of newer records.
             self.catch_up(log).await?;
         }
-        let (reader, _) = self.reader(log, false).await?;
+        let (reader, _) = self.context.reader(log, false).await?;
         Ok((!has_history(self, &reader, offset, last)).then(|| reader.epoch_end(last)))
     }
 
     /// Runs a lookup that reads from disk. Their number is limited, because each may decompress a
     /// batch.
     pub(super) async fn look_up<T: Send + 'static>(
-        &self,
+        self,
         log: LogId,
         any_replica: bool,
         look_up: impl FnOnce(&LogReader) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, BrokerError> {
-        self.check_log(Operation::Describe, log)?;
-        let (reader, _) = self.reader(log, any_replica).await?;
-        let Some(turn) = self.turn(&self.shared.time_lookups, self.deadline()).await else {
+        self.context.check_log(Operation::Describe, log)?;
+        let (reader, _) = self.context.reader(log, any_replica).await?;
+        let Some(turn) = self.context.turn(&self.shared.time_lookups, self.context.deadline()).await else {
             return Err(BrokerError::NotReady { what: "a lookup in the log".to_owned() });
         };
         self.read_log(log, move || {
@@ -118,15 +119,20 @@ impl Broker {
 }
 
 /// Whether the log has the history of a consumer that is at `offset`, after a batch of the epoch `last`.
-pub(super) fn has_history(broker: &Broker, reader: &LogReader, offset: Offset, last: LeaderEpoch) -> bool {
+pub(super) fn has_history(
+    records: Records<'_>,
+    reader: &LogReader,
+    offset: Offset,
+    last: LeaderEpoch,
+) -> bool {
     let (log, (found, end)) = (reader.log(), reader.epoch_end(last));
     // If `last` has no records here, they are lost, with three exceptions. The current epoch cannot have lost any, and some
     // clients name it for all records. Copied records do not keep their epoch. And compaction removes records.
     offset <= end
         && (found == last
-            || broker.leader_epoch(log) == Some(last)
+            || records.channels().leader_epoch(log) == Some(last)
             || found == COPIED
-            || broker.compacted_to(log).is_ok_and(|compacted| offset <= compacted))
+            || records.compacted_to(log).is_ok_and(|compacted| offset <= compacted))
 }
 
 /// Finds the largest time by a binary search with `at`, which returns the first record at or after

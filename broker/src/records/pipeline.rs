@@ -1,6 +1,6 @@
 //! Produce requests with batches for many partitions, on a connection that may have several of them in flight.
 //!
-//! 1. All batches of a request are verified, and then proposed as fast as the client's share allows ([`super::shares`]).
+//! 1. All batches of a request are verified, and then proposed as fast as the client's share allows ([`super::budget`]).
 //!    Once one is admitted, only a limit of bytes refuses others.
 //! 2. They share one deadline, and one wait for the name of a new leader.
 //! 3. If the sequence number of a batch does not fit, the result depends on the batches before it
@@ -27,20 +27,22 @@ use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{LogId, ProducerEpoch, ProducerId};
 
 use super::batches::Checked;
+use super::budget::Progress;
 use super::produce::Acknowledged;
 use super::retries::{Attempt, Order, Retries};
-use super::shares::Progress;
-use super::unanswered;
-use crate::effects::Deadline;
+use super::{Records, RecordsHandle, unanswered};
+use crate::channels::lookup::ChannelRef;
+use crate::effects::{Deadline, Later};
+use crate::error::BrokerError;
+use crate::fairness::Share;
 use crate::transactions::Protocol;
 use crate::transactions::coordinator::Writer;
 use crate::transactions::late_batches::{Fate, Fit, Key, LateBatches};
-use crate::{Broker, BrokerError, ChannelRef, Later, Share};
 
 /// The produce requests of one connection.
 #[derive(Debug)]
 pub struct ProducePipeline {
-    broker: Arc<Broker>,
+    handle: RecordsHandle,
     retries: Retries,
     late_batches: LateBatches,
     reuses_sequences: AtomicBool,
@@ -48,7 +50,13 @@ pub struct ProducePipeline {
 }
 
 /// The transactional id of a request, and its protocol.
-pub type InTransaction<'a> = (&'a str, Protocol);
+#[derive(Clone, Copy, Debug)]
+pub struct InTransaction<'a> {
+    /// The transactional id.
+    pub id: &'a str,
+    /// How the client adds logs to its transactions.
+    pub protocol: Protocol,
+}
 
 /// The batch of a request for one partition.
 #[derive(Clone, Debug)]
@@ -91,12 +99,24 @@ struct Pending {
     is_behind: bool,
 }
 
-impl ProducePipeline {
-    /// Begins a connection whose client has the permissions of `broker`.
+impl Records<'_> {
+    /// Begins the appends of a connection of this client.
     #[must_use]
-    pub fn new(broker: Arc<Broker>) -> Arc<Self> {
+    pub fn pipeline(self) -> Arc<ProducePipeline> {
         let (retries, late_batches, reuses_sequences, cannot_retry) = Default::default();
-        Arc::new(Self { broker, retries, late_batches, reuses_sequences, cannot_retry })
+        Arc::new(ProducePipeline {
+            handle: self.to_handle(),
+            retries,
+            late_batches,
+            reuses_sequences,
+            cannot_retry,
+        })
+    }
+}
+
+impl ProducePipeline {
+    const fn records(&self) -> Records<'_> {
+        self.handle.records()
     }
 
     /// Notes that the client never skips a sequence number within an epoch, and never commits after a failed send. It then
@@ -128,7 +148,7 @@ impl ProducePipeline {
         ) {
             return false;
         }
-        let Some(acknowledged) = unanswered::forward(&self.broker, log, records).boxed().await else {
+        let Some(acknowledged) = unanswered::forward(self.records(), log, records).boxed().await else {
             return false;
         };
         produced.result = Some(Ok(acknowledged));
@@ -153,25 +173,25 @@ impl ProducePipeline {
     }
 
     /// As [`ProducePipeline::produce`], for a request that may have a transactional id. Before the first batch of a
-    /// transaction in a log, it waits for the home. So later batches of the connection wait, too.
+    /// transaction in a log, it waits for the transaction coordinator. So later batches of the connection wait, too.
     pub async fn produce_in(
         self: &Arc<Self>,
         transaction: Option<InTransaction<'_>>,
         batches: Vec<PartitionBatch<'_>>,
         within: Duration,
     ) -> Later<Vec<Produced>> {
-        let broker = &self.broker;
-        let deadline = broker.shared.effects.after(within).min(broker.deadline());
+        let records = self.records();
+        let deadline = records.context.effects().after(within).min(records.context.deadline());
         let mut seen = BTreeSet::new();
         let routes: Vec<Route> = batches.iter().map(|batch| self.route(batch, &mut seen)).collect();
         let verified =
             || batches.iter().zip(&routes).filter_map(|(batch, route)| Some((route.to_verify()?, batch)));
         let to_verify = verified().map(|(_, batch)| batch.records.clone()).collect();
         let (checked, (mut permits, shares)) = match transaction {
-            None if self.cannot_retry() => (broker.check_unanswered(to_verify).await, Default::default()),
-            None => (broker.check_batches(to_verify).await, Default::default()),
+            None if self.cannot_retry() => (records.check_unanswered(to_verify).await, Default::default()),
+            None => (records.check_batches(to_verify).await, Default::default()),
             Some(transaction) => {
-                let checked = broker.check_transactional(to_verify).await;
+                let checked = records.check_transactional(to_verify).await;
                 let stamps = verified().zip(&checked).filter_map(|((log, batch), checked)| {
                     Some((log, batch.attempt()?.stream(), checked.transactional()?))
                 });
@@ -195,20 +215,19 @@ impl ProducePipeline {
                     permit,
                     Ok((_, Some(_))) | Err(BrokerError::Transaction(TransactionRefusal::FollowsAbort))
                 )
-                && broker.may_write()
+                && records.context.may_write()
             {
                 self.late_batches.unchecked(attempt.stream(), attempt.epoch, attempt.sequence);
             }
             let (permit, result): (_, Later<_>) = match permit {
-                Ok((log, permit)) => (
-                    permit.clone(),
-                    self.propose(&mut progress, (log, checked), (None, permit), deadline).await,
-                ),
+                Ok((log, permit)) => {
+                    (permit.clone(), self.propose(&mut progress, log, checked, None, permit, deadline).await)
+                }
                 Err(error) => (None, Box::pin(std::future::ready(Some(Err(error))))),
             };
             pending.push(Pending { log, records: batch.records, attempt, permit, result, is_behind: false });
         }
-        let protocol = transaction.map(|(_, protocol)| protocol);
+        let protocol = transaction.map(|transaction| transaction.protocol);
         let completed = Arc::clone(self).complete(pending, protocol, deadline);
         Box::pin(completed.inspect(|_| drop(shares)))
     }
@@ -217,7 +236,7 @@ impl ProducePipeline {
     /// Keep the shares until the batches are applied.
     async fn permits(
         &self,
-        (id, protocol): InTransaction<'_>,
+        InTransaction { id, protocol }: InTransaction<'_>,
         stamps: Vec<(LogId, Key, (ProducerStamp, u32))>,
         deadline: Deadline,
     ) -> (BTreeMap<LogId, Result<Permit, BrokerError>>, Vec<Share>) {
@@ -225,13 +244,16 @@ impl ProducePipeline {
         let Some(producer) = stamps.first().map(|(_, _, (stamp, _))| run(stamp)) else {
             return Default::default();
         };
-        let group_of = |log| self.broker.attached().and_then(|handle| self.broker.led_group(handle, log));
+        let group_of = |log| {
+            self.records().context.attached().and_then(|handle| self.records().context.led_group(handle, log))
+        };
         let mut groups: BTreeMap<_, _> = stamps.iter().map(|(log, ..)| (*log, group_of(*log))).collect();
         let led = groups.iter().filter_map(|(log, group)| Some((*log, *group.as_ref().ok()?)));
         let led = Joined { logs: led.collect(), ..Joined::default() };
-        let admitted = self.broker.check_transaction(Operation::Write, id).and_then(|coordinator| {
-            Ok((coordinator, self.broker.admit_write(coordinator, producer.id, &led)?))
-        });
+        let admitted =
+            self.records().transactions().check_transaction(Operation::Write, id).and_then(|coordinator| {
+                Ok((coordinator, self.records().transactions().admit_write(coordinator, producer.id, &led)?))
+            });
         let (coordinator, shares) = match admitted {
             Ok(admitted) => admitted,
             Err(error) => {
@@ -250,14 +272,14 @@ impl ProducePipeline {
             };
             let Some(Ok(permit)) = permits.get(&log) else { continue };
             // The check refuses the batch if the time has passed.
-            self.broker.shared.effects.by(deadline, self.late_batches.settled(key)).await;
-            let fit = || Fit::of(&coordinator.node, (log, self.broker.owner), &stamp, count);
+            self.records().context.effects().by(deadline, self.late_batches.settled(key)).await;
+            let fit = || Fit::of(&coordinator.node, log, self.records().context.owner, &stamp, count);
             let is_exempt = || {
                 self.reuses_sequences.load(Ordering::Relaxed)
-                    && coordinator.exemptions.claim(&coordinator.node, (group, log), permit)
+                    && coordinator.exemptions.claim(&coordinator.node, group, log, permit)
             };
             let checked = match run(&stamp) == producer {
-                true => self.late_batches.check((key, permit), stamp.first_sequence, fit, is_exempt),
+                true => self.late_batches.check(key, permit, stamp.first_sequence, fit, is_exempt),
                 // A retry of an older epoch may share the request with a new batch. Alone, it gets its own answer.
                 false => Err(TransactionRefusal::Finished),
             };
@@ -270,14 +292,17 @@ impl ProducePipeline {
 
     /// Makes all checks that do not need the records of a batch. `seen` has the earlier logs of the request.
     fn route(&self, batch: &PartitionBatch<'_>, seen: &mut BTreeSet<LogId>) -> Route {
-        match (self.broker.find_log(batch.channel, batch.partition, Operation::Write), &batch.refusal) {
+        match (
+            self.records().channels().find_log(batch.channel, batch.partition, Operation::Write),
+            &batch.refusal,
+        ) {
             (Err(error), _) => Route::Refuse(None, error),
             (Ok(log), _) if !seen.insert(log) => {
                 let reason = "a partition appears twice in the request".to_owned();
                 Route::Refuse(Some(log), BrokerError::InvalidRequest { reason })
             }
             (Ok(log), Some(refusal)) => Route::Refuse(Some(log), refusal.clone()),
-            (Ok(log), None) if self.broker.takes_batches(log) => Route::Verify(log),
+            (Ok(log), None) if self.records().takes_batches(log) => Route::Verify(log),
             (Ok(log), None) => Route::Skip(log),
         }
     }
@@ -286,29 +311,34 @@ impl ProducePipeline {
     async fn propose(
         &self,
         progress: &mut Progress,
-        (log, batch): (LogId, Option<Checked>),
-        resuming_and_permit: (Option<ProducerId>, Option<Permit>),
+        log: LogId,
+        batch: Option<Checked>,
+        resuming: Option<ProducerId>,
+        permit: Option<Permit>,
         deadline: Deadline,
     ) -> Later<Option<Result<Acknowledged, BrokerError>>> {
         if let Some(batch) = &batch
-            && !self.broker.wait_for_space(progress, batch.len(), deadline).await
+            && !self.records().wait_for_space(progress, batch.len(), deadline).await
         {
             return Box::pin(std::future::ready(None));
         }
-        let (broker, batch) = (Arc::clone(&self.broker), batch.unwrap_or_else(Checked::skipped));
-        if let (true, Ok(node)) = (progress.is_patient(), self.broker.attached()) {
-            let (mut progress, within) = (progress.clone(), broker.shared.limits.request);
+        let (records, batch) = (self.records(), batch.unwrap_or_else(Checked::skipped));
+        if let (true, Ok(node)) = (progress.has_no_timeout(), records.context.attached()) {
+            let (mut progress, within) = (progress.clone(), records.context.limits().request);
             let propose = move || {
                 let submitted =
-                    broker.submit_batch(&mut progress, log, batch.clone(), resuming_and_permit.clone());
-                broker.appended(log, submitted).boxed()
+                    records.submit_batch(&mut progress, log, batch.clone(), resuming, permit.clone());
+                let handle = records.to_handle();
+                async move { handle.records().appended(log, submitted).await }.boxed()
             };
-            let taken =
-                unanswered::append(&self.broker.shared.effects, propose, move || node.barrier(within));
+            let taken = unanswered::append(records.context.effects(), propose, move || node.barrier(within));
             return taken.boxed().await.map(Some).boxed();
         }
-        let appended = broker.appended(log, broker.submit_batch(progress, log, batch, resuming_and_permit));
-        Box::pin(async move { broker.shared.effects.by(deadline, appended).await })
+        let (submitted, handle) =
+            (records.submit_batch(progress, log, batch, resuming, permit), records.to_handle());
+        Box::pin(async move {
+            handle.context.effects().by(deadline, handle.records().appended(log, submitted)).await
+        })
     }
 
     async fn complete(
@@ -330,8 +360,8 @@ impl ProducePipeline {
                     Some(Ok(acknowledged))
                 }
                 Some(Err(error)) => {
-                    let leader_by = *leader_by.get_or_insert_with(|| self.broker.next_leader_deadline());
-                    Some(Err(self.broker.with_next_leader(error, leader_by).await))
+                    let leader_by = *leader_by.get_or_insert_with(|| self.records().next_leader_deadline());
+                    Some(Err(self.records().with_next_leader(error, leader_by).await))
                 }
                 None => None,
             };
@@ -359,7 +389,7 @@ impl ProducePipeline {
             self.late_batches.settle(attempt.stream(), attempt.sequence, fate);
         }
         let is_refused = !matches!(result, Some(Ok(_)));
-        let order = is_refused.then(|| self.retries.refused(attempt, self.broker.may_write()));
+        let order = is_refused.then(|| self.retries.refused(attempt, self.records().context.may_write()));
         let order = if seeded!(ResumeWithAnyBatch) { order.map(|_| Order::Oldest) } else { order };
         batch.is_behind = order == Some(Order::Behind);
         batch.result = match (result, order, batch.log) {
@@ -370,14 +400,9 @@ impl ProducePipeline {
                 Box::pin(std::future::ready(Some(Err(BrokerError::OutOfOrderSequence { producer, found }))))
             }
             (Some(Err(BrokerError::UnknownProducer { .. })), Some(Order::Oldest), Some(log)) => {
-                let checked = self.broker.check_transactional(vec![batch.records.clone()]).await.pop();
-                self.propose(
-                    progress,
-                    (log, checked),
-                    (Some(attempt.producer), batch.permit.take()),
-                    deadline,
-                )
-                .await
+                let checked = self.records().check_transactional(vec![batch.records.clone()]).await.pop();
+                self.propose(progress, log, checked, Some(attempt.producer), batch.permit.take(), deadline)
+                    .await
             }
             (result, _, _) => Box::pin(std::future::ready(result)),
         };

@@ -15,14 +15,15 @@ use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{Request, Traffic};
-use tokio::sync::watch;
+use tidelog_wire::protocol::{Answer, Request, Traffic};
 
+use super::Records;
 use super::batches::Checked;
+use super::budget::Progress;
 use super::checks::{BatchSource, Permitted};
-use super::shares::Progress;
-use crate::effects::Deadline;
-use crate::{Broker, BrokerError, Effects, Later};
+use crate::context::Statuses;
+use crate::effects::{Deadline, Effects, Later};
+use crate::error::BrokerError;
 
 /// Longest time for which a rejected batch waits for the name of the next leader.
 const NEXT_LEADER_WAIT: Duration = Duration::from_millis(100);
@@ -42,37 +43,35 @@ pub struct Acknowledged {
     pub duplicate: bool,
 }
 
-impl Broker {
+impl From<Acknowledged> for Answer {
+    fn from(Acknowledged { base_offset, last_offset, chain, append_time, duplicate }: Acknowledged) -> Self {
+        Self::Produced { base_offset, last_offset, chain, append_time, duplicate }
+    }
+}
+
+impl Records<'_> {
     /// Whether the client may append to `log` on this node. If not, do not verify its batch: pass
     /// [`Checked::skipped`] to the append, which tells the reason.
-    pub(super) fn takes_batches(&self, log: LogId) -> bool {
-        self.check_log(Operation::Write, log).is_ok()
-            && self.attached().is_ok_and(|handle| self.led_group(handle, log).is_ok())
+    pub(super) fn takes_batches(self, log: LogId) -> bool {
+        self.context.check_log(Operation::Write, log).is_ok()
+            && self.context.attached().is_ok_and(|handle| self.context.led_group(handle, log).is_ok())
     }
 
-    /// Appends one record batch to `log`. It comes from [`Broker::check_batches`].
+    /// Appends one record batch to `log`. It comes from [`Records::check_batches`].
     ///
     /// The batch is proposed **before this function returns**, so that batches are appended in the
     /// order of the calls. The future completes within the request limit.
     ///
     /// The future fails with [`BrokerError`]. Except for [`ProposeError::MayHaveCommitted`],
     /// nothing was appended.
-    pub fn produce(
-        self: &Arc<Self>,
-        log: LogId,
-        batch: impl Into<Checked>,
-    ) -> Later<Result<Acknowledged, BrokerError>> {
-        self.acknowledge(log, self.submit_batch(&mut Progress::single(), log, batch.into(), (None, None)))
+    pub fn produce(self, log: LogId, batch: impl Into<Checked>) -> Later<Result<Acknowledged, BrokerError>> {
+        self.acknowledge(log, self.submit_batch(&mut Progress::single(), log, batch.into(), None, None))
     }
 
     /// Verifies and proposes the batch of a native `Produce`, `Import` or `Copy`. Complete each call before the next one.
-    /// The returned future is that of [`Broker::produce`].
+    /// The returned future is that of [`Records::produce`].
     #[expect(clippy::wildcard_enum_match_arm, reason = "other requests have no batch")]
-    pub async fn append(
-        self: &Arc<Self>,
-        request: &Request,
-        batch: Bytes,
-    ) -> Later<Result<Acknowledged, BrokerError>> {
+    pub async fn append(self, request: &Request, batch: Bytes) -> Later<Result<Acknowledged, BrokerError>> {
         match *request {
             Request::Produce { log } => {
                 let batches = if self.takes_batches(log) { vec![batch] } else { Vec::new() };
@@ -89,7 +88,7 @@ impl Broker {
                 } else {
                     Checked::skipped()
                 };
-                self.acknowledge(log, self.submit_copy(log, (base, chain, after), (batch, source)))
+                self.acknowledge(log, self.submit_copy(log, base, chain, after, batch, source))
             }
             _ => {
                 let reason = format!("{} has no batch", request.name());
@@ -99,44 +98,42 @@ impl Broker {
     }
 
     fn acknowledge(
-        self: &Arc<Self>,
+        self,
         log: LogId,
         submitted: Result<Submitted, BrokerError>,
     ) -> Later<Result<Acknowledged, BrokerError>> {
-        let (broker, appended) = (Arc::clone(self), self.appended(log, submitted));
+        let handle = self.to_handle();
         Box::pin(async move {
-            match appended.await {
+            let records = handle.records();
+            match records.appended(log, submitted).await {
                 Ok(acknowledged) => Ok(acknowledged),
-                Err(error) => Err(broker.with_next_leader(error, broker.next_leader_deadline()).await),
+                Err(error) => Err(records.with_next_leader(error, records.next_leader_deadline()).await),
             }
         })
     }
 
     /// Waits for the outcome of a batch, and counts it.
-    pub(super) fn appended(
-        self: &Arc<Self>,
+    pub(super) async fn appended(
+        self,
         log: LogId,
         submitted: Result<Submitted, BrokerError>,
-    ) -> impl Future<Output = Result<Acknowledged, BrokerError>> + use<> {
-        let (broker, started) = (Arc::clone(self), self.shared.effects.now());
-        async move {
-            let (records, bytes, answer) = submitted?;
-            let result = answer.await.map_err(Into::into).and_then(|outcome| acknowledged(log, &outcome));
-            let (bytes, took) = (wide(bytes), broker.shared.effects.now().saturating_sub(started));
-            #[cfg(feature = "traces")]
-            broker.trace_append(log, (records, bytes), took, &result);
-            if let Ok(acknowledged) = &result {
-                broker.count_append(log, acknowledged, (records, bytes));
-                broker.shared.counts.append_latency.observe(took);
-            } else if let Err(BrokerError::TooManyProducers { active, .. }) = &result {
-                broker.shared.append_shares.producers.note_refused(broker.principal.clone(), *active);
-            }
-            result
+    ) -> Result<Acknowledged, BrokerError> {
+        let Submitted { records, bytes, at, outcome } = submitted?;
+        let result = outcome.await.map_err(Into::into).and_then(|outcome| acknowledged(log, &outcome));
+        let (bytes, took) = (wide(bytes), self.context.effects().now().saturating_sub(at));
+        #[cfg(feature = "traces")]
+        self.trace_append(log, records, bytes, took, &result);
+        if let Ok(acknowledged) = &result {
+            self.count_append(log, acknowledged, records, bytes);
+            self.context.counts().append_latency.observe(took);
+        } else if let Err(BrokerError::TooManyProducers { active, .. }) = &result {
+            self.shared.budgets.producers.note_refused(self.context.principal.clone(), *active);
         }
+        result
     }
 
-    fn count_append(&self, log: LogId, acknowledged: &Acknowledged, (records_in, bytes_in): (u64, u64)) {
-        let counts = &self.shared.counts;
+    fn count_append(self, log: LogId, acknowledged: &Acknowledged, records_in: u64, bytes_in: u64) {
+        let counts = self.context.counts();
         if acknowledged.duplicate {
             counts.append_duplicates.inc();
             return;
@@ -144,45 +141,48 @@ impl Broker {
         counts.appends.inc();
         counts.append_records.inc_by(records_in);
         counts.append_bytes.inc_by(bytes_in);
-        self.shared
-            .usage
-            .traffic
-            .count(log.generation, Traffic { records_in, bytes_in, ..Traffic::default() });
+        self.shared.traffic.count(log.generation, Traffic { records_in, bytes_in, ..Traffic::default() });
     }
 
-    pub(super) fn next_leader_deadline(&self) -> Deadline {
-        self.shared.effects.after(NEXT_LEADER_WAIT)
+    pub(super) fn next_leader_deadline(self) -> Deadline {
+        self.context.effects().after(NEXT_LEADER_WAIT)
     }
 
     /// Replaces "no leader" by the name of the next leader, if that is known by the `deadline`. The client then
     /// goes there at once instead of polling all nodes.
-    pub(super) async fn with_next_leader(&self, error: BrokerError, deadline: Deadline) -> BrokerError {
+    pub(super) async fn with_next_leader(self, error: BrokerError, deadline: Deadline) -> BrokerError {
         let BrokerError::Propose(ProposeError::NoLeader { group } | ProposeError::Superseded { group }) =
             error
         else {
             return error;
         };
-        let Ok(handle) = self.attached() else { return error };
-        let leader =
-            next_leader(&self.shared.effects, deadline, self.shared.node, group, handle.watch_statuses())
-                .await;
+        let Ok(handle) = self.context.attached() else { return error };
+        let leader = next_leader(
+            self.context.effects(),
+            deadline,
+            self.context.node(),
+            group,
+            handle.watch_statuses(),
+        )
+        .await;
         leader.map_or(error, |leader| ProposeError::NotLeader { group, leader }.into())
     }
 
     /// Proposes a batch. `resuming`: it is the oldest one that this producer still waits for. If the log may have
     /// forgotten the producer, it continues with this batch. A batch of a transaction needs a `permit`.
     pub(super) fn submit_batch(
-        &self,
+        self,
         progress: &mut Progress,
         log: LogId,
         batch: Checked,
-        (resuming, permit): (Option<ProducerId>, Option<Permit>),
+        resuming: Option<ProducerId>,
+        permit: Option<Permit>,
     ) -> Result<Submitted, BrokerError> {
-        let (handle, bytes) = (self.attached()?, batch.len());
+        let (handle, bytes) = (self.context.attached()?, batch.len());
         let Permitted { group, append_time, batch, records } =
             self.permitted(log, batch, BatchSource::Producer)?;
         let resumes = resuming.map(|producer| handle.catalogue().inherits(log.generation, producer));
-        let owner = self.owner;
+        let owner = self.context.owner;
         let command = match (permit.map(Box::new), resumes) {
             (Some(permit), resumes) => {
                 Command::AppendInTransaction { log, append_time, owner, permit, resumes, batch }
@@ -193,14 +193,14 @@ impl Broker {
             (None, Some(inherited)) => Command::Resume { log, append_time, inherited, batch },
             (None, None) => Command::Append { log, append_time, batch },
         };
-        self.submit(progress, (group, command), (records, bytes))
+        self.submit(progress, group, command, records, bytes)
     }
 
     /// Whether the entry of a batch names its owner: it has an idempotent producer, and its group knows owners.
     ///
     /// Without an owner, the batch could make that of another principal count as a duplicate. So it is refused until the group
     /// knows owners, unless a node of release 0.1 prevents that. An administrator need not wait: it may write any bytes anyway.
-    fn has_owner(&self, handle: &NodeHandle, group: GroupId, batch: &[u8]) -> Result<bool, ProposeError> {
+    fn has_owner(self, handle: &NodeHandle, group: GroupId, batch: &[u8]) -> Result<bool, ProposeError> {
         if !BatchHeader::parse(batch).is_ok_and(|header| header.producer_id >= 0) {
             return Ok(false);
         }
@@ -208,67 +208,75 @@ impl Broker {
             return Ok(true);
         }
         let must_wait = expects_owners(&handle.catalogue(), group)
-            && !self.may(Operation::Alter, ResourceKind::Cluster, "");
+            && !self.context.may(Operation::Alter, ResourceKind::Cluster, "");
         if must_wait { Err(ProposeError::NotReady { group }) } else { Ok(false) }
     }
 
     fn submit(
-        &self,
+        self,
         progress: &mut Progress,
-        (group, command): (GroupId, Command),
-        (records, bytes): (u64, usize),
+        group: GroupId,
+        command: Command,
+        records: u64,
+        bytes: usize,
     ) -> Result<Submitted, BrokerError> {
-        let handle = self.open()?;
-        let reservation = self.reserve((handle, progress), group, bytes)?;
+        let handle = self.context.open()?;
+        let reservation = self.reserve(handle, progress, group, bytes)?;
         let answer = handle.submit_next(
             (&mut progress.admission, reservation),
             group,
             command,
-            self.shared.limits.request,
+            self.context.limits().request,
         );
-        Ok((records, bytes, Box::pin(answer)))
+        Ok(Submitted { records, bytes, at: self.context.effects().now(), outcome: Box::pin(answer) })
     }
 
     /// Appends a batch of dead letters. See [`QueueRequest::WriteLetters`](tidelog_wire::protocol::QueueRequest).
     pub(crate) async fn write_letters(
-        &self,
-        (log, batch): (LogId, Bytes),
+        self,
+        log: LogId,
+        batch: Bytes,
         frees_space: bool,
         exceeds_limit: bool,
     ) -> Result<Acknowledged, BrokerError> {
-        self.check_cluster(Operation::Alter)?;
-        self.led_group(self.open()?, log)?;
+        self.context.check_cluster(Operation::Alter)?;
+        self.context.led_group(self.context.open()?, log)?;
         let (bytes, batch) =
             (batch.len(), self.check_batches(vec![batch]).await.pop().unwrap_or_else(Checked::skipped));
         let Permitted { group, append_time, batch, records } =
             self.permitted(log, batch, BatchSource::Letters { exceeds_limit })?;
-        let command = Command::AppendAs { log, append_time, owner: self.owner, resumes: None, batch };
+        let command = Command::AppendAs { log, append_time, owner: self.context.owner, resumes: None, batch };
         let mut progress = Progress::single();
         if frees_space {
             progress.admission = Admission::FreesSpace;
         }
-        let submitted = self.submit(&mut progress, (group, command), (records, bytes));
-        Arc::new(self.own()).appended(log, submitted).await
+        let submitted = self.submit(&mut progress, group, command, records, bytes);
+        self.shared.serve(&self.context.for_caller(None, None, None)).appended(log, submitted).await
     }
 
     fn submit_copy(
-        &self,
+        self,
         log: LogId,
-        (base, chain, after): (Offset, Chain, Option<Chain>),
-        (batch, source): (Checked, BatchSource),
+        base: Offset,
+        chain: Chain,
+        after: Option<Chain>,
+        batch: Checked,
+        source: BatchSource,
     ) -> Result<Submitted, BrokerError> {
         let bytes = batch.len();
         let Permitted { group, append_time, batch, records } = self.permitted(log, batch, source)?;
         let command = Command::Copy { log, append_time, base, chain, after, batch };
-        self.submit(&mut Progress::single(), (group, command), (records, bytes))
+        self.submit(&mut Progress::single(), group, command, records, bytes)
     }
 }
 
-/// Records and bytes of a batch, and the outcome to come.
-pub(super) type Submitted = (u64, usize, Later<Result<Outcome, ProposeError>>);
-
-/// The replicas of this node, to be watched.
-pub(super) type Statuses = watch::Receiver<Arc<Vec<Arc<GroupStatus>>>>;
+/// A batch that is proposed.
+pub(super) struct Submitted {
+    records: u64,
+    bytes: usize,
+    at: Duration,
+    outcome: Later<Result<Outcome, ProposeError>>,
+}
 
 /// The other node that leads `group`, or that takes over by the `deadline`.
 async fn next_leader(
@@ -306,6 +314,7 @@ fn acknowledged(log: LogId, outcome: &Outcome) -> Result<Acknowledged, BrokerErr
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::watch;
     use tokio::time::Instant;
 
     use super::*;

@@ -15,7 +15,7 @@ use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::ProducerId;
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
-use crate::ChannelRef;
+use crate::channels::lookup::ChannelRef;
 
 /// Most refused batches that a connection remembers.
 const REFUSED_MAX: usize = 16_384;

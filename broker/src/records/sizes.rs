@@ -4,7 +4,8 @@ use tidelog_engine::log::LogReader;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, Partition};
 
-use crate::{Broker, BrokerError};
+use super::Records;
+use crate::error::BrokerError;
 
 /// The size of a log of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,15 +18,15 @@ pub struct LogSize {
     pub bytes: u64,
 }
 
-impl Broker {
+impl Records<'_> {
     /// Returns the sizes of this node's logs that are `wanted`, by channel and partition. Reads the
     /// metadata of each file, so the requests take turns.
     pub async fn log_sizes(
-        &self,
+        self,
         wanted: impl Fn(&str, Partition) -> bool,
     ) -> Result<Vec<LogSize>, BrokerError> {
-        self.check_cluster(Operation::Describe)?;
-        let handle = self.open()?;
+        self.context.check_cluster(Operation::Describe)?;
+        let handle = self.context.open()?;
         let catalogue = handle.catalogue();
         let mut readers: Vec<(String, Partition, LogReader)> = Vec::new();
         for channel in catalogue.channels() {
@@ -35,7 +36,7 @@ impl Broker {
         }
         readers.sort_unstable_by(|left, right| (&left.0, left.1).cmp(&(&right.0, right.1)));
         let busy = || BrokerError::NotReady { what: "the sizes of logs".to_owned() };
-        let Some(turn) = self.turn(&self.shared.verifying, self.deadline()).await else {
+        let Some(turn) = self.context.turn(&self.shared.verifying, self.context.deadline()).await else {
             return Err(busy());
         };
         let measure = move || {
@@ -48,6 +49,6 @@ impl Broker {
             drop(turn);
             sizes
         };
-        self.shared.effects.blocking(async move { measure() }).await.map_err(|_| busy())
+        self.context.effects().blocking(async move { measure() }).await.map_err(|_| busy())
     }
 }

@@ -7,10 +7,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use tidelog_wire::access::Principal;
 use tidelog_wire::ids::{GroupId, LogId};
 
+use super::Records;
 use super::produce::Acknowledged;
-use crate::{Broker, BrokerError, Principal};
+use crate::error::BrokerError;
 
 const MILLION: u64 = 1_000_000;
 
@@ -42,27 +44,34 @@ pub(crate) struct Tracer {
     export: Box<dyn Fn(&AppendTrace<'_>) + Send + Sync>,
 }
 
-impl Broker {
+impl std::fmt::Debug for Tracer {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Tracer").field("per_million", &self.per_million).finish_non_exhaustive()
+    }
+}
+
+impl Records<'_> {
     /// Calls `export` for `per_million` of a million proposed batches. It runs before the client gets its answer,
     /// so it must not block. A second call changes nothing.
-    pub fn trace_appends(&self, per_million: u64, export: impl Fn(&AppendTrace<'_>) + Send + Sync + 'static) {
+    pub fn trace_appends(self, per_million: u64, export: impl Fn(&AppendTrace<'_>) + Send + Sync + 'static) {
         self.shared.tracer.get_or_init(|| Tracer { per_million, credit: 0.into(), export: Box::new(export) });
     }
 
     pub(super) fn trace_append(
-        &self,
+        self,
         log: LogId,
-        (records, bytes): (u64, u64),
+        records: u64,
+        bytes: u64,
         took: Duration,
         result: &Result<Acknowledged, BrokerError>,
     ) {
-        let (Some(tracer), Ok(handle)) = (self.shared.tracer.get(), self.attached()) else { return };
+        let (Some(tracer), Ok(handle)) = (self.shared.tracer.get(), self.context.attached()) else { return };
         if tracer.credit.fetch_add(tracer.per_million, Ordering::Relaxed) % MILLION + tracer.per_million
             < MILLION
         {
             return;
         }
-        let (catalogue, client) = (handle.catalogue(), self.principal.as_ref());
+        let (catalogue, client) = (handle.catalogue(), self.context.principal.as_ref());
         let channel = catalogue.channel_of(log.generation);
         let group = channel.and_then(|channel| channel.group(log.partition));
         let channel = channel.map(|channel| channel.name.as_str());

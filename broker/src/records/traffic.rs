@@ -4,13 +4,11 @@
 //! Rates are differences to copies from the last samples.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidelog_wire::ids::Generation;
 use tidelog_wire::protocol::Traffic;
-
-use super::cache::lock;
 
 /// Copies that are kept. The oldest is 10 to 15 s old.
 const COPIES_MAX: usize = 3;
@@ -40,7 +38,7 @@ impl Meters {
     }
 
     /// Keeps a copy for the rates, and forgets the channels that are gone.
-    pub(super) fn sample(&self, now: Duration, exists: impl Fn(Generation) -> bool) {
+    pub(crate) fn sample(&self, now: Duration, exists: impl Fn(Generation) -> bool) {
         // Appends wait for this lock, so the lookups happen without it.
         let totals = lock(&self.totals).clone();
         for gone in totals.keys().filter(|generation| !exists(**generation)) {
@@ -54,7 +52,7 @@ impl Meters {
     }
 
     /// The traffic per second since the oldest copy, of the channels that have had any.
-    pub(super) fn rates(&self, now: Duration) -> Vec<(Generation, Traffic)> {
+    pub(crate) fn rates(&self, now: Duration) -> Vec<(Generation, Traffic)> {
         let copies = lock(&self.copies);
         let Some((since, earlier)) = copies.front() else { return Vec::new() };
         let totals = lock(&self.totals).clone();
@@ -82,9 +80,13 @@ impl Meters {
 }
 
 /// The rates between two totals, rounded up: little traffic must not look like none.
-pub(super) fn per_second(total: Traffic, earlier: Traffic, between: Duration) -> Traffic {
+pub(crate) fn per_second(total: Traffic, earlier: Traffic, between: Duration) -> Traffic {
     let ms = u64::try_from(between.as_millis()).unwrap_or(u64::MAX).max(1);
     total.combined(earlier, |total, earlier| total.saturating_sub(earlier).saturating_mul(1_000).div_ceil(ms))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

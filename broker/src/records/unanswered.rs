@@ -1,6 +1,6 @@
 //! The node retries for a client that takes no answers.
 //!
-//! 1. Such a batch waits for space before its proposal (`super::shares`). The raft core may still be busy, because
+//! 1. Such a batch waits for space before its proposal (`super::budget`). The raft core may still be busy, because
 //!    followers and administrators use its memory too.
 //! 2. The node proposes the batch again until the core takes it, or refuses it for another reason. Only then does it
 //!    propose the next batch of the connection, so none overtakes. It does not wait for the commit.
@@ -16,9 +16,11 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_wire::ids::LogId;
 use tidelog_wire::protocol::{Answer, Request};
 
+use super::Records;
 use super::produce::Acknowledged;
-use crate::requests::forwarding::is_worth_repeating;
-use crate::{Broker, BrokerError, Effects, Later};
+use crate::effects::{Effects, Later};
+use crate::error::BrokerError;
+use crate::forwarding::is_worth_repeating;
 
 /// Pause before a batch is proposed again.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -53,11 +55,11 @@ pub(super) async fn append<T: Send + 'static, F: Future<Output = bool>>(
 }
 
 /// Appends `batch` on the leader of `log`, with the permissions of the client. `None` unless that has acknowledged it.
-pub(super) async fn forward(broker: &Broker, log: LogId, batch: Bytes) -> Option<Acknowledged> {
-    let effects = &broker.shared.effects;
+pub(super) async fn forward(records: Records<'_>, log: LogId, batch: Bytes) -> Option<Acknowledged> {
+    let effects = records.context.effects();
     let ready_by = effects.after(NOT_READY_MAX);
-    while !effects.has_passed(ready_by) && !broker.is_stopping() {
-        match broker.route(Request::Produce { log }, batch.clone()).await {
+    while !effects.has_passed(ready_by) && !records.context.is_stopping() {
+        match records.forwarder().route(Request::Produce { log }, batch.clone()).await {
             Ok(Answer::Produced { base_offset, last_offset, chain, append_time, duplicate }) => {
                 return Some(Acknowledged { base_offset, last_offset, chain, append_time, duplicate });
             }

@@ -8,19 +8,20 @@ use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::{BadRange, VerifiedPart};
 
-use crate::{Broker, BrokerError};
+use super::Records;
+use crate::error::BrokerError;
 
 /// Bytes of one piece.
 const PIECE_BYTES: u64 = 8 << 20;
 
-impl Broker {
+impl Records<'_> {
     /// Reads and verifies one piece of this node's replica, starting at `from`.
-    pub async fn verify(&self, log: LogId, from: Offset) -> Result<VerifiedPart, BrokerError> {
-        self.check_log(Operation::Read, log)?;
-        let Some(turn) = self.turn(&self.shared.verifying, self.deadline()).await else {
+    pub async fn verify(self, log: LogId, from: Offset) -> Result<VerifiedPart, BrokerError> {
+        self.context.check_log(Operation::Read, log)?;
+        let Some(turn) = self.context.turn(&self.shared.verifying, self.context.deadline()).await else {
             return Err(BrokerError::NotReady { what: "a verification of a log".to_owned() });
         };
-        let (reader, may_lag) = self.reader(log, true).await?;
+        let (reader, may_lag) = self.context.reader(log, true).await?;
         if may_lag && from > reader.end() {
             // After a restart a replica applies its last entries again.
             return Err(BrokerError::NotReady { what: format!("offset {from} of log {log}") });
@@ -39,7 +40,7 @@ impl Broker {
         });
         let Verified { next, bytes, contents, compacted: (keys, tombstones), .. } = verified;
         // Only replicas that have reached the goal must be equal.
-        let goal = self.open()?.compaction_goal(log).unwrap_or_default();
+        let goal = self.context.open()?.compaction_goal(log).unwrap_or_default();
         let has_reached = keys == goal.keys && tombstones == goal.tombstones;
         let (compacted_to, tombstones_to) =
             if has_reached { (keys, tombstones) } else { (Offset::ZERO, Offset::ZERO) };

@@ -18,19 +18,20 @@ use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Term};
 use tokio::sync::Notify;
 
+use super::Records;
 use super::committed::Isolation;
-use crate::Broker;
+use crate::context::Context;
 use crate::effects::Deadline;
 
 /// Longest time for which a log is not read.
 const IDLE_MAX: Duration = Duration::from_secs(5);
 
 /// Time for which a read may keep new records of idle logs waiting.
-const READ_PATIENCE: Duration = Duration::from_millis(100);
+const READ_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Logs without new records. The client names each with a key `K`.
 pub struct LogWatch<K> {
-    broker: Arc<Broker>,
+    context: Arc<Context>,
     idle: BTreeMap<K, Subscription>,
     ready: Arc<Ready<K>>,
     /// What the reads of the idle logs have seen.
@@ -58,19 +59,23 @@ impl<K> std::fmt::Debug for LogWatch<K> {
     }
 }
 
-impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
+impl Records<'_> {
     /// A watch without logs.
     #[must_use]
-    pub fn new(broker: Arc<Broker>) -> Self {
+    pub fn watch<K>(self) -> LogWatch<K> {
         let ready = Arc::new(Ready { keys: Mutex::default(), added: Notify::new() });
-        let (now, idle, leaders) = (broker.shared.effects.after(Duration::ZERO), BTreeMap::new(), Vec::new());
-        Self { broker, idle, ready, catalogue: None, leaders, idle_until: now, wait_until: now }
+        let (now, idle, leaders) =
+            (self.context.effects().after(Duration::ZERO), BTreeMap::new(), Vec::new());
+        let context = Arc::clone(self.context);
+        LogWatch { context, idle, ready, catalogue: None, leaders, idle_until: now, wait_until: now }
     }
+}
 
+impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
     /// Takes a log that the client has read up to `end`. With [`Isolation::Committed`], it is due when its last stable
     /// offset has passed that. Returns `false` if this node has no replica of it any more.
     pub fn add(&mut self, key: K, log: LogId, end: Offset, isolation: Isolation) -> bool {
-        let Some(reader) = self.broker.attached().ok().and_then(|handle| handle.reader(log)) else {
+        let Some(reader) = self.context.attached().ok().and_then(|handle| handle.reader(log)) else {
             return false;
         };
         let (ready, woken) = (Arc::clone(&self.ready), key.clone());
@@ -110,9 +115,9 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
     }
 
     fn has_changed(&mut self) -> bool {
-        let Ok(handle) = self.broker.open() else { return true };
+        let Ok(handle) = self.context.open() else { return true };
         let (catalogue, statuses, effects) =
-            (handle.catalogue(), handle.group_status(), &self.broker.shared.effects);
+            (handle.catalogue(), handle.group_status(), self.context.effects());
         let leaders = || statuses.iter().map(|status| (status.group, status.term, status.leader));
         if self.knows(&catalogue)
             && leaders().eq(self.leaders.iter().copied())
@@ -127,19 +132,19 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
 
     /// Begins the wait of a fetch. The limit of this node applies, too.
     pub fn begin_wait(&mut self, wait: Duration) {
-        self.wait_until = self.broker.shared.effects.after(wait.min(self.broker.shared.limits.fetch_wait));
+        self.wait_until = self.context.effects().after(wait.min(self.context.limits().fetch_wait));
     }
 
     /// What is left of that wait.
     #[must_use]
     pub fn wait_left(&self) -> Duration {
-        self.wait_until.0.saturating_sub(self.broker.shared.effects.now())
+        self.wait_until.0.saturating_sub(self.context.effects().now())
     }
 
     /// Completes once a log has new records, but not within 100 ms. A read of the other logs that takes longer
     /// probably waits for the archive, and should begin again with this log.
     pub async fn overtaken(&self) {
-        self.broker.shared.effects.sleep(READ_PATIENCE).await;
+        self.context.effects().sleep(READ_TIMEOUT).await;
         while !self.ready.keys().iter().any(|key| self.idle.contains_key(key)) {
             self.ready.added.notified().await;
         }
@@ -147,15 +152,15 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
 
     /// Waits until a log may be due. Returns `false` if the wait is over, or if the node stops.
     pub async fn wait(&mut self) -> bool {
-        let effects = &self.broker.shared.effects;
+        let effects = self.context.effects();
         if effects.has_passed(self.wait_until) {
             return false;
         }
-        let Ok(mut catalogue) = self.broker.open().map(NodeHandle::watch_catalogue) else { return false };
+        let Ok(mut catalogue) = self.context.open().map(NodeHandle::watch_catalogue) else { return false };
         let changed = async { catalogue.wait_for(|now| !self.knows(now)).await.is_ok() };
         tokio::select! {
             biased;
-            () = self.broker.stopped() => false,
+            () = self.context.stopped() => false,
             woken = effects.by(self.wait_until, self.ready.added.notified()) => woken.is_some(),
             has_changed = changed => has_changed,
         }
@@ -181,8 +186,8 @@ mod tests {
             replicas: None,
             segment_bytes: None,
         };
-        let generation = broker.create_channel(new("orders")).await.unwrap().generation;
-        let mut watch = LogWatch::new(Arc::clone(&broker));
+        let generation = broker.channels().create_channel(new("orders")).await.unwrap().generation;
+        let mut watch = broker.records().watch();
         assert!(watch.take_due().is_empty());
         assert!(watch.add(
             "orders",
@@ -190,12 +195,12 @@ mod tests {
             Offset::ZERO,
             Isolation::Uncommitted
         ));
-        watch.idle_until = broker.shared.effects.after(Duration::from_secs(3600));
+        watch.idle_until = broker.effects().after(Duration::from_secs(3600));
 
-        broker.create_channel(new("bills")).await.unwrap();
+        broker.channels().create_channel(new("bills")).await.unwrap();
         assert!(watch.take_due().is_empty());
 
-        broker.delete_channel("orders", None).await.unwrap();
+        broker.channels().delete_channel("orders", None).await.unwrap();
         assert_eq!(watch.take_due(), ["orders"]);
     }
 }

@@ -24,9 +24,11 @@ use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, NodeId, Offset};
 
+use super::Records;
+use super::committed::Isolation;
 use super::history::has_history;
 use crate::effects::Deadline;
-use crate::{Broker, Isolation, place, read_barrier};
+use crate::place::{self, read_barrier};
 
 /// How long the proof is valid that a follower is current.
 const CURRENT_FOR: Duration = Duration::from_secs(2);
@@ -112,23 +114,24 @@ impl ZoneReads {
     /// the consumer can connect to a node. Waits up to 1 s.
     pub async fn route(
         &mut self,
-        broker: &Broker,
-        (zone, isolation): (&str, Isolation),
+        records: Records<'_>,
+        zone: &str,
+        isolation: Isolation,
         has_address: impl Fn(NodeId) -> bool,
         reads: &[ReadFrom],
     ) -> Vec<Source> {
-        let Ok(handle) = broker.open() else { return vec![Source::Leader; reads.len()] };
+        let Ok(handle) = records.context.open() else { return vec![Source::Leader; reads.len()] };
         let catalogue = handle.catalogue();
         let group_of = |read: &ReadFrom| {
-            broker.check_log(Operation::Read, read.log).ok()?;
+            records.context.check_log(Operation::Read, read.log).ok()?;
             place::group_of(&catalogue, read.log).ok()
         };
         let reads: Vec<_> = reads.iter().map(|read| (*read, group_of(read))).collect();
-        if catalogue.zone_of(broker.node()) == Some(zone) {
-            return self.follow(broker, handle, &reads).await;
+        if catalogue.zone_of(records.context.node()) == Some(zone) {
+            return self.follow(records, handle, &reads).await;
         }
         if self.referrals.len() >= REFERRALS_MAX {
-            let now = broker.shared.effects.now();
+            let now = records.context.effects().now();
             self.referrals.retain(|_, referral| now < referral.kept_until());
         }
         let mut followers = BTreeMap::new();
@@ -136,19 +139,20 @@ impl ZoneReads {
         let mut refer = |(read, group): &(ReadFrom, Option<GroupId>)| {
             let group = (*group)?;
             let node = (*followers.entry(group).or_insert_with(|| find(group)))?;
-            self.refer(broker, handle, (*read, isolation), node)
+            self.refer(records, handle, *read, isolation, node)
         };
         reads.iter().map(|read| refer(read).unwrap_or(Source::Leader)).collect()
     }
 
     fn refer(
         &mut self,
-        broker: &Broker,
+        records: Records<'_>,
         handle: &NodeHandle,
-        (read, isolation): (ReadFrom, Isolation),
+        read: ReadFrom,
+        isolation: Isolation,
         node: NodeId,
     ) -> Option<Source> {
-        let (effects, reader) = (&broker.shared.effects, handle.reader(read.log)?);
+        let (effects, reader) = (records.context.effects(), handle.reader(read.log)?);
         // Before the high watermark, so that it is never above it.
         let last_stable_offset = reader.stable_end();
         let (log_start, high_watermark) = (handle.log_start(read.log)?, reader.end());
@@ -169,11 +173,11 @@ impl ZoneReads {
     /// The sources if this node is in the zone of the consumer.
     async fn follow(
         &mut self,
-        broker: &Broker,
+        records: Records<'_>,
         handle: &NodeHandle,
         reads: &[(ReadFrom, Option<GroupId>)],
     ) -> Vec<Source> {
-        let effects = &broker.shared.effects;
+        let effects = records.context.effects();
         // For each group: whether the consumer is ahead of this replica in one of the logs.
         let mut groups: BTreeMap<GroupId, bool> = BTreeMap::new();
         for (read, group) in reads.iter().filter_map(|(read, group)| Some((read, (*group)?))) {
@@ -198,7 +202,7 @@ impl ZoneReads {
         let current: BTreeMap<GroupId, Deadline> = join_all(checks).await.into_iter().flatten().collect();
         let source = |(read, group): &(ReadFrom, Option<GroupId>)| {
             let serves =
-                group.is_some_and(|group| current.contains_key(&group)) && continues(broker, handle, read);
+                group.is_some_and(|group| current.contains_key(&group)) && continues(records, handle, read);
             if serves { Source::ThisFollower } else { Source::Leader }
         };
         let sources = reads.iter().map(source).collect();
@@ -213,10 +217,10 @@ fn follows(status: &GroupStatus) -> bool {
 }
 
 /// Whether this replica has the offset, and the history that the consumer has read before it.
-fn continues(broker: &Broker, handle: &NodeHandle, read: &ReadFrom) -> bool {
+fn continues(records: Records<'_>, handle: &NodeHandle, read: &ReadFrom) -> bool {
     let Some(reader) = handle.reader(read.log) else { return false };
     read.offset <= reader.end()
-        && read.last_epoch.is_none_or(|last| has_history(broker, &reader, read.offset, last))
+        && read.last_epoch.is_none_or(|last| has_history(records, &reader, read.offset, last))
 }
 
 /// A voter in `zone` that can serve the logs of `group`. `None` unless this node leads the group.

@@ -1,6 +1,7 @@
 //! Permissions of clients.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tidelog_state::access::AccessChange;
 use tidelog_state::command::MetaCommand;
@@ -8,7 +9,7 @@ use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::Outcome;
 use tidelog_tls::scram::{self, ScramHash};
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{Chain, ChannelUuid, ClusterId, LeaderEpoch, ProducerEpoch};
+use tidelog_wire::ids::{Chain, ChannelUuid, ClusterId, LeaderEpoch, LogId, ProducerEpoch, TimestampMs};
 use tidelog_wire::protocol::{
     AccessRequest, Answer, BackupStep, ConsumerRequest, Request, TransactionRequest,
 };
@@ -37,6 +38,16 @@ const FREE: &[(&str, &str)] = &[
     ("serve_as", "creates a broker with fewer permissions"),
     ("serve_from", "creates a broker with fewer permissions"),
     ("consumer_groups", "each of its requests has a check, which the Kafka front-end tests"),
+    ("access", "each of its methods is in these tests"),
+    ("channels", "each of its methods is in these tests"),
+    ("records", "each of its methods is in these tests"),
+    ("cluster", "each of its methods is in these tests"),
+    ("monitoring", "each of its methods is in these tests"),
+    ("meter", "only lets requests wait"),
+    ("pipeline", "checks each batch as `produce` does"),
+    ("watch", "returns no data: the fetch has the check"),
+    ("users", "needed before a client has any permission; never sent to one"),
+    ("hashing", "part of the start"),
     ("stopped", "part of the stop"),
     ("transactions", "each of its requests has a check, which these tests call"),
     ("queues", "each of its requests has a check, which the tests of queues call"),
@@ -108,6 +119,7 @@ fn denied<T>(name: &'static str, needs: Needs, result: &Result<T, BrokerError>) 
 
 /// Calls that read. Each says whether it was denied, or returned nothing.
 async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried> {
+    let (records, channels) = (broker.records(), broker.channels());
     let fetches = [LogFetch {
         log,
         offset: Offset(0),
@@ -116,75 +128,83 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         isolation: Default::default(),
     }];
     let limits = FetchLimits { bytes_min: 0, bytes_max: 1, wait: Duration::ZERO };
-    let fetched = broker.fetch_many(&fetches, limits, &mut Counted::default()).await.remove(0);
-    let earliest = broker.offset_at(log, OffsetSpec::Earliest, true).await;
-    let described = broker.consumers(ConsumerRequest::Describe { name: "billing".to_owned() }).await;
+    let fetched = records.fetch_many(&fetches, limits, &mut Counted::default()).await.remove(0);
+    let earliest = records.offset_at(log, OffsetSpec::Earliest, true).await;
     vec![
-        denied("fetch", READ, &broker.fetch(&fetch(log, 0), &mut Counted::default()).await),
+        denied("fetch", READ, &records.fetch(&fetch(log, 0), &mut Counted::default()).await),
         denied("fetch_many", READ, &fetched),
         denied(
             "fetch_with",
             READ,
-            &broker.fetch_with(&fetch(log, 0), Isolation::Committed, &mut Counted::default()).await,
+            &records.fetch_with(&fetch(log, 0), Isolation::Committed, &mut Counted::default()).await,
         ),
-        denied("list_offsets", SEE, &broker.list_offsets(&[(log, OffsetQuery::Latest)]).await.remove(0)),
+        denied("list_offsets", SEE, &records.list_offsets(&[(log, OffsetQuery::Latest)]).await.remove(0)),
         denied(
             "list_offsets_with",
             SEE,
-            &broker.list_offsets_with(&[(log, OffsetQuery::Latest)], Isolation::Committed).await.remove(0),
+            &records.list_offsets_with(&[(log, OffsetQuery::Latest)], Isolation::Committed).await.remove(0),
         ),
         denied("offset_at", SEE, &earliest),
-        denied("keeps_every_key", SEE, &broker.keeps_every_key(log)),
-        denied("catch_up", SEE, &broker.catch_up(log).await),
-        denied("chain_at", READ, &broker.chain_at(log, Offset(0)).await),
-        denied("record_at_time", SEE, &broker.record_at_time(log, true, TimestampMs(0)).await),
-        denied("newest_record", SEE, &broker.newest_record(log).await),
-        denied("divergence", SEE, &broker.divergence(log, Offset(0), LeaderEpoch(1)).await),
-        denied("epoch_end", SEE, &broker.epoch_end(log, LeaderEpoch(1)).await),
-        denied("verify", READ, &broker.verify(log, Offset(0)).await),
-        denied("browse", READ, &broker.browse(browse_request(log)).await),
-        denied("cursors", SEE, &broker.cursors(log, None).await),
-        denied("settings", (Operation::DescribeConfigs, CHANNEL), &broker.settings("orders")),
-        denied("find_log", READ, &broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read)),
-        denied("find_channel", READ, &broker.find_channel(ChannelRef::Name("orders"), Operation::Read)),
-        denied("archive", SEE_CLUSTER, &broker.archive().await),
-        denied("health", SEE_CLUSTER, &broker.health().await),
-        denied("events", SEE_CLUSTER, &broker.events(events::NEWEST).await),
-        denied("rules", SEE_CLUSTER, &broker.rules().await),
-        denied("quotas", (Operation::DescribeConfigs, CLUSTER), &broker.quotas().await),
-        denied("mechanisms", SEE_CLUSTER, &broker.mechanisms().await),
-        denied("partition_groups", SEE_CLUSTER, &broker.partition_groups().await),
-        denied("members", SEE_CLUSTER, &broker.members().await),
-        denied("node_status", SEE_CLUSTER, &broker.node_status(true).await),
-        denied("log_sizes", SEE_CLUSTER, &broker.log_sizes(|_, _| true).await),
-        denied("usage", SEE_CLUSTER, &broker.usage(tidelog_wire::protocol::UsageRequest::NodeChannels).await),
-        denied("consumers", SEE_GROUP, &described),
-        ("metadata", SEE, broker.metadata(None).unwrap().channels.is_empty()),
-        ("channel_name_of", SEE, broker.channel_name_of(log).is_none()),
-        ("channel_name", SEE, broker.channel_name(uuid).is_none()),
-        ("log_start", SEE, broker.log_start(log).is_none()),
-        ("leader_epoch", SEE, broker.leader_epoch(log).is_none()),
-        ("leadership", SEE, broker.leadership(log).is_none()),
-        ("cluster", SEE_CLUSTER, broker.cluster().is_none()),
+        denied("keeps_every_key", SEE, &channels.keeps_every_key(log)),
+        denied("catch_up", SEE, &records.catch_up(log).await),
+        denied("chain_at", READ, &records.chain_at(log, Offset(0)).await),
+        denied("record_at_time", SEE, &records.record_at_time(log, true, TimestampMs(0)).await),
+        denied("newest_record", SEE, &records.newest_record(log).await),
+        denied("divergence", SEE, &records.divergence(log, Offset(0), LeaderEpoch(1)).await),
+        denied("epoch_end", SEE, &records.epoch_end(log, LeaderEpoch(1)).await),
+        denied("verify", READ, &records.verify(log, Offset(0)).await),
+        denied("browse", READ, &records.browse(browse_request(log)).await),
+        denied("cursors", SEE, &channels.cursors(log, None).await),
+        denied("settings", (Operation::DescribeConfigs, CHANNEL), &channels.settings("orders")),
+        denied("find_log", READ, &channels.find_log(ChannelRef::Name("orders"), 0, Operation::Read)),
+        denied("find_channel", READ, &channels.find_channel(ChannelRef::Name("orders"), Operation::Read)),
+        denied("archive", SEE_CLUSTER, &records.archive().await),
+        denied("health", SEE_CLUSTER, &broker.monitoring().health().await),
+        denied("events", SEE_CLUSTER, &broker.monitoring().events(events::NEWEST).await),
+        denied("rules", SEE_CLUSTER, &broker.access().rules().await),
+        denied("quotas", (Operation::DescribeConfigs, CLUSTER), &broker.access().quotas().await),
+        denied("mechanisms", SEE_CLUSTER, &broker.access().mechanisms().await),
+        denied("partition_groups", SEE_CLUSTER, &broker.cluster().partition_groups().await),
+        denied("members", SEE_CLUSTER, &broker.cluster().members().await),
+        denied("node_status", SEE_CLUSTER, &broker.cluster().node_status(true).await),
+        denied("log_sizes", SEE_CLUSTER, &records.log_sizes(|_, _| true).await),
+        denied(
+            "usage",
+            SEE_CLUSTER,
+            &broker.monitoring().usage(tidelog_wire::protocol::UsageRequest::NodeChannels).await,
+        ),
+        ("metadata", SEE, broker.cluster().metadata(None).unwrap().channels.is_empty()),
+        ("channel_name_of", SEE, channels.channel_name_of(log).is_none()),
+        ("channel_name", SEE, channels.channel_name(uuid).is_none()),
+        ("log_start", SEE, channels.log_start(log).is_none()),
+        ("leader_epoch", SEE, channels.leader_epoch(log).is_none()),
+        ("leadership", SEE, channels.leadership(log).is_none()),
+        ("view", SEE_CLUSTER, broker.cluster().view().is_none()),
     ]
 }
 
-/// The requests of [`Broker::transactions`]. None of them finds a transaction.
-async fn transact(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
-    let (of, session, run) =
-        (broker.transactions(), TransactionSession::default(), ("shop", ProducerEpoch::default()));
+/// The requests of [`Broker::transactions`], and the native ones of consumer groups. None of them finds anything.
+async fn coordinate(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
+    let (of, session, run) = (broker.transactions(), TransactionSession::default(), ProducerEpoch::default());
     let native = async |request| broker.answer(Request::Transactions(request)).await;
-    let abort_copied = TransactionRequest::AbortCopied { log, producer: run.1.id };
+    let abort_copied = TransactionRequest::AbortCopied { log, producer: run.id };
+    let describe = ConsumerRequest::Describe { name: "billing".to_owned() };
     vec![
         denied("coordinator_of", SEE_ID, &of.coordinator_of("shop")),
         denied("describe", SEE_ID, &of.describe("shop").await),
         denied("init", WRITE_ID, &of.init("shop", 0, None).await),
-        denied("add_logs", WRITE_ID, &of.add_logs(&session, run, &[]).await),
-        denied("end", WRITE_ID, &of.end(&session, run, (TransactionEnd::Aborted, Protocol::New)).await),
+        denied("add_logs", WRITE_ID, &of.add_logs(&session, "shop", run, &[]).await),
+        denied("end", WRITE_ID, &of.end(&session, "shop", run, TransactionEnd::Aborted, Protocol::New).await),
         denied("abort", WRITE_ID, &of.abort("shop", 1).await),
         denied("producers", READ, &of.producers(log).await),
         denied("held", SEE_CLUSTER, &native(TransactionRequest::Held).await),
         denied("abort_copied", CHANGE_CLUSTER, &native(abort_copied).await),
+        denied(
+            "backup_barrier",
+            CHANGE_CLUSTER,
+            &of.backup_barrier(1, GROUP, tidelog_wire::protocol::CutStep::Hold).await,
+        ),
+        denied("answer", SEE_GROUP, &broker.consumer_groups().answer(describe).await),
     ]
 }
 
@@ -200,60 +220,63 @@ fn backup_step() -> BackupStep {
 
 /// Calls that change something, the deletion last.
 async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
+    let (channels, cluster) = (broker.channels(), broker.cluster());
     let node = NodeId(0);
     let settings = BTreeMap::from([("retention.ms".to_owned(), SettingChange::Reset)]);
     let created =
-        broker.create_channels(vec![new("other")], ChannelStart::Continue, &NewSettings::default()).await;
+        channels.create_channels(vec![new("other")], ChannelStart::Continue, &NewSettings::default()).await;
     vec![
-        denied("produce", WRITE, &broker.produce(log, batch_of(&["x"])).await),
-        denied("append", WRITE, &copy(broker, log, (Offset(0), Chain(0)), (batch_of(&["x"]), None)).await),
-        denied("init_producer", WRITE, &broker.init_producer().await),
-        denied("set_cursor", READ, &broker.set_cursor(log, "reader".to_owned(), None).await),
-        denied("create_channel", CREATE, &broker.create_channel(new("another")).await),
+        denied("produce", WRITE, &broker.records().produce(log, batch_of(&["x"])).await),
+        denied("append", WRITE, &copy(broker, log, Offset(0), Chain(0), batch_of(&["x"]), None).await),
+        denied("init_producer", WRITE, &channels.init_producer().await),
+        denied("set_cursor", READ, &channels.set_cursor(log, "reader".to_owned(), None).await),
+        denied("create_channel", CREATE, &channels.create_channel(new("another")).await),
         denied("create_channels", CREATE, &created.unwrap().remove(0)),
-        denied("ensure_channel", CREATE, &broker.ensure_channel(new("wanted")).await),
-        denied("set_partitions", (Operation::Alter, CHANNEL), &broker.set_partitions("orders", 2).await),
+        denied("ensure_channel", CREATE, &channels.ensure_channel(new("wanted")).await),
+        denied("set_partitions", (Operation::Alter, CHANNEL), &channels.set_partitions("orders", 2).await),
         denied(
             "change_settings",
             (Operation::AlterConfigs, CHANNEL),
-            &broker.change_settings("orders", &settings, false).await,
+            &channels.change_settings("orders", &settings, false).await,
         ),
         denied(
             "configure_channel",
             (Operation::AlterConfigs, CHANNEL),
-            &broker.configure_channel("orders", Some(log.generation), None, &settings).await,
+            &channels.configure_channel("orders", Some(log.generation), None, &settings).await,
         ),
-        denied("transfer_leader", CHANGE_CLUSTER, &broker.transfer_leader(GROUP, node).await),
-        denied("elect_preferred", CHANGE_CLUSTER, &broker.elect_preferred([GROUP].into(), PROMPT).await),
-        denied("confirm_time", CHANGE_CLUSTER, &broker.confirm_time(broker.time()).await),
-        denied("acknowledge_loss", CHANGE_CLUSTER, &broker.acknowledge_loss(1).await),
+        denied("transfer_leader", CHANGE_CLUSTER, &cluster.transfer_leader(GROUP, node).await),
+        denied("elect_preferred", CHANGE_CLUSTER, &cluster.elect_preferred([GROUP].into(), PROMPT).await),
+        denied("confirm_time", CHANGE_CLUSTER, &broker.monitoring().confirm_time(broker.time()).await),
+        denied("acknowledge_loss", CHANGE_CLUSTER, &broker.monitoring().acknowledge_loss(1).await),
         denied("drain_node", CHANGE_CLUSTER, &broker.drain_node(node, false).await),
-        denied("add_zone", CHANGE_CLUSTER, &broker.add_zone("west".to_owned()).await),
-        denied("remove_zone", CHANGE_CLUSTER, &broker.remove_zone("west".to_owned()).await),
-        denied("keep_node", CHANGE_CLUSTER, &broker.keep_node(node).await),
-        denied("move_votes", CHANGE_CLUSTER, &broker.move_votes(node).await),
-        denied("forget_node", CHANGE_CLUSTER, &broker.forget_node(node).await),
-        denied("rebalance", SEE_CLUSTER, &broker.rebalance(true).await),
+        denied("add_zone", CHANGE_CLUSTER, &cluster.add_zone("west".to_owned()).await),
+        denied("remove_zone", CHANGE_CLUSTER, &cluster.remove_zone("west".to_owned()).await),
+        denied("keep_node", CHANGE_CLUSTER, &cluster.keep_node(node).await),
+        denied("move_votes", CHANGE_CLUSTER, &cluster.move_votes(node).await),
+        denied("forget_node", CHANGE_CLUSTER, &cluster.forget_node(node).await),
+        denied("rebalance", SEE_CLUSTER, &cluster.rebalance(true).await),
         denied(
-            "access",
+            "answer",
             CHANGE_CLUSTER,
-            &broker.access(AccessRequest::RemoveUser { name: "nobody".to_owned() }).await,
+            &broker.access().answer(AccessRequest::RemoveUser { name: "nobody".to_owned() }).await,
         ),
-        denied("cut", CHANGE_CLUSTER, &broker.cut((1, GROUP), tidelog_wire::protocol::CutStep::Hold).await),
-        denied("back_up", CHANGE_CLUSTER, &broker.back_up(backup_step()).await),
-        denied("trim", DELETE, &broker.trim(log, Offset(0)).await),
+        denied("back_up", CHANGE_CLUSTER, &broker.records().back_up(backup_step()).await),
+        denied("trim", DELETE, &channels.trim(log, Offset(0)).await),
         denied(
             "delete_channels",
             DELETE,
-            &broker.delete_channels(&[("orders", None)]).await.unwrap().remove(0),
+            &channels.delete_channels(&[("orders", None)]).await.unwrap().remove(0),
         ),
-        denied("delete_channel", DELETE, &broker.delete_channel("orders", None).await),
+        denied("delete_channel", DELETE, &channels.delete_channel("orders", None).await),
     ]
 }
 
-/// The methods of the broker for front-ends, from its source.
+/// The types whose public methods these tests must know.
+const TYPES: [&str; 7] = ["Broker", "Context", "Access", "Channels", "Records", "ClusterAdmin", "Monitoring"];
+
+/// The public methods of [`TYPES`], from the source. A name occurs once for each type that has it.
 #[expect(clippy::disallowed_methods, reason = "the test reads the source that it checks")]
-fn methods() -> BTreeSet<String> {
+fn methods() -> Vec<String> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let (mut files, mut folders) = (Vec::new(), vec![source]);
     while let Some(folder) = folders.pop() {
@@ -262,16 +285,21 @@ fn methods() -> BTreeSet<String> {
         folders.extend(inner.into_iter().filter(|folder| !folder.ends_with("tests")));
         files.extend(rest);
     }
-    let mut found = BTreeSet::new();
+    let is_checked = |block: &&str| {
+        let head = block.split(" {\n").next().unwrap();
+        head.split([' ', '<']).any(|word| TYPES.contains(&word))
+    };
+    let mut found = Vec::new();
     for path in files {
         let text = std::fs::read_to_string(path).unwrap();
-        for block in text.split("\nimpl Broker {\n").skip(1) {
+        for block in text.split("\nimpl").skip(1).filter(is_checked) {
             let block = block.split("\n}\n").next().unwrap();
             let public = block.lines().filter_map(|line| line.strip_prefix("    pub "));
             let names = public.filter_map(|line| line.split_once("fn ")?.1.split(['(', '<']).next());
             found.extend(names.map(str::to_owned));
         }
     }
+    found.sort_unstable();
     found
 }
 
@@ -281,15 +309,17 @@ async fn every_method_that_touches_data_needs_a_permission() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
     let log = channel(&own, "orders").await;
-    let uuid = own.metadata(None).unwrap().channels[0].uuid;
+    let uuid = own.cluster().metadata(None).unwrap().channels[0].uuid;
     let eve = own.serve_as(Principal::User("eve".to_owned()));
     let tried = [read(&eve, log, uuid).await, change(&eve, log).await].concat();
-    let allowed: Vec<_> = tried.iter().filter(|(_, _, denied)| !denied).collect();
+    let coordinated = coordinate(&eve, log).await;
+    let allowed: Vec<_> = tried.iter().chain(&coordinated).filter(|(_, _, denied)| !denied).collect();
     assert!(allowed.is_empty(), "{allowed:?}");
-    assert_eq!(own.metadata(None).unwrap().channels.len(), 1, "nothing was created or deleted");
+    assert_eq!(own.cluster().metadata(None).unwrap().channels.len(), 1, "nothing was created or deleted");
 
     let known = tried.iter().map(|(name, _, _)| *name).chain(FREE.iter().map(|(name, _)| *name));
-    let known: BTreeSet<String> = known.map(str::to_owned).collect();
+    let mut known: Vec<&str> = known.collect();
+    known.sort_unstable();
     assert_eq!(methods(), known, "a new method belongs into this test, or into the list of free ones");
 }
 
@@ -311,16 +341,16 @@ async fn every_method_needs_the_right_permission() {
             change_access(&own, AccessRequest::Allow(rule)).await;
             let client = own.serve_as(Principal::User(user));
             let log = channel(&own, "orders").await;
-            let uuid = own.metadata(Some(&["orders".to_owned()])).unwrap().channels[0].uuid;
+            let uuid = own.cluster().metadata(Some(&["orders".to_owned()])).unwrap().channels[0].uuid;
             for (name, (operation, kinds), denied) in
-                [read(&client, log, uuid).await, transact(&client, log).await, change(&client, log).await]
+                [read(&client, log, uuid).await, coordinate(&client, log).await, change(&client, log).await]
                     .concat()
             {
                 let is_allowed = kinds.contains(&kind) && operation.is_in(&[granted].into());
                 assert_eq!(denied, !is_allowed, "{name} with {granted:?} on {resource}");
             }
             // One of the clients has deleted it.
-            drop(own.delete_channel("orders", None).await);
+            drop(own.channels().delete_channel("orders", None).await);
         }
     }
 }
@@ -332,27 +362,27 @@ async fn a_connection_follows_the_rules_as_they_change() {
     let (orders, salaries) = (channel(&own, "orders-eu").await, channel(&own, "salaries").await);
     let alice = own.serve_as(Principal::User("alice".to_owned()));
     let names = || -> Vec<String> {
-        alice.metadata(None).unwrap().channels.into_iter().map(|channel| channel.name).collect()
+        alice.cluster().metadata(None).unwrap().channels.into_iter().map(|channel| channel.name).collect()
     };
     assert_eq!(names(), <[&str; 0]>::default());
 
     let rule = || acl("user:alice", "write", "channel:orders-*");
     change_access(&own, AccessRequest::Allow(rule())).await;
     change_access(&own, AccessRequest::Allow(acl("user:bob", "all", "channel:*"))).await;
-    alice.produce(orders, batch_of(&["x"])).await.unwrap();
+    alice.records().produce(orders, batch_of(&["x"])).await.unwrap();
     assert_eq!(names(), ["orders-eu"]);
     let error = fetched(&alice, fetch(orders, 0)).await.unwrap_err();
     let text = "E2270 user:alice has no permission to read channel:orders-eu; nothing was done";
     assert!(error.to_string().starts_with(text), "{error}");
-    let error = alice.produce(salaries, batch_of(&["x"])).await.unwrap_err().to_string();
+    let error = alice.records().produce(salaries, batch_of(&["x"])).await.unwrap_err().to_string();
     assert!(!error.contains("salaries"), "the name is secret, too: {error}");
     assert_eq!(own.counts().denied.get(), 2);
 
     change_access(&own, AccessRequest::Withdraw(rule())).await;
-    let error = alice.produce(orders, batch_of(&["x"])).await.unwrap_err();
+    let error = alice.records().produce(orders, batch_of(&["x"])).await.unwrap_err();
     assert!(matches!(error, BrokerError::Denied { kind: ResourceKind::Channel, .. }), "{error}");
     assert_eq!(
-        own.access(AccessRequest::Acls).await,
+        own.access().answer(AccessRequest::Acls).await,
         Ok(Answer::Acls(vec![acl("user:bob", "all", "channel:*")]))
     );
 }
@@ -365,11 +395,14 @@ async fn only_the_allowed_channels_of_a_request_are_created() {
     change_access(&own, AccessRequest::Allow(acl("client:*", "create", "channel:mine-*"))).await;
     let client = own.serve_as(Principal::Client("app".to_owned()));
     let channels = ["a", "mine-1", "b", "mine-2"].map(new).to_vec();
-    let created =
-        client.create_channels(channels, ChannelStart::Continue, &NewSettings::default()).await.unwrap();
+    let created = client
+        .channels()
+        .create_channels(channels, ChannelStart::Continue, &NewSettings::default())
+        .await
+        .unwrap();
     assert_eq!(created.iter().map(Result::is_ok).collect::<Vec<_>>(), [false, true, false, true]);
     let names: Vec<_> =
-        own.metadata(None).unwrap().channels.into_iter().map(|channel| channel.name).collect();
+        own.cluster().metadata(None).unwrap().channels.into_iter().map(|channel| channel.name).collect();
     assert_eq!(names, ["mine-1", "mine-2"]);
 }
 
@@ -384,32 +417,35 @@ async fn a_login_ends_with_its_password() {
         name: user.to_owned(),
         keys: Box::new(scram::user_keys(CLUSTER_ID, user, password)),
     };
-    assert_eq!(broker.scram_keys("alice", ScramHash::Sha256), None);
+    assert_eq!(broker.access().scram_keys("alice", ScramHash::Sha256), None);
     let mut last: Option<Later<()>> = None;
     for password in ["first", "second"] {
         change_access(&broker, set("alice", password)).await;
         if let Some(ended) = last.take() {
             tokio::time::timeout(PROMPT, ended).await.expect("the password is another one");
         }
-        let [one, other] =
-            [ScramHash::Sha256, ScramHash::Sha512].map(|hash| broker.scram_keys("alice", hash).unwrap());
+        let [one, other] = [ScramHash::Sha256, ScramHash::Sha512]
+            .map(|hash| broker.access().scram_keys("alice", hash).unwrap());
         assert!(one.matches_password(password) && other.matches_password(password));
-        let mut ended = broker.login_ended(name(), one);
+        let mut ended = broker.access().login_ended(name(), one);
         change_access(&broker, set("bob", password)).await;
         let early = tokio::time::timeout(Duration::ZERO, &mut ended).await;
         assert!(early.is_err(), "another user has changed");
         last = Some(ended);
     }
-    assert_eq!(broker.access(AccessRequest::Users).await, Ok(Answer::Users(vec![name(), "bob".to_owned()])));
+    assert_eq!(
+        broker.access().answer(AccessRequest::Users).await,
+        Ok(Answer::Users(vec![name(), "bob".to_owned()]))
+    );
     change_access(&broker, AccessRequest::RemoveUser { name: name() }).await;
     tokio::time::timeout(PROMPT, last.unwrap()).await.expect("the user is removed");
-    assert_eq!(broker.scram_keys("alice", ScramHash::Sha256), None);
+    assert_eq!(broker.access().scram_keys("alice", ScramHash::Sha256), None);
     for (user, keys) in [
         ("a,b", scram::user_keys(CLUSTER_ID, "a,b", "x")),
         ("carol", scram::user_keys(CLUSTER_ID, "dave", "x")),
     ] {
         let request = AccessRequest::SetUser { name: user.to_owned(), keys: Box::new(keys) };
-        let error = broker.access(request).await.unwrap_err();
+        let error = broker.access().answer(request).await.unwrap_err();
         assert!(matches!(error, BrokerError::InvalidRequest { .. }), "{error}");
     }
 }
@@ -424,17 +460,24 @@ async fn the_first_user_decides_to_which_cluster_all_salts_belong() {
         name: user.to_owned(),
         keys: Box::new(scram::user_keys(cluster, user, password)),
     };
-    let salt_cluster = async || broker.access(AccessRequest::SaltCluster).await.unwrap();
+    let salt_cluster = async || broker.access().answer(AccessRequest::SaltCluster).await.unwrap();
     assert_eq!(salt_cluster().await, Answer::SaltCluster(CLUSTER_ID));
     change_access(&broker, add(lost, "alice", "sesame")).await;
-    assert_eq!((salt_cluster().await, broker.salt_cluster()), (Answer::SaltCluster(lost), Some(lost)));
+    assert_eq!(
+        (salt_cluster().await, broker.access().salt_cluster()),
+        (Answer::SaltCluster(lost), Some(lost))
+    );
 
-    assert_eq!(broker.access(add(lost, "alice", "sesame")).await, Ok(Answer::Done), "a repeated restore");
+    assert_eq!(
+        broker.access().answer(add(lost, "alice", "sesame")).await,
+        Ok(Answer::Done),
+        "a repeated restore"
+    );
     let exists = BrokerError::UserExists { name: "alice".to_owned() };
-    assert_eq!(broker.access(add(lost, "alice", "another")).await, Err(exists));
-    assert!(broker.scram_keys("alice", ScramHash::Sha256).unwrap().matches_password("sesame"));
+    assert_eq!(broker.access().answer(add(lost, "alice", "another")).await, Err(exists));
+    assert!(broker.access().scram_keys("alice", ScramHash::Sha256).unwrap().matches_password("sesame"));
     let other = BrokerError::OtherSalt { name: "bob".to_owned(), found: CLUSTER_ID, expected: lost };
-    assert_eq!(broker.access(add(CLUSTER_ID, "bob", "x")).await, Err(other));
+    assert_eq!(broker.access().answer(add(CLUSTER_ID, "bob", "x")).await, Err(other));
     // Two requests at the same time both pass the check of the broker.
     let keys = scram::user_keys(CLUSTER_ID, "bob", "x");
     let raced = MetaCommand::ChangeAccess(AccessChange::SetUser { name: "bob".to_owned(), keys });
@@ -450,14 +493,14 @@ async fn a_user_with_the_salt_of_another_program_is_restored_and_decides_no_salt
     let keys = scram::ScramKeys::derive(ScramHash::Sha256, "sesame", &[7; 32], 4096.try_into().unwrap());
     let keys = Box::new(tidelog_wire::access::UserKeys { sha256: Some(keys.into()), sha512: None });
     change_access(&broker, AccessRequest::AddUser { name: "alice".to_owned(), keys }).await;
-    assert_eq!(broker.access(AccessRequest::SaltCluster).await, Ok(Answer::SaltCluster(CLUSTER_ID)));
+    assert_eq!(broker.access().answer(AccessRequest::SaltCluster).await, Ok(Answer::SaltCluster(CLUSTER_ID)));
     let keys = Box::new(scram::user_keys(CLUSTER_ID, "bob", "x"));
     assert_eq!(
-        broker.access(AccessRequest::SetUser { name: "bob".to_owned(), keys }).await,
+        broker.access().answer(AccessRequest::SetUser { name: "bob".to_owned(), keys }).await,
         Ok(Answer::Done)
     );
-    assert_eq!(broker.salt_cluster(), Some(CLUSTER_ID));
-    assert_eq!(broker.mechanisms().await.unwrap()["alice"], [(ScramHash::Sha256, 4096)]);
+    assert_eq!(broker.access().salt_cluster(), Some(CLUSTER_ID));
+    assert_eq!(broker.access().mechanisms().await.unwrap()["alice"], [(ScramHash::Sha256, 4096)]);
 }
 
 /// Story: a node was down while a permission was withdrawn and a password changed. After its start it
@@ -484,7 +527,7 @@ async fn a_restarted_node_allows_nothing_until_it_knows_the_newest_rules() {
     assert!(known.user("alice").is_some() && known.acls().len() == 1, "as in the last checkpoint");
     assert!(matches!(check(&own), Err(BrokerError::NotReady { .. })), "{:?}", check(&own));
     assert!(own.is_cut_off());
-    assert_eq!(own.scram_keys("alice", ScramHash::Sha256), None);
+    assert_eq!(own.access().scram_keys("alice", ScramHash::Sha256), None);
 }
 
 /// Story: a fetch that waited for records returned them, although the permission was withdrawn meanwhile.
@@ -506,11 +549,11 @@ async fn a_waiting_fetch_returns_nothing_after_its_permission_is_withdrawn() {
             any_replica: false,
             isolation: Default::default(),
         }];
-        alice.fetch_many(&requests, limits, &mut Counted::default()).await.remove(0)
+        alice.records().fetch_many(&requests, limits, &mut Counted::default()).await.remove(0)
     });
     tokio::task::yield_now().await;
     change_access(&own, AccessRequest::Withdraw(rule())).await;
-    own.produce(log, batch_of(&["secret"])).await.unwrap();
+    own.records().produce(log, batch_of(&["secret"])).await.unwrap();
     for fetched in [one.await.unwrap(), many.await.unwrap()] {
         assert!(matches!(fetched, Err(BrokerError::Denied { .. })), "{fetched:?}");
     }
@@ -523,7 +566,7 @@ async fn a_client_without_permissions_cannot_tell_channels_apart() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
     let deleted = channel(&own, "orders").await;
-    own.delete_channel("orders", None).await.unwrap();
+    own.channels().delete_channel("orders", None).await.unwrap();
     channel(&own, "orders").await;
     let eve = own.serve_as(Principal::User("eve".to_owned()));
     for generation in 0..5 {

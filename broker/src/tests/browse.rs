@@ -1,6 +1,7 @@
 //! Pages of decoded records.
 
 use tidelog_wire::batch::Codec;
+use tidelog_wire::ids::{LogId, TimestampMs};
 use tidelog_wire::protocol::{BrowseFrom, BrowseRequest, Browsed};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
@@ -8,7 +9,7 @@ use super::*;
 
 async fn page(broker: &Broker, log: LogId, from: BrowseFrom, count: u32, search: Option<&str>) -> Browsed {
     let search = search.map(|text| text.as_bytes().to_vec());
-    broker.browse(BrowseRequest { log, from, count, search }).await.unwrap()
+    broker.records().browse(BrowseRequest { log, from, count, search }).await.unwrap()
 }
 
 fn offsets(page: &Browsed) -> Vec<u64> {
@@ -33,7 +34,7 @@ async fn pages_begin_and_end_inside_of_batches_and_skip_no_record() {
     let log = channel(&broker, "orders").await;
     assert_eq!(page(&broker, log, BrowseFrom::Newest, 5, None).await, Browsed::default());
     for values in [["a0", "b1", "a2"], ["b3", "a4", "b5"]] {
-        broker.produce(log, batch_of(&values)).await.unwrap();
+        broker.records().produce(log, batch_of(&values)).await.unwrap();
     }
     let from = |offset| BrowseFrom::Offset(Offset(offset));
     let first = page(&broker, log, from(1), 3, None).await;
@@ -45,10 +46,10 @@ async fn pages_begin_and_end_inside_of_batches_and_skip_no_record() {
     let found = page(&broker, log, from(0), 10, Some("a")).await;
     assert_eq!((offsets(&found), found.next), (vec![0, 2, 4], Offset(6)));
 
-    broker.trim(log, Offset(4)).await.unwrap();
+    broker.channels().trim(log, Offset(4)).await.unwrap();
     assert_eq!(offsets(&page(&broker, log, from(0), 10, None).await), [4, 5], "the nearest end");
     assert_eq!(page(&broker, log, from(99), 10, None).await.next, Offset(6));
-    let none = broker.browse(BrowseRequest { log, from: from(0), count: 0, search: None }).await;
+    let none = broker.records().browse(BrowseRequest { log, from: from(0), count: 0, search: None }).await;
     assert!(matches!(none, Err(BrokerError::InvalidRequest { .. })), "{none:?}");
 }
 
@@ -60,7 +61,11 @@ async fn large_records_are_shortened_and_a_search_ends_early() {
     // 10 MB each, in batches of some kilobytes.
     let batch = large(20, 100_000);
     for _ in 0..3 {
-        broker.produce(log, broker.check_batches(vec![batch.clone()]).await.remove(0)).await.unwrap();
+        broker
+            .records()
+            .produce(log, broker.records().check_batches(vec![batch.clone()]).await.remove(0))
+            .await
+            .unwrap();
     }
     let start = BrowseFrom::Offset(Offset(0));
     let found = page(&broker, log, start, 20, None).await;

@@ -1,5 +1,7 @@
 //! One user takes all that it can get, and another one still gets something.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use tidelog_consensus::core::ProposeError;
 use tidelog_node::runtime::{Admission, Reservation};
@@ -36,7 +38,7 @@ async fn tenants(own: &Arc<Broker>) -> [Arc<Broker>; 2] {
 }
 
 async fn is_named(own: &Broker, what: &str) -> bool {
-    let health = own.health().await.unwrap();
+    let health = own.monitoring().health().await.unwrap();
     health.findings.iter().any(|found| found.summary.contains(what) && found.summary.contains("user:eve"))
 }
 
@@ -56,7 +58,7 @@ async fn commit(client: &Broker, group: &str, partitions: i32, metadata_bytes: u
     client.consumer_groups().commit_offsets(request).await.topics[0].partitions[0].error_code
 }
 
-fn join_request((group, member): (&str, &str), bytes: usize) -> JoinGroupRequest {
+fn join_request(group: &str, member: &str, bytes: usize) -> JoinGroupRequest {
     let protocol = JoinGroupRequestProtocol { name: "range".to_owned(), metadata: vec![0; bytes].into() };
     JoinGroupRequest {
         group_id: group.to_owned(),
@@ -69,9 +71,9 @@ fn join_request((group, member): (&str, &str), bytes: usize) -> JoinGroupRequest
     }
 }
 
-async fn join(client: &Broker, member: (&str, &str), bytes: usize) -> JoinGroupResponse {
+async fn join(client: &Broker, group: &str, member: &str, bytes: usize) -> JoinGroupResponse {
     let options = JoinOptions { id_required: false, may_skip: false };
-    client.consumer_groups().join(join_request(member, bytes), options, CLIENT).await
+    client.consumer_groups().join(join_request(group, member, bytes), options, CLIENT).await
 }
 
 /// Story: one user committed offsets until the raft group was full. No other user could begin a consumer group.
@@ -79,7 +81,7 @@ async fn join(client: &Broker, member: (&str, &str), bytes: usize) -> JoinGroupR
 async fn a_user_gets_three_quarters_of_the_offsets_and_its_groups_go_on() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
-    own.create_channel(NewChannel { partitions: 250, ..new("orders") }).await.unwrap();
+    own.channels().create_channel(NewChannel { partitions: 250, ..new("orders") }).await.unwrap();
     let [eve, bob] = tenants(&own).await;
     let mut codes = Vec::new();
     for number in 0..13 {
@@ -99,10 +101,10 @@ async fn a_user_gets_three_quarters_of_the_memory_for_members() {
     let [eve, bob] = tenants(&own).await;
     let mut codes = Vec::new();
     for number in 0..5 {
-        codes.push(join(&eve, (&format!("eve-{number}"), ""), 5 << 20).await.error_code);
+        codes.push(join(&eve, &format!("eve-{number}"), "", 5 << 20).await.error_code);
     }
     assert_eq!(codes, [vec![ErrorCode::NONE; 4], vec![ErrorCode::GROUP_MAX_SIZE_REACHED]].concat());
-    assert_eq!(join(&bob, ("bob-0", ""), 5 << 20).await.error_code, ErrorCode::NONE);
+    assert_eq!(join(&bob, "bob-0", "", 5 << 20).await.error_code, ErrorCode::NONE);
     assert!(is_named(&own, "bytes of members").await);
 }
 
@@ -126,14 +128,14 @@ async fn a_group_rebalances_after_another_user_has_made_its_share_smaller() {
         };
         eve.consumer_groups().sync(request).await.error_code
     };
-    let first = join(&eve, ("eve-0", ""), 3 << 20).await;
+    let first = join(&eve, "eve-0", "", 3 << 20).await;
     assert_eq!(sync(&first).await, ErrorCode::NONE);
     for (client, group) in [(&eve, "eve-1"), (&eve, "eve-2"), (&eve, "eve-3"), (&bob, "bob-0")] {
-        assert_eq!(join(client, (group, ""), 5 << 20).await.error_code, ErrorCode::NONE);
+        assert_eq!(join(client, group, "", 5 << 20).await.error_code, ErrorCode::NONE);
     }
-    assert_eq!(join(&eve, ("eve-4", ""), 0).await.error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
+    assert_eq!(join(&eve, "eve-4", "", 0).await.error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
 
-    let again = join(&eve, ("eve-0", &first.member_id), 3 << 20).await;
+    let again = join(&eve, "eve-0", &first.member_id, 3 << 20).await;
     assert_eq!((again.error_code, again.generation_id), (ErrorCode::NONE, first.generation_id + 1));
     assert_eq!(sync(&again).await, ErrorCode::NONE);
 }
@@ -147,8 +149,7 @@ async fn a_member_of_a_user_at_its_share_cannot_grow_in_small_steps() {
     let [eve, bob] = tenants(&own).await;
     change_access(&own, AccessRequest::Allow(acl("user:eve", "describe", "channel:eve-*"))).await;
     let options = JoinOptions { id_required: false, may_skip: false };
-    let fixed =
-        JoinGroupRequest { group_instance_id: Some("i".repeat(200)), ..join_request(("eve-0", ""), 0) };
+    let fixed = JoinGroupRequest { group_instance_id: Some("i".repeat(200)), ..join_request("eve-0", "", 0) };
     let fixed = eve.consumer_groups().join(fixed, options, CLIENT).await;
     let beat = async |member_epoch, topic: &str| {
         let request = ConsumerGroupHeartbeatRequest {
@@ -164,11 +165,11 @@ async fn a_member_of_a_user_at_its_share_cannot_grow_in_small_steps() {
     };
     let epoch = beat(0, "eve-a").await.member_epoch;
     for (client, group) in [(&eve, "eve-1"), (&eve, "eve-2"), (&eve, "eve-3"), (&bob, "bob-0")] {
-        assert_eq!(join(client, (group, ""), 7 << 20).await.error_code, ErrorCode::NONE);
+        assert_eq!(join(client, group, "", 7 << 20).await.error_code, ErrorCode::NONE);
     }
 
     assert_eq!(
-        join(&eve, ("eve-0", &fixed.member_id), 100).await.error_code,
+        join(&eve, "eve-0", &fixed.member_id, 100).await.error_code,
         ErrorCode::GROUP_MAX_SIZE_REACHED
     );
     assert_eq!(beat(epoch, "eve-longer").await.error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
@@ -180,21 +181,25 @@ async fn a_member_of_a_user_at_its_share_cannot_grow_in_small_steps() {
 async fn a_user_gets_three_quarters_of_the_space_for_open_transactions() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
-    let generation =
-        own.create_channel(NewChannel { partitions: 2_000, ..new("orders") }).await.unwrap().generation;
+    let generation = own
+        .channels()
+        .create_channel(NewChannel { partitions: 2_000, ..new("orders") })
+        .await
+        .unwrap()
+        .generation;
     let logs: Vec<_> =
         (0..2_000).map(|partition| LogId { generation, partition: Partition(partition) }).collect();
     let ([eve, bob], session) = (tenants(&own).await, TransactionSession::default());
     let open = async |client: &Broker, id: &str| {
         let producer = client.transactions().init(id, 600_000, None).await?;
-        client.transactions().add_logs(&session, (id, producer), &logs).await.map(|()| producer)
+        client.transactions().add_logs(&session, id, producer, &logs).await.map(|()| producer)
     };
     let first = open(&eve, "eve-0").await.unwrap();
     for number in 1..65 {
         open(&eve, &format!("eve-{number}")).await.unwrap();
     }
     assert!(open(&eve, "eve-65").await.unwrap_err().to_string().contains("E2410"));
-    eve.transactions().add_logs(&session, ("eve-0", first), &logs).await.expect("these have joined");
+    eve.transactions().add_logs(&session, "eve-0", first, &logs).await.expect("these have joined");
     open(&bob, "bob-0").await.unwrap();
     assert!(is_named(&own, "bytes of open transactions").await);
 }
@@ -204,17 +209,20 @@ async fn a_user_cannot_create_or_add_all_partitions_of_the_cluster() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
     let [eve, bob] = tenants(&own).await;
-    eve.create_channel(new("eve-first")).await.unwrap();
+    eve.channels().create_channel(new("eve-first")).await.unwrap();
     let large = (0..10).map(|number| NewChannel { partitions: 3_750, ..new(&format!("eve-{number}")) });
-    let refused = eve.create_channels(large.collect(), ChannelStart::Continue, &NewSettings::default()).await;
+    let refused = eve
+        .channels()
+        .create_channels(large.collect(), ChannelStart::Continue, &NewSettings::default())
+        .await;
     let refused = refused.unwrap_err().to_string();
     assert!(
         refused.contains("would have 37502 partitions, but its share of the cluster is 37500"),
         "{refused}"
     );
-    let refused = eve.set_partitions("eve-first", 40_000).await.unwrap_err().to_string();
+    let refused = eve.channels().set_partitions("eve-first", 40_000).await.unwrap_err().to_string();
     assert!(refused.contains("would have 40000 partitions"), "{refused}");
-    bob.create_channel(new("bob-first")).await.unwrap();
+    bob.channels().create_channel(new("bob-first")).await.unwrap();
     assert!(is_named(&own, "partitions").await);
 }
 
@@ -233,8 +241,9 @@ async fn a_flood_of_small_or_large_batches_leaves_space_for_the_appends_of_anoth
     let (log, [eve, bob]) = (channel(&own, "orders").await, tenants(&own).await);
     for (bytes, flood, modest) in [(1, 1_000, 40), (1_000_000, 100, 8)] {
         let batch = batch_of(&[&"x".repeat(bytes)]);
-        let send =
-            |client: &Arc<Broker>, count| join_all((0..count).map(|_| client.produce(log, batch.clone())));
+        let send = |client: &Arc<Broker>, count| {
+            join_all((0..count).map(|_| client.records().produce(log, batch.clone())))
+        };
         let (_flood, modest) = (send(&eve, flood), send(&bob, modest));
         assert_eq!(modest.await.into_iter().find_map(Result::err), None, "batches of {bytes} bytes");
     }
@@ -245,7 +254,7 @@ async fn a_lone_user_may_fill_a_connection_with_appends() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
     let (log, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
-    let produced = join_all((0..256).map(|_| eve.produce(log, batch_of(&["x"])))).await;
+    let produced = join_all((0..256).map(|_| eve.records().produce(log, batch_of(&["x"])))).await;
     assert_eq!(produced.into_iter().find_map(Result::err), None);
 }
 
@@ -255,7 +264,7 @@ async fn a_batch_that_is_larger_than_the_share_passes_if_its_user_has_no_other()
     let own = node.broker(LIMITS);
     let [eve, bob] = tenants(&own).await;
     let admit = |client: &Broker, bytes| {
-        client.admit_append((own.open().unwrap(), &mut Admission::default()), GroupId(1), bytes)
+        client.records().admit_append(own.open().unwrap(), &mut Admission::default(), GroupId(1), bytes)
     };
     let _flood = admit(&eve, 48 << 20).unwrap();
     let _large = admit(&bob, 13 << 20).unwrap();
@@ -266,12 +275,12 @@ async fn a_batch_that_is_larger_than_the_share_passes_if_its_user_has_no_other()
 async fn a_wide_request_passes_as_a_whole_and_stops_no_other_user_or_administrator() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
-    own.create_channel(NewChannel { partitions: 400, ..new("orders") }).await.unwrap();
-    let [eve, bob] = tenants(&own).await.map(ProducePipeline::new);
+    own.channels().create_channel(NewChannel { partitions: 400, ..new("orders") }).await.unwrap();
+    let [eve, bob] = tenants(&own).await.map(|client| client.records().pipeline());
     let wide = eve.produce(request_for(0..400, &batch_of(&["eve"])), LIMITS.request).await;
     let single = bob.produce(request_for(0..1, &batch_of(&["bob"])), LIMITS.request).await;
-    let log = own.find_log(ChannelRef::Name("orders"), 0, Operation::Write).unwrap();
-    own.produce(log, batch_of(&["administrator"])).await.unwrap();
+    let log = own.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Write).unwrap();
+    own.records().produce(log, batch_of(&["administrator"])).await.unwrap();
     for produced in [single.await, wide.await].concat() {
         produced.result.unwrap().unwrap();
     }
@@ -279,8 +288,9 @@ async fn a_wide_request_passes_as_a_whole_and_stops_no_other_user_or_administrat
 
 /// Takes places in the queue, as the appends for a raft group that makes no progress do.
 fn stalled(own: &Broker, client: &Broker, count: usize) -> Vec<Option<Reservation>> {
-    let admit =
-        |_| client.admit_append((own.open().unwrap(), &mut Admission::Admitted), GroupId(1), 1).unwrap();
+    let admit = |_| {
+        client.records().admit_append(own.open().unwrap(), &mut Admission::Admitted, GroupId(1), 1).unwrap()
+    };
     (0..count).map(admit).collect()
 }
 
@@ -290,23 +300,27 @@ fn stalled(own: &Broker, client: &Broker, count: usize) -> Vec<Option<Reservatio
 async fn the_batches_of_a_wide_request_wait_for_space_and_its_producer_can_retry_the_late_ones() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
-    own.create_channel(NewChannel { partitions: 100, ..new("orders") }).await.unwrap();
+    own.channels().create_channel(NewChannel { partitions: 100, ..new("orders") }).await.unwrap();
     let [eve, _] = tenants(&own).await;
     let producer = eve.transactions().init("eve-0", 600_000, None).await.unwrap();
-    let pipeline = ProducePipeline::new(Arc::clone(&eve));
+    let pipeline = eve.records().pipeline();
     let send = async |partitions, within| {
         let request = request_for(partitions, &transactional_batch_of(producer, "eve"));
-        pipeline.produce_in(Some(("eve-0", Protocol::New)), request, within).await.await
+        pipeline
+            .produce_in(Some(InTransaction { id: "eve-0", protocol: Protocol::New }), request, within)
+            .await
+            .await
     };
-    let log = |partition| own.find_log(ChannelRef::Name("orders"), partition, Operation::Write).unwrap();
+    let log =
+        |partition| own.channels().find_log(ChannelRef::Name("orders"), partition, Operation::Write).unwrap();
     let end = |partition| own.open().unwrap().reader(log(partition)).unwrap().end().get();
 
     // One place is left for wide requests.
     let _stalled = stalled(&own, &eve, 193);
-    let plain = ProducePipeline::new(Arc::clone(&eve));
+    let plain = eve.records().pipeline();
     let late = plain.produce(request_for(0..100, &batch_of(&["late"])), Duration::ZERO).await.await;
     assert_eq!(late.last().unwrap().result, None);
-    own.produce(log(0), batch_of(&["behind all proposals"])).await.unwrap();
+    own.records().produce(log(0), batch_of(&["behind all proposals"])).await.unwrap();
     assert_eq!([0, 99].map(end), [2, 0]);
 
     send(50..100, Duration::from_millis(20)).await;
@@ -322,7 +336,7 @@ async fn a_client_that_cannot_retry_waits_for_space_where_another_one_is_refused
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
     let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
-    let (pipeline, full) = (ProducePipeline::new(Arc::clone(&eve)), stalled(&own, &eve, 258));
+    let (pipeline, full) = (eve.records().pipeline(), stalled(&own, &eve, 258));
     let send = async || pipeline.produce(request_for(0..1, &batch_of(&["x"])), LIMITS.request).await.await;
     assert!(matches!(send().await[0].result, Some(Err(BrokerError::Propose(ProposeError::Busy { .. })))));
     pipeline.client_cannot_retry();
@@ -336,9 +350,11 @@ async fn a_client_that_cannot_retry_waits_for_bytes_beyond_its_deadline() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
     let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
-    let full =
-        eve.admit_append((own.open().unwrap(), &mut Admission::Admitted), GroupId(1), 60 << 20).unwrap();
-    let pipeline = ProducePipeline::new(eve);
+    let full = eve
+        .records()
+        .admit_append(own.open().unwrap(), &mut Admission::Admitted, GroupId(1), 60 << 20)
+        .unwrap();
+    let pipeline = eve.records().pipeline();
     pipeline.client_cannot_retry();
     let mut proposed = Box::pin(pipeline.produce(request_for(0..1, &batch_of(&["x"])), Duration::ZERO));
     assert!(futures_util::FutureExt::now_or_never(&mut proposed).is_none());
@@ -350,8 +366,8 @@ async fn a_client_that_cannot_retry_waits_for_bytes_beyond_its_deadline() {
 async fn a_wide_request_of_an_administrator_waits_for_space_too() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
-    own.create_channel(NewChannel { partitions: 1_000, ..new("orders") }).await.unwrap();
-    let (pipeline, request) = (ProducePipeline::new(own), || request_for(0..1_000, &batch_of(&["x"])));
+    own.channels().create_channel(NewChannel { partitions: 1_000, ..new("orders") }).await.unwrap();
+    let (pipeline, request) = (own.records().pipeline(), || request_for(0..1_000, &batch_of(&["x"])));
     drop(pipeline.produce(request(), Duration::ZERO).await);
     let produced = pipeline.produce(request(), LIMITS.request).await.await;
     assert_eq!(produced.last().unwrap().result.clone().unwrap().unwrap().base_offset.get(), 0);
@@ -362,14 +378,14 @@ async fn a_wide_request_of_an_administrator_waits_for_space_too() {
 async fn a_user_is_named_if_its_wide_request_fills_its_share_for_seconds() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
-    own.create_channel(NewChannel { partitions: 100, ..new("orders") }).await.unwrap();
+    own.channels().create_channel(NewChannel { partitions: 100, ..new("orders") }).await.unwrap();
     let [eve, _] = tenants(&own).await;
-    let pipeline = ProducePipeline::new(Arc::clone(&eve));
+    let pipeline = eve.records().pipeline();
     let (log, _stalled) =
-        (own.find_log(ChannelRef::Name("orders"), 0, Operation::Write), stalled(&own, &eve, 194));
+        (own.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Write), stalled(&own, &eve, 194));
     let waiting = pipeline.produce(request_for(0..100, &batch_of(&["eve"])), LIMITS.request);
     let named = async {
-        eve.produce(log.unwrap(), batch_of(&["a narrow request still has space"])).await.unwrap();
+        eve.records().produce(log.unwrap(), batch_of(&["a narrow request still has space"])).await.unwrap();
         while !is_named(&own, "waiting appends").await {
             tokio::task::yield_now().await;
         }
@@ -389,8 +405,8 @@ async fn an_append_frees_its_share_although_nobody_takes_the_answer() {
     let (log, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
     let mut unread = Vec::new();
     for _ in 0..4 {
-        unread.extend((0..100).map(|_| eve.produce(log, batch_of(&["unread"]))));
-        eve.produce(log, batch_of(&["read"])).await.unwrap();
+        unread.extend((0..100).map(|_| eve.records().produce(log, batch_of(&["unread"]))));
+        eve.records().produce(log, batch_of(&["read"])).await.unwrap();
     }
 }
 
@@ -401,9 +417,9 @@ async fn an_append_keeps_its_share_although_its_client_gives_up() {
     let own = node.broker(LIMITS);
     let (log, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
     for _ in 0..300 {
-        drop(eve.produce(log, batch_of(&["given up"])));
+        drop(eve.records().produce(log, batch_of(&["given up"])));
     }
-    let refused = eve.produce(log, batch_of(&["one more"])).await.unwrap_err();
+    let refused = eve.records().produce(log, batch_of(&["one more"])).await.unwrap_err();
     assert!(matches!(refused, BrokerError::Propose(ProposeError::Busy { .. })), "{refused}");
 }
 
@@ -411,13 +427,15 @@ async fn an_append_keeps_its_share_although_its_client_gives_up() {
 async fn a_user_gets_three_quarters_of_the_open_transactions_of_a_raft_group() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
-    own.create_channel(NewChannel { partitions: 16, ..new("orders") }).await.unwrap();
+    own.channels().create_channel(NewChannel { partitions: 16, ..new("orders") }).await.unwrap();
     let [eve, bob] = tenants(&own).await;
     let open = async |client: &Arc<Broker>, id: String, partition: i32| {
         let records = transactional_batch_of(client.transactions().init(&id, 3_600_000, None).await?, "x");
         let (pipeline, request) =
-            (ProducePipeline::new(Arc::clone(client)), request_for(partition..partition + 1, &records));
-        let produced = pipeline.produce_in(Some((&id, Protocol::New)), request, LIMITS.request).await;
+            (client.records().pipeline(), request_for(partition..partition + 1, &records));
+        let produced = pipeline
+            .produce_in(Some(InTransaction { id: &id, protocol: Protocol::New }), request, LIMITS.request)
+            .await;
         produced.await.remove(0).result.unwrap()
     };
     for round in 1..PARTS_MAX / 4 * 3 / 16 {

@@ -1,10 +1,13 @@
 //! Revoked certificates.
 
+use std::time::Duration;
+
 use tidelog_state::access::AccessChange;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::Operation;
 use tidelog_wire::certificates::{CertificateStatus, OwnCertificate, Revocation};
+use tidelog_wire::ids::{GroupId, LogId, TimestampMs};
 use tidelog_wire::protocol::{AccessRequest, CertificatePurpose, Forwarded, Request};
 
 use super::*;
@@ -30,21 +33,21 @@ async fn a_revoked_administrator_can_do_nothing_also_through_another_node() {
     let node = TestNode::start().await;
     let (own, id) = (node.broker(LIMITS), CertificateId(1));
     let (stolen, reissued) = (administrator(&own, id), administrator(&own, CertificateId(2)));
-    assert_eq!(stolen.access(revoke(id)).await, Err(BrokerError::OwnCertificate { id }));
+    assert_eq!(stolen.access().answer(revoke(id)).await, Err(BrokerError::OwnCertificate { id }));
     change_access(&reissued, revoke(id)).await;
 
     let revoked = BrokerError::Revoked { id };
-    assert_eq!(stolen.access(AccessRequest::Reinstate { id }).await, Err(revoked.clone()));
+    assert_eq!(stolen.access().answer(AccessRequest::Reinstate { id }).await, Err(revoked.clone()));
     let log = LogId { generation: Generation(1), partition: Partition(0) };
-    assert_eq!(stolen.chain_at(log, Offset(0)).await, Err(revoked.clone()));
+    assert_eq!(stolen.records().chain_at(log, Offset(0)).await, Err(revoked.clone()));
     let (principal, request) = (stolen.principal.clone(), Request::Cluster);
     let forwarded = Forwarded { principal, certificate: Some(id), request, payload: Vec::new() };
-    let service = requests::forwarding::service(Arc::downgrade(&own.shared));
+    let service = requests::service(Arc::downgrade(&own.features));
     let answer = service(forwarded.encode().unwrap()).await;
     assert_eq!(Forwarded::decode_answer(&answer).unwrap(), Err(revoked.reply()));
 
     change_access(&reissued, AccessRequest::Reinstate { id }).await;
-    let events = stolen.events(events::NEWEST).await.unwrap().events;
+    let events = stolen.monitoring().events(events::NEWEST).await.unwrap().events;
     let texts: Vec<_> =
         events.into_iter().filter(|event| event.actor.is_some()).map(|event| event.text).collect();
     let expected =
@@ -83,7 +86,7 @@ async fn a_holder_cannot_undo_a_revocation_that_is_under_way() {
     let (stolen, honest) = (administrator(&own, id), administrator(&own, CertificateId(2)));
     let forced = AccessRequest::Revoke { id, revocation: revocation(), force: true };
     let (revoked, undone) =
-        tokio::join!(honest.access(forced), stolen.access(AccessRequest::Reinstate { id }));
+        tokio::join!(honest.access().answer(forced), stolen.access().answer(AccessRequest::Reinstate { id }));
     assert!(revoked.is_ok(), "{revoked:?}");
     assert_eq!(undone, Err(BrokerError::Revoked { id }));
 }
@@ -100,14 +103,14 @@ fn a_revocation_that_takes_a_majority_or_has_no_effect_is_refused() {
     let (all, none) = ([0, 1, 2].map(status), BTreeSet::new());
     let takes =
         Err(BrokerError::TakesMajority { id: id(1), node: NodeId(1), group: GroupId::META, others: 1 });
-    assert_eq!(judge(&catalogue, (&all, &none), id(1)), Ok(()));
-    assert_eq!(judge(&catalogue, (&all[..2], &none), id(1)), takes, "node 2 is down");
-    assert_eq!(judge(&catalogue, (&all[..2], &none), id(2)), Ok(()));
-    assert!(matches!(judge(&catalogue, (&all, &none), AUTHORITY), Err(BrokerError::NotRevocable { .. })));
+    assert_eq!(judge(&catalogue, &all, &none, id(1)), Ok(()));
+    assert_eq!(judge(&catalogue, &all[..2], &none, id(1)), takes, "node 2 is down");
+    assert_eq!(judge(&catalogue, &all[..2], &none, id(2)), Ok(()));
+    assert!(matches!(judge(&catalogue, &all, &none, AUTHORITY), Err(BrokerError::NotRevocable { .. })));
     let silent =
-        |answered, silent: &[NodeId]| judge(&catalogue, (answered, &silent.iter().copied().collect()), id(7));
+        |answered, silent: &[NodeId]| judge(&catalogue, answered, &silent.iter().copied().collect(), id(7));
     assert_eq!(silent(&all[..2], &[NodeId(2)]), Ok(()), "it does no harm if node 2 has the certificate");
     assert!(matches!(silent(&all[..1], &[NodeId(1)]), Err(BrokerError::NotReady { .. })));
     catalogue.apply(MetaCommand::ChangeAccess(AccessChange::Revoke { id: id(2), revocation: revocation() }));
-    assert_eq!(judge(&catalogue, (&all, &none), id(1)), takes, "node 2 has answered, but is revoked");
+    assert_eq!(judge(&catalogue, &all, &none, id(1)), takes, "node 2 has answered, but is revoked");
 }

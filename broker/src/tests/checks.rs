@@ -1,9 +1,11 @@
 //! All ways into a log and out of it pass the same checks, and a restore grants nothing that was removed.
 
+use std::time::Duration;
+
 use futures_util::FutureExt as _;
 use tidelog_tls::scram::user_keys;
 use tidelog_wire::certificates::Revocation;
-use tidelog_wire::ids::{CertificateId, Chain, TimestampMs};
+use tidelog_wire::ids::{CertificateId, Chain, LogId, TimestampMs};
 use tidelog_wire::protocol::{AccessRequest, Answer, ArchivedAccess, BrowseFrom, BrowseRequest, Request};
 use tidelog_wire::quotas::{Entity, Rates};
 
@@ -19,8 +21,8 @@ async fn writer(own: &Arc<Broker>) -> Arc<Broker> {
 async fn log_with(own: &Broker, setting: &str, value: &str) -> (LogId, Chain) {
     let log = channel(own, setting).await;
     let changes = [(setting.to_owned(), SettingChange::Set(value.to_owned()))].into();
-    own.change_settings(setting, &changes, false).await.unwrap();
-    (log, own.chain_at(log, Offset(0)).await.unwrap())
+    own.channels().change_settings(setting, &changes, false).await.unwrap();
+    (log, own.records().chain_at(log, Offset(0)).await.unwrap())
 }
 
 /// Regression: an import needed only `write`, and ignored all settings of the channel.
@@ -37,17 +39,17 @@ async fn only_the_restore_of_an_administrator_passes_the_limits_of_a_channel() {
         let (log, chain) = log_with(&own, setting, value).await;
         let import = |after| Request::Import { log, base: Offset(0), chain, after };
         let restore = Request::Copy { log, base: Offset(0), chain, after: None };
-        let expected = shop.produce(log, batch.clone()).await.unwrap_err();
+        let expected = shop.records().produce(log, batch.clone()).await.unwrap_err();
         for (client, request) in [
             (&shop, import(None)),
             (&shop, restore.clone()),
             (&own, import(None)),
             (&own, import(Some(chain))),
         ] {
-            let found = client.append(&request, batch.clone()).await.await.unwrap_err();
+            let found = client.records().append(&request, batch.clone()).await.await.unwrap_err();
             assert_eq!(std::mem::discriminant(&found), std::mem::discriminant(&expected), "{found}");
         }
-        own.append(&restore, batch.clone()).await.await.unwrap();
+        own.records().append(&restore, batch.clone()).await.await.unwrap();
     }
 }
 
@@ -58,10 +60,10 @@ async fn a_writer_imports_no_append_times_of_its_own() {
     let shop = writer(&own).await;
     let (log, chain) = log_with(&own, "message.timestamp.type", "LogAppendTime").await;
     let request = Request::Import { log, base: Offset(0), chain, after: None };
-    let denied = shop.append(&request, batch_of(&["x"])).await.await;
+    let denied = shop.records().append(&request, batch_of(&["x"])).await.await;
     assert!(matches!(denied, Err(BrokerError::Denied { .. })), "{denied:?}");
     change_access(&own, AccessRequest::Allow(acl("user:shop", "alter-configs", "channel:*"))).await;
-    shop.append(&request, batch_of(&["x"])).await.await.unwrap();
+    shop.records().append(&request, batch_of(&["x"])).await.await.unwrap();
 }
 
 /// Regression: a holder of `alter-configs` could give its own batch the chain of another one. The restore of that one
@@ -74,8 +76,13 @@ async fn only_an_administrator_names_the_chain_behind_a_batch() {
     change_access(&own, AccessRequest::Allow(acl("user:shop", "alter-configs", "channel:*"))).await;
     let (log, chain) = log_with(&own, "retention.ms", "-1").await;
     let (base, after) = (Offset(0), Some(Chain(1)));
-    let forged = shop.append(&Request::Import { log, base, chain, after }, batch_of(&["forged"])).await.await;
-    let restored = own.append(&Request::Copy { log, base, chain, after }, batch_of(&["paid"])).await.await;
+    let forged = shop
+        .records()
+        .append(&Request::Import { log, base, chain, after }, batch_of(&["forged"]))
+        .await
+        .await;
+    let restored =
+        own.records().append(&Request::Copy { log, base, chain, after }, batch_of(&["paid"])).await.await;
     assert!(!restored.unwrap().duplicate);
     assert!(matches!(forged, Err(BrokerError::Denied { .. })), "{forged:?}");
 }
@@ -93,9 +100,10 @@ async fn the_records_of_the_admin_api_wait_for_the_quota() {
     {
         set_quota(&own, "shop", Rates { produce: Some(1), consume: Some(1) }).await;
         shop.call(request.clone(), payload.clone()).await.unwrap();
-        let impatient =
-            shop.within_quota((request.clone(), 1), Duration::ZERO, |_| async { Ok(Answer::Done) }.boxed());
-        assert!(impatient.await.unwrap_err().message.starts_with("E2176"));
+        let timed_out = shop
+            .access()
+            .within_quota(request.clone(), 1, Duration::ZERO, |_| async { Ok(Answer::Done) }.boxed());
+        assert!(timed_out.await.unwrap_err().message.starts_with("E2176"));
         let (waited, ()) =
             tokio::join!(shop.call(request, payload), set_quota(&own, "shop", Rates::default()));
         waited.unwrap();
@@ -137,10 +145,10 @@ async fn a_repeated_restore_completes_an_interrupted_one_and_undoes_no_removal()
     let own = node.broker(LIMITS);
     change_access(&own, archived[5].clone()).await;
     for request in &archived[..5] {
-        assert_eq!(own.access(request.clone()).await, Ok(Answer::StaysRemoved), "{request:?}");
+        assert_eq!(own.access().answer(request.clone()).await, Ok(Answer::StaysRemoved), "{request:?}");
     }
-    assert_eq!(own.access(AccessRequest::Users).await, Ok(Answer::Users(vec!["ann".to_owned()])));
-    assert_eq!(own.rules().await.unwrap(), [rule("user:ann", "read")]);
-    assert_eq!(own.quotas().await.unwrap(), [(entity, rates)]);
+    assert_eq!(own.access().answer(AccessRequest::Users).await, Ok(Answer::Users(vec!["ann".to_owned()])));
+    assert_eq!(own.access().rules().await.unwrap(), [rule("user:ann", "read")]);
+    assert_eq!(own.access().quotas().await.unwrap(), [(entity, rates)]);
     assert!(!own.is_revoked(id));
 }

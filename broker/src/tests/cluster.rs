@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nodes::{Cluster, TIMEOUT};
 use tidelog_consensus::core::ProposeError;
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{LogId, NodeId, Offset, ProducerId, TimestampMs};
@@ -17,6 +16,7 @@ use tidelog_wire::protocol::{ChannelStart, FetchRequest, NewChannel, OffsetSpec}
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 use crate::{Broker, BrokerError, Limits, NewSettings, ResponseBudget};
+use nodes::{Cluster, TIMEOUT};
 
 const LIMITS: Limits = Limits {
     batch_bytes: 1 << 20,
@@ -108,20 +108,27 @@ async fn a_request_to_a_node_that_does_not_lead_names_the_leader() {
     let log = cluster.create_channel("flights", 1).await;
     let group = cluster.group_of(log);
     until(&cluster, "an append", async || {
-        leader_and_follower(&cluster, log).await.0.produce(log, first()).await.ok()
+        leader_and_follower(&cluster, log).await.0.records().produce(log, first()).await.ok()
     })
     .await;
-    refused(&cluster, log, "produce", async |broker| broker.produce(log, first()).await).await;
-    refused(&cluster, log, "fetch", async |broker| broker.fetch(&fetch(log, 0, false), &mut Unlimited).await)
-        .await;
-    refused(&cluster, log, "offset", async |broker| broker.offset_at(log, OffsetSpec::Latest, false).await)
-        .await;
-    refused(&cluster, log, "cursors", async |broker| broker.cursors(log, None).await).await;
-    refused(&cluster, log, "transfer", async |broker| broker.transfer_leader(group, NodeId(0)).await).await;
+    refused(&cluster, log, "produce", async |broker| broker.records().produce(log, first()).await).await;
+    refused(&cluster, log, "fetch", async |broker| {
+        broker.records().fetch(&fetch(log, 0, false), &mut Unlimited).await
+    })
+    .await;
+    refused(&cluster, log, "offset", async |broker| {
+        broker.records().offset_at(log, OffsetSpec::Latest, false).await
+    })
+    .await;
+    refused(&cluster, log, "cursors", async |broker| broker.channels().cursors(log, None).await).await;
+    refused(&cluster, log, "transfer", async |broker| {
+        broker.cluster().transfer_leader(group, NodeId(0)).await
+    })
+    .await;
     // A node that stops has handed over, and still names the new leader.
     refused(&cluster, log, "produce while stopping", async |broker| {
         broker.begin_stop();
-        broker.produce(log, first()).await
+        broker.records().produce(log, first()).await
     })
     .await;
 }
@@ -141,13 +148,19 @@ async fn every_node_changes_the_catalogue_and_gets_the_result_of_each_channel() 
     for number in 0..3 {
         let (broker, next) = (broker(&cluster, number), broker(&cluster, (number + 1) % 3));
         let channels = vec![new("a/b", 1), new("empty", 0), new("flights", 1), new("hotels", 1)];
-        let created =
-            broker.create_channels(channels, ChannelStart::Continue, &NewSettings::default()).await.unwrap();
+        let created = broker
+            .channels()
+            .create_channels(channels, ChannelStart::Continue, &NewSettings::default())
+            .await
+            .unwrap();
         let text = |at: usize| created[at].as_ref().unwrap_err().to_string();
         assert!(text(0).contains("character") && text(1).contains("0 partitions"), "{created:?}");
         assert_eq!(created[2], Err(BrokerError::ChannelExists { name: "flights".to_owned() }));
-        assert_eq!(next.delete_channel("hotels", None).await, Ok(created[3].as_ref().unwrap().generation));
-        until(&cluster, "a producer id", async || broker.init_producer().await.ok()).await;
+        assert_eq!(
+            next.channels().delete_channel("hotels", None).await,
+            Ok(created[3].as_ref().unwrap().generation)
+        );
+        until(&cluster, "a producer id", async || broker.channels().init_producer().await.ok()).await;
     }
 }
 
@@ -163,14 +176,14 @@ async fn a_replica_answers_for_what_it_has_and_hands_over_its_leadership() {
     }
     until(&cluster, "the answers of a follower", async || {
         let (_, follower) = leader_and_follower(&cluster, log).await;
-        let found = follower.fetch(&fetch(log, 0, true), &mut Unlimited).await.unwrap();
+        let found = follower.records().fetch(&fetch(log, 0, true), &mut Unlimited).await.unwrap();
         assert_eq!((found.batches.len(), found.next_offset), (1, Offset(1)));
-        assert_eq!(follower.offset_at(log, OffsetSpec::Latest, true).await, Ok(Offset(1)));
+        assert_eq!(follower.records().offset_at(log, OffsetSpec::Latest, true).await, Ok(Offset(1)));
         // A leader refuses this offset.
-        let ahead = follower.fetch(&fetch(log, 9, true), &mut Unlimited).await.ok()?;
+        let ahead = follower.records().fetch(&fetch(log, 9, true), &mut Unlimited).await.ok()?;
         assert_eq!((ahead.batches.len(), ahead.next_offset, ahead.high_watermark), (0, Offset(9), Offset(1)));
         follower.begin_stop();
-        let stopping = follower.fetch(&fetch(log, 0, true), &mut Unlimited).await;
+        let stopping = follower.records().fetch(&fetch(log, 0, true), &mut Unlimited).await;
         assert_eq!(stopping, Err(ProposeError::Stopping.into()));
         Some(())
     })
@@ -179,10 +192,10 @@ async fn a_replica_answers_for_what_it_has_and_hands_over_its_leadership() {
     let payload = Bytes::from_static(b"hello");
     until(&cluster, "an echo and a transfer", async || {
         let (leader, follower) = leader_and_follower(&cluster, log).await;
-        let took = leader.echo(Some(follower.node()), &payload).await.ok()?;
+        let took = leader.cluster().echo(Some(follower.node()), &payload).await.ok()?;
         assert!(took.is_some_and(|took_ns| took_ns > 0));
-        leader.transfer_leader(cluster.group_of(log), follower.node()).await.ok()?;
-        let moved = leader.produce(log, first()).await.err()?;
+        leader.cluster().transfer_leader(cluster.group_of(log), follower.node()).await.ok()?;
+        let moved = leader.records().produce(log, first()).await.err()?;
         matches!(moved, BrokerError::Propose(ProposeError::NotLeader { .. })).then_some(())
     })
     .await;

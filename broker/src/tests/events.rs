@@ -11,7 +11,8 @@ pub(super) const NEWEST: EventsRequest = EventsRequest { after: None, count: 100
 async fn follow(broker: &Broker, count: usize) -> Vec<String> {
     let (mut after, mut lines) = (0, Vec::new());
     while lines.len() < count {
-        let page = broker.events(EventsRequest { after: Some(after), count: 2, wait_ms: 30_000 });
+        let page =
+            broker.monitoring().events(EventsRequest { after: Some(after), count: 2, wait_ms: 30_000 });
         for event in
             tokio::time::timeout(PROMPT, page).await.expect("an event wakes the reader").unwrap().events
         {
@@ -29,21 +30,22 @@ async fn each_change_of_a_client_is_one_event_with_its_name() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS).serve_as(Principal::Client("test".to_owned()));
     let log = channel(&broker, "orders").await;
-    assert!(broker.create_channel(new("orders")).await.is_err());
+    assert!(broker.channels().create_channel(new("orders")).await.is_err());
     let group = || "a`\nb".to_owned();
     for _ in 0..2 {
-        broker.set_partitions("orders", 3).await.unwrap();
+        broker.channels().set_partitions("orders", 3).await.unwrap();
         change_access(&broker, AccessRequest::Allow(acl("user:eve", "read", "channel:orders"))).await;
     }
-    broker.produce(log, batch_of(&["a", "b"])).await.unwrap();
+    broker.records().produce(log, batch_of(&["a", "b"])).await.unwrap();
     for _ in 0..2 {
-        broker.trim(log, Offset(1)).await.unwrap();
+        broker.channels().trim(log, Offset(1)).await.unwrap();
     }
     broker
-        .consumers(ConsumerRequest::SetOffsets { name: group(), offsets: vec![(log, Offset(2))] })
+        .consumer_groups()
+        .answer(ConsumerRequest::SetOffsets { name: group(), offsets: vec![(log, Offset(2))] })
         .await
         .unwrap();
-    broker.consumers(ConsumerRequest::Delete { name: group() }).await.unwrap();
+    broker.consumer_groups().answer(ConsumerRequest::Delete { name: group() }).await.unwrap();
     let expected = [
         "created channel `orders` with 2 partitions",
         "raised the partitions of channel `orders` from 2 to 3",
@@ -68,9 +70,9 @@ async fn a_loss_stays_over_a_restart_until_it_is_acknowledged() {
     };
     follow(&broker, 2).await;
     assert_eq!(losses(), [("orders (0)".to_owned(), false)]);
-    assert!(matches!(broker.acknowledge_loss(2).await, Err(BrokerError::InvalidRequest { .. })));
-    broker.acknowledge_loss(1).await.unwrap();
-    broker.acknowledge_loss(1).await.unwrap();
+    assert!(matches!(broker.monitoring().acknowledge_loss(2).await, Err(BrokerError::InvalidRequest { .. })));
+    broker.monitoring().acknowledge_loss(1).await.unwrap();
+    broker.monitoring().acknowledge_loss(1).await.unwrap();
     assert_eq!(losses(), [("orders (0)".to_owned(), true)]);
     assert_eq!(
         follow(&broker, 3).await[1..],

@@ -3,7 +3,7 @@
 use tidelog_state::command::Command;
 use tidelog_state::outcome::Outcome;
 use tidelog_state::transactions::{Permit, Transaction};
-use tidelog_wire::ids::{GroupId, ProducerEpoch, RaftIndex, TimestampMs};
+use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, RaftIndex, TimestampMs};
 use tidelog_wire::protocol::{
     AccessRequest, Answer, BrowseFrom, BrowseRequest, ConsumerRequest, OpenRecords, OpenSelection, Owner,
     Request, TransactionAnswer, TransactionRequest, TransactionStatus, UsageAnswer, UsageRequest,
@@ -20,7 +20,7 @@ async fn end(
     end: TransactionEnd,
 ) -> Result<(), BrokerError> {
     let session = TransactionSession::default();
-    broker.transactions().end(&session, (id, producer), (end, Protocol::New)).await.map(drop)
+    broker.transactions().end(&session, id, producer, end, Protocol::New).await.map(drop)
 }
 
 async fn number(broker: &Broker, id: &str) -> u64 {
@@ -38,7 +38,7 @@ async fn open(broker: &Broker, selection: OpenSelection) -> Vec<OpenRecords> {
 /// The offsets of the committed records, and the last stable offset.
 async fn committed(broker: &Broker, log: LogId) -> (Vec<u64>, u64) {
     let request = BrowseRequest { log, from: BrowseFrom::Offset(Offset(0)), count: 10, search: None };
-    let page = broker.browse_with(request, Isolation::Committed).await.unwrap();
+    let page = broker.records().browse_with(request, Isolation::Committed).await.unwrap();
     (page.records.iter().map(|record| record.offset.get()).collect(), page.high_watermark.get())
 }
 
@@ -47,7 +47,7 @@ async fn an_operator_finds_the_transaction_that_holds_a_partition_back_and_abort
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
-    broker.produce(log, batch_of(&["before"])).await.unwrap();
+    broker.records().produce(log, batch_of(&["before"])).await.unwrap();
     let producer = begin_transaction(&broker, "stuck", "orders", "open").await;
     let later = begin_transaction(&broker, "later", "orders", "committed").await;
     assert_eq!(committed(&broker, log).await, (vec![0], 1));
@@ -62,7 +62,7 @@ async fn an_operator_finds_the_transaction_that_holds_a_partition_back_and_abort
         producers.iter().map(|one| (one.producer, one.last_sequence, one.open_from)).collect();
     assert_eq!(producers, [(producer, 0, Some(Offset(1))), (later, 0, Some(Offset(2)))]);
     end(&broker, "later", later, TransactionEnd::Committed).await.unwrap();
-    assert!(broker.metrics_page(0).await.contains("tidelog_transaction_held_partitions 1\n"));
+    assert!(broker.monitoring().metrics_page(0).await.contains("tidelog_transaction_held_partitions 1\n"));
 
     broker.transactions().abort("stuck", number(&broker, "stuck").await).await.unwrap();
     assert_eq!(committed(&broker, log).await, (vec![0, 2], 5));
@@ -70,7 +70,7 @@ async fn an_operator_finds_the_transaction_that_holds_a_partition_back_and_abort
     let listed = broker.transactions().list().await.unwrap();
     let listed: Vec<_> = listed.iter().map(|one| (one.id.as_str(), one.status)).collect();
     assert_eq!(listed, [("later", TransactionStatus::Committed), ("stuck", TransactionStatus::Aborted)]);
-    let page = broker.metrics_page(0).await;
+    let page = broker.monitoring().metrics_page(0).await;
     for (cause, count) in [("commit", 1), ("operator", 1), ("abort", 0), ("fenced", 0)] {
         assert!(
             page.contains(&format!("tidelog_transactions_ended_total{{cause=\"{cause}\"}} {count}\n")),
@@ -94,18 +94,19 @@ async fn a_late_abort_neither_claims_success_nor_hits_the_next_transaction() {
     assert_eq!(end(&broker, "billing", producer, TransactionEnd::Committed).await, Ok(()));
 }
 
-/// An unsafe recovery leaves records whose home it does not know, and a timer aborts them. Their real home knew nothing of
-/// that, and acknowledged the commit.
+/// An unsafe recovery leaves records whose transaction coordinator it does not know, and a timer aborts them. Their real
+/// one knew nothing of that, and acknowledged the commit.
 #[tokio::test]
-async fn a_transaction_that_a_recovery_has_cut_off_from_its_home_cannot_be_committed() {
+async fn a_transaction_that_a_recovery_has_cut_off_from_its_coordinator_cannot_be_committed() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
     let first = begin_transaction(&broker, "billing", "orders", "first").await;
     let session = TransactionSession::default();
-    let ended = (TransactionEnd::Committed, Protocol::New);
-    let producer = broker.transactions().end(&session, ("billing", first), ended).await.unwrap();
-    broker.transactions().add_logs(&session, ("billing", producer), &[log]).await.unwrap();
+    let commit = TransactionEnd::Committed;
+    let producer =
+        broker.transactions().end(&session, "billing", first, commit, Protocol::New).await.unwrap();
+    broker.transactions().add_logs(&session, "billing", producer, &[log]).await.unwrap();
 
     let (number, opened) = (number(&broker, "billing").await, TimestampMs(0));
     let transaction =
@@ -135,13 +136,13 @@ async fn only_a_copied_transaction_can_be_aborted_in_one_log() {
     let (orders, restored) = (channel(&broker, "orders").await, channel(&broker, "restored").await);
     let producer = begin_transaction(&broker, "billing", "orders", "open").await;
     let batch = transactional_batch_of(producer, "copied");
-    let chain = broker.chain_at(restored, Offset(0)).await.unwrap();
-    copy(&broker, restored, (Offset(0), chain), (batch, None)).await.unwrap();
+    let chain = broker.records().chain_at(restored, Offset(0)).await.unwrap();
+    copy(&broker, restored, Offset(0), chain, batch, None).await.unwrap();
     let [copied] = &open(&broker, OpenSelection::Copied).await[..] else { panic!() };
     assert_eq!((copied.log, &copied.owner), (restored, &Owner::Copied));
 
     let abort = |log| Request::Transactions(TransactionRequest::AbortCopied { log, producer: producer.id });
-    assert!(matches!(broker.answer(abort(orders)).await, Err(BrokerError::HasHome { .. })));
+    assert!(matches!(broker.answer(abort(orders)).await, Err(BrokerError::HasCoordinator { .. })));
     for _ in 0..2 {
         assert_eq!(broker.answer(abort(restored)).await, Ok(Answer::Done));
     }
@@ -181,10 +182,14 @@ async fn control_batches_and_aborted_records_at_the_end_of_a_log_are_no_lag() {
     }
     for (name, offset, expected) in [("behind", 0, 4), ("current", 1, 0)] {
         let (name, offsets) = (name.to_owned(), vec![(log, Offset(offset))]);
-        broker.consumers(ConsumerRequest::SetOffsets { name: name.clone(), offsets }).await.unwrap();
+        broker
+            .consumer_groups()
+            .answer(ConsumerRequest::SetOffsets { name: name.clone(), offsets })
+            .await
+            .unwrap();
         // On a busy machine the answer may come before the read of the log.
         let lag = loop {
-            let answer = broker.usage(UsageRequest::Group { name: name.clone() }).await;
+            let answer = broker.monitoring().usage(UsageRequest::Group { name: name.clone() }).await;
             let Ok(UsageAnswer::Group(Some(found))) = answer else { panic!("{answer:?}") };
             if found.lag.seconds.is_some() {
                 break found.lag.records;

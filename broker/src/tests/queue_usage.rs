@@ -2,6 +2,7 @@
 
 use tidelog_state::command::Command;
 use tidelog_state::queues::{Opening, QueueCommand};
+use tidelog_wire::ids::{LogId, TimestampMs};
 use tidelog_wire::protocol::{
     AcknowledgeType, Acknowledgement, Answer, DeadLetterAction, Finding, FindingKind, HealthRequest, Level,
     NextStep, Request, StuckCause, SubscriptionUsage, TakeRequest, UsageAnswer, UsageRequest,
@@ -28,7 +29,9 @@ async fn eventually<T>(found: impl AsyncFn() -> Option<T>) -> T {
 /// The only subscription, once its ages are known.
 async fn subscription(broker: &Broker) -> SubscriptionUsage {
     eventually(async || {
-        let Ok(UsageAnswer::Queues(mut all)) = broker.usage(UsageRequest::Queues).await else { panic!() };
+        let Ok(UsageAnswer::Queues(mut all)) = broker.monitoring().usage(UsageRequest::Queues).await else {
+            panic!()
+        };
         let found = all.subscriptions.remove(0);
         found
             .totals
@@ -58,15 +61,11 @@ async fn take(broker: &Broker, LogId { generation, .. }: LogId) -> Worker {
 async fn reject(broker: &Broker, log: LogId, offset: u64) {
     let reject =
         Acknowledgement { first: Offset(offset), last: Offset(offset), kind: AcknowledgeType::Reject };
-    broker
-        .queues()
-        .acknowledge(("mailer", &take(broker, log).await), (log, vec![reject]), None)
-        .await
-        .unwrap();
+    broker.queues().acknowledge("mailer", &take(broker, log).await, log, vec![reject], None).await.unwrap();
 }
 
 async fn find(broker: &Broker, kind: FindingKind) -> Option<Finding> {
-    broker.health().await.unwrap().findings.iter().find(|found| found.kind == kind).cloned()
+    broker.monitoring().health().await.unwrap().findings.iter().find(|found| found.kind == kind).cloned()
 }
 
 async fn finding(broker: &Broker, kind: FindingKind) -> Finding {
@@ -83,7 +82,7 @@ async fn dead_letters_are_a_notice_and_a_metric_until_they_are_retried_or_discar
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "jobs").await;
-    broker.produce(log, batch_of(&["a", "b"])).await.unwrap();
+    broker.records().produce(log, batch_of(&["a", "b"])).await.unwrap();
     broker.queues().subscribe("mailer", "jobs", vec![(log, Offset::ZERO)]).await.unwrap();
     reject(&broker, log, 0).await;
     reject(&broker, log, 1).await;
@@ -105,7 +104,7 @@ async fn dead_letters_are_a_notice_and_a_metric_until_they_are_retried_or_discar
     );
 
     for (offset, action) in [(0, DeadLetterAction::Retry), (1, DeadLetterAction::Discard)] {
-        broker.queues().settle(("mailer", log), vec![Offset(offset)], action).await.unwrap();
+        broker.queues().settle("mailer", log, vec![Offset(offset)], action).await.unwrap();
     }
     no_finding(&broker, FindingKind::DeadLetters).await;
 }
@@ -117,7 +116,7 @@ async fn removed_jobs_are_a_notice_also_before_a_worker_comes() {
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "jobs").await;
     for values in [&["a", "b"][..], &["c"]] {
-        broker.produce(log, batch_of(values)).await.unwrap();
+        broker.records().produce(log, batch_of(values)).await.unwrap();
     }
     broker.queues().subscribe("mailer", "jobs", vec![(log, Offset::ZERO)]).await.unwrap();
     broker.call(Request::Trim { log, to: Offset(2) }, Bytes::new()).await.unwrap();
@@ -130,7 +129,14 @@ async fn removed_jobs_are_a_notice_also_before_a_worker_comes() {
     let is_removal =
         |text: &str| text.ends_with("has lost 2 records that share group `mailer` had not finished");
     eventually(async || {
-        broker.events(NEWEST).await.unwrap().events.into_iter().find(|event| is_removal(&event.text))
+        broker
+            .monitoring()
+            .events(NEWEST)
+            .await
+            .unwrap()
+            .events
+            .into_iter()
+            .find(|event| is_removal(&event.text))
     })
     .await;
     let queues = node.handle().readers().queues(GROUP).unwrap();
@@ -167,7 +173,7 @@ async fn an_abandoned_queue_is_stuck_until_a_worker_comes_but_the_cluster_stays_
     assert_eq!(hours, Some([2, 1]));
     let stuck: Vec<_> = stuck.into_iter().map(|stuck| (stuck.cause, stuck.partitions)).collect();
     assert_eq!(stuck, [(StuckCause::NoWorker, vec![Partition(0)])]);
-    assert_eq!(broker.health().await.unwrap().level, Level::Healthy);
+    assert_eq!(broker.monitoring().health().await.unwrap().level, Level::Healthy);
 
     take(&broker, log).await;
     assert_eq!(subscription(&broker).await.stuck, []);
@@ -181,7 +187,7 @@ async fn a_missing_dead_letter_channel_is_a_finding_until_its_command_is_run() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "jobs").await;
-    broker.produce(log, batch_of(&["poison"])).await.unwrap();
+    broker.records().produce(log, batch_of(&["poison"])).await.unwrap();
     let target = [(crate::queues::DEAD_LETTERS.to_owned(), Some("failed".to_owned()))];
     broker.queues().configure("mailer", target.into(), false).await.unwrap();
     broker.queues().subscribe("mailer", "jobs", vec![(log, Offset::ZERO)]).await.unwrap();
@@ -190,7 +196,7 @@ async fn a_missing_dead_letter_channel_is_a_finding_until_its_command_is_run() {
     let found = finding(&broker, FindingKind::QueueStuck).await;
     assert_eq!(found.level, Level::Healthy);
     // Regression: this setting of one tenant made the cluster degraded, which stopped an upgrade.
-    assert_eq!(broker.health().await.unwrap().level, Level::Healthy);
+    assert_eq!(broker.monitoring().health().await.unwrap().level, Level::Healthy);
     assert!(found.evidence[0].starts_with("share group `mailer`, partition 0 of jobs: "), "{found:?}");
     assert!(
         matches!(found.next, NextStep::Run { command, .. } if command == "tidelog channel create failed")
@@ -205,9 +211,9 @@ async fn a_missing_dead_letter_channel_is_a_finding_until_its_command_is_run() {
 async fn the_oldest_subscriptions_keep_their_series_and_the_others_are_added_up() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
-    broker.start_sampling(1);
+    broker.monitoring().start_sampling(1);
     let log = channel(&broker, "jobs").await;
-    broker.produce(log, batch_of(&["a", "b", "c"])).await.unwrap();
+    broker.records().produce(log, batch_of(&["a", "b", "c"])).await.unwrap();
     for group in ["z", "a", "b"] {
         broker.queues().subscribe(group, "jobs", vec![(log, Offset::ZERO)]).await.unwrap();
     }

@@ -4,8 +4,10 @@ mod dead_letters;
 mod tenants;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::ids::{LogId, TimestampMs};
 use tidelog_wire::protocol::{
     AccessRequest, AcknowledgeType, Acknowledgement, Acknowledgements, DeadLetterAction, QueueInfo,
     QueueRequest, QueueStep, Reservation, Settled, UsageAnswer, UsageRequest,
@@ -68,7 +70,7 @@ impl Jobs {
                 Ok(Pushed::Taken)
             );
         }
-        self.broker.produce(self.log, builder.build(None).unwrap().into_bytes()).await.map(drop)
+        self.broker.records().produce(self.log, builder.build(None).unwrap().into_bytes()).await.map(drop)
     }
 
     async fn append_plain(&self, count: usize) {
@@ -81,17 +83,12 @@ impl Jobs {
         let taken = self
             .broker
             .queues()
-            .take(
-                (NAME, worker),
-                (&[self.log], limits),
-                self.broker.queues().pending(),
-                &mut Counted::default(),
-            )
+            .take(NAME, worker, &[self.log], limits, self.broker.queues().pending(), &mut Counted::default())
             .await
             .unwrap();
-        let Some((_, parcel)) = taken.logs.into_iter().next() else { return Vec::new() };
-        let Parcel { batches, acquired, .. } = parcel.unwrap();
-        let each = acquired.iter().flat_map(|range| {
+        let Some((_, acquired)) = taken.logs.into_iter().next() else { return Vec::new() };
+        let AcquiredRecords { batches, ranges, .. } = acquired.unwrap();
+        let each = ranges.iter().flat_map(|range| {
             (range.first.get()..=range.last.get()).map(|offset| (offset, range.deliveries))
         });
         let each: Vec<_> = each.collect();
@@ -115,16 +112,17 @@ impl Jobs {
     async fn acknowledge(
         &self,
         worker: &Worker,
-        (first, last): (u64, u64),
+        first: u64,
+        last: u64,
         kind: AcknowledgeType,
     ) -> Result<(), BrokerError> {
         let all = vec![Acknowledgement { first: Offset(first), last: Offset(last), kind }];
-        self.broker.queues().acknowledge((NAME, worker), (self.log, all), None).await
+        self.broker.queues().acknowledge(NAME, worker, self.log, all, None).await
     }
 
     async fn settle(&self, offsets: &[u64], action: DeadLetterAction) -> Settled {
         let offsets = offsets.iter().copied().map(Offset).collect();
-        self.broker.queues().settle((NAME, self.log), offsets, action).await.unwrap()
+        self.broker.queues().settle(NAME, self.log, offsets, action).await.unwrap()
     }
 
     /// The stored state of the queue.
@@ -134,19 +132,19 @@ impl Jobs {
     }
 
     async fn until(&self, holds: impl Fn(&QueueInfo) -> bool) -> QueueInfo {
-        let (handle, deadline) = (self.node.handle(), self.broker.shared.effects.after(TIMEOUT));
+        let (handle, deadline) = (self.node.handle(), self.broker.effects().after(TIMEOUT));
         loop {
             let catalogue = handle.catalogue();
             let queue = catalogue.share_groups().of_channel("jobs").next().unwrap();
             let key = tidelog_state::queues::QueueKey { log: self.log, queue };
-            let info = self.broker.queue_state(&handle, &catalogue, (key, GROUP)).unwrap().info;
+            let info = self.broker.queues().queue_state(&handle, &catalogue, key, GROUP).unwrap().info;
             if holds(&info) {
                 let queues = handle.readers().queues(GROUP).unwrap();
                 assert!(queues.read(|queues| queues.all().get(&key).is_none_or(|queue| queue.is_balanced())));
                 return info;
             }
-            assert!(!self.broker.shared.effects.has_passed(deadline), "{info:?}");
-            self.broker.shared.effects.sleep(Duration::from_millis(5)).await;
+            assert!(!self.broker.effects().has_passed(deadline), "{info:?}");
+            self.broker.effects().sleep(Duration::from_millis(5)).await;
         }
     }
 
@@ -167,8 +165,9 @@ impl Jobs {
 }
 
 async fn create(broker: &Broker, name: &str, settings: &[(&str, &str)]) -> LogId {
-    let settings = broker.new_settings(settings.iter().copied(), None).unwrap();
-    let created = broker.create_channels(vec![new(name)], ChannelStart::Continue, &settings).await.unwrap();
+    let settings = broker.channels().new_settings(settings.iter().copied(), None).unwrap();
+    let created =
+        broker.channels().create_channels(vec![new(name)], ChannelStart::Continue, &settings).await.unwrap();
     LogId { generation: created[0].as_ref().unwrap().generation, partition: Partition(0) }
 }
 
@@ -197,7 +196,7 @@ async fn one_record_stays_locked_while_100_000_behind_it_are_finished() {
         let taken = jobs.take(&worker(2), 5_000).await;
         assert!(taken.len() < 2_000 && taken[0] == (next, 1), "the group has 2,000 locks");
         next += u64::try_from(taken.len()).unwrap();
-        jobs.acknowledge(&worker(2), (taken[0].0, next - 1), Accept).await.unwrap();
+        jobs.acknowledge(&worker(2), taken[0].0, next - 1, Accept).await.unwrap();
     }
     let info = jobs.until(|_| true).await;
     assert_eq!((info.start, info.locked, info.unfinished()), (Offset(0), 1, 1));
@@ -209,19 +208,19 @@ async fn acknowledgements_succeed_or_fail_together_and_only_for_the_holder() {
     jobs.append_plain(5).await;
     assert_eq!(jobs.take(&worker(1), 2).await, [(0, 1), (1, 1)]);
     assert_eq!(jobs.take(&worker(2), 1).await, [(2, 1)]);
-    assert!(is_lost(&jobs.acknowledge(&worker(1), (0, 2), Accept).await), "the lock of another worker");
-    assert!(is_lost(&jobs.acknowledge(&worker(1), (3, 3), Accept).await), "a record that nobody has got");
+    assert!(is_lost(&jobs.acknowledge(&worker(1), 0, 2, Accept).await), "the lock of another worker");
+    assert!(is_lost(&jobs.acknowledge(&worker(1), 3, 3, Accept).await), "a record that nobody has got");
     let both = [Accept, RELEASE].map(|kind| Acknowledgement { first: Offset(0), last: Offset(0), kind });
-    let refused = jobs.broker.queues().acknowledge((NAME, &worker(1)), (jobs.log, both.into()), None).await;
+    let refused = jobs.broker.queues().acknowledge(NAME, &worker(1), jobs.log, both.into(), None).await;
     assert!(matches!(refused, Err(BrokerError::InvalidRequest { .. })));
 
     jobs.fail_over();
-    jobs.acknowledge(&worker(1), (0, 0), Accept).await.unwrap();
-    jobs.acknowledge(&worker(1), (0, 0), Accept).await.expect("a repetition");
-    assert!(is_lost(&jobs.acknowledge(&worker(1), (0, 0), Renew).await));
-    jobs.acknowledge(&worker(1), (1, 1), RELEASE).await.unwrap();
+    jobs.acknowledge(&worker(1), 0, 0, Accept).await.unwrap();
+    jobs.acknowledge(&worker(1), 0, 0, Accept).await.expect("a repetition");
+    assert!(is_lost(&jobs.acknowledge(&worker(1), 0, 0, Renew).await));
+    jobs.acknowledge(&worker(1), 1, 1, RELEASE).await.unwrap();
     assert_eq!(jobs.take(&worker(3), 10).await, [(1, 2)]);
-    assert!(is_lost(&jobs.acknowledge(&worker(1), (1, 1), RELEASE).await), "a late release");
+    assert!(is_lost(&jobs.acknowledge(&worker(1), 1, 1, RELEASE).await), "a late release");
 }
 
 #[tokio::test]
@@ -234,7 +233,7 @@ async fn a_record_that_kills_its_workers_is_a_dead_letter_and_takes_no_neighbour
         let session = jobs.broker.queues().session(NAME, "a").unwrap();
         let taken = jobs.take(&session, 10).await;
         if taken.iter().all(|(offset, _)| *offset != 1) {
-            jobs.acknowledge(&session, (taken[0].0, taken[0].0), Accept).await.unwrap();
+            jobs.acknowledge(&session, taken[0].0, taken[0].0, Accept).await.unwrap();
         }
         deliveries.push(taken);
     }
@@ -253,12 +252,12 @@ async fn a_record_that_kills_its_workers_is_a_dead_letter_and_takes_no_neighbour
 async fn dead_records_wait_for_their_channel_and_outlast_the_log() {
     let mut jobs = Jobs::start(&[LETTERS, COPIES]).await;
     jobs.append_plain(3).await;
-    jobs.broker.produce(jobs.log, batch_of(&[&"x".repeat(5_000)])).await.unwrap();
+    jobs.broker.records().produce(jobs.log, batch_of(&[&"x".repeat(5_000)])).await.unwrap();
     jobs.take(&worker(1), 4).await;
-    jobs.acknowledge(&worker(1), (0, 3), Reject).await.unwrap();
+    jobs.acknowledge(&worker(1), 0, 3, Reject).await.unwrap();
     let waiting = jobs.until(|info| info.trouble.is_some()).await;
     assert!(waiting.dead == 4 && waiting.trouble.unwrap().contains("`letters` does not exist"));
-    jobs.broker.trim(jobs.log, Offset(1)).await.unwrap();
+    jobs.broker.channels().trim(jobs.log, Offset(1)).await.unwrap();
 
     jobs.fail_over();
     let letters = create(&jobs.broker, "letters", &[("max.message.bytes", "800")]).await;
@@ -287,7 +286,7 @@ async fn a_dead_record_waits_while_its_channel_is_compacted() {
     create(&jobs.broker, "letters", &[("cleanup.policy", "compact")]).await;
     jobs.append_plain(2).await;
     jobs.take(&worker(1), 2).await;
-    jobs.acknowledge(&worker(1), (0, 1), Reject).await.unwrap();
+    jobs.acknowledge(&worker(1), 0, 1, Reject).await.unwrap();
     let waiting = jobs.until(|info| info.trouble.is_some() || info.dead == 0).await;
     assert!(waiting.dead == 2 && waiting.trouble.unwrap().contains("`letters` is compacted"));
 }
@@ -300,12 +299,12 @@ async fn a_dead_record_waits_while_its_channel_refuses_the_letter() {
     let letters = create(&jobs.broker, "letters", &[("cleanup.policy", "compact")]).await;
     jobs.append_plain(1).await;
     jobs.take(&worker(1), 1).await;
-    jobs.acknowledge(&worker(1), (0, 0), Reject).await.unwrap();
+    jobs.acknowledge(&worker(1), 0, 0, Reject).await.unwrap();
     let waiting = jobs.until(|info| info.trouble.is_some() || info.dead == 0).await;
     assert!(waiting.dead == 1 && waiting.trouble.unwrap().contains("`letters` takes no letter"));
 
     let policy = [("cleanup.policy".to_owned(), SettingChange::Set("delete".to_owned()))].into();
-    jobs.broker.change_settings("letters", &policy, false).await.unwrap();
+    jobs.broker.channels().change_settings("letters", &policy, false).await.unwrap();
     jobs.until(|info| info.given_up == 1).await;
     assert_eq!(jobs.letters(letters).await.len(), 1);
 }
@@ -318,7 +317,7 @@ async fn a_back_off_survives_a_failover_and_a_session_does_not() {
     jobs.append_plain(2).await;
     let session = jobs.broker.queues().session(NAME, "a").unwrap();
     jobs.take(&session, 2).await;
-    jobs.acknowledge(&session, (0, 0), RELEASE).await.unwrap();
+    jobs.acknowledge(&session, 0, 0, RELEASE).await.unwrap();
     jobs.fail_over();
     assert_eq!(jobs.take(&worker(1), 10).await, [(1, 2)], "at once, because a failover is no failure");
     assert!(jobs.is_empty().await);
@@ -330,7 +329,7 @@ async fn a_lock_expires_without_any_request() {
     jobs.append_plain(1).await;
     jobs.take(&worker(1), 1).await;
     jobs.until(|info| info.waiting == 1).await;
-    assert!(is_lost(&jobs.acknowledge(&worker(1), (0, 0), Accept).await));
+    assert!(is_lost(&jobs.acknowledge(&worker(1), 0, 0, Accept).await));
 }
 
 #[tokio::test]
@@ -347,7 +346,7 @@ async fn delayed_records_come_once_although_the_cache_is_small() {
         let taken = jobs.take(&worker(1), 25).await;
         assert!(!taken.is_empty(), "{got:?}");
         for (offset, deliveries) in taken {
-            jobs.acknowledge(&worker(1), (offset, offset), Accept).await.unwrap();
+            jobs.acknowledge(&worker(1), offset, offset, Accept).await.unwrap();
             got.push((offset, deliveries));
         }
         jobs.fail_over();
@@ -356,8 +355,8 @@ async fn delayed_records_come_once_although_the_cache_is_small() {
     assert!(got.into_iter().eq((0..200).filter(|offset| offset % 10 != 3).map(|offset| (offset, 1))));
     assert!(jobs.is_empty().await);
     assert_eq!(jobs.until(|info| info.ready == 0).await.delayed, 20);
-    assert!(is_lost(&jobs.acknowledge(&worker(1), (3, 3), Accept).await), "it will still be delivered");
-    jobs.acknowledge(&worker(1), (4, 4), Accept).await.expect("a repetition");
+    assert!(is_lost(&jobs.acknowledge(&worker(1), 3, 3, Accept).await), "it will still be delivered");
+    jobs.acknowledge(&worker(1), 4, 4, Accept).await.expect("a repetition");
 }
 
 /// Regression: a leader that had to copy its queue again left the scans of the old copy running. Each one read the whole
@@ -365,7 +364,7 @@ async fn delayed_records_come_once_although_the_cache_is_small() {
 #[tokio::test]
 async fn a_scan_for_delayed_records_ends_with_the_draft_that_began_it() {
     let jobs = Jobs::with(LIMITS, &[("delivery.delay.enable", "true")], &[]).await;
-    let searches = &jobs.broker.shared.queues.searches;
+    let searches = jobs.broker.queues().searches();
     let both_turns = searches.try_acquire_many(2).unwrap();
     let soon = jobs.node.handle().append_time().get() + 50_000;
     jobs.append([("key", Some(soon.to_string()))]).await.unwrap();
@@ -373,9 +372,9 @@ async fn a_scan_for_delayed_records_ends_with_the_draft_that_began_it() {
 
     for level in ["read_committed", "read_uncommitted"] {
         jobs.configure(&[("share.isolation.level", level)]).await.unwrap();
-        // The first round makes a new draft, whose scan waits for a turn by the end of the second one.
+        // The first round makes a new pending state, whose scan waits for a turn by the end of the second one.
         for _ in 0..2 {
-            assert!(is_lost(&jobs.acknowledge(&worker(1), (0, 0), Accept).await));
+            assert!(is_lost(&jobs.acknowledge(&worker(1), 0, 0, Accept).await));
         }
     }
 
@@ -397,7 +396,7 @@ async fn a_session_that_fetches_ahead_holds_a_last_attempt_alone() {
     assert_eq!(jobs.take(&free, 10).await, [(0, 2)]);
     assert_eq!(jobs.take_within(&free, 10, Duration::ZERO).await, []);
     assert_eq!(jobs.take_within(&busy, 10, Duration::ZERO).await, []);
-    jobs.acknowledge(&free, (0, 0), Accept).await.unwrap();
+    jobs.acknowledge(&free, 0, 0, Accept).await.unwrap();
     assert_eq!(jobs.take(&free, 10).await, [(1, 2)]);
     assert_eq!(jobs.take(&busy, 10).await, [(3, 1)]);
 }
@@ -413,8 +412,8 @@ async fn batches_shrink_until_a_bad_job_fails_alone() {
         let taken = jobs.take(&session, 500).await;
         let is_bad = taken.iter().any(|(offset, _)| *offset == 100);
         failed.extend(is_bad.then_some(taken.len()));
-        let all = (taken[0].0, taken[taken.len() - 1].0);
-        jobs.acknowledge(&session, all, if is_bad { RELEASE } else { Accept }).await.unwrap();
+        let (first, last) = (taken[0].0, taken[taken.len() - 1].0);
+        jobs.acknowledge(&session, first, last, if is_bad { RELEASE } else { Accept }).await.unwrap();
     }
     assert_eq!(failed, [300, 64, 16, 4, 1]);
     let info = jobs.until(|_| true).await;
@@ -430,9 +429,9 @@ async fn a_release_and_a_take_in_one_request_keep_the_last_attempt_alone() {
     jobs.take(&session, 2).await;
     let (mut pending, release) =
         (queues.pending(), Acknowledgement { first: Offset(0), last: Offset(0), kind: RELEASE });
-    let released = queues.acknowledge_with_take((NAME, &session), (jobs.log, vec![release]), &mut pending);
+    let released = queues.acknowledge_with_take(NAME, &session, jobs.log, vec![release], &mut pending);
     let limits = TakeLimits { records_max: 9, bytes_max: 1 << 20, wait: Duration::ZERO, asks_in_turn: false };
-    let taken = queues.take((NAME, &session), (&[jobs.log], limits), pending, &mut Counted::default()).await;
+    let taken = queues.take(NAME, &session, &[jobs.log], limits, pending, &mut Counted::default()).await;
     assert_eq!((released.await, taken.unwrap().logs), (Ok(()), Vec::new()));
 }
 
@@ -442,7 +441,7 @@ async fn a_lower_limit_gives_no_record_up_that_came_with_others() {
     jobs.append_plain(2).await;
     jobs.take(&worker(1), 2).await;
     jobs.configure(&[("share.delivery.count.limit", "1")]).await.unwrap();
-    jobs.acknowledge(&worker(1), (0, 1), RELEASE).await.unwrap();
+    jobs.acknowledge(&worker(1), 0, 1, RELEASE).await.unwrap();
     assert_eq!(jobs.take(&worker(2), 2).await, [(0, 2)]);
 }
 
@@ -470,12 +469,11 @@ async fn an_accept_and_the_next_take_share_one_entry() {
     let (queues, before) = (jobs.broker.queues(), jobs.stored().revision);
     let (mut pending, accept) =
         (queues.pending(), Acknowledgement { first: Offset(0), last: Offset(0), kind: Accept });
-    let accepted = queues.acknowledge_with_take((NAME, &worker(1)), (jobs.log, vec![accept]), &mut pending);
+    let accepted = queues.acknowledge_with_take(NAME, &worker(1), jobs.log, vec![accept], &mut pending);
     // The task of the queue gets its turn, as on another thread.
     tokio::task::yield_now().await;
     let limits = TakeLimits { records_max: 1, bytes_max: 1 << 20, wait: PROMPT, asks_in_turn: false };
-    let taken =
-        queues.take((NAME, &worker(2)), (&[jobs.log], limits), pending, &mut Counted::default()).await;
+    let taken = queues.take(NAME, &worker(2), &[jobs.log], limits, pending, &mut Counted::default()).await;
     assert_eq!((accepted.await, taken.unwrap().logs.len()), (Ok(()), 1));
     assert_eq!(jobs.stored().revision.get(), before.get() + 1);
 }
@@ -490,8 +488,8 @@ async fn records_that_a_queue_has_never_seen_count_if_they_are_removed_as_finish
     jobs.append_plain(10).await;
     jobs.broker.queues().subscribe(NAME, "jobs", Vec::new()).await.unwrap();
     let change = [("retention.finished".to_owned(), SettingChange::Set("true".to_owned()))];
-    jobs.broker.change_settings("jo*", &change.into(), false).await.unwrap();
-    jobs.broker.trim(log, Offset(8)).await.unwrap();
+    jobs.broker.channels().change_settings("jo*", &change.into(), false).await.unwrap();
+    jobs.broker.channels().trim(log, Offset(8)).await.unwrap();
     assert!(jobs.until(|info| info.removed == 8).await.removed_at.is_some());
 }
 
@@ -503,7 +501,7 @@ async fn a_group_without_queues_exists_until_it_is_deleted() {
     for (channel, listed) in [(Some("jobs"), 1), (None, 0)] {
         while let Err(error) = queues.delete(NAME, channel).await {
             assert!(matches!(error, BrokerError::NotReady { .. }), "{error}");
-            jobs.broker.shared.effects.sleep(Duration::from_millis(50)).await;
+            jobs.broker.effects().sleep(Duration::from_millis(50)).await;
         }
         assert_eq!((queues.coordinated().unwrap().len(), queues.exists(NAME)), (listed, listed == 1));
     }
@@ -516,7 +514,7 @@ async fn a_retry_delivers_neither_a_delayed_nor_an_accepted_record() {
     let later = jobs.node.handle().append_time().get() + 3_600_000;
     jobs.append([("key", Some(later.to_string())), ("key", None)]).await.unwrap();
     assert_eq!(jobs.take(&worker(1), 2).await, [(1, 1)]);
-    jobs.acknowledge(&worker(1), (1, 1), Accept).await.unwrap();
+    jobs.acknowledge(&worker(1), 1, 1, Accept).await.unwrap();
     assert_eq!(jobs.settle(&[0, 1], DeadLetterAction::Retry).await, Settled::default());
     assert!(jobs.is_empty().await);
 }
@@ -535,7 +533,7 @@ async fn a_delivery_time_is_checked_and_its_setting_never_changes() {
     let set = || SettingChange::Set("true".to_owned());
     for (name, change) in [("jobs", SettingChange::Reset), ("plain", set()), ("j*", set())] {
         let changes = [("delivery.delay.enable".to_owned(), change)].into();
-        assert!(jobs.broker.change_settings(name, &changes, false).await.is_err(), "{name}");
+        assert!(jobs.broker.channels().change_settings(name, &changes, false).await.is_err(), "{name}");
     }
     assert!(jobs.configure(&[("share.order", "key")]).await.is_err());
 }
@@ -548,9 +546,9 @@ async fn a_record_waits_for_an_earlier_one_with_its_key_also_at_the_next_leader(
     jobs.fail_over();
     jobs.append([("a", None)]).await.unwrap();
     assert!(jobs.is_empty().await);
-    jobs.acknowledge(&worker(1), (0, 0), RELEASE).await.unwrap();
+    jobs.acknowledge(&worker(1), 0, 0, RELEASE).await.unwrap();
     assert_eq!(jobs.take(&worker(2), 10).await, [(0, 2)]);
-    jobs.acknowledge(&worker(2), (0, 0), Reject).await.unwrap();
+    jobs.acknowledge(&worker(2), 0, 0, Reject).await.unwrap();
     assert_eq!(jobs.take(&worker(3), 10).await, [(2, 1)]);
 }
 
@@ -564,19 +562,19 @@ async fn only_logs_that_exist_at_the_subscription_begin_at_their_end() {
         "a new coordinator does not know the members"
     );
     while jobs.broker.queues().delete(NAME, None).await.is_err() {
-        jobs.broker.shared.effects.sleep(Duration::from_millis(50)).await;
+        jobs.broker.effects().sleep(Duration::from_millis(50)).await;
     }
     jobs.broker.queues().subscribe(NAME, "jobs", Vec::new()).await.unwrap();
     assert!(jobs.is_empty().await);
 
-    jobs.broker.configure_channel("jobs", None, Some(3), &BTreeMap::new()).await.unwrap();
+    jobs.broker.channels().configure_channel("jobs", None, Some(3), &BTreeMap::new()).await.unwrap();
     jobs.log.partition = Partition(2);
     jobs.append_plain(1).await;
     assert_eq!(jobs.take(&worker(1), 10).await, [(0, 1)], "an added partition");
     let reset = jobs.broker.queues().reset(NAME, vec![(jobs.log, Offset(0))]).await;
     assert!(matches!(reset, Err(BrokerError::QueuesInUse { .. })), "{reset:?}");
 
-    jobs.broker.delete_channel("jobs", None).await.unwrap();
+    jobs.broker.channels().delete_channel("jobs", None).await.unwrap();
     jobs.log = create(&jobs.broker, "jobs", &[]).await;
     jobs.append_plain(1).await;
     assert_eq!(jobs.take(&worker(1), 10).await, [(3, 1)], "a recreated channel");
@@ -602,7 +600,7 @@ async fn a_queue_begins_at_the_first_record_also_if_a_prefix_removes_finished_on
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     let change = [("retention.finished".to_owned(), SettingChange::Set("true".to_owned()))];
-    broker.change_settings("jo*", &change.into(), false).await.unwrap();
+    broker.channels().change_settings("jo*", &change.into(), false).await.unwrap();
     let log = create(&broker, "jobs", &[]).await;
     let jobs = Jobs { node, broker, log };
     jobs.append_plain(2).await;
@@ -616,7 +614,7 @@ async fn only_a_client_that_may_see_a_share_group_learns_its_name_from_the_log_s
     let Jobs { broker, node: _node, .. } = Jobs::with(LIMITS, &[("retention.finished", "true")], &[]).await;
     let held_by = async |client: &Broker| {
         for _ in 0..60 {
-            let answer = client.usage(UsageRequest::Starts { channel: "jobs".to_owned() }).await;
+            let answer = client.monitoring().usage(UsageRequest::Starts { channel: "jobs".to_owned() }).await;
             let Ok(UsageAnswer::Starts(starts)) = answer else { return None };
             // The answer leaves out a leader that is slow.
             if let Some(first) = starts.first() {
@@ -649,10 +647,10 @@ async fn a_lower_lock_duration_applies_only_to_new_locks() {
     jobs.append_plain(2).await;
     assert_eq!(jobs.take(&worker(1), 1).await, [(0, 1)]);
     jobs.configure(&[("share.record.lock.duration.ms", "1000")]).await.unwrap();
-    jobs.acknowledge(&worker(1), (0, 0), Renew).await.unwrap();
+    jobs.acknowledge(&worker(1), 0, 0, Renew).await.unwrap();
     assert_eq!(jobs.take(&worker(2), 1).await, [(1, 1)]);
     assert_eq!(jobs.until(|info| info.waiting > 0).await.locked, 1);
-    jobs.acknowledge(&worker(1), (0, 0), Accept).await.unwrap();
+    jobs.acknowledge(&worker(1), 0, 0, Accept).await.unwrap();
 }
 
 /// Regression: these records did not count, so `work --until-empty` ended before them.
@@ -670,9 +668,9 @@ async fn a_trim_wins_and_its_unfinished_records_are_counted() {
     let jobs = Jobs::start(&[]).await;
     jobs.append_plain(10).await;
     jobs.take(&worker(1), 3).await;
-    jobs.acknowledge(&worker(1), (0, 0), Accept).await.unwrap();
-    jobs.acknowledge(&worker(1), (1, 2), RELEASE).await.unwrap();
-    jobs.broker.trim(jobs.log, Offset(8)).await.unwrap();
+    jobs.acknowledge(&worker(1), 0, 0, Accept).await.unwrap();
+    jobs.acknowledge(&worker(1), 1, 2, RELEASE).await.unwrap();
+    jobs.broker.channels().trim(jobs.log, Offset(8)).await.unwrap();
     assert_eq!(jobs.take(&worker(1), 10).await, [(8, 1), (9, 1)]);
     assert_eq!(jobs.until(|_| true).await.removed, 7);
 }
@@ -748,7 +746,7 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
         let limits = TakeLimits { records_max: 1, bytes_max: 1, wait: Duration::ZERO, asks_in_turn: false };
         let taken = eve
             .queues()
-            .take((NAME, &worker(1)), (&[log], limits), eve.queues().pending(), &mut Counted::default())
+            .take(NAME, &worker(1), &[log], limits, eve.queues().pending(), &mut Counted::default())
             .await;
         assert_eq!(taken.is_ok_and(|taken| taken.logs.is_empty()), allowed > 0, "{resource}");
     }

@@ -1,5 +1,7 @@
 //! Requests that wait for their quota. The rates are so low that no debt is paid during a test.
 
+use std::time::Duration;
+
 use futures_util::FutureExt as _;
 use tidelog_wire::protocol::AccessRequest;
 use tidelog_wire::quotas::Rates;
@@ -11,7 +13,7 @@ const SLOW: Rates = Rates { produce: Some(10), consume: Some(10) };
 const LARGE: usize = 1 << 20;
 
 fn connect(own: &Arc<Broker>, user: &str) -> Meter {
-    Meter::new(own.serve_as(Principal::User(user.to_owned())))
+    own.serve_as(Principal::User(user.to_owned())).access().meter()
 }
 
 async fn allow_writing(own: &Broker, user: &str) {
@@ -32,7 +34,7 @@ async fn a_new_connection_waits_for_the_debt_of_its_user_until_the_quota_changes
     let mut waiting = Box::pin(second.admit_produce(Some("another"), LARGE));
     assert!((&mut waiting).now_or_never().is_none());
     assert!(connect(&own, "bob").admit_produce(None, 1).await.is_some(), "each user has the default rate");
-    assert!(Meter::new(Arc::clone(&own)).admit_produce(None, 1).await.is_none(), "nodes have no quota");
+    assert!(own.access().meter().admit_produce(None, 1).await.is_none(), "nodes have no quota");
     set_quota(&own, "ann", Rates { produce: Some(1 << 40), consume: None }).await;
     assert!(tokio::time::timeout(TIMEOUT, waiting).await.unwrap().is_some());
 

@@ -1,6 +1,7 @@
 //! Settings and partitions of a channel that takes records.
 
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
+use tidelog_wire::ids::{LogId, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
 
@@ -8,13 +9,13 @@ use super::*;
 
 async fn set(broker: &Broker, name: &str, value: &str) -> Result<(), BrokerError> {
     let changes = [(name.to_owned(), SettingChange::Set(value.to_owned()))].into();
-    broker.change_settings("orders", &changes, false).await
+    broker.channels().change_settings("orders", &changes, false).await
 }
 
 /// Value of a setting, whether the channel sets it, and whether nodes act on it.
 async fn shown(broker: &Broker, name: &str) -> (String, bool, bool) {
     broker.catch_up_catalogue().await;
-    let settings = broker.settings("orders").unwrap();
+    let settings = broker.channels().settings("orders").unwrap();
     let found = settings.into_iter().find(|setting| setting.setting.name() == name).unwrap();
     (found.value, found.source == SettingSource::Own, found.has_effect)
 }
@@ -36,20 +37,20 @@ async fn settings_change_while_records_arrive() {
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
     let large = batch_of(&["x".repeat(300).as_str()]);
-    broker.produce(log, large.clone()).await.unwrap();
+    broker.records().produce(log, large.clone()).await.unwrap();
     assert_eq!(shown(&broker, "max.message.bytes").await, ("1048576".to_owned(), false, true));
 
     set(&broker, "max.message.bytes", "200").await.unwrap();
-    let error = broker.produce(log, large.clone()).await.unwrap_err();
+    let error = broker.records().produce(log, large.clone()).await.unwrap_err();
     assert!(matches!(error, BrokerError::BatchTooLarge { max: 200, .. }), "{error}");
     let reset = [("max.message.bytes".to_owned(), SettingChange::Reset)].into();
-    broker.change_settings("orders", &reset, false).await.unwrap();
-    broker.produce(log, large).await.unwrap();
+    broker.channels().change_settings("orders", &reset, false).await.unwrap();
+    broker.records().produce(log, large).await.unwrap();
 
     set(&broker, "retention.ms", "1000").await.unwrap();
     assert_eq!(shown(&broker, "retention.ms").await, ("1000".to_owned(), true, true));
     // The next channel of this name has the defaults.
-    broker.delete_channel("orders", None).await.unwrap();
+    broker.channels().delete_channel("orders", None).await.unwrap();
     channel(&broker, "orders").await;
     assert_eq!(shown(&broker, "retention.ms").await, ("-1".to_owned(), false, true));
 }
@@ -61,14 +62,14 @@ async fn a_compacted_channel_takes_only_records_with_a_key() {
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
     let append = [("cleanup.policy".to_owned(), SettingChange::Append("compact".to_owned()))].into();
-    broker.change_settings("orders", &append, false).await.unwrap();
+    broker.channels().change_settings("orders", &append, false).await.unwrap();
     assert_eq!(shown(&broker, "cleanup.policy").await, ("compact,delete".to_owned(), true, true));
-    broker.produce(log, keyed(&[Some("a"), Some("b")])).await.unwrap();
-    let refused = broker.produce(log, keyed(&[Some("a"), None, Some("b"), None])).await;
+    broker.records().produce(log, keyed(&[Some("a"), Some("b")])).await.unwrap();
+    let refused = broker.records().produce(log, keyed(&[Some("a"), None, Some("b"), None])).await;
     assert_eq!(refused, Err(BrokerError::KeyMissing { records: vec![1, 3] }));
     let subtract = [("cleanup.policy".to_owned(), SettingChange::Subtract("compact".to_owned()))].into();
-    broker.change_settings("orders", &subtract, false).await.unwrap();
-    broker.produce(log, keyed(&[None])).await.unwrap();
+    broker.channels().change_settings("orders", &subtract, false).await.unwrap();
+    broker.records().produce(log, keyed(&[None])).await.unwrap();
 }
 
 #[tokio::test]
@@ -76,15 +77,15 @@ async fn records_get_the_time_of_their_append_if_the_channel_asks_for_it() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
-    assert!(!broker.stamps_append_time(log));
+    assert!(!broker.channels().stamps_append_time(log));
     set(&broker, "message.timestamp.type", "LogAppendTime").await.unwrap();
-    assert!(broker.stamps_append_time(log));
-    let acknowledged = broker.produce(log, keyed(&[Some("a"), Some("b")])).await.unwrap();
+    assert!(broker.channels().stamps_append_time(log));
+    let acknowledged = broker.records().produce(log, keyed(&[Some("a"), Some("b")])).await.unwrap();
     let found = fetched(&broker, fetch(log, 0)).await.unwrap();
     let batch = Batch::parse(found.batches[0].clone(), BatchLimits::CAP).unwrap();
     let times: Vec<_> = Records::of(&batch).unwrap().map(|record| record.unwrap().timestamp).collect();
     assert_eq!(times, [acknowledged.append_time; 2]);
-    let first = broker.record_at_time(log, true, acknowledged.append_time).await.unwrap();
+    let first = broker.records().record_at_time(log, true, acknowledged.append_time).await.unwrap();
     assert_eq!(first, Some((Offset(0), acknowledged.append_time)));
 }
 
@@ -107,16 +108,16 @@ async fn a_value_whose_promise_the_nodes_do_not_keep_is_refused_by_name() {
         let of_prefix = [(name.to_owned(), SettingChange::Set(value.to_owned()))].into();
         for error in [
             set(&broker, name, value).await.unwrap_err(),
-            broker.new_settings([(name, value)], None).unwrap_err(),
-            broker.change_settings("ord*", &of_prefix, false).await.unwrap_err(),
+            broker.channels().new_settings([(name, value)], None).unwrap_err(),
+            broker.channels().change_settings("ord*", &of_prefix, false).await.unwrap_err(),
         ] {
             assert!(matches!(error, BrokerError::InvalidRequest { .. }), "{error}");
             assert!(error.to_string().contains(name), "{error}");
         }
     }
-    broker.new_settings([("min.insync.replicas", "2")], Some(3)).unwrap();
+    broker.channels().new_settings([("min.insync.replicas", "2")], Some(3)).unwrap();
     // Some clients send all settings to change one.
-    for described in broker.settings("orders").unwrap() {
+    for described in broker.channels().settings("orders").unwrap() {
         set(&broker, described.setting.name(), &described.value).await.unwrap();
     }
 }
@@ -132,7 +133,11 @@ async fn a_setting_without_effect_is_stored_and_marked() {
     let name = "leader.replication.throttled.replicas";
     set(&broker, name, "0:1, 1:2").await.unwrap();
     for change in [SettingChange::Append("2:0,1:2".to_owned()), SettingChange::Subtract("0:1".to_owned())] {
-        broker.change_settings("orders", &[(name.to_owned(), change)].into(), false).await.unwrap();
+        broker
+            .channels()
+            .change_settings("orders", &[(name.to_owned(), change)].into(), false)
+            .await
+            .unwrap();
     }
     assert_eq!(shown(&broker, name).await, ("2:0,1:2".to_owned(), true, false));
 }
@@ -163,7 +168,7 @@ async fn a_record_whose_time_is_too_far_from_the_clock_is_refused() {
         for time in [now, time, now] {
             assert_eq!(builder.push(TimestampMs(time), None, None, &[]).unwrap(), Pushed::Taken);
         }
-        let error = broker.produce(log, builder.build(None).unwrap().into_bytes()).await.err()?;
+        let error = broker.records().produce(log, builder.build(None).unwrap().into_bytes()).await.err()?;
         let BrokerError::InvalidTimestamp { setting, .. } = error else { panic!("{error}") };
         Some(setting)
     };
@@ -189,15 +194,18 @@ async fn a_channel_raises_its_limit_for_batches_and_the_budget_covers_them() {
     let (log, other) = (channel(&broker, "orders").await, channel(&broker, "other").await);
     set(&broker, "max.message.bytes", "1000").await.unwrap();
     let large = batch_of(&["x".repeat(300).as_str()]);
-    let checked = broker.check_batches(vec![large.clone()]).await.remove(0);
-    broker.produce(log, checked.clone()).await.unwrap();
-    assert!(matches!(broker.produce(other, checked).await, Err(BrokerError::BatchTooLarge { max: 200, .. })));
+    let checked = broker.records().check_batches(vec![large.clone()]).await.remove(0);
+    broker.records().produce(log, checked.clone()).await.unwrap();
+    assert!(matches!(
+        broker.records().produce(other, checked).await,
+        Err(BrokerError::BatchTooLarge { max: 200, .. })
+    ));
 
     // The batch stays when the limit falls again.
     set(&broker, "max.message.bytes", "100").await.unwrap();
     for (refused, most) in [(None, large.len()), (Some(large.len()), BATCH_BYTES_CAP)] {
         let mut budget = Counted { refused, ..Counted::default() };
-        let found = broker.fetch(&fetch(log, 0), &mut budget).await.unwrap();
+        let found = broker.records().fetch(&fetch(log, 0), &mut budget).await.unwrap();
         assert_eq!((found.batches.len(), found.next_offset), (1, Offset(1)));
         assert_eq!((budget.most, budget.bytes), (most, large.len()));
     }
@@ -223,15 +231,15 @@ async fn the_settings_of_a_beginning_count_for_all_its_channels() {
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
     let max = |value: &str| [("max.message.bytes".to_owned(), SettingChange::Set(value.to_owned()))].into();
-    broker.change_settings("ord*", &max("200"), false).await.unwrap();
+    broker.channels().change_settings("ord*", &max("200"), false).await.unwrap();
     assert_eq!(shown(&broker, "max.message.bytes").await, ("200".to_owned(), false, true));
-    let error = broker.produce(log, batch_of(&["x".repeat(300).as_str()])).await.unwrap_err();
+    let error = broker.records().produce(log, batch_of(&["x".repeat(300).as_str()])).await.unwrap_err();
     assert!(matches!(error, BrokerError::BatchTooLarge { max: 200, .. }), "{error}");
-    let described = broker.settings("orders").unwrap();
+    let described = broker.channels().settings("orders").unwrap();
     let inherited = described.iter().filter(|setting| setting.source == SettingSource::Prefix);
     assert_eq!(inherited.map(|one| one.setting).collect::<Vec<_>>(), [Setting::MaxMessageBytes]);
     let client = broker.serve_as(Principal::User("alice".to_owned()));
-    let denied = client.change_settings("ord*", &max("300"), false).await;
+    let denied = client.channels().change_settings("ord*", &max("300"), false).await;
     assert!(matches!(denied, Err(BrokerError::Denied { .. })), "{denied:?}");
 }
 
@@ -240,18 +248,18 @@ async fn partitions_are_added_to_a_channel_with_records() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     let log = channel(&broker, "orders").await;
-    broker.produce(log, batch_of(&["a"])).await.unwrap();
+    broker.records().produce(log, batch_of(&["a"])).await.unwrap();
     for _ in 0..2 {
-        broker.set_partitions("orders", 5).await.unwrap();
+        broker.channels().set_partitions("orders", 5).await.unwrap();
     }
     for partition in 0..5 {
         let log = LogId { partition: Partition(partition), ..log };
         let expected = Offset(u64::from(partition == 0));
-        assert_eq!(broker.produce(log, batch_of(&["b"])).await.unwrap().base_offset, expected);
+        assert_eq!(broker.records().produce(log, batch_of(&["b"])).await.unwrap().base_offset, expected);
     }
-    let fewer = broker.set_partitions("orders", 4).await.unwrap_err();
+    let fewer = broker.channels().set_partitions("orders", 4).await.unwrap_err();
     assert!(matches!(fewer, BrokerError::InvalidRequest { .. }), "{fewer}");
-    let sizes = broker.log_sizes(|_, partition| partition < Partition(2)).await.unwrap();
+    let sizes = broker.records().log_sizes(|_, partition| partition < Partition(2)).await.unwrap();
     assert_eq!(sizes.iter().map(|size| size.log.partition.get()).collect::<Vec<_>>(), [0, 1]);
     assert!(sizes.iter().all(|size| size.channel == "orders" && size.bytes > 0), "{sizes:?}");
 }

@@ -1,7 +1,8 @@
 //! Sizes, rates and lags, and the page of metrics.
 
 use tidelog_state::command::Command;
-use tidelog_tls::{Authority, HostAuthority, PemFile};
+use tidelog_tls::{Authority, Credentials, HostAuthority, HostCredentials, PemFile};
+use tidelog_wire::ids::{LogId, TimestampMs};
 use tidelog_wire::protocol::{
     AccessRequest, ChannelUsage, ConsumerRequest, FindingKind, GroupLagDetail, GroupLags, UsageAnswer,
     UsageRequest,
@@ -11,17 +12,23 @@ use super::*;
 use crate::test_node::{CLUSTER, acl, change_access};
 
 async fn channels(broker: &Broker) -> Vec<ChannelUsage> {
-    let Ok(UsageAnswer::Channels(channels)) = broker.usage(UsageRequest::Channels).await else { panic!() };
+    let Ok(UsageAnswer::Channels(channels)) = broker.monitoring().usage(UsageRequest::Channels).await else {
+        panic!()
+    };
     channels
 }
 
 async fn groups(broker: &Broker) -> GroupLags {
-    let Ok(UsageAnswer::Groups(groups)) = broker.usage(UsageRequest::Groups).await else { panic!() };
+    let Ok(UsageAnswer::Groups(groups)) = broker.monitoring().usage(UsageRequest::Groups).await else {
+        panic!()
+    };
     groups
 }
 
 async fn detail(broker: &Broker, name: &str) -> Result<Option<Box<GroupLagDetail>>, BrokerError> {
-    let UsageAnswer::Group(found) = broker.usage(UsageRequest::Group { name: name.to_owned() }).await? else {
+    let UsageAnswer::Group(found) =
+        broker.monitoring().usage(UsageRequest::Group { name: name.to_owned() }).await?
+    else {
         panic!()
     };
     Ok(found)
@@ -29,7 +36,7 @@ async fn detail(broker: &Broker, name: &str) -> Result<Option<Box<GroupLagDetail
 
 async fn commit(broker: &Broker, name: &str, log: LogId, offset: u64) {
     let (name, offsets) = (name.to_owned(), vec![(log, Offset(offset))]);
-    broker.consumers(ConsumerRequest::SetOffsets { name, offsets }).await.unwrap();
+    broker.consumer_groups().answer(ConsumerRequest::SetOffsets { name, offsets }).await.unwrap();
 }
 
 /// The lag of `billing` in records and in whole hours.
@@ -53,6 +60,7 @@ pub(super) async fn append_before(node: &TestNode, log: LogId, hours: i64) {
 /// The samples of the page that begin with `prefix`, without it.
 pub(super) async fn samples(broker: &Broker, prefix: &str) -> Vec<String> {
     broker
+        .monitoring()
         .metrics_page(0)
         .await
         .lines()
@@ -65,7 +73,7 @@ async fn a_channel_counts_its_traffic_and_starts_anew_when_it_is_created_again()
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     let (log, batch) = (channel(&broker, "orders").await, batch_of(&["paid", "shipped"]));
-    broker.produce(log, batch.clone()).await.unwrap();
+    broker.records().produce(log, batch.clone()).await.unwrap();
     for _ in 0..2 {
         fetched(&broker, fetch(log, 0)).await.unwrap();
     }
@@ -79,7 +87,7 @@ async fn a_channel_counts_its_traffic_and_starts_anew_when_it_is_created_again()
     assert!(usage.bytes > Some(batch.len().try_into().unwrap()) && usage.bytes < Some(1_000), "{usage:?}");
     assert!(usage.records_in_per_second > Some(0) && usage.bytes_out_per_second > Some(0), "{usage:?}");
 
-    broker.delete_channel("orders", None).await.unwrap();
+    broker.channels().delete_channel("orders", None).await.unwrap();
     assert_eq!((channels(&broker).await, samples(&broker, "tidelog_channel_").await), Default::default());
     channel(&broker, "orders").await;
     assert_eq!(
@@ -93,9 +101,9 @@ async fn a_channel_counts_its_traffic_and_starts_anew_when_it_is_created_again()
 async fn the_newest_channels_share_one_series() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
-    broker.start_sampling(1);
+    broker.monitoring().start_sampling(1);
     for name in ["oldest", "b", "a"] {
-        broker.produce(channel(&broker, name).await, batch_of(&["x"])).await.unwrap();
+        broker.records().produce(channel(&broker, name).await, batch_of(&["x"])).await.unwrap();
     }
     let series = samples(&broker, "tidelog_channel_in_records_total").await;
     assert_eq!(series, [r#"{channel="oldest"} 1"#, r#"{channel="(other)"} 2"#]);
@@ -117,12 +125,12 @@ async fn the_age_of_a_lag_is_that_of_the_oldest_unread_record_that_is_left() {
         commit(&broker, "billing", log, offset).await;
         assert_eq!(lag(&broker).await, expected, "{offset}");
     }
-    broker.trim(log, Offset(4)).await.unwrap();
+    broker.channels().trim(log, Offset(4)).await.unwrap();
     assert_eq!(lag(&broker).await, (2, 2), "records before the log start do not count");
     let series = samples(&broker, "tidelog_consumer_group_lag_records").await;
     assert_eq!(series, [r#"{consumer_group="billing"} 2"#]);
 
-    broker.delete_channel("orders", None).await.unwrap();
+    broker.channels().delete_channel("orders", None).await.unwrap();
     assert_eq!(lag(&broker).await, (0, 0));
     append_before(&node, channel(&broker, "orders").await, 1).await;
     assert_eq!(lag(&broker).await, (2, 1), "the group continues with the new channel");
@@ -136,13 +144,15 @@ async fn samples_give_the_trend_of_a_lag_and_the_last_hour() {
     let log = channel(&broker, "orders").await;
     commit(&broker, "billing", log, 0).await;
     for _ in 0..2 {
-        broker.produce(log, batch_of(&["x"])).await.unwrap();
-        broker.extend_trends().await;
+        broker.records().produce(log, batch_of(&["x"])).await.unwrap();
+        broker.monitoring().extend_trends().await;
     }
     let all = groups(&broker).await;
     assert_eq!((all.complete, &all.groups[0].trend[..]), (true, &[Some(1), Some(2)][..]));
-    broker.take_sample();
-    let Ok(UsageAnswer::History(hour)) = broker.usage(UsageRequest::History).await else { panic!() };
+    broker.monitoring().take_sample();
+    let Ok(UsageAnswer::History(hour)) = broker.monitoring().usage(UsageRequest::History).await else {
+        panic!()
+    };
     let [sample] = hour[..] else { panic!("{hour:?}") };
     assert!(sample.records_in_per_second > 0 && sample.records_out_per_second == 0, "{sample:?}");
     assert!(sample.append_us_p50.is_some() && sample.fsync_us_p99.is_some(), "{sample:?}");
@@ -165,7 +175,7 @@ async fn a_client_sees_only_its_channels_and_consumer_groups() {
     let partitions = detail(&alice, "billing").await.unwrap().unwrap().partitions;
     assert_eq!(partitions.iter().map(|one| &one.channel).collect::<Vec<_>>(), ["orders"]);
     assert!(matches!(detail(&alice, "payroll").await, Err(BrokerError::Denied { .. })));
-    assert!(matches!(alice.usage(UsageRequest::History).await, Err(BrokerError::Denied { .. })));
+    assert!(matches!(alice.monitoring().usage(UsageRequest::History).await, Err(BrokerError::Denied { .. })));
 }
 
 #[tokio::test]
@@ -200,7 +210,9 @@ fn attach_expiring_certificates(broker: &Broker) {
     let own = Credentials::parse(&file(authority.cert_pem()), &file(&pair.cert), &file(&pair.key)).unwrap();
     let pair = HostAuthority::create().unwrap().expiring(end).issue_server(&["a.example".parse().unwrap()]);
     let pair = pair.unwrap();
-    broker.attach_credentials(own, HostCredentials::parse(&file(&pair.cert), &file(&pair.key), None).ok());
+    broker
+        .access()
+        .attach_credentials(own, HostCredentials::parse(&file(&pair.cert), &file(&pair.key), None).ok());
 }
 
 #[tokio::test]

@@ -1,8 +1,8 @@
-//! The cut of a backup: a state of each data group, such that each transaction is committed in all of them or in none.
+//! The barrier of a backup: a state of each data group, such that each transaction is committed in all of them or in none.
 //!
-//! 1. Every home stops deciding commits, and waits until the participants have finished those that it has decided.
+//! 1. Every coordinator stops deciding commits, and waits until the participants have finished those that it has decided.
 //! 2. The leader of every group copies its state in memory, twice: for the positions of readers, and for the logs.
-//! 3. Every home continues.
+//! 3. Every coordinator continues.
 //!
 //! So each commit is either finished everywhere before the first copy, or decided after the last one. Appends and aborts
 //! continue meanwhile. That is safe, because a restore aborts each transaction that is open in a copy.
@@ -20,33 +20,36 @@ use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 use tidelog_wire::protocol::CutStep;
 use tidelog_wire::records::TransactionEnd;
 
+use super::Transactions;
 use super::coordinator::TransactionCoordinator;
 use crate::effects::Deadline;
-use crate::{Broker, BrokerError, read_barrier};
+use crate::error::BrokerError;
+use crate::place::read_barrier;
 
-impl Broker {
-    /// Takes a step of the cut of the backup `token`, in a data group that this node leads. For [`CutStep::Note`],
+impl Transactions<'_> {
+    /// Takes a step of the barrier of the backup `token`, in a data group that this node leads. For [`CutStep::Note`],
     /// returns the last entry in the copy.
-    pub async fn cut(
-        &self,
-        (token, group): (u64, GroupId),
+    pub async fn backup_barrier(
+        self,
+        token: u64,
+        group: GroupId,
         step: CutStep,
     ) -> Result<Option<(Term, RaftIndex)>, BrokerError> {
-        self.check_cluster(Operation::Alter)?;
-        let (handle, deadline) = (self.open()?, self.deadline());
+        self.context.check_cluster(Operation::Alter)?;
+        let (handle, deadline) = (self.context.open()?, self.context.deadline());
         handle.archive_url().ok_or_else(BrokerError::no_archive)?;
-        self.check_leads(handle, group)?;
+        self.context.check_leads(handle, group)?;
         let not_ready = || BrokerError::NotReady { what: format!("the state of group {group}") };
-        let coordinator = self.shared.transactions.get().ok_or_else(not_ready)?;
+        let coordinator = self.shared.coordinator.get().ok_or_else(not_ready)?;
         match step {
-            CutStep::Probe => read_barrier(handle, group, self.shared.limits.request).await?,
+            CutStep::Probe => read_barrier(handle, group, self.context.limits().request).await?,
             CutStep::Hold => {
                 coordinator.change_hold(group, TransactionCommand::Hold { token }, deadline).await?;
                 coordinator.settle_commits(group, deadline).await?;
             }
             CutStep::Note => {
                 // A `Finish` may have been applied by an earlier leader.
-                read_barrier(handle, group, self.shared.limits.request).await?;
+                read_barrier(handle, group, self.context.limits().request).await?;
                 let at = handle.note_for_backup(token, group).await.ok_or_else(not_ready)?;
                 return Ok(Some((at.term, at.index)));
             }
@@ -61,11 +64,11 @@ impl Broker {
 impl TransactionCoordinator {
     async fn change_hold(
         &self,
-        home: GroupId,
+        coordinator_group: GroupId,
         command: TransactionCommand,
         deadline: Deadline,
     ) -> Result<(), BrokerError> {
-        let outcome = self.propose(home, command, deadline).await?;
+        let outcome = self.propose(coordinator_group, command, deadline).await?;
         if let Outcome::Refused(refusal) = &outcome {
             return Err(refusal.into());
         }
@@ -74,9 +77,13 @@ impl TransactionCoordinator {
             .ok_or_else(|| BrokerError::unexpected(&outcome))
     }
 
-    /// Completes once all participants have finished the commits that this node has applied in `home`.
-    async fn settle_commits(&self, home: GroupId, deadline: Deadline) -> Result<(), BrokerError> {
-        let ids = self.read(home, |state| {
+    /// Completes once all participants have finished the commits that this node has applied in `coordinator_group`.
+    async fn settle_commits(
+        &self,
+        coordinator_group: GroupId,
+        deadline: Deadline,
+    ) -> Result<(), BrokerError> {
+        let ids = self.read(coordinator_group, |state| {
             let committing = state.home.busy().filter_map(|known| match &known.phase {
                 Phase::Ending { transaction, decision, .. } if decision.end == TransactionEnd::Committed => {
                     Some(transaction.id.clone())
@@ -85,7 +92,7 @@ impl TransactionCoordinator {
             });
             committing.collect::<Vec<_>>()
         });
-        let ids = ids.ok_or(ProposeError::NoLeader { group: home })?;
-        try_join_all(ids.iter().map(|id| self.settle(home, id, deadline))).await.map(drop)
+        let ids = ids.ok_or(ProposeError::NoLeader { group: coordinator_group })?;
+        try_join_all(ids.iter().map(|id| self.settle(coordinator_group, id, deadline))).await.map(drop)
     }
 }

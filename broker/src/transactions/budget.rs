@@ -3,7 +3,7 @@
 //! A participant does not know the owner of a transactional id. So a transaction counts for each principal that may `write`
 //! its id. A client at its share is told to retry, as at the limit itself. It can still commit or abort.
 //!
-//! Not here: the shares of a home, which checks them itself ([`tidelog_state::transactions::Home`]).
+//! Not here: the shares of a coordinator, which checks them itself ([`tidelog_state::transactions::Home`]).
 
 use std::sync::Arc;
 
@@ -12,39 +12,54 @@ use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::ProducerId;
 use tidelog_wire::lengths::wide;
 
+use super::Transactions;
 use super::coordinator::TransactionCoordinator;
-use crate::health::Monitor;
-use crate::shares::{Budget, Share};
-use crate::{Broker, BrokerError};
+use crate::error::BrokerError;
+use crate::fairness::{Budget, Budgets, Share};
 
 #[derive(Debug)]
-pub(crate) struct TransactionShares {
+pub(crate) struct TransactionBudgets {
+    /// Only for the verdict. Each coordinator checks this share itself.
+    pub(super) ids: Arc<Budget>,
     parts: Arc<Budget>,
 }
 
-impl TransactionShares {
-    pub(crate) fn new(health: &Monitor) -> Self {
+/// Creates the budget of transactional ids.
+pub(crate) fn of_ids(budgets: &Budgets) -> Arc<Budget> {
+    let task = "Find the applications with ever new ids with `tidelog transaction list --all`, and give them stable ids.";
+    budgets.budget("further transactional ids in one raft group", 0, task)
+}
+
+impl TransactionBudgets {
+    pub(super) fn new(ids: Arc<Budget>, budgets: &Budgets) -> Self {
         let task = "Find the producers of this principal that leave transactions open, and abort those: see \
                     `tidelog transaction list`.";
-        Self { parts: health.budget("open transactions in one raft group", wide(PARTS_MAX), task) }
+        Self { ids, parts: budgets.budget("open transactions in one raft group", wide(PARTS_MAX), task) }
     }
 }
 
-impl Broker {
+impl Transactions<'_> {
     /// Checks that `producer` may write records or offsets to `wanted`, whose raft groups this node leads. Keep the result
     /// until they are applied.
     pub(crate) fn admit_write(
-        &self,
+        self,
         coordinator: &TransactionCoordinator,
         producer: ProducerId,
         wanted: &Joined,
     ) -> Result<Vec<Share>, BrokerError> {
-        let Some(_) = self.limited_client() else { return Ok(Vec::new()) };
-        let budget = (&self.shared.transaction_shares.parts, (Operation::Write, ResourceKind::Transaction));
+        let Some(_) = self.context.limited_client() else { return Ok(Vec::new()) };
+        let budget = &self.shared.budgets.parts;
         let admit = |state: &TransactionState| {
             let parts = state.participant.parts();
             let sizes = parts.values().map(|part| (part.transaction.id.as_str(), 1));
-            self.admit_stored(budget, u64::from(!parts.contains_key(&producer)), wide(parts.len()), sizes)
+            self.context.admit_stored(
+                budget,
+                Operation::Write,
+                ResourceKind::Transaction,
+                u64::from(!parts.contains_key(&producer)),
+                wide(parts.len()),
+                sizes,
+            )
         };
         let shares = wanted.participants().into_iter().filter_map(|group| coordinator.read(group, admit));
         let shares: Result<_, _> = shares.filter_map(Result::transpose).collect();

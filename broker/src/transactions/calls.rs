@@ -21,14 +21,14 @@ encode_enum! {
     /// A request to the leader of a raft group.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub(super) enum Call {
-        /// To the home: which transaction includes these logs and consumer groups? The new protocol adds them.
+        /// To the coordinator: which transaction includes these logs and consumer groups? The new protocol adds them.
         /// `confirms`: answer only after a read barrier.
         1 = Enter { id: String, producer: ProducerEpoch, protocol: Protocol, wanted: Joined, confirms: bool },
         /// To a participant: carry out this decision.
         2 = Finish(decision: Decision),
-        /// To the home: the timeout of this transaction has passed.
+        /// To the coordinator: the timeout of this transaction has passed.
         3 = Overdue { id: String, number: u64 },
-        /// To every home: as `Overdue`, for the transaction of this producer. A recovery has lost its number.
+        /// To every coordinator: as `Overdue`, for the transaction of this producer. A recovery has lost its number.
         4 = Abandon(producer: ProducerId),
     }
 }
@@ -41,9 +41,9 @@ encode_enum! {
         1 = Entered { transaction: Transaction, missing: BTreeSet<LogId>, aborted_in: BTreeSet<LogId> },
         /// The participant has applied the decision.
         2 = Finished,
-        /// The home will send its decision.
+        /// The coordinator will send its decision.
         3 = Pending,
-        /// The home has ended the transaction in all participants, or does not know it.
+        /// The coordinator has ended the transaction in all participants, or does not know it.
         4 = Past,
         /// The call changed nothing.
         5 = Refused(refusal: TransactionRefusal),

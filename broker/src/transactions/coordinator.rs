@@ -1,4 +1,4 @@
-//! The steps of a transaction on the leaders of its home and of its participants.
+//! The steps of a transaction on the leaders of its coordinator and of its participants.
 //!
 //! A step that meets a passing state waits and tries again until its deadline, because clients sleep for up to a second
 //! after `CONCURRENT_TRANSACTIONS`. A [`Call`] from another node never waits for a further call: the RPCs to a node are
@@ -95,8 +95,12 @@ impl TransactionCoordinator {
         }
     }
 
-    /// The home of `id`. `None` if no producer has ever used one of the ids with its [`home_name`].
-    pub(super) async fn home(&self, id: &str, deadline: Deadline) -> Result<Option<GroupId>, BrokerError> {
+    /// The coordinator of `id`. `None` if no producer has ever used one of the ids with its [`home_name`].
+    pub(super) async fn coordinator_group(
+        &self,
+        id: &str,
+        deadline: Deadline,
+    ) -> Result<Option<GroupId>, BrokerError> {
         let name = home_name(id);
         let claimed = || self.node.catalogue().claim(&name).map(|claim| claim.group);
         if claimed().is_none() && !self.node.confirm_catalogue(self.left(deadline)).await {
@@ -105,23 +109,24 @@ impl TransactionCoordinator {
         Ok(claimed())
     }
 
-    /// Proposes a command to the home of `id`, which this node leads. Returns the current producer and the open
+    /// Proposes a command to the coordinator of `id`, which this node leads. Returns the current producer and the open
     /// transaction. Waits while the last transaction ends, and while a backup holds commits back.
     pub(super) async fn change(
         &self,
-        (home, id): (GroupId, &str),
+        coordinator_group: GroupId,
+        id: &str,
         mut command: TransactionCommand,
         deadline: Deadline,
     ) -> Result<(ProducerEpoch, Option<u64>), BrokerError> {
         if seeded!(FinishBeforeDecision) {
-            Box::pin(self.finish_early((home, id), &command)).await;
+            Box::pin(self.finish_early(coordinator_group, id, &command)).await;
         }
         let mut backoff = Backoff::until(deadline);
         loop {
             if let TransactionCommand::End { producer, end: TransactionEnd::Committed, .. } = command {
-                Box::pin(self.abort_if_lost((home, id), producer, deadline)).await?;
+                Box::pin(self.abort_if_lost(coordinator_group, id, producer, deadline)).await?;
             }
-            let error = match self.propose(home, command.clone(), deadline).await? {
+            let error = match self.propose(coordinator_group, command.clone(), deadline).await? {
                 Outcome::Transactional { producer, open } => return Ok((producer, open)),
                 Outcome::Refused(refusal) => BrokerError::from(&refusal),
                 outcome => return Err(BrokerError::unexpected(&outcome)),
@@ -131,7 +136,7 @@ impl TransactionCoordinator {
                     command = command.with_spare(self.mint(deadline).await?);
                 }
                 BrokerError::Transaction(TransactionRefusal::Ending) => {
-                    self.settle(home, id, deadline).await?;
+                    self.settle(coordinator_group, id, deadline).await?;
                 }
                 BrokerError::Transaction(TransactionRefusal::Held) | BrokerError::NotReady { .. } => {}
                 error => return Err(error),
@@ -146,22 +151,24 @@ impl TransactionCoordinator {
     /// that is earlier in the raft log stays. Fails if this node cannot tell.
     async fn abort_if_lost(
         &self,
-        (home, id): (GroupId, &str),
+        coordinator_group: GroupId,
+        id: &str,
         producer: ProducerEpoch,
         deadline: Deadline,
     ) -> Result<(), BrokerError> {
         // A new leader may not have applied every `Join` yet.
-        if !self.node.status(home).is_some_and(|status| status.serves) {
-            read_barrier(&self.node, home, self.left(deadline)).await?;
+        if !self.node.status(coordinator_group).is_some_and(|status| status.serves) {
+            read_barrier(&self.node, coordinator_group, self.left(deadline)).await?;
         }
-        let open = self.read(home, |state| {
+        let open = self.read(coordinator_group, |state| {
             let phase = &state.home.get(id).filter(|known| known.producer == producer)?.phase;
             Some((phase.open()?, phase.transaction()?.1.participants()))
         });
-        let Some((number, mut others)) = open.ok_or(ProposeError::NoLeader { group: home })? else {
+        let Some((number, mut others)) = open.ok_or(ProposeError::NoLeader { group: coordinator_group })?
+        else {
             return Ok(());
         };
-        others.remove(&home);
+        others.remove(&coordinator_group);
         // A group is not lost while a replica here has its leader. So most commits need no current catalogue.
         let is_alive =
             |group: &GroupId| self.node.status(*group).is_some_and(|status| status.leader.is_some());
@@ -169,13 +176,13 @@ impl TransactionCoordinator {
             return Err(BrokerError::NotReady { what: "the catalogue".to_owned() });
         }
         let Some(lost) = others.into_iter().find(|group| self.is_lost(*group)) else { return Ok(()) };
-        let (spare, time) = (Some(self.mint(deadline).await?), self.node.stamp(home)?);
+        let (spare, time) = (Some(self.mint(deadline).await?), self.node.stamp(coordinator_group)?);
         let abort = TransactionCommand::Abort { id: id.to_owned(), number, spare, time };
-        match self.propose(home, abort, deadline).await? {
+        match self.propose(coordinator_group, abort, deadline).await? {
             Outcome::Transactional { .. } => {
                 tracing::warn!(?id, number, group = %lost, "a transaction cannot commit, because a participant is lost");
                 self.ends.count(Cause::Lost);
-                self.settle(home, id, deadline).await
+                self.settle(coordinator_group, id, deadline).await
             }
             Outcome::Refused(refusal) => Err((&refusal).into()),
             outcome => Err(BrokerError::unexpected(&outcome)),
@@ -191,12 +198,14 @@ impl TransactionCoordinator {
     /// As [`TransactionCoordinator::change`], for a command that may decide the open transaction. Counts the decision.
     pub(super) async fn decide(
         &self,
-        (home, id): (GroupId, &str),
-        (command, cause): (TransactionCommand, Cause),
+        coordinator_group: GroupId,
+        id: &str,
+        command: TransactionCommand,
+        cause: Cause,
         deadline: Deadline,
     ) -> Result<(ProducerEpoch, Option<u64>), BrokerError> {
-        let before = self.read(home, |state| state.home.get(id)?.phase.open()).flatten();
-        let (producer, open) = self.change((home, id), command, deadline).await?;
+        let before = self.read(coordinator_group, |state| state.home.get(id)?.phase.open()).flatten();
+        let (producer, open) = self.change(coordinator_group, id, command, deadline).await?;
         if before.is_some() && before != open {
             self.ends.count(cause);
         }
@@ -225,23 +234,25 @@ impl TransactionCoordinator {
     /// seen the decision applied on this node.
     pub(super) async fn settle(
         &self,
-        home: GroupId,
+        coordinator_group: GroupId,
         id: &str,
         deadline: Deadline,
     ) -> Result<(), BrokerError> {
-        let ending = self.read(home, |state| match &state.home.get(id)?.phase {
+        let ending = self.read(coordinator_group, |state| match &state.home.get(id)?.phase {
             Phase::Ending { joined, decision, .. } => Some((joined.participants(), *decision)),
             Phase::Idle | Phase::Open { .. } => None,
         });
-        let Some((participants, decision)) = ending.ok_or(ProposeError::NoLeader { group: home })? else {
+        let Some((participants, decision)) =
+            ending.ok_or(ProposeError::NoLeader { group: coordinator_group })?
+        else {
             return Ok(());
         };
         if seeded!(DoneBeforeFinish) {
             let done = TransactionCommand::Done { id: id.to_owned(), number: decision.number };
-            drop(self.propose(home, done, deadline).await);
+            drop(self.propose(coordinator_group, done, deadline).await);
         }
         let call = Call::Finish(decision);
-        let others = participants.into_iter().filter(|group| *group != home);
+        let others = participants.into_iter().filter(|group| *group != coordinator_group);
         let replies = join_all(others.map(|group| self.call(group, &call, deadline))).await;
         // A lost group has nothing left to finish.
         if !replies.iter().all(|reply| matches!(reply, Some(Reply::Finished | Reply::Past))) {
@@ -249,15 +260,15 @@ impl TransactionCoordinator {
         }
         // The next command of this producer follows in the same raft log, so nobody waits.
         let done = TransactionCommand::Done { id: id.to_owned(), number: decision.number };
-        let done = self.propose(home, done, self.effects.after(CALL_MAX));
+        let done = self.propose(coordinator_group, done, self.effects.after(CALL_MAX));
         self.effects.executor.spawn(Box::pin(async move { drop(done.await) }));
         Ok(())
     }
 
     /// Has the participants finish a transaction that is not decided yet. Only for a seeded defect.
-    async fn finish_early(&self, (home, id): (GroupId, &str), command: &TransactionCommand) {
+    async fn finish_early(&self, coordinator_group: GroupId, id: &str, command: &TransactionCommand) {
         let TransactionCommand::End { end, time, .. } = command else { return };
-        let open = self.read(home, |state| {
+        let open = self.read(coordinator_group, |state| {
             let (transaction, joined) = state.home.get(id)?.phase.transaction()?;
             Some((joined.participants(), Call::Finish(transaction.decision(*end, *time))))
         });
@@ -308,7 +319,7 @@ impl TransactionCoordinator {
         }
         let reply = match call {
             Call::Enter { id, producer, protocol, wanted, confirms } => {
-                self.enter(group, Writer { id: &id, producer, protocol }, (&wanted, confirms), deadline).await
+                self.enter(group, Writer { id: &id, producer, protocol }, &wanted, confirms, deadline).await
             }
             Call::Finish(decision) => {
                 let outcome = self.propose(group, TransactionCommand::Finish(decision), deadline).await;
@@ -323,24 +334,28 @@ impl TransactionCoordinator {
     /// A positive answer needs no read barrier, because the participant checks it again. A refusal does.
     async fn enter(
         &self,
-        home: GroupId,
+        coordinator_group: GroupId,
         writer: Writer<'_>,
-        (wanted, confirms): (&Joined, bool),
+        wanted: &Joined,
+        confirms: bool,
         deadline: Deadline,
     ) -> Option<Reply> {
-        let look_up = || self.read(home, |state| entered(state.home.get(writer.id), writer.producer, wanted));
+        let look_up = || {
+            self.read(coordinator_group, |state| entered(state.home.get(writer.id), writer.producer, wanted))
+        };
         let known = look_up()?;
         let has_joined = matches!(&known, Reply::Entered { missing, .. } if missing.is_empty());
         if has_joined && !confirms {
             return Some(known);
         }
         if has_joined || writer.protocol == Protocol::Old {
-            read_barrier(&self.node, home, self.left(deadline)).await.ok()?;
+            read_barrier(&self.node, coordinator_group, self.left(deadline)).await.ok()?;
             return look_up();
         }
-        let (id, producer, time) = (writer.id.to_owned(), writer.producer, self.node.stamp(home).ok()?);
+        let (id, producer, time) =
+            (writer.id.to_owned(), writer.producer, self.node.stamp(coordinator_group).ok()?);
         let join = TransactionCommand::Join { id, producer, joined: wanted.clone(), time };
-        match self.propose(home, join, deadline).await.ok()? {
+        match self.propose(coordinator_group, join, deadline).await.ok()? {
             Outcome::Transactional { .. } => look_up(),
             Outcome::Refused(Refusal::Transaction { reason: refusal })
                 if refusal != TransactionRefusal::Ending =>
@@ -351,35 +366,53 @@ impl TransactionCoordinator {
         }
     }
 
-    async fn abandon(&self, home: GroupId, producer: ProducerId, deadline: Deadline) -> Option<Reply> {
-        read_barrier(&self.node, home, self.left(deadline)).await.ok()?;
-        let found = self.read(home, |state| {
+    async fn abandon(
+        &self,
+        coordinator_group: GroupId,
+        producer: ProducerId,
+        deadline: Deadline,
+    ) -> Option<Reply> {
+        read_barrier(&self.node, coordinator_group, self.left(deadline)).await.ok()?;
+        let found = self.read(coordinator_group, |state| {
             let mut busy = state.home.busy().filter_map(|known| known.phase.transaction());
             busy.find(|(busy, _)| busy.producer.id == producer)
                 .map(|(busy, _)| (busy.id.clone(), busy.number))
         })?;
         let Some((id, number)) = found else { return Some(Reply::Past) };
-        self.overdue(home, id, number, deadline).await
+        self.overdue(coordinator_group, id, number, deadline).await
     }
 
-    async fn overdue(&self, home: GroupId, id: String, number: u64, deadline: Deadline) -> Option<Reply> {
-        read_barrier(&self.node, home, self.left(deadline)).await.ok()?;
-        let is_open = self.read(home, |state| {
+    async fn overdue(
+        &self,
+        coordinator_group: GroupId,
+        id: String,
+        number: u64,
+        deadline: Deadline,
+    ) -> Option<Reply> {
+        read_barrier(&self.node, coordinator_group, self.left(deadline)).await.ok()?;
+        let is_open = self.read(coordinator_group, |state| {
             let phase = &state.home.get(&id)?.phase;
             (phase.transaction()?.0.number == number).then(|| phase.open().is_some())
         })?;
         if is_open == Some(true) {
-            // The timer of the home repeats this if necessary, and finishes the abort.
-            let abort =
-                TransactionCommand::Abort { id, number, spare: None, time: self.node.stamp(home).ok()? };
-            if matches!(self.propose(home, abort, deadline).await, Ok(Outcome::Transactional { .. })) {
+            // The timer of the coordinator repeats this if necessary, and finishes the abort.
+            let abort = TransactionCommand::Abort {
+                id,
+                number,
+                spare: None,
+                time: self.node.stamp(coordinator_group).ok()?,
+            };
+            if matches!(
+                self.propose(coordinator_group, abort, deadline).await,
+                Ok(Outcome::Transactional { .. })
+            ) {
                 self.ends.count(Cause::Timeout);
             }
         }
         Some(if is_open.is_some() { Reply::Pending } else { Reply::Past })
     }
 
-    /// The permits of `writer` for logs that this node leads, each with its raft group. Asks the home once, and only
+    /// The permits of `writer` for logs that this node leads, each with its raft group. Asks the coordinator once, and only
     /// for the logs in which the transaction has no records yet.
     pub(crate) async fn permits(
         &self,
@@ -407,7 +440,7 @@ impl TransactionCoordinator {
         if wanted.logs.is_empty() {
             return permits;
         }
-        let asked = self.ask_home(writer, &wanted, deadline).await;
+        let asked = self.ask_coordinator(writer, &wanted, deadline).await;
         for (log, group) in wanted.logs {
             let permit = asked.as_ref().map_err(Clone::clone).and_then(|entered| {
                 if entered.missing.contains(&log) {
@@ -424,11 +457,12 @@ impl TransactionCoordinator {
     pub(crate) async fn permit_for_offsets(
         &self,
         writer: Writer<'_>,
-        (name, group): (&str, GroupId),
+        name: &str,
+        group: GroupId,
         deadline: Deadline,
     ) -> Result<Permit, BrokerError> {
         let wanted = Joined { consumers: [(name.to_owned(), group)].into(), ..Joined::default() };
-        Ok(self.ask_home(writer, &wanted, deadline).await?.permit(group))
+        Ok(self.ask_coordinator(writer, &wanted, deadline).await?.permit(group))
     }
 
     /// The last transaction that `group` has finished for the producer of `open`.
@@ -442,7 +476,7 @@ impl TransactionCoordinator {
         last.unwrap_or(LastFinished::Unknown)
     }
 
-    async fn ask_home(
+    async fn ask_coordinator(
         &self,
         writer: Writer<'_>,
         wanted: &Joined,
@@ -451,13 +485,15 @@ impl TransactionCoordinator {
         if wanted.count() > TRANSACTION_LOGS_MAX {
             return Err(TransactionRefusal::TooLarge.into());
         }
-        let home = self.home(writer.id, deadline).await?.ok_or(TransactionRefusal::UnknownProducer)?;
+        let coordinator_group =
+            self.coordinator_group(writer.id, deadline).await?.ok_or(TransactionRefusal::UnknownProducer)?;
         let (participants, mut confirmed_at) = (wanted.participants(), BTreeMap::new());
         loop {
             let (Writer { id, producer, protocol }, confirms) = (writer, !confirmed_at.is_empty());
             let call =
                 Call::Enter { id: id.to_owned(), producer, protocol, wanted: wanted.clone(), confirms };
-            let (transaction, missing, aborted_in) = match self.call(home, &call, deadline).await {
+            let (transaction, missing, aborted_in) = match self.call(coordinator_group, &call, deadline).await
+            {
                 Some(Reply::Entered { transaction, missing, aborted_in }) => {
                     (transaction, missing, aborted_in)
                 }
@@ -465,7 +501,7 @@ impl TransactionCoordinator {
                 Some(Reply::Past) => return Err(TransactionRefusal::UnknownProducer.into()),
                 _ => {
                     return Err(BrokerError::NotReady {
-                        what: format!("group {home}, the home of the transaction,"),
+                        what: format!("group {coordinator_group}, the home of the transaction,"),
                     });
                 }
             };
@@ -480,7 +516,7 @@ impl TransactionCoordinator {
     }
 }
 
-/// The answer of a home, and for each participant the entry that it had applied before a confirmed question.
+/// The answer of a coordinator, and for each participant the entry that it had applied before a confirmed question.
 struct Entered {
     transaction: Transaction,
     missing: BTreeSet<LogId>,

@@ -1,4 +1,4 @@
-//! Counts the decisions that this node has taken as the leader of a home, for the metrics.
+//! Counts the decisions that this node has taken as the leader of a coordinator, for the metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -17,8 +17,9 @@ use tidelog_wire::ids::{GroupId, LogId, Offset, ProducerEpoch, ProducerId, Times
 use tidelog_wire::protocol::{EventKind, OpenRecords, OpenSelection, Owner, TRANSACTIONS_PER_ANSWER_MAX};
 use tidelog_wire::records::TransactionEnd;
 
-use super::requests::Transactions;
-use crate::{BrokerError, place, read_barrier};
+use super::Transactions;
+use crate::error::BrokerError;
+use crate::place::{self, read_barrier};
 
 /// When this node first saw a copied transaction hold a log back. No replicated state has the time of its copy.
 #[derive(Debug, Default)]
@@ -33,19 +34,18 @@ impl FirstSeen {
 impl Transactions<'_> {
     /// The oldest open transaction of each log that this node leads, the oldest first. Reads only memory.
     pub(crate) fn held(self) -> Result<Vec<OpenRecords>, BrokerError> {
-        self.client.check_cluster(Operation::Describe)?;
-        let node = self.client.open()?;
+        self.context.check_cluster(Operation::Describe)?;
+        let node = self.context.open()?;
         let (catalogue, statuses) = (node.catalogue(), node.group_status());
         let led: BTreeSet<GroupId> = statuses.iter().filter(|one| one.serves).map(|one| one.group).collect();
         let oldest = |log| {
             let group = place::group_of(&catalogue, log).ok().filter(|group| led.contains(group))?;
-            self.open_records(node, (group, log), 1).pop()
+            self.open_records(node, group, log, 1).pop()
         };
         let mut held: Vec<OpenRecords> =
             node.readers().logs_in_transactions().into_iter().filter_map(oldest).collect();
         let copied = held.iter().filter(|open| open.owner == Owner::Copied);
-        *self.client.shared.copied_since.lock() =
-            copied.map(|open| ((open.log, open.first), open.since)).collect();
+        *self.shared.copied_since.lock() = copied.map(|open| ((open.log, open.first), open.since)).collect();
         held.sort_by_key(|open| open.since);
         Ok(held)
     }
@@ -57,19 +57,19 @@ impl Transactions<'_> {
         selection: OpenSelection,
         after: Option<(LogId, Offset)>,
     ) -> Result<Vec<OpenRecords>, BrokerError> {
-        self.client.check_lists()?;
-        let node = self.client.open()?;
+        self.context.check_lists()?;
+        let node = self.context.open()?;
         let has_logs =
             |known: &Catalogue| known.channels().any(|one| one.is_live() && one.groups.contains(&group));
         // A group without logs may have no leader for good.
         if !has_logs(&node.catalogue())
-            && self.client.catch_up_catalogue().await
+            && self.context.catch_up_catalogue().await
             && !has_logs(&node.catalogue())
         {
             return Ok(Vec::new());
         }
-        self.client.check_leads(node, group)?;
-        read_barrier(node, group, self.client.limits().request).await?;
+        self.context.check_leads(node, group)?;
+        read_barrier(node, group, self.context.limits().request).await?;
         let catalogue = node.catalogue();
         let (count, generation) = match selection {
             OpenSelection::OldestOf(generation) => (1, Some(generation)),
@@ -81,7 +81,7 @@ impl Transactions<'_> {
                 && place::group_of(&catalogue, *log) == Ok(group)
                 && self.may_see(&catalogue, *log)
         });
-        let open = logs.flat_map(|log| self.open_records(node, (group, log), count));
+        let open = logs.flat_map(|log| self.open_records(node, group, log, count));
         let wanted = open.filter(|open| {
             Some((open.log, open.first)) > after && (generation.is_some() || open.owner == Owner::Copied)
         });
@@ -90,11 +90,11 @@ impl Transactions<'_> {
 
     /// Aborts the copied transaction of `producer` in `log`. Needs `alter` on the cluster, as its copy did.
     pub(super) async fn abort_copied(self, log: LogId, producer: ProducerId) -> Result<(), BrokerError> {
-        self.client.check_cluster(Operation::Alter)?;
-        let (node, within) = (self.client.open()?, self.client.limits().request);
-        let group = self.client.led_group(node, log)?;
+        self.context.check_cluster(Operation::Alter)?;
+        let (node, within) = (self.context.open()?, self.context.limits().request);
+        let group = self.context.led_group(node, log)?;
         read_barrier(node, group, within).await?;
-        let (reader, _) = self.client.reader(log, false).await?;
+        let (reader, _) = self.context.reader(log, false).await?;
         if !reader.transactions(|known| known.open().contains_key(&producer)) {
             return Ok(());
         }
@@ -103,24 +103,19 @@ impl Transactions<'_> {
         match node.submit(group, Command::Transactions(command), within).await? {
             Outcome::TransactionsChanged => {}
             Outcome::Refused(Refusal::Transaction { reason: TransactionRefusal::NotCopied }) => {
-                return Err(BrokerError::HasHome { log, producer });
+                return Err(BrokerError::HasCoordinator { log, producer });
             }
             Outcome::Refused(refusal) => return Err((&refusal).into()),
             outcome => return Err(BrokerError::unexpected(&outcome)),
         }
         let of = node.catalogue().affected([log]);
         let text = format!("aborted the copied transaction of producer {producer} in {of}");
-        self.client.note_event(EventKind::Trim, text);
+        self.context.note_event(EventKind::Trim, text);
         Ok(())
     }
 
     /// The oldest `count` open transactions of a log, by first offset.
-    fn open_records(
-        self,
-        node: &NodeHandle,
-        (group, log): (GroupId, LogId),
-        count: usize,
-    ) -> Vec<OpenRecords> {
+    fn open_records(self, node: &NodeHandle, group: GroupId, log: LogId, count: usize) -> Vec<OpenRecords> {
         let Some((reader, state)) = node.reader(log).zip(node.readers().transactions(group)) else {
             return Vec::new();
         };
@@ -137,12 +132,12 @@ impl Transactions<'_> {
             reader.transactions(|known| known.open().get(&id) == Some(&open)).then_some(())?;
             let (owner, since) = if let Some(transaction) = transaction {
                 let is_shown = transaction.home != GroupId::META
-                    && self.client.may(Operation::Describe, ResourceKind::Transaction, &transaction.id);
+                    && self.context.may(Operation::Describe, ResourceKind::Transaction, &transaction.id);
                 let id = is_shown.then_some(transaction.id);
                 (Owner::Producer { id, timeout_ms: transaction.timeout_ms }, transaction.opened)
             } else {
-                let seen = self.client.shared.copied_since.lock().get(&(log, open.first)).copied();
-                (Owner::Copied, seen.unwrap_or_else(|| self.client.time()))
+                let seen = self.shared.copied_since.lock().get(&(log, open.first)).copied();
+                (Owner::Copied, seen.unwrap_or_else(|| self.context.time()))
             };
             let (first, producer) = (open.first, ProducerEpoch { id, epoch: open.epoch });
             Some(OpenRecords { log, first, last_stable_offset, high_watermark, producer, owner, since })

@@ -2,7 +2,7 @@
 //!
 //! A list leaves out what its client may not see. It fails if it could be incomplete for any other reason.
 //!
-//! An abort goes through the home, as a timeout does, so it cannot tear a transaction. It names the number of the
+//! An abort goes through the coordinator, as a timeout does, so it cannot tear a transaction. It names the number of the
 //! transaction, so a repetition never hits the next one.
 //!
 //! Not here: the open transactions of each log ([`super::held`]).
@@ -23,10 +23,11 @@ use tidelog_wire::protocol::{
 };
 use tidelog_wire::records::TransactionEnd;
 
+use super::Transactions;
 use super::coordinator::TransactionCoordinator;
 use super::ends::Cause;
-use super::requests::Transactions;
-use crate::{BrokerError, place, read_barrier};
+use crate::error::BrokerError;
+use crate::place::{self, read_barrier};
 
 /// A producer that a log knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,35 +43,37 @@ pub struct ProducerInfo {
 }
 
 impl<'a> Transactions<'a> {
-    /// The transactional ids whose home this node leads, and that the client may see. Tools ask every node.
+    /// The transactional ids whose coordinator this node leads, and that the client may see. Tools ask every node.
     pub async fn list(self) -> Result<Vec<TransactionSummary>, BrokerError> {
-        self.client.check_lists()?;
-        let statuses = self.client.open()?.group_status();
+        self.context.check_lists()?;
+        let statuses = self.context.open()?.group_status();
         let led = statuses.iter().filter(|one| one.role == Role::Leader && one.group != GroupId::META);
-        let lists = try_join_all(led.map(|one| self.list_home(one.group, (true, None), usize::MAX))).await?;
+        let lists = try_join_all(led.map(|one| self.list_stored(one.group, true, None, usize::MAX))).await?;
         Ok(lists.into_iter().flatten().collect())
     }
 
-    /// Describes a transactional id whose home this node leads. `None` if there is no such id.
+    /// Describes a transactional id whose coordinator this node leads. `None` if there is no such id.
     pub async fn describe(self, id: &str) -> Result<Option<TransactionInfo>, BrokerError> {
-        let Some((coordinator, home, known)) = self.current(Operation::Describe, id).await? else {
+        let Some((coordinator, coordinator_group, known)) = self.current(Operation::Describe, id).await?
+        else {
             return Ok(None);
         };
         let joined = known.phase.transaction().map(|(_, joined)| joined.clone()).unwrap_or_default();
         let catalogue = coordinator.node.catalogue();
         let logs = joined.logs.into_keys().filter(|log| self.may_see(&catalogue, *log)).collect();
-        let may_see = |name: &String| self.client.may(Operation::Describe, ResourceKind::ConsumerGroup, name);
+        let may_see =
+            |name: &String| self.context.may(Operation::Describe, ResourceKind::ConsumerGroup, name);
         let consumer_groups = joined.consumers.into_keys().filter(may_see).collect();
-        Ok(Some(TransactionInfo { summary: summary(home, id, &known), logs, consumer_groups }))
+        Ok(Some(TransactionInfo { summary: summary(coordinator_group, id, &known), logs, consumer_groups }))
     }
 
     /// The idempotent and transactional producers of a log as this replica has applied them, by id.
     /// Needs `read` on its channel.
     pub async fn producers(self, log: LogId) -> Result<Vec<ProducerInfo>, BrokerError> {
-        self.client.check_log(Operation::Read, log)?;
-        let node = self.client.open()?;
-        let is_follower = node.reader(log).is_some() && self.client.led_group(node, log).is_err();
-        let (reader, _) = self.client.reader(log, is_follower).await?;
+        self.context.check_log(Operation::Read, log)?;
+        let node = self.context.open()?;
+        let is_follower = node.reader(log).is_some() && self.context.led_group(node, log).is_err();
+        let (reader, _) = self.context.reader(log, is_follower).await?;
         let table = node.readers().producers(log);
         let table = table.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?;
         let mut open = reader.transactions(|known| known.open().clone());
@@ -94,27 +97,28 @@ impl<'a> Transactions<'a> {
     /// Aborts the transaction `number` of `id`, and fences its producer. On return, all its logs and consumer groups have
     /// the outcome.
     ///
-    /// Fails with [`BrokerError::NotAborted`] if the transaction was committed, or if the home no longer knows its
+    /// Fails with [`BrokerError::NotAborted`] if the transaction was committed, or if the coordinator no longer knows its
     /// outcome.
     pub async fn abort(self, id: &str, number: u64) -> Result<(), BrokerError> {
-        let deadline = self.client.deadline();
+        let deadline = self.context.deadline();
         let not_aborted = || BrokerError::NotAborted { id: quoted(id), number };
-        let (coordinator, home, known) = self.current(Operation::Write, id).await?.ok_or_else(not_aborted)?;
+        let (coordinator, coordinator_group, known) =
+            self.current(Operation::Write, id).await?.ok_or_else(not_aborted)?;
         if known.phase.open() != Some(number) {
             return match known.phase {
                 Phase::Ending { decision, .. }
                     if (decision.number, decision.end) == (number, TransactionEnd::Aborted) =>
                 {
-                    coordinator.settle(home, id, deadline).await
+                    coordinator.settle(coordinator_group, id, deadline).await
                 }
                 _ => Err(not_aborted()),
             };
         }
-        let time = coordinator.node.stamp(home)?;
+        let time = coordinator.node.stamp(coordinator_group)?;
         let abort = TransactionCommand::Abort { id: id.to_owned(), number, spare: None, time };
-        let (run, open) = coordinator.decide((home, id), (abort, Cause::Operator), deadline).await?;
+        let (run, open) = coordinator.decide(coordinator_group, id, abort, Cause::Operator, deadline).await?;
         // The producer may have ended it first. An abort leaves the next run, with nothing open.
-        let is_aborted = coordinator.read(home, |state| {
+        let is_aborted = coordinator.read(coordinator_group, |state| {
             let now = state.home.get(id);
             now.is_some_and(|now| {
                 now.previous == Some(known.producer) && now.last == Some(TransactionEnd::Aborted)
@@ -123,16 +127,21 @@ impl<'a> Transactions<'a> {
         if run == known.producer || open.is_some() || is_aborted != Some(true) {
             return Err(not_aborted());
         }
-        self.client.note_event(EventKind::Trim, format!("aborted transaction {number} of {}", quoted(id)));
-        coordinator.settle(home, id, deadline).await
+        self.context.note_event(EventKind::Trim, format!("aborted transaction {number} of {}", quoted(id)));
+        coordinator.settle(coordinator_group, id, deadline).await
     }
 
     /// Answers a request of the native protocol.
     pub(crate) async fn answer(self, request: TransactionRequest) -> Result<Answer, BrokerError> {
         Ok(Answer::Transactions(match request {
-            TransactionRequest::List { home, with_idle, after } => {
-                self.client.check_lists()?;
-                let page = self.list_home(home, (with_idle, after.as_deref()), TRANSACTIONS_PER_ANSWER_MAX);
+            TransactionRequest::List { home: coordinator_group, with_idle, after } => {
+                self.context.check_lists()?;
+                let page = self.list_stored(
+                    coordinator_group,
+                    with_idle,
+                    after.as_deref(),
+                    TRANSACTIONS_PER_ANSWER_MAX,
+                );
                 TransactionAnswer::Listed(page.await?)
             }
             TransactionRequest::Describe { id } => {
@@ -155,24 +164,28 @@ impl<'a> Transactions<'a> {
 
     /// Whether `log` exists, and the client may see it.
     pub(super) fn may_see(self, catalogue: &Catalogue, log: LogId) -> bool {
-        let may = |name| self.client.may(Operation::Describe, ResourceKind::Channel, name);
+        let may = |name| self.context.may(Operation::Describe, ResourceKind::Channel, name);
         place::group_of(catalogue, log).is_ok() && catalogue.name_of(log.generation).is_some_and(may)
     }
 
-    /// The first `count` ids of `home` behind the id `after`.
-    async fn list_home(
+    /// The first `count` ids of `coordinator_group` behind the id `after`.
+    async fn list_stored(
         self,
-        home: GroupId,
-        (with_idle, after): (bool, Option<&str>),
+        coordinator_group: GroupId,
+        with_idle: bool,
+        after: Option<&str>,
         count: usize,
     ) -> Result<Vec<TransactionSummary>, BrokerError> {
-        let node = self.client.open()?;
-        if home == GroupId::META || !node.catalogue().may_coordinate(home) {
+        let node = self.context.open()?;
+        if coordinator_group == GroupId::META || !node.catalogue().may_coordinate(coordinator_group) {
             return Ok(Vec::new());
         }
-        self.client.check_leads(node, home)?;
-        read_barrier(node, home, self.client.limits().request).await?;
-        let state = node.readers().transactions(home).ok_or(ProposeError::NoLeader { group: home })?;
+        self.context.check_leads(node, coordinator_group)?;
+        read_barrier(node, coordinator_group, self.context.limits().request).await?;
+        let state = node
+            .readers()
+            .transactions(coordinator_group)
+            .ok_or(ProposeError::NoLeader { group: coordinator_group })?;
         let (catalogue, mut after, mut found) = (node.catalogue(), after.map(str::to_owned), Vec::new());
         // In steps, because apply waits for each.
         while found.len() < count {
@@ -180,38 +193,45 @@ impl<'a> Transactions<'a> {
                 let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
                 let ids = state.home.ids().range::<str, _>((from, Bound::Unbounded));
                 let wanted = ids.filter(|(_, known)| with_idle || known.phase != Phase::Idle);
-                wanted.take(TRANSACTIONS_PER_ANSWER_MAX).map(|(id, known)| summary(home, id, known)).collect()
+                wanted
+                    .take(TRANSACTIONS_PER_ANSWER_MAX)
+                    .map(|(id, known)| summary(coordinator_group, id, known))
+                    .collect()
             });
             let Some(last) = step.last() else { break };
             after = Some(last.id.clone());
             // A raft group that was lost for a while may have ids that have moved since.
             found.extend(step.into_iter().filter(|one| {
-                self.client.may(Operation::Describe, ResourceKind::Transaction, &one.id)
-                    && catalogue.claim(&home_name(&one.id)).is_none_or(|claim| claim.group == home)
+                self.context.may(Operation::Describe, ResourceKind::Transaction, &one.id)
+                    && catalogue
+                        .claim(&home_name(&one.id))
+                        .is_none_or(|claim| claim.group == coordinator_group)
             }));
         }
         found.truncate(count);
         Ok(found)
     }
 
-    /// The home of `id`, which this node leads, and the state of `id` after a read barrier. `None` without such an id.
+    /// The coordinator of `id`, which this node leads, and the state of `id` after a read barrier. `None` without such an id.
     async fn current(
         self,
         operation: Operation,
         id: &str,
     ) -> Result<Option<(&'a TransactionCoordinator, GroupId, Transactional)>, BrokerError> {
-        let deadline = self.client.deadline();
-        let (coordinator, home) = match self.locate(operation, id, deadline).await {
+        let deadline = self.context.deadline();
+        let (coordinator, coordinator_group) = match self.locate(operation, id, deadline).await {
             Err(BrokerError::Transaction(TransactionRefusal::UnknownProducer)) => return Ok(None),
             located => located?,
         };
-        read_barrier(&coordinator.node, home, coordinator.left(deadline)).await?;
-        let known = coordinator.read(home, |state| state.home.get(id).cloned());
-        Ok(known.ok_or(ProposeError::NoLeader { group: home })?.map(|known| (coordinator, home, known)))
+        read_barrier(&coordinator.node, coordinator_group, coordinator.left(deadline)).await?;
+        let known = coordinator.read(coordinator_group, |state| state.home.get(id).cloned());
+        Ok(known
+            .ok_or(ProposeError::NoLeader { group: coordinator_group })?
+            .map(|known| (coordinator, coordinator_group, known)))
     }
 }
 
-fn summary(home: GroupId, id: &str, known: &Transactional) -> TransactionSummary {
+fn summary(coordinator_group: GroupId, id: &str, known: &Transactional) -> TransactionSummary {
     let status = match (&known.phase, known.last) {
         (Phase::Open { .. }, _) => TransactionStatus::Open,
         (Phase::Ending { decision, .. }, _) => match decision.end {
@@ -226,7 +246,7 @@ fn summary(home: GroupId, id: &str, known: &Transactional) -> TransactionSummary
     TransactionSummary {
         id: id.to_owned(),
         producer: known.producer,
-        home,
+        home: coordinator_group,
         timeout_ms: known.timeout_ms,
         status,
         number: transaction.map(|transaction| transaction.number),

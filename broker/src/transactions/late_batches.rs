@@ -37,13 +37,13 @@ pub(crate) type Key = (ProducerId, u64);
 /// What one connection has proven.
 #[derive(Debug, Default)]
 pub(crate) struct LateBatches {
-    known: Mutex<BTreeMap<Key, Known>>,
+    known: Mutex<BTreeMap<Key, StreamProof>>,
     settled: Notify,
 }
 
 /// The proof for the last transaction in which a connection had a batch of a producer for a log.
 #[derive(Clone, Copy, Debug)]
-struct Known {
+struct StreamProof {
     epoch: i16,
     number: u64,
     proof: Proof,
@@ -80,12 +80,7 @@ pub(crate) enum Fit {
 }
 
 impl Fit {
-    pub(crate) fn of(
-        node: &NodeHandle,
-        (log, owner): (LogId, Owner),
-        stamp: &ProducerStamp,
-        count: u32,
-    ) -> Self {
+    pub(crate) fn of(node: &NodeHandle, log: LogId, owner: Owner, stamp: &ProducerStamp, count: u32) -> Self {
         let ProducerStamp { id, epoch, first_sequence } = *stamp;
         let batch = replica::ProducerStamp { id, epoch, first_sequence, count };
         let first = |known: &LogTransactions| known.open().get(&id).map(|open| open.first);
@@ -106,7 +101,8 @@ impl LateBatches {
     /// batch of the connection in a transaction, and `is_exempt` if that begins the transaction after an abort.
     pub(crate) fn check(
         &self,
-        (key, permit): (Key, &Permit),
+        key: Key,
+        permit: &Permit,
         sequence: i32,
         fit: impl FnOnce() -> Fit,
         is_exempt: impl FnOnce() -> bool,
@@ -138,14 +134,14 @@ impl LateBatches {
             _ if fit() == Fit::Misfit => Proof::Doubtful(sequence),
             _ => Proof::Trusted,
         };
-        remember(&mut known, key, Known { epoch: producer.epoch, number, proof });
+        remember(&mut known, key, StreamProof { epoch: producer.epoch, number, proof });
         if matches!(proof, Proof::Refused(..)) { Err(TransactionRefusal::FollowsAbort) } else { Ok(()) }
     }
 
     /// Notes a batch that was refused before the check, for whatever reason.
     pub(crate) fn unchecked(&self, key: Key, epoch: i16, sequence: i32) {
         // Without a number, so that the next transaction is a new one for this connection.
-        let known = Known { epoch, number: u64::MAX, proof: Proof::Doubtful(sequence) };
+        let known = StreamProof { epoch, number: u64::MAX, proof: Proof::Doubtful(sequence) };
         insert(&mut self.lock(), key, known);
     }
 
@@ -168,7 +164,7 @@ impl LateBatches {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Known>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, StreamProof>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -179,7 +175,7 @@ const fn is_at_most(sequence: i32, other: i32) -> bool {
 }
 
 /// May visit all entries. So it is only for producers with a permit, which a client cannot invent.
-fn remember(all: &mut BTreeMap<Key, Known>, key: Key, known: Known) {
+fn remember(all: &mut BTreeMap<Key, StreamProof>, key: Key, known: StreamProof) {
     let (producer, _) = key;
     let is_of_producer = |(id, _): &Key| *id == producer;
     let neighbours = || all.range(..key).next_back().into_iter().chain(all.range(key..).next());
@@ -190,7 +186,7 @@ fn remember(all: &mut BTreeMap<Key, Known>, key: Key, known: Known) {
     insert(all, key, known);
 }
 
-fn insert(all: &mut BTreeMap<Key, Known>, key: Key, known: Known) {
+fn insert(all: &mut BTreeMap<Key, StreamProof>, key: Key, known: StreamProof) {
     if all.len() >= KNOWN_MAX {
         all.pop_first();
     }
@@ -204,7 +200,7 @@ pub(crate) struct Exemptions(Mutex<BTreeMap<(ProducerId, LogId), u64>>);
 impl Exemptions {
     /// Whether no other connection has had a batch that begins this transaction in `log`. A new leader of its `group`
     /// knows that only once it has applied the entries of the last one.
-    pub(crate) fn claim(&self, node: &NodeHandle, (group, log): (GroupId, LogId), permit: &Permit) -> bool {
+    pub(crate) fn claim(&self, node: &NodeHandle, group: GroupId, log: LogId, permit: &Permit) -> bool {
         let (id, number) = (permit.transaction.producer.id, permit.transaction.number);
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= KNOWN_MAX {
@@ -223,7 +219,7 @@ mod tests {
     /// node grew by 150 MB.
     #[test]
     fn a_connection_forgets_earlier_producers_but_no_doubt_and_no_log_of_its_current_one() {
-        let known = |proof| Known { epoch: 0, number: 1, proof };
+        let known = |proof| StreamProof { epoch: 0, number: 1, proof };
         let (mut all, doubted) = (BTreeMap::new(), (ProducerId(0), 0));
         remember(&mut all, doubted, known(Proof::Refused(7, 7)));
         for producer in 1..20_000 {

@@ -29,10 +29,10 @@ pub(crate) enum LastFinished {
 
 /// What one connection has proven.
 #[derive(Debug, Default)]
-pub(crate) struct LateOffsets(Mutex<Known>);
+pub(crate) struct LateOffsets(Mutex<SeenRequests>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct SeenRequests {
     /// The number of the last transaction whose offsets it has staged.
     staged: BTreeMap<(ProducerId, GroupId), u64>,
     /// Hashes of the refused requests with their transactions, oldest first.
@@ -43,7 +43,8 @@ impl LateOffsets {
     /// Whether a `request` with offsets for `group` belongs to the `open` transaction. If not, it does once it is repeated.
     pub(crate) fn admits(
         &self,
-        (group, request): (GroupId, impl Hash),
+        group: GroupId,
+        request: impl Hash,
         open: &Transaction,
         finished: LastFinished,
     ) -> bool {
@@ -77,7 +78,7 @@ impl LateOffsets {
         staged.insert(key, open.number);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, SeenRequests> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! **Late requests of the old protocol.** An `EndTxn` does not say which transaction it ends, and may arrive during the next
 //! one. But a client that waits for an answer retries, and a request on an abandoned connection does not. So each
-//! connection has a [`TransactionSession`] with the number that it has seen, and the home ends only that transaction.
+//! connection has a [`TransactionSession`] with the number that it has seen, and the coordinator ends only that transaction.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,25 +17,17 @@ use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch};
 use tidelog_wire::records::TransactionEnd;
 
+use super::Transactions;
 use super::calls::Protocol;
 use super::coordinator::TransactionCoordinator;
 use super::ends::Cause;
 use super::late_offsets::LateOffsets;
 use crate::effects::Deadline;
-use crate::{Broker, BrokerError, place};
+use crate::error::BrokerError;
+use crate::place;
 
 /// Most transactional ids that a connection remembers.
 const SEEN_MAX: usize = 1024;
-
-/// The transactions, for one client.
-///
-/// Only the [coordinator](Transactions::coordinator_of) of an id answers its requests. Other nodes fail with a
-/// [`BrokerError::Propose`]. Each request ends within the request limit, and can be repeated. The caller may drop
-/// the future: a timer then completes what was decided.
-#[derive(Clone, Copy, Debug)]
-pub struct Transactions<'a> {
-    pub(super) client: &'a Broker,
-}
 
 /// The open transaction that one connection has seen last, for each transactional id.
 #[derive(Debug, Default)]
@@ -58,43 +50,20 @@ impl TransactionSession {
     }
 }
 
-impl Broker {
-    /// The requests about transactions, with the permissions of this broker's client.
-    #[must_use]
-    pub const fn transactions(&self) -> Transactions<'_> {
-        Transactions { client: self }
-    }
-
-    /// Checks a transactional id, and whether the client may do this with it. Returns the coordinator.
-    pub(crate) fn check_transaction(
-        &self,
-        operation: Operation,
-        id: &str,
-    ) -> Result<&TransactionCoordinator, BrokerError> {
-        self.check(operation, ResourceKind::Transaction, id)?;
-        if id.is_empty() || id.len() > TEXT_BYTES_MAX {
-            let reason =
-                format!("the transactional id has {} bytes, allowed are 1 to {TEXT_BYTES_MAX}", id.len());
-            return Err(BrokerError::InvalidRequest { reason });
-        }
-        let coordinator = self.open()?.catalogue().has_transactions().then(|| self.shared.transactions.get());
-        let what = || "the support for transactions, which needs all nodes upgraded,".to_owned();
-        coordinator.flatten().ok_or_else(|| BrokerError::NotReady { what: what() })
-    }
-}
-
 impl<'a> Transactions<'a> {
     /// Whether all nodes support transactions.
     #[must_use]
     pub fn are_supported(self) -> bool {
-        self.client.attached().is_ok_and(|handle| handle.catalogue().has_transactions())
+        self.context.attached().is_ok_and(|handle| handle.catalogue().has_transactions())
     }
 
     /// The node that coordinates `id`, as far as this node knows.
     pub fn coordinator_of(self, id: &str) -> Result<NodeId, BrokerError> {
-        let coordinator = self.client.check_transaction(Operation::Describe, id)?;
-        let home = coordinator.node.catalogue().coordinator_group(&home_name(id));
-        home.and_then(|home| coordinator.leader(home)).ok_or_else(no_home)
+        let coordinator = self.check_transaction(Operation::Describe, id)?;
+        let coordinator_group = coordinator.node.catalogue().coordinator_group(&home_name(id));
+        coordinator_group
+            .and_then(|coordinator_group| coordinator.leader(coordinator_group))
+            .ok_or_else(no_coordinator)
     }
 
     /// Begins a new run of the producer of `id`, and fences all earlier ones. Their open transaction is aborted in all
@@ -106,50 +75,53 @@ impl<'a> Transactions<'a> {
         named: Option<ProducerEpoch>,
     ) -> Result<ProducerEpoch, BrokerError> {
         let (coordinator, deadline) =
-            (self.client.check_transaction(Operation::Write, id)?, self.client.deadline());
-        let max_ms =
-            u32::try_from(self.client.shared.limits.transaction_timeout.as_millis()).unwrap_or(u32::MAX);
+            (self.check_transaction(Operation::Write, id)?, self.context.deadline());
+        let max_ms = u32::try_from(self.context.limits().transaction_timeout.as_millis()).unwrap_or(u32::MAX);
         let timeout_ms = u32::try_from(timeout_ms).ok().filter(|ms| (1..=max_ms).contains(ms));
         let timeout_ms = timeout_ms.ok_or(TransactionRefusal::Timeout { max_ms })?;
-        let home = claim_home(coordinator, id, deadline).await?;
-        self.client.check_leads(&coordinator.node, home)?;
-        let is_known = coordinator.read(home, |state| state.home.get(id).is_some()) == Some(true);
+        let coordinator_group = claim_coordinator(coordinator, id, deadline).await?;
+        self.context.check_leads(&coordinator.node, coordinator_group)?;
+        let is_known =
+            coordinator.read(coordinator_group, |state| state.home.get(id).is_some()) == Some(true);
         let spare = if is_known { None } else { Some(coordinator.mint(deadline).await?) };
-        let (owner, time) = (self.client.limited_client().cloned(), coordinator.node.stamp(home)?);
+        let (owner, time) =
+            (self.context.limited_client().cloned(), coordinator.node.stamp(coordinator_group)?);
         let init = TransactionCommand::Init { id: id.to_owned(), owner, named, timeout_ms, spare, time };
-        let decided = coordinator.decide((home, id), (init, Cause::Fenced), deadline).await;
+        let decided = coordinator.decide(coordinator_group, id, init, Cause::Fenced, deadline).await;
         if matches!(decided, Err(BrokerError::Transaction(TransactionRefusal::TooManyIds))) {
-            self.client.shared.transactional_ids.note_refused(self.client.limited_client().cloned(), 0);
+            self.shared.budgets.ids.note_refused(self.context.limited_client().cloned(), 0);
         }
         let (producer, _) = decided?;
-        coordinator.settle(home, id, deadline).await.map(|()| producer)
+        coordinator.settle(coordinator_group, id, deadline).await.map(|()| producer)
     }
 
     /// Adds logs to the transaction of an old client, all or none.
     pub async fn add_logs(
         self,
         session: &TransactionSession,
-        (id, producer): (&str, ProducerEpoch),
+        id: &str,
+        producer: ProducerEpoch,
         logs: &[LogId],
     ) -> Result<(), BrokerError> {
-        let catalogue = self.client.check_transaction(Operation::Write, id)?.node.catalogue();
+        let catalogue = self.check_transaction(Operation::Write, id)?.node.catalogue();
         let mut joined = Joined::default();
         for log in logs {
-            self.client.check_log(Operation::Write, *log)?;
+            self.context.check_log(Operation::Write, *log)?;
             joined.logs.insert(*log, place::group_of(&catalogue, *log)?);
         }
-        self.join(session, (id, producer), joined).await
+        self.join(session, id, producer, joined).await
     }
 
     /// Adds the consumer group `name` to the transaction of an old client.
     pub async fn add_consumer_group(
         self,
         session: &TransactionSession,
-        (id, producer): (&str, ProducerEpoch),
+        id: &str,
+        producer: ProducerEpoch,
         name: &str,
     ) -> Result<(), BrokerError> {
-        let node = &self.client.check_transaction(Operation::Write, id)?.node;
-        self.client.check(Operation::Read, ResourceKind::ConsumerGroup, name)?;
+        let node = &self.check_transaction(Operation::Write, id)?.node;
+        self.context.check(Operation::Read, ResourceKind::ConsumerGroup, name)?;
         if name.is_empty() || name.len() > TEXT_BYTES_MAX {
             let reason =
                 format!("the consumer group has {} bytes, allowed are 1 to {TEXT_BYTES_MAX}", name.len());
@@ -158,10 +130,10 @@ impl<'a> Transactions<'a> {
         let not_ready = || BrokerError::NotReady { what: "the coordinator of the consumer group".to_owned() };
         // With an old catalogue, the transaction could name another raft group than the one that gets the offsets.
         let is_current = node.catalogue().claim(name).is_some()
-            || node.confirm_catalogue(self.client.limits().request).await;
+            || node.confirm_catalogue(self.context.limits().request).await;
         let group = node.catalogue().coordinator_group(name).filter(|_| is_current).ok_or_else(not_ready)?;
         let joined = Joined { consumers: [(name.to_owned(), group)].into(), ..Joined::default() };
-        self.join(session, (id, producer), joined).await
+        self.join(session, id, producer, joined).await
     }
 
     /// Commits or aborts the open transaction. On return, all its logs and consumer groups have the outcome. Returns the
@@ -171,60 +143,82 @@ impl<'a> Transactions<'a> {
     pub async fn end(
         self,
         session: &TransactionSession,
-        (id, producer): (&str, ProducerEpoch),
-        (end, protocol): (TransactionEnd, Protocol),
+        id: &str,
+        producer: ProducerEpoch,
+        end: TransactionEnd,
+        protocol: Protocol,
     ) -> Result<ProducerEpoch, BrokerError> {
-        let deadline = self.client.deadline();
-        let (coordinator, home) = self.locate(Operation::Write, id, deadline).await?;
+        let deadline = self.context.deadline();
+        let (coordinator, coordinator_group) = self.locate(Operation::Write, id, deadline).await?;
         let rule = match protocol {
             Protocol::Old => EndRule::ByNumber(session.lock().get(id).copied()),
             Protocol::New => EndRule::ByEpoch,
         };
-        let time = coordinator.node.stamp(home)?;
+        let time = coordinator.node.stamp(coordinator_group)?;
         let command = TransactionCommand::End { id: id.to_owned(), producer, end, rule, spare: None, time };
         let cause = if end == TransactionEnd::Committed { Cause::Commit } else { Cause::Abort };
-        let ended = coordinator.decide((home, id), (command, cause), deadline).await;
+        let ended = coordinator.decide(coordinator_group, id, command, cause, deadline).await;
         if let Err(BrokerError::Transaction(TransactionRefusal::OtherOpen { open })) = ended {
             session.note(id, open);
         }
         let (producer, _) = ended?;
-        coordinator.settle(home, id, deadline).await.map(|()| producer)
+        coordinator.settle(coordinator_group, id, deadline).await.map(|()| producer)
     }
 
     async fn join(
         self,
         session: &TransactionSession,
-        (id, producer): (&str, ProducerEpoch),
+        id: &str,
+        producer: ProducerEpoch,
         joined: Joined,
     ) -> Result<(), BrokerError> {
         if joined.count() > TRANSACTION_LOGS_MAX {
             return Err(TransactionRefusal::TooLarge.into());
         }
-        let deadline = self.client.deadline();
-        let (coordinator, home) = self.locate(Operation::Write, id, deadline).await?;
-        let time = coordinator.node.stamp(home)?;
+        let deadline = self.context.deadline();
+        let (coordinator, coordinator_group) = self.locate(Operation::Write, id, deadline).await?;
+        let time = coordinator.node.stamp(coordinator_group)?;
         let join = TransactionCommand::Join { id: id.to_owned(), producer, joined, time };
-        let (_, open) = coordinator.change((home, id), join, deadline).await?;
+        let (_, open) = coordinator.change(coordinator_group, id, join, deadline).await?;
         open.into_iter().for_each(|open| session.note(id, open));
         Ok(())
     }
 
-    /// The home of `id`, which this node leads.
+    /// The coordinator of `id`, which this node leads.
     pub(super) async fn locate(
         self,
         operation: Operation,
         id: &str,
         deadline: Deadline,
     ) -> Result<(&'a TransactionCoordinator, GroupId), BrokerError> {
-        let coordinator = self.client.check_transaction(operation, id)?;
-        let home = coordinator.home(id, deadline).await?.ok_or(TransactionRefusal::UnknownProducer)?;
-        self.client.check_leads(&coordinator.node, home)?;
-        Ok((coordinator, home))
+        let coordinator = self.check_transaction(operation, id)?;
+        let coordinator_group =
+            coordinator.coordinator_group(id, deadline).await?.ok_or(TransactionRefusal::UnknownProducer)?;
+        self.context.check_leads(&coordinator.node, coordinator_group)?;
+        Ok((coordinator, coordinator_group))
+    }
+
+    /// Checks a transactional id, and whether the client may do this with it. Returns the coordinator.
+    pub(crate) fn check_transaction(
+        self,
+        operation: Operation,
+        id: &str,
+    ) -> Result<&'a TransactionCoordinator, BrokerError> {
+        self.context.check(operation, ResourceKind::Transaction, id)?;
+        if id.is_empty() || id.len() > TEXT_BYTES_MAX {
+            let reason =
+                format!("the transactional id has {} bytes, allowed are 1 to {TEXT_BYTES_MAX}", id.len());
+            return Err(BrokerError::InvalidRequest { reason });
+        }
+        let coordinator =
+            self.context.open()?.catalogue().has_transactions().then(|| self.shared.coordinator.get());
+        let what = || "the support for transactions, which needs all nodes upgraded,".to_owned();
+        coordinator.flatten().ok_or_else(|| BrokerError::NotReady { what: what() })
     }
 }
 
-/// The home of `id`. Has the catalogue choose one if there is none.
-async fn claim_home(
+/// The coordinator of `id`. Has the catalogue choose one if there is none.
+async fn claim_coordinator(
     coordinator: &TransactionCoordinator,
     id: &str,
     deadline: Deadline,
@@ -232,14 +226,14 @@ async fn claim_home(
     let (node, name) = (&coordinator.node, home_name(id));
     let catalogue = node.catalogue();
     if catalogue.claim(&name).is_none() {
-        let group = catalogue.coordinator_group(&name).ok_or_else(no_home)?;
+        let group = catalogue.coordinator_group(&name).ok_or_else(no_coordinator)?;
         let claim = MetaCommand::ClaimConsumerGroups { group, above: 0, names: vec![name] };
         // The catalogue keeps an earlier claim, so only the next read tells the result.
         drop(node.change_catalogue(claim, coordinator.left(deadline)).await);
     }
-    coordinator.home(id, deadline).await?.ok_or_else(no_home)
+    coordinator.coordinator_group(id, deadline).await?.ok_or_else(no_coordinator)
 }
 
-fn no_home() -> BrokerError {
+fn no_coordinator() -> BrokerError {
     BrokerError::NotReady { what: "the coordinator of the transactional id".to_owned() }
 }

@@ -5,9 +5,9 @@
 //!
 //! | the raft group has | after | its leader |
 //! |---|---|---|
-//! | an open transaction as its home | the timeout | aborts it |
+//! | an open transaction as its coordinator | the timeout | aborts it |
 //! | a decided one | a moment | repeats `Finish` |
-//! | a part of a transaction | the timeout and a moment | asks the home, and aborts the part if the home is past it |
+//! | a part of a transaction | the timeout and a moment | asks the coordinator, and aborts the part if the coordinator is past it |
 //! | a hold of a backup | [`HOLD_MAX`] | releases it |
 //! | transactional ids | an hour | counts the hour, which removes idle ids |
 
@@ -21,11 +21,13 @@ use tidelog_state::transactions::{Phase, Transaction, TransactionCommand, Transa
 use tidelog_wire::ids::GroupId;
 use tidelog_wire::protocol::HOLD_MAX;
 use tidelog_wire::records::TransactionEnd;
+use tokio::sync::watch;
 
+use super::Shared;
 use super::calls::{Call, Reply};
 use super::coordinator::TransactionCoordinator;
 use super::ends::Cause;
-use crate::{Effects, Shared};
+use crate::effects::Effects;
 
 /// An idle transactional id is kept for this many hours, and up to one more.
 const IDLE_HOURS: u32 = 7 * 24;
@@ -48,18 +50,18 @@ enum Timed {
 }
 
 /// Runs the timers of all replicas of a node, until its broker stops or is dropped.
-pub(crate) async fn run(shared: Weak<Shared>, effects: Effects) {
+pub(super) async fn run(shared: Weak<Shared>, effects: Effects, stopping: watch::Receiver<bool>) {
     let mut due = BTreeMap::new();
     if seeded!(LoseTimersAtStart) {
         effects.sleep(TICK).await;
-        let coordinator = shared.upgrade().and_then(|shared| shared.transactions.get().cloned());
+        let coordinator = shared.upgrade().and_then(|shared| shared.coordinator.get().cloned());
         let found = coordinator.map(|coordinator| advance(&coordinator, &due)).unwrap_or_default();
         due = found.into_keys().map(|timed| (timed, Duration::MAX)).collect();
     }
     loop {
         effects.sleep(TICK).await;
-        let Some(shared) = shared.upgrade().filter(|shared| !*shared.stopping.borrow()) else { return };
-        if let Some(coordinator) = shared.transactions.get() {
+        let Some(shared) = shared.upgrade().filter(|_| !*stopping.borrow()) else { return };
+        if let Some(coordinator) = shared.coordinator.get() {
             due = advance(coordinator, &due);
         }
     }
@@ -130,7 +132,7 @@ async fn act(
     let command = match (timed, transaction) {
         (Timed::Open(number), Some(Transaction { id, timeout_ms, .. })) => {
             let abort = TransactionCommand::Abort { id: id.clone(), number, spare: None, time };
-            if coordinator.decide((group, &id), (abort, Cause::Timeout), deadline).await.is_ok() {
+            if coordinator.decide(group, &id, abort, Cause::Timeout, deadline).await.is_ok() {
                 tracing::info!(transactional_id = ?id, timeout_ms, "a transaction has timed out");
                 drop(coordinator.settle(group, &id, deadline).await);
             }
@@ -143,18 +145,24 @@ async fn act(
         (Timed::Ending(_), Some(Transaction { id, .. })) => {
             return drop(coordinator.settle(group, &id, deadline).await);
         }
-        (Timed::Part(home, number), Some(transaction)) => {
-            // A recovery gives the meta group as the home of transactions whose home it does not know. Their real home
-            // must abort them too, or it would acknowledge a later commit.
-            let (homes, call) = match home {
+        (Timed::Part(coordinator_group, number), Some(transaction)) => {
+            // A recovery gives the meta group as the coordinator of transactions whose coordinator it does not know.
+            // Their real one must abort them too, or it would acknowledge a later commit.
+            let (coordinators, call) = match coordinator_group {
                 GroupId::META if !coordinator.node.confirm_catalogue(ATTEMPT_MAX).await => return,
                 GroupId::META => {
                     (coordinator.node.catalogue().homes(), Call::Abandon(transaction.producer.id))
                 }
-                home => ([home].into(), Call::Overdue { id: transaction.id.clone(), number }),
+                coordinator_group => {
+                    ([coordinator_group].into(), Call::Overdue { id: transaction.id.clone(), number })
+                }
             };
-            let replies =
-                join_all(homes.into_iter().map(|home| coordinator.call(home, &call, deadline))).await;
+            let replies = join_all(
+                coordinators
+                    .into_iter()
+                    .map(|coordinator_group| coordinator.call(coordinator_group, &call, deadline)),
+            )
+            .await;
             if replies.iter().any(|reply| *reply != Some(Reply::Past)) {
                 return;
             }

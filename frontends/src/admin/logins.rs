@@ -17,9 +17,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tidelog_broker::{Broker, Principal, Random as _, SystemRandom};
+use tidelog_broker::{Broker, Hashing, Principal, Random as _, SystemRandom};
 use tidelog_tls::scram::{ScramHash, ScramKeys};
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::forms::Forms;
@@ -48,7 +48,7 @@ pub(super) struct Logins {
     key: [u8; 16],
     sessions: Mutex<BTreeMap<Vec<u8>, Arc<Session>>>,
     attempts: Arc<Entrance>,
-    hashing: Arc<Semaphore>,
+    hashing: Hashing,
     /// The forms of visitors without a login.
     forms: Forms,
     failures: Lines,
@@ -82,12 +82,13 @@ impl Logins {
 
     pub(super) fn lasting(broker: Arc<Broker>, lifetime: Duration) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
+            hashing: broker.access().hashing(1),
             broker,
             lifetime,
             key: SystemRandom.number()?.to_le_bytes(),
             sessions: Mutex::default(),
             attempts: Entrance::new(ATTEMPTS_MAX),
-            hashing: Arc::new(Semaphore::new(1)),
+
             forms: Forms::new(SystemRandom.number()?, SHARED_USED_FORMS_MAX),
             failures: Lines::default(),
         }))
@@ -145,13 +146,10 @@ impl Logins {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
-        let turn = Arc::clone(&self.hashing).acquire_owned().await.map_err(Problem::bug)?;
-        // The thread has the permit, because it goes on if the client has gone.
-        let work = move || {
-            let _turn = turn;
-            work()
-        };
-        tokio::task::spawn_blocking(work).await.map_err(Problem::bug)
+        self.hashing
+            .run(work)
+            .await
+            .ok_or_else(|| Problem::bug("the thread that hashes a password has ended"))
     }
 
     fn enter(&self, from: IpAddr) -> Result<Place, Refusal> {
@@ -166,19 +164,13 @@ impl Logins {
         user: &str,
         password: String,
     ) -> Result<ScramKeys, Problem> {
-        let own =
-            self.broker.identity().filter(|_| !self.broker.is_cut_off()).ok_or(Refusal::UsersUnconfirmed)?;
-        let [first, _] = ScramHash::PREFERRED;
-        let nobody = ScramKeys::of_nobody(self.broker.salt_cluster().unwrap_or(own.cluster), user, first);
-        let known = ScramHash::PREFERRED.into_iter().find_map(|hash| self.broker.scram_keys(user, hash));
-        let keys = known.unwrap_or(nobody);
+        let users = self.broker.access().users().filter(|_| !self.broker.is_cut_off());
+        let found = users.ok_or(Refusal::UsersUnconfirmed)?.find_any(user);
         let ((answer, answered), logins) = (oneshot::channel(), Arc::clone(self));
         tokio::spawn(async move {
-            let hash = move || {
-                (password.len() <= PASSWORD_BYTES_MAX && keys.matches_password(&password)).then_some(keys)
-            };
-            let matched =
-                logins.hash(hash).await.and_then(|keys| keys.ok_or_else(|| Refusal::WrongPassword.into()));
+            let is_right =
+                password.len() <= PASSWORD_BYTES_MAX && logins.hashing.matches(&found, password).await;
+            let matched = if is_right { Ok(found.keys) } else { Err(Refusal::WrongPassword.into()) };
             let has_failed = matched.is_err();
             let place = has_failed.then_some(place);
             drop(answer.send(matched));
@@ -231,7 +223,7 @@ impl Logins {
         tokio::select! {
             () = session.ended() => {}
             () = tokio::time::sleep_until(session.began + self.lifetime) => {}
-            () = self.broker.login_ended(session.user.clone(), session.keys.clone()) => {}
+            () = self.broker.access().login_ended(session.user.clone(), session.keys.clone()) => {}
             () = self.broker.stopped() => {}
         }
         self.end(&session);
@@ -240,7 +232,7 @@ impl Logins {
     fn find(&self, id: &[u8]) -> Option<Arc<Session>> {
         let session = self.sessions().get(id).cloned()?;
         // The session's own task may not have seen the newest catalogue yet.
-        let ended = self.broker.login_ended(session.user.clone(), session.keys.clone());
+        let ended = self.broker.access().login_ended(session.user.clone(), session.keys.clone());
         if tokio::task::unconstrained(ended).now_or_never().is_some() {
             self.end(&session);
             return None;

@@ -43,7 +43,7 @@ use super::visitor::Visitor;
 
 /// The verdict for the cluster.
 pub(crate) async fn verdict(visitor: &Visitor) -> Result<Arc<Health>, Problem> {
-    Ok(visitor.viewing()?.health().await?)
+    Ok(visitor.viewing()?.monitoring().health().await?)
 }
 
 /// Acknowledges a loss, so that the verdict no longer shows it.
@@ -53,7 +53,7 @@ pub(crate) async fn acknowledge_loss(visitor: &Visitor, loss: u64) -> Result<(),
 
 /// A page of events. Without a login it names no user, unless the visitor could list the users anyway.
 pub(crate) async fn events(visitor: &Visitor, request: EventsRequest) -> Result<EventPage, Problem> {
-    let mut page = visitor.viewing()?.events(request).await?;
+    let mut page = visitor.viewing()?.monitoring().events(request).await?;
     let may_list = |broker: Arc<Broker>| broker.check(Operation::Describe, ResourceKind::Cluster, "").is_ok();
     if visitor.name().is_none() && !visitor.acting().is_ok_and(may_list) {
         for event in &mut page.events {
@@ -68,7 +68,7 @@ pub(crate) async fn events(visitor: &Visitor, request: EventsRequest) -> Result<
 
 /// Rates and latencies of the last hour, the oldest first.
 pub(crate) async fn history(visitor: &Visitor) -> Result<Vec<Sample>, Problem> {
-    let answer = visitor.viewing()?.usage(UsageRequest::History).await?;
+    let answer = visitor.viewing()?.monitoring().usage(UsageRequest::History).await?;
     let UsageAnswer::History(samples) = answer else {
         return Err(Problem::unexpected(&Answer::Usage(answer)));
     };

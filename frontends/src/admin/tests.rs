@@ -48,7 +48,7 @@ async fn the_cluster_view_names_nodes_groups_and_their_members() {
     let (served, node) = (serve(), TestNode::start().await);
     served.broker.attach(node.handle());
     let new = NewChannel { name: "orders".to_owned(), partitions: 1, replicas: None, segment_bytes: None };
-    served.broker.create_channel(new).await.unwrap();
+    served.broker.channels().create_channel(new).await.unwrap();
     let view = parsed(&ask(served.address, "GET", "/v1/cluster").await);
     assert_eq!(view["cluster_id"].as_str().unwrap().len(), 32);
     assert_eq!(view["nodes"][0]["native"], "127.0.0.1:7400");

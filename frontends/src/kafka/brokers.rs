@@ -13,7 +13,7 @@ use crate::listeners::{ByListener, ListenerName};
 
 /// The brokers that a client should use.
 pub(super) fn serving(client: &Client, nodes: &[NodeInfo]) -> Vec<NodeEndpoint> {
-    let gone = client.broker.gone_nodes();
+    let gone = client.broker.cluster().gone_nodes();
     let mut brokers = reachable(nodes, &client.listener.name);
     brokers.retain(|broker| !u64::try_from(broker.node_id).is_ok_and(|id| gone.contains(&NodeId(id))));
     brokers
@@ -46,7 +46,7 @@ pub(super) fn number_of(node: NodeId) -> i32 {
 
 /// The host and port of a node, as the client reaches it.
 pub(super) fn address_of(client: &Client, node: NodeId) -> Option<(String, i32)> {
-    let nodes = client.broker.metadata(Some(&[])).ok()?.nodes;
+    let nodes = client.broker.cluster().metadata(Some(&[])).ok()?.nodes;
     let id = i32::try_from(node.get()).ok()?;
     let found = reachable(&nodes, &client.listener.name).into_iter().find(|node| node.node_id == id)?;
     Some((found.host, found.port))
@@ -57,7 +57,7 @@ pub(super) fn address_of(client: &Client, node: NodeId) -> Option<(String, i32)>
 /// The leader in the error may be of an earlier epoch, because responses wait for those before them.
 pub(super) fn leader_hint(broker: &Broker, log: Option<LogId>, error: &BrokerError) -> LeaderIdAndEpoch {
     let hint = |log| {
-        let (epoch, leader) = broker.leadership(log)?;
+        let (epoch, leader) = broker.channels().leadership(log)?;
         Some(LeaderIdAndEpoch { leader_id: i32::try_from(leader?.get()).ok()?, leader_epoch: epoch.get() })
     };
     let is_redirected = matches!(error, BrokerError::Propose(ProposeError::NotLeader { .. }));
@@ -73,7 +73,7 @@ pub(super) fn endpoints<'a>(
     if named.is_empty() {
         return Vec::new();
     }
-    let nodes = client.broker.metadata(Some(&[])).map(|found| found.nodes).unwrap_or_default();
+    let nodes = client.broker.cluster().metadata(Some(&[])).map(|found| found.nodes).unwrap_or_default();
     reachable(&nodes, &client.listener.name)
         .into_iter()
         .filter(|node| named.contains(&node.node_id))
@@ -103,11 +103,11 @@ mod tests {
         let broker = node.broker(LIMITS);
         let new =
             NewChannel { name: "orders".to_owned(), partitions: 1, replicas: None, segment_bytes: None };
-        broker.create_channel(new).await.unwrap();
-        let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Write).unwrap();
+        broker.channels().create_channel(new).await.unwrap();
+        let log = broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Write).unwrap();
         let late = ProposeError::NotLeader { group: GROUP, leader: NodeId(7) }.into();
         let hint = leader_hint(&broker, Some(log), &late);
         assert_eq!(u64::try_from(hint.leader_id).ok(), Some(broker.node().get()));
-        assert_eq!(hint.leader_epoch, broker.leader_epoch(log).unwrap().get());
+        assert_eq!(hint.leader_epoch, broker.channels().leader_epoch(log).unwrap().get());
     }
 }

@@ -283,7 +283,7 @@ async fn serve_encrypted(
     let certificate_ended = async {
         let Some(certificate) = &certificate else { return pending().await };
         tokio::select! {
-            error = broker.certificate_revoked(certificate) => error,
+            error = broker.access().certificate_revoked(certificate) => error,
             error = credentials.distrusted(certificate) => error,
         }
     };
@@ -321,7 +321,7 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
     let (principal, login_ended): (Principal, Later<()>) = if arrival.listener.security.has_passwords() {
         let User { name, keys } =
             enter(&arrival, login(&arrival, &mut read, &mut out, &mut software)).await?;
-        (Principal::User(name.clone()), arrival.shared.broker.login_ended(name, keys))
+        (Principal::User(name.clone()), arrival.shared.broker.access().login_ended(name, keys))
     } else {
         // The cluster does not know the users who have certificates.
         (user.map_or(Principal::Anonymous, |user| Principal::User(user.name)), Box::pin(pending()))
@@ -333,8 +333,8 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
     let _share = shared.connections.count_for(&broker).map_err(Broken::from)?;
     let response_budget = ConnectionBudget::new(limits.bytes, &shared.budget, broker.limited_client());
     let client = Arc::new(Client {
-        meter: Meter::new(Arc::clone(&broker)),
-        pipeline: ProducePipeline::new(Arc::clone(&broker)),
+        meter: broker.access().meter(),
+        pipeline: broker.records().pipeline(),
         broker,
         listener,
         from,

@@ -226,7 +226,7 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         | BrokerError::OwnCertificate { .. }
         | BrokerError::NotRevocable { .. } => ErrorCode::INVALID_REQUEST,
         BrokerError::NotAborted { .. }
-        | BrokerError::HasHome { .. }
+        | BrokerError::HasCoordinator { .. }
         | BrokerError::UserExists { .. }
         | BrokerError::OtherSalt { .. } => ErrorCode::INVALID_REQUEST,
         BrokerError::NotReady { .. } => ErrorCode::LEADER_NOT_AVAILABLE,

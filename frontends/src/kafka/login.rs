@@ -9,7 +9,7 @@
 //! caller limits the time.
 //!
 //! A client learns that user or password are wrong, but not which of them: an unknown user gets the
-//! same messages as a known one, after the same time (`users`). Neither passwords nor the names of
+//! same messages as a known one, after the same time ([`Users`]). Neither passwords nor the names of
 //! unknown users reach the log, because people sometimes type a password in the place of the name.
 //!
 //! | file | contents |
@@ -17,19 +17,18 @@
 //! | `mechanism` | the ways to log in, and which of them a listener offers |
 //! | `scram` | the messages of SCRAM-SHA-256 and SCRAM-SHA-512 |
 //! | `plain` | the message of PLAIN |
-//! | `users` | the keys of known and unknown users |
 
 mod mechanism;
 mod plain;
 mod scram;
 #[cfg(test)]
 mod tests;
-mod users;
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_broker::{Random as _, SystemRandom};
+use tidelog_broker::{Hashing, LoginKeys, Random as _, SystemRandom, Users};
+use tidelog_tls::scram::ScramKeys;
 use tidelog_wire::kafka::{
     ErrorCode, Request, RequestHeader, Response, SaslAuthenticateResponse, SaslHandshakeRequest,
     SaslHandshakeResponse, decode_header, decode_request, encode_response_parts,
@@ -43,8 +42,6 @@ use super::connection::{Arrival, Broken, End};
 use super::frames::{FrameReader, Outbox};
 use mechanism::Mechanism;
 use scram::{Challenge, ClientFirst};
-use users::{Found, Users};
-pub(super) use users::{Hashing, User};
 
 /// Most requests until a client has logged in. Clients need five.
 const REQUESTS_MAX: usize = 16;
@@ -52,6 +49,15 @@ const REQUESTS_MAX: usize = 16;
 const DENIAL_PAUSE: Duration = Duration::from_millis(200);
 /// What a client learns about a failed login.
 const DENIAL: &str = "authentication failed: user or password are wrong";
+/// Passwords that are hashed at the same time.
+pub(super) const HASHING_MAX: usize = 2;
+
+/// A user who has logged in, and the keys that the password matched.
+#[derive(Debug)]
+pub(super) struct User {
+    pub(super) name: String,
+    pub(super) keys: ScramKeys,
+}
 
 /// Why a client is not logged in. For the log of the node only.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -117,13 +123,19 @@ impl Login {
     }
 
     /// Processes a message of the chosen mechanism. `random` must be different in each login.
-    async fn next(self, users: &Users<'_>, random: u128, message: &[u8]) -> Result<Next, Denied> {
-        let (name, Found { keys, is_known }, proved) = match self {
+    async fn next(
+        self,
+        users: &Users<'_>,
+        hashing: &Hashing,
+        random: u128,
+        message: &[u8],
+    ) -> Result<Next, Denied> {
+        let (name, LoginKeys { keys, is_known }, proved) = match self {
             Self::Begun => return Err(Denied::Malformed),
             Self::Chosen(Mechanism::Plain) => {
                 let (name, password) = plain::parse(message)?;
                 let found = users.find_any(&name);
-                let is_right = users.matches(found.keys.clone(), password).await;
+                let is_right = hashing.matches(&found, password).await;
                 (name, found, is_right.then(String::new))
             }
             Self::Chosen(Mechanism::Scram(hash)) => {
@@ -135,7 +147,7 @@ impl Login {
             }
             Self::Challenged { user, is_known, challenge } => {
                 let proved = challenge.check(message)?;
-                (user, Found { keys: challenge.keys, is_known }, proved)
+                (user, LoginKeys { keys: challenge.keys, is_known }, proved)
             }
         };
         match proved {
@@ -156,7 +168,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let shared = &arrival.shared;
     let offered = Mechanism::offered(arrival.listener.security, arrival.listener.is_local);
     let random = SystemRandom.number()?;
-    let users = Users::of(&shared.broker, &shared.hashing).ok_or(Broken::UnknownUsers)?;
+    let users = shared.broker.access().users().ok_or(Broken::UnknownUsers)?;
     let mut login = Login::Begun;
     let mut knows_all_users = true;
     for _ in 0..REQUESTS_MAX {
@@ -183,7 +195,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                     // Another node may have added the user a moment ago.
                     knows_all_users = shared.broker.catch_up_catalogue().await;
                 }
-                let next = login.next(&users, random, &message).await;
+                let next = login.next(&users, &shared.hashing, random, &message).await;
                 // The node may know removed users and old passwords.
                 if shared.broker.is_cut_off() {
                     return Err(Broken::CutOff.into());

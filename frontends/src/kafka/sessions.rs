@@ -165,7 +165,7 @@ impl Sessions {
             isolation: isolation(request.isolation_level),
             partitions: BTreeMap::new(),
             active: BTreeSet::new(),
-            watch: LogWatch::new(Arc::clone(broker)),
+            watch: broker.records().watch(),
             places: self.places.share(broker.limited_client()),
         }
     }

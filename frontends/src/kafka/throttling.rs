@@ -282,7 +282,7 @@ mod tests {
         let node = TestNode::start().await;
         let own = node.broker(LIMITS);
         set_quota(&own, ANONYMOUS, Rates { produce: Some(1), consume: None }).await;
-        let meter = Meter::new(own.serve_as(Principal::Anonymous));
+        let meter = own.serve_as(Principal::Anonymous).access().meter();
         let _debt = meter.admit_produce(None, 1 << 20).await;
         let frame = encode_request(9, 7, None, &Request::Produce(ProduceRequest::default()));
         let admit = async |is_crowded: Option<bool>| {

@@ -78,7 +78,7 @@ impl Peer {
         let budget = ConnectionBudget::new(bytes, &shared.budget, broker.limited_client());
         let memory = ConnectionRequests::new(&shared.request_budget, Principal::Client(client), bytes);
         let (origin, is_writer) = (broker.origin(), AtomicBool::new(false));
-        let meter = Meter::new(Arc::clone(&broker));
+        let meter = broker.access().meter();
         let threads = shared.threads.of(broker.limited_client());
         Self { connection, shared, broker, meter, requests, memory, threads, is_writer, budget, origin }
     }
@@ -100,7 +100,11 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
         Ok(Err(error)) => {
             tracing::debug!(%from, %error, "a native connection was refused");
             if let Some(Refusal::OfPeer(reason)) = tidelog_tls::refusal(&error) {
-                shared.broker.serve_from(Principal::Anonymous, Some(from)).log_certificate_refused(&reason);
+                shared
+                    .broker
+                    .serve_from(Principal::Anonymous, Some(from))
+                    .access()
+                    .log_certificate_refused(&reason);
             }
             shared.broker.counts().connections_refused.inc();
             return;
@@ -132,7 +136,7 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
     tracing::debug!(%from, %holder, "a native connection is open");
     let certificate_ended = async {
         tokio::select! {
-            error = shared.broker.certificate_revoked(&certificate) => error,
+            error = shared.broker.access().certificate_revoked(&certificate) => error,
             error = shared.credentials.distrusted(&certificate) => error,
         }
     };
@@ -141,7 +145,7 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
         biased;
         error = certificate_ended => {
             counts.connections_refused.inc();
-            peer.broker.log_certificate_refused(&error.to_string());
+            peer.broker.access().log_certificate_refused(&error.to_string());
             close(&connection, CloseCode::Certificate, &error.to_string());
         }
         ended = converse(&peer) => if let Err(error) = ended {

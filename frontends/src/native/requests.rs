@@ -62,7 +62,7 @@ pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) ->
         return Box::pin(std::future::ready((Err(BrokerError::NotReady { what }).into(), None)));
     }
     if matches!(request, Request::Produce { .. } | Request::Import { .. } | Request::Copy { .. }) {
-        let acknowledged = broker.append(&request, payload).await;
+        let acknowledged = broker.records().append(&request, payload).await;
         return Box::pin(async move { (acknowledged.await.map(Answer::from).into(), None) });
     }
     let peer = Arc::clone(peer);
@@ -94,7 +94,7 @@ pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) ->
 
 /// Sends the payload back, after a round trip to another node if the request names one.
 async fn echo(broker: &Broker, through: Option<NodeId>, payload: Bytes) -> Reply {
-    match broker.echo(through, &payload).await {
+    match broker.cluster().echo(through, &payload).await {
         Ok(peer_ns) => Reply { answer: Ok(Answer::Echoed { peer_ns }), payload: vec![payload] },
         Err(error) => Reply::error(error.reply()),
     }

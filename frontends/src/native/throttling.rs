@@ -37,13 +37,14 @@ pub(super) async fn admit_payload(peer: &Peer, bytes: usize) -> Result<Option<Ad
 /// As [`Broker::answer`], within the quota of the client.
 pub(super) async fn answer(broker: &Broker, request: Request) -> Result<Answer, ErrorReply> {
     broker
-        .within_quota((request, 0), HOLD_MAX, |request| {
+        .access()
+        .within_quota(request, 0, HOLD_MAX, |request| {
             Box::pin(broker.answer(request).map_err(|error| error.reply()))
         })
         .await
 }
 
-/// As [`Broker::fetch_with`], within the quota of the client.
+/// As [`Records::fetch_with`](tidelog_broker::Records::fetch_with), within the quota of the client.
 pub(super) async fn fetch(
     peer: &Peer,
     request: &FetchRequest,
@@ -54,7 +55,7 @@ pub(super) async fn fetch(
         // On the heap, so that fetches without a quota stay small.
         Box::pin(metered(peer, request, isolation, budget)).await
     } else {
-        peer.broker.fetch_with(request, isolation, budget).await
+        peer.broker.records().fetch_with(request, isolation, budget).await
     }
 }
 
@@ -76,7 +77,7 @@ async fn metered(
         request.max_bytes =
             request.max_bytes.min(u32::try_from(meter.fetch_bytes_max(admitted)).unwrap_or(u32::MAX));
     }
-    let fetched = broker.fetch_with(&request, isolation, budget).await;
+    let fetched = broker.records().fetch_with(&request, isolation, budget).await;
     if let Some(admitted) = &mut admitted {
         let bytes = fetched.iter().flat_map(|fetched| &fetched.batches).map(Bytes::len).sum();
         meter.settle_fetch(admitted, log, bytes);
@@ -114,10 +115,10 @@ pub(super) async fn take(
 
 async fn without_batches(broker: &Broker, request: &FetchRequest) -> Result<Fetched, BrokerError> {
     let FetchRequest { log, offset, any_replica, .. } = *request;
-    let log_start = broker.offset_at(log, OffsetSpec::Earliest, any_replica).await?;
+    let log_start = broker.records().offset_at(log, OffsetSpec::Earliest, any_replica).await?;
     // In this order, the first is never above the second.
-    let last_stable_offset = broker.offset_at(log, OffsetSpec::Stable, any_replica).await?;
-    let high_watermark = broker.offset_at(log, OffsetSpec::Latest, any_replica).await?;
-    let (compacted_to, batches) = (broker.compacted_to(log)?, Vec::new());
+    let last_stable_offset = broker.records().offset_at(log, OffsetSpec::Stable, any_replica).await?;
+    let high_watermark = broker.records().offset_at(log, OffsetSpec::Latest, any_replica).await?;
+    let (compacted_to, batches) = (broker.records().compacted_to(log)?, Vec::new());
     Ok(Fetched { high_watermark, last_stable_offset, log_start, next_offset: offset, compacted_to, batches })
 }

@@ -34,7 +34,7 @@ impl Http {
         tls: Option<HostCredentials>,
     ) -> Result<Self, StartError> {
         if let Some(tls) = &tls {
-            broker.attach_admin_certificate(tls.clone());
+            broker.access().attach_admin_certificate(tls.clone());
         }
         let mut hosts = configuration.settings.admin_hosts.clone();
         if let Host::Name(name) = configuration.advertised_admin(endpoints.admin).host() {

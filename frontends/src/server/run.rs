@@ -304,7 +304,7 @@ async fn start(
         tidelog_broker::Effects::system(),
     );
     let broker = Arc::new(broker);
-    broker.attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
+    broker.access().attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
     let admin = Http::start(&broker, configuration, (&endpoints, http), prepared.admin_credentials.clone())?;
 
     let config = node_config(configuration, &prepared, &endpoints, metrics)?;
@@ -314,11 +314,11 @@ async fn start(
         tracing::info!("recovery: {note}");
     }
     broker.attach(handle.clone());
-    broker.start_sampling(tidelog_wire::lengths::narrow(settings.metrics_names_max));
+    broker.monitoring().start_sampling(tidelog_wire::lengths::narrow(settings.metrics_names_max));
     #[cfg(feature = "otlp")]
     let traces = super::traces::Traces::start(&broker, settings)?;
     let watching = Arc::clone(&broker);
-    tokio::spawn(async move { watching.watch_health().await });
+    tokio::spawn(async move { watching.monitoring().watch_health().await });
     let (limits, requests) = (limits::of_connections(settings), limits::request_budget(&broker, settings));
     let native = NativeFrontEnd::start(
         Arc::clone(&broker),

@@ -179,7 +179,7 @@ async fn status(phase: Phase) -> (String, Duration) {
         Phase::Stopping => "stopping",
         Phase::Recovering(broker) | Phase::Running(broker, _) => match broker.upgrade() {
             Some(broker) => {
-                let readiness = broker.readiness().await;
+                let readiness = broker.cluster().readiness().await;
                 return (summary(&readiness), if readiness.ready { LOOK_WHEN_READY } else { PULSE });
             }
             None => "stopping",

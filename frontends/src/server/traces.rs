@@ -46,7 +46,9 @@ impl Traces {
             SdkTracerProvider::builder().with_resource(resource.build()).with_sampler(Sampler::AlwaysOn);
         let provider = provider.with_batch_exporter(exporter).build();
         let tracer = provider.tracer("tidelog");
-        broker.trace_appends(settings.otlp_sample_per_million, move |append| export(&tracer, append));
+        broker
+            .records()
+            .trace_appends(settings.otlp_sample_per_million, move |append| export(&tracer, append));
         Ok(Some(Self(provider)))
     }
 }

@@ -15,16 +15,15 @@ use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::kafka::ErrorCode;
 use tidelog_wire::lengths::wide;
 
-use crate::Broker;
+use crate::fairness::{Budget, Budgets, Share};
+use crate::groups::ConsumerGroups;
 use crate::groups::shard::Shard;
-use crate::health::Monitor;
-use crate::shares::{Budget, Share};
 
 /// Most bytes of subscriptions and assignments on one node.
 pub(super) const NODE_MEMBER_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug)]
-pub(crate) struct GroupShares {
+pub(crate) struct GroupBudgets {
     names: Arc<Budget>,
     groups: Arc<Budget>,
     offset_bytes: Arc<Budget>,
@@ -32,11 +31,11 @@ pub(crate) struct GroupShares {
     node_member_bytes: Arc<Budget>,
 }
 
-impl GroupShares {
-    pub(crate) fn new(health: &Monitor) -> Self {
+impl GroupBudgets {
+    pub(crate) fn new(budgets: &Budgets) -> Self {
         let task = "Find the program that uses ever new group ids or large subscriptions, and delete its groups: see \
                     `tidelog group list`.";
-        let budget = |what, total| health.budget(what, total, task);
+        let budget = |what, total| budgets.budget(what, total, task);
         Self {
             names: budget("names of consumer groups", CLAIMS_MAX.into()),
             groups: budget("consumer groups in one raft group", CONSUMER_GROUPS_MAX.into()),
@@ -48,18 +47,19 @@ impl GroupShares {
 }
 
 /// Keep each result until its change is applied.
-impl Broker {
+impl ConsumerGroups<'_> {
     /// Checks that the client may claim one more name.
-    pub(super) fn admit_name(&self, catalogue: &Catalogue, name: &str) -> Result<Option<Share>, ErrorCode> {
-        let (budget, all) = (&self.shared.group_shares.names, wide(catalogue.claim_count()));
+    pub(super) fn admit_name(self, catalogue: &Catalogue, name: &str) -> Result<Option<Share>, ErrorCode> {
+        let (budget, all) = (&self.shared.budgets.names, wide(catalogue.claim_count()));
         let names = catalogue.claimed_names().map(|name| (name, 1));
         self.admit_to(budget, catalogue.claim(name).is_none().into(), all, names)
     }
 
     /// Checks that the client may use the group `name`, which may be a new one.
     pub(super) fn admit_group(
-        &self,
-        (state, shard): (&ConsumerState, &Shard),
+        self,
+        state: &ConsumerState,
+        shard: &Shard,
         name: &str,
     ) -> Result<Option<Share>, ErrorCode> {
         let is_stored = |name: &str| state.group(name).is_some_and(|group| !group.is_empty());
@@ -67,13 +67,14 @@ impl Broker {
         let stored = state.groups().filter(|(_, group)| !group.is_empty()).map(|(name, _)| name);
         let groups = stored.chain(shard.sizes().map(|(name, _)| name).filter(|name| !is_stored(name)));
         let at_most = wide(state.groups().len() + shard.sizes().len());
-        self.admit_to(&self.shared.group_shares.groups, is_new.into(), at_most, groups.map(|name| (name, 1)))
+        self.admit_to(&self.shared.budgets.groups, is_new.into(), at_most, groups.map(|name| (name, 1)))
     }
 
     /// Checks that the client may store the offsets of `command`, and their group.
     pub(super) fn admit_offsets(
-        &self,
-        (state, shard): (&ConsumerState, &Shard),
+        self,
+        state: &ConsumerState,
+        shard: &Shard,
         command: &ConsumerCommand,
     ) -> Result<[Option<Share>; 2], ErrorCode> {
         let (name, set, replaced) = match command {
@@ -81,43 +82,42 @@ impl Broker {
             ConsumerCommand::Stage { name, set, .. } => (name, set, None),
             _ => return Ok([None, None]),
         };
-        if set.is_empty() || self.limited_client().is_none() {
+        if set.is_empty() || self.context.limited_client().is_none() {
             return Ok([None, None]);
         }
         let freed = offset_bytes(set.iter().filter_map(|(log, _)| replaced?.offsets.get(log)));
         let more = offset_bytes(set.iter().map(|(_, offset)| offset)).saturating_sub(freed);
         let sizes = state.groups().map(|(name, group)| (name, ConsumerGroup::offset_bytes(group)));
-        let bytes = self.admit_to(&self.shared.group_shares.offset_bytes, more, state.offset_bytes(), sizes);
-        let both = bytes.and_then(|bytes| Ok([bytes, self.admit_group((state, shard), name)?]));
+        let bytes = self.admit_to(&self.shared.budgets.offset_bytes, more, state.offset_bytes(), sizes);
+        let both = bytes.and_then(|bytes| Ok([bytes, self.admit_group(state, shard, name)?]));
         both.map_err(|_| ErrorCode::INVALID_COMMIT_OFFSET_SIZE)
     }
 
     /// Checks that the members of the client may send `bytes` more to `shard`.
-    pub(super) fn admit_members(&self, shard: &Shard, bytes: usize) -> Result<Option<Share>, ErrorCode> {
-        self.admit_to(&self.shared.group_shares.member_bytes, wide(bytes), wide(shard.bytes()), shard.sizes())
+    pub(super) fn admit_members(self, shard: &Shard, bytes: usize) -> Result<Option<Share>, ErrorCode> {
+        self.admit_to(&self.shared.budgets.member_bytes, wide(bytes), wide(shard.bytes()), shard.sizes())
     }
 
     /// Checks that they may send `bytes` more to a node with these `shards`.
     pub(super) fn admit_members_of_node<'a>(
-        &self,
+        self,
         shards: impl Iterator<Item = &'a Shard> + Clone,
         bytes: usize,
     ) -> Result<Option<Share>, ErrorCode> {
-        let (budget, all) =
-            (&self.shared.group_shares.node_member_bytes, shards.clone().map(Shard::bytes).sum());
+        let (budget, all) = (&self.shared.budgets.node_member_bytes, shards.clone().map(Shard::bytes).sum());
         self.admit_to(budget, wide(bytes), wide(all), shards.flat_map(Shard::sizes))
     }
 
     /// `sizes` has what each group uses of the budget, and their sum is not above `at_most`.
     fn admit_to<'a>(
-        &self,
+        self,
         budget: &Arc<Budget>,
         amount: u64,
         at_most: u64,
         sizes: impl Iterator<Item = (&'a str, u64)>,
     ) -> Result<Option<Share>, ErrorCode> {
-        let owning = (Operation::Read, ResourceKind::ConsumerGroup);
-        self.admit_stored((budget, owning), amount, at_most, sizes)
+        self.context
+            .admit_stored(budget, Operation::Read, ResourceKind::ConsumerGroup, amount, at_most, sizes)
             .map_err(|_| ErrorCode::GROUP_MAX_SIZE_REACHED)
     }
 }

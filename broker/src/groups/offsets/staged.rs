@@ -1,6 +1,6 @@
 //! Offsets in transactions: they are *staged* until their transaction ends.
 //!
-//! 1. The coordinator of the group gets a permit from the home of the transaction.
+//! 1. The coordinator of the group gets a permit from the transaction coordinator of the transaction.
 //! 2. It checks the member and proposes the offsets under one lock, as for a plain commit. So the entry comes before that
 //!    of any rebalance which removes the member, and the next owner of a partition finds the staged offset.
 //! 3. That owner asks for stable offsets, and waits until the transaction has ended.
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tidelog_state::command::LOGS_PER_ENTRY_MAX;
 use tidelog_state::groups::{ConsumerCommand, ConsumerGroup};
-use tidelog_state::transactions::Joined;
+use tidelog_state::transactions::{Joined, TransactionRefusal};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, ProducerEpoch, ProducerId};
 use tidelog_wire::kafka::{
@@ -21,13 +21,13 @@ use tidelog_wire::kafka::{
 };
 
 use super::{Offsets, fail_accepted};
+use crate::error::BrokerError;
 use crate::groups::coordinator::{Located, Missing};
 use crate::groups::group::Group;
 use crate::groups::messages::Sender;
-use crate::groups::positions;
-use crate::groups::requests::ConsumerGroups;
+use crate::groups::{ConsumerGroups, positions};
 use crate::transactions::coordinator::Writer;
-use crate::{BrokerError, Protocol, TransactionRefusal, TransactionSession};
+use crate::transactions::{Protocol, TransactionSession};
 
 /// Longest wait for staged offsets. A longer one would delay the heartbeats on the same connection too much.
 const STABLE_WAIT: Duration = Duration::from_secs(2);
@@ -45,7 +45,7 @@ impl ConsumerGroups<'_> {
         let producer = ProducerEpoch { id: ProducerId(request.producer_id), epoch: request.producer_epoch };
         let sender = Sender { member_id: request.member_id, instance_id: request.group_instance_id };
         let located = async {
-            self.client.check_transaction(Operation::Write, id).map_err(code_of)?;
+            self.transactions().check_transaction(Operation::Write, id).map_err(code_of)?;
             let missing = if epoch < 0 { Missing::Create } else { Missing::Leave };
             self.locate(Operation::Read, &request.group_id, missing).await?.with_current_topics().await
         };
@@ -54,9 +54,9 @@ impl ConsumerGroups<'_> {
         if !set.is_empty()
             && let Ok(located) = located
             && let Err(error_code) =
-                self.stage(located, (session, Writer { id, producer, protocol }), (&sender, epoch), set).await
+                self.stage(located, session, Writer { id, producer, protocol }, &sender, epoch, set).await
         {
-            self.client.log_group_limit("commit", located.name, error_code);
+            self.log_group_limit("commit", located.name, error_code);
             fail_accepted(&mut topics, error_code);
         }
         TxnOffsetCommitResponse { topics, ..TxnOffsetCommitResponse::default() }
@@ -68,7 +68,7 @@ impl ConsumerGroups<'_> {
         self,
         requests: Vec<OffsetFetchRequestGroup>,
     ) -> Vec<OffsetFetchResponseGroup> {
-        let (deadline, mut responses) = (self.client.shared.effects.after(STABLE_WAIT), Vec::new());
+        let (deadline, mut responses) = (self.context.effects().after(STABLE_WAIT), Vec::new());
         for request in requests {
             responses.push(self.offsets(request, Some(deadline)).await);
         }
@@ -78,26 +78,25 @@ impl ConsumerGroups<'_> {
     async fn stage(
         self,
         located: Located<'_>,
-        (session, writer): (&TransactionSession, Writer<'_>),
-        (sender, epoch): (&Sender, i32),
+        session: &TransactionSession,
+        writer: Writer<'_>,
+        sender: &Sender,
+        epoch: i32,
         set: Offsets,
     ) -> Result<(), ErrorCode> {
-        let coordinator = self.client.check_transaction(Operation::Write, writer.id).map_err(code_of)?;
+        let coordinator =
+            self.transactions().check_transaction(Operation::Write, writer.id).map_err(code_of)?;
         let wanted =
             Joined { consumers: [(located.name.to_owned(), located.group)].into(), ..Joined::default() };
-        let shares = self.client.admit_write(coordinator, writer.producer.id, &wanted);
+        let shares = self.transactions().admit_write(coordinator, writer.producer.id, &wanted);
         let _shares = shares.map_err(code_of)?;
         let permit =
-            coordinator.permit_for_offsets(writer, (located.name, located.group), self.client.deadline());
+            coordinator.permit_for_offsets(writer, located.name, located.group, self.context.deadline());
         let permit = Box::new(permit.await.map_err(code_of)?);
         let finished = coordinator.last_finished(located.group, &permit.transaction);
         let offsets: BTreeSet<_> = set.iter().map(|(log, set)| (*log, set.offset.0)).collect();
         if writer.protocol == Protocol::Old
-            && !session.offsets.admits(
-                (located.group, (located.name, offsets)),
-                &permit.transaction,
-                finished,
-            )
+            && !session.offsets.admits(located.group, (located.name, offsets), &permit.transaction, finished)
         {
             // The only error after which every client repeats this request: `findings/kafkajs-offsets-retries.sh`.
             return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);

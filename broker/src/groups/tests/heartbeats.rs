@@ -70,7 +70,9 @@ async fn a_member_gets_its_partitions_commits_and_leaves() {
     let listed = broker.consumer_groups().list().unwrap();
     assert_eq!(listed[0].group_type, "consumer");
     let request = ConsumerRequest::Describe { name: "billing".to_owned() };
-    let Ok(Answer::ConsumerGroup(Some(group))) = broker.consumers(request).await else { panic!("it exists") };
+    let Ok(Answer::ConsumerGroup(Some(group))) = broker.consumer_groups().answer(request).await else {
+        panic!("it exists")
+    };
     assert_eq!(group.partitions.iter().filter(|partition| partition.member == Some(0)).count(), 2);
 
     // A member of the other type is refused until the group is empty.
@@ -121,7 +123,7 @@ async fn a_member_names_no_more_topics_than_can_exist() {
 #[tokio::test]
 async fn a_topic_that_is_created_during_a_search_is_assigned() {
     let (_node, broker) = start().await;
-    let turn = broker.shared.coordinator.get().unwrap().patterns.turn.lock().await;
+    let turn = broker.consumer_groups().shared.coordinator.get().unwrap().patterns.turn.lock().await;
     let searching = ConsumerGroupHeartbeatRequest {
         subscribed_topic_names: Some(vec!["orders".to_owned(), "late".to_owned()]),
         subscribed_topic_regex: Some("none".to_owned()),

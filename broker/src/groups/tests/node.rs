@@ -34,7 +34,7 @@ pub(super) async fn start() -> (TestNode, Arc<Broker>) {
 
 pub(super) async fn create(broker: &Broker, name: &str) {
     let new = NewChannel { name: name.to_owned(), partitions: 2, replicas: None, segment_bytes: None };
-    broker.create_channel(new).await.unwrap();
+    broker.channels().create_channel(new).await.unwrap();
 }
 
 /// Joins the group `billing` and gets all partitions.
@@ -206,9 +206,9 @@ async fn a_group_keeps_its_member_when_its_coordinator_restarts() {
     node.restart_after(|_| {}).await;
     let broker = node.broker(LIMITS);
 
-    let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
+    let log = broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
     let reset = ConsumerRequest::SetOffsets { name: "billing".to_owned(), offsets: vec![(log, Offset(0))] };
-    assert!(matches!(broker.consumers(reset).await, Err(BrokerError::ConsumersActive { .. })));
+    assert!(matches!(broker.consumer_groups().answer(reset).await, Err(BrokerError::ConsumersActive { .. })));
     assert_eq!(broker.consumer_groups().delete("billing").await, Err(ErrorCode::NON_EMPTY_GROUP));
     let before = last_entry(&node).await;
     assert_eq!(heartbeat(&broker, &joined).await, ErrorCode::NONE);
@@ -223,7 +223,7 @@ async fn a_group_keeps_its_member_when_its_coordinator_restarts() {
 async fn the_offset_of_a_topic_that_was_created_again_is_its_first_one() {
     let (_node, broker) = start().await;
     assert_eq!(commit(&broker, NO_MEMBER, "orders", 100).await, ErrorCode::NONE);
-    broker.delete_channel("orders", None).await.unwrap();
+    broker.channels().delete_channel("orders", None).await.unwrap();
     assert_eq!(committed(&broker).await, []);
     create(&broker, "orders").await;
     assert_eq!(committed(&broker).await, at(0));
@@ -245,29 +245,33 @@ async fn an_operator_changes_only_groups_without_members() {
     let joined = join(&broker, "").await;
     sync(&broker, &joined).await;
     let name = || "billing".to_owned();
-    let describe = async || match broker.consumers(ConsumerRequest::Describe { name: name() }).await {
-        Ok(Answer::ConsumerGroup(group)) => group,
-        other => panic!("{other:?}"),
-    };
+    let describe =
+        async || match broker.consumer_groups().answer(ConsumerRequest::Describe { name: name() }).await {
+            Ok(Answer::ConsumerGroup(group)) => group,
+            other => panic!("{other:?}"),
+        };
     let offsets = async || {
         let partitions = describe().await.unwrap().partitions.into_iter();
         let at = |partition: ConsumerPartitionInfo| (partition.committed.map(Offset::get), partition.member);
         partitions.map(at).collect::<Vec<_>>()
     };
     assert_eq!(offsets().await, [(Some(5), Some(0)), (None, Some(0))]);
-    let log = broker.find_log(ChannelRef::Name("orders"), 1, Operation::Read).unwrap();
+    let log = broker.channels().find_log(ChannelRef::Name("orders"), 1, Operation::Read).unwrap();
     let set = || ConsumerRequest::SetOffsets { name: name(), offsets: vec![(log, Offset(3))] };
     let active = Err(BrokerError::ConsumersActive { name: name() });
-    assert_eq!(broker.consumers(set()).await, active);
-    assert_eq!(broker.consumers(ConsumerRequest::Delete { name: name() }).await, active);
+    assert_eq!(broker.consumer_groups().answer(set()).await, active);
+    assert_eq!(broker.consumer_groups().answer(ConsumerRequest::Delete { name: name() }).await, active);
 
     leave(&broker, &joined).await;
-    assert_eq!(broker.consumers(set()).await, Ok(Answer::Done));
+    assert_eq!(broker.consumer_groups().answer(set()).await, Ok(Answer::Done));
     assert_eq!(offsets().await, [(Some(5), None), (Some(3), None)]);
     let summary = ConsumerGroupSummary { name: name(), state: "Empty".to_owned(), members: 0 };
     let list = ConsumerRequest::List { stored_by: GROUP };
-    assert_eq!(broker.consumers(list).await, Ok(Answer::ConsumerGroups(vec![summary])));
-    assert_eq!(broker.consumers(ConsumerRequest::Delete { name: name() }).await, Ok(Answer::Done));
+    assert_eq!(broker.consumer_groups().answer(list).await, Ok(Answer::ConsumerGroups(vec![summary])));
+    assert_eq!(
+        broker.consumer_groups().answer(ConsumerRequest::Delete { name: name() }).await,
+        Ok(Answer::Done)
+    );
     assert_eq!(describe().await, None);
 }
 
@@ -282,10 +286,14 @@ async fn a_restore_adds_only_commits_that_are_missing_and_that_no_member_reads()
     let name = || "billing".to_owned();
     let add = async |partitions: &[(&str, i32)]| {
         let commits = partitions.iter().map(|(topic, partition)| {
-            let log = broker.find_log(ChannelRef::Name(topic), *partition, Operation::Read).unwrap();
+            let log =
+                broker.channels().find_log(ChannelRef::Name(topic), *partition, Operation::Read).unwrap();
             Commit { log, offset: 3, metadata: "restored".to_owned() }
         });
-        broker.consumers(ConsumerRequest::AddCommits { name: name(), commits: commits.collect() }).await
+        broker
+            .consumer_groups()
+            .answer(ConsumerRequest::AddCommits { name: name(), commits: commits.collect() })
+            .await
     };
     assert_eq!(add(&[("orders", 1)]).await, Err(BrokerError::ConsumersActive { name: name() }));
     assert_eq!(add(&[("orders", 0), ("restored", 1)]).await, Ok(Answer::Done));
@@ -326,10 +334,11 @@ async fn a_negative_commit_is_stored_and_is_no_position() {
         assert_eq!(commit(&broker, NO_MEMBER, "orders", offset).await, ErrorCode::NONE);
         assert_eq!(committed(&broker).await, at(offset));
     }
-    let described = broker.consumers(ConsumerRequest::Describe { name: "billing".to_owned() }).await;
+    let described =
+        broker.consumer_groups().answer(ConsumerRequest::Describe { name: "billing".to_owned() }).await;
     let Ok(Answer::ConsumerGroup(Some(group))) = described else { panic!("{described:?}") };
     assert_eq!(group.partitions[0].committed, None);
-    broker.delete_channel("orders", None).await.unwrap();
+    broker.channels().delete_channel("orders", None).await.unwrap();
     create(&broker, "orders").await;
     assert_eq!(committed(&broker).await, at(-2));
 }
@@ -338,13 +347,15 @@ async fn a_negative_commit_is_stored_and_is_no_position() {
 #[tokio::test]
 async fn a_member_without_a_commit_is_behind_by_all_records() {
     let (_node, broker) = start().await;
-    let log = broker.find_log(ChannelRef::Name("orders"), 1, Operation::Write).unwrap();
-    broker.produce(log, crate::test_node::batch_of(&["a", "b", "c"])).await.unwrap();
+    let log = broker.channels().find_log(ChannelRef::Name("orders"), 1, Operation::Write).unwrap();
+    broker.records().produce(log, crate::test_node::batch_of(&["a", "b", "c"])).await.unwrap();
     sync(&broker, &join(&broker, "").await).await;
-    let listed = &broker.own_lags(broker.attached().unwrap()).await.groups;
+    let listed = &broker.monitoring().own_lags(broker.attached().unwrap()).await.groups;
     let shown: Vec<_> =
         listed.iter().map(|lag| (&*lag.name, &*lag.state, lag.members, lag.records)).collect();
     assert_eq!(shown, [("billing", "Stable", 1, Some(3))]);
     // Regression: Karapace 6.2.0 never commits, and the alert for lag could not tell it from a group that is behind.
-    assert!(broker.own_lags(broker.attached().unwrap()).await.without_commits.contains("billing"));
+    assert!(
+        broker.monitoring().own_lags(broker.attached().unwrap()).await.without_commits.contains("billing")
+    );
 }

@@ -23,7 +23,7 @@ fn joined() -> (Shard, Output) {
     let (mut shard, mut out) = (empty(), Output::default());
     let member = join(sender("", None), "a");
     shard
-        .change(NOW, ("billing", 0), &mut out, |group, out| {
+        .change(NOW, "billing", 0, &mut out, |group, out| {
             group.classic().unwrap().join(NOW, 1, member, out);
         })
         .unwrap();
@@ -32,7 +32,7 @@ fn joined() -> (Shard, Output) {
 }
 
 fn leave(shard: &mut Shard, ticket: Ticket, out: &mut Output) {
-    let left = shard.change(LATER, ("billing", 0), out, |group, out| {
+    let left = shard.change(LATER, "billing", 0, out, |group, out| {
         let results = group.leave(LATER, &[sender("a", None)], out);
         out.push((ticket, Reply::Left(results)));
     });
@@ -64,7 +64,7 @@ fn a_member_that_has_left_does_not_return_with_the_next_coordinator() {
     let (mut shard, mut out) = (empty(), Output::default());
     for (ticket, id) in [(1, "a"), (2, "b")] {
         let member = join(sender("", None), id);
-        let joined = shard.change(NOW, ("billing", 0), &mut out, |group, out| {
+        let joined = shard.change(NOW, "billing", 0, &mut out, |group, out| {
             group.classic().unwrap().join(NOW, ticket, member, out);
         });
         joined.unwrap();

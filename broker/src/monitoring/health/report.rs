@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::PoisonError;
 
 use tidelog_consensus::core::{GroupStatus, HaltReason, PeerStatus};
 use tidelog_node::runtime::{ApplyHangs, NodeHandle};
@@ -11,7 +10,6 @@ use tidelog_state::channels::{CHANNELS_MAX, PARTITIONS_MAX};
 use tidelog_state::groups::{CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerGroup, ConsumerState};
 use tidelog_state::machine::{Catalogue, HOME_BYTES_MAX};
 use tidelog_state::transactions::{PARTS_MAX, TransactionState};
-use tidelog_tls::HostCredentials;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{
@@ -20,39 +18,32 @@ use tidelog_wire::protocol::{
 };
 
 use super::limit_kinds::{share, stall};
-use crate::Broker;
 use crate::cluster::views::group_info;
-use crate::shares::InUse;
+use crate::fairness::{InUse, Limit};
+use crate::monitoring::Monitoring;
 
 /// Most damaged logs in a report.
 const DAMAGED_LOGS_MAX: usize = 256;
 /// Most ranges of one of them.
 const RANGES_MAX: usize = 16;
 
-/// A limit of this node.
-pub(super) struct Limit {
-    pub(super) what: &'static str,
-    pub(super) read: Box<dyn Fn() -> Option<InUse> + Send + Sync>,
-    pub(super) task: &'static str,
-}
-
 /// A raft volume with less free space is reported in place of the data disk, as a disk that fills.
 const RAFT_VOLUME_FREE_BYTES_MIN: u64 = 256 << 20;
 
-impl Broker {
-    pub(super) fn report(&self, handle: &NodeHandle) -> NodeReport {
-        let (node, connected, statuses) = (self.node(), handle.connected(), handle.group_status());
+impl Monitoring<'_> {
+    pub(super) fn report(self, handle: &NodeHandle) -> NodeReport {
+        let (node, connected, statuses) = (self.context.node(), handle.connected(), handle.group_status());
         let (absences, hangs) = (handle.absences().into_iter(), handle.apply_hangs());
         let led: Vec<GroupId> = statuses.iter().filter(|one| one.serves).map(|one| one.group).collect();
         let (time, uptime) = (
-            self.shared.effects.clock.wall(),
-            self.shared.effects.now().saturating_sub(self.shared.health.started),
+            self.context.effects().clock.wall(),
+            self.context.effects().now().saturating_sub(self.shared.health.started),
         );
         NodeReport {
             node,
             time,
             started: TimestampMs(time.get().saturating_sub(uptime.as_millis().try_into().unwrap_or(0))),
-            cut_off: self.is_cut_off(),
+            cut_off: self.context.is_cut_off(),
             absent_ms: absences
                 .map(|(node, time)| (node, time.as_millis().try_into().unwrap_or(0)))
                 .collect(),
@@ -70,8 +61,8 @@ impl Broker {
         }
     }
 
-    fn disk(&self, handle: &NodeHandle) -> DiskReport {
-        let (metrics, is_full) = (self.metrics(), handle.is_disk_full(self.node()));
+    fn disk(self, handle: &NodeHandle) -> DiskReport {
+        let (metrics, is_full) = (self.context.metrics(), handle.is_disk_full(self.context.node()));
         let (free, for_raft_log) = (metrics.free_bytes.get(), metrics.raft_log_free_bytes.get());
         let free = if for_raft_log < RAFT_VOLUME_FREE_BYTES_MIN { free.min(for_raft_log) } else { free };
         DiskReport {
@@ -82,11 +73,11 @@ impl Broker {
         }
     }
 
-    fn certificates(&self) -> Vec<CertificateReport> {
-        let admin = self.shared.health.admin_certificate.get().and_then(HostCredentials::expires);
+    fn certificates(self) -> Vec<CertificateReport> {
+        let admin = self.access().admin_certificate_expires();
         let all = [
-            (CertificatePurpose::Node, self.certificate_expires()),
-            (CertificatePurpose::Kafka, self.kafka_certificate_expires()),
+            (CertificatePurpose::Node, self.access().certificate_expires()),
+            (CertificatePurpose::Kafka, self.access().kafka_certificate_expires()),
             (CertificatePurpose::Admin, admin),
         ];
         all.into_iter()
@@ -95,13 +86,13 @@ impl Broker {
     }
 
     /// The limits of the front-ends, and of the groups that this node has `led`.
-    fn limits_in_use(&self, handle: &NodeHandle, led: &[GroupId]) -> Vec<LimitUse> {
-        let own = self.shared.health.limits.lock().unwrap_or_else(PoisonError::into_inner);
+    fn limits_in_use(self, handle: &NodeHandle, led: &[GroupId]) -> Vec<LimitUse> {
+        let own = self.context.budgets().limits();
         let of_node = |Limit { what, read, task }: &Limit| {
             let InUse { owner, used, max } = read()?;
             let what = owner.map_or_else(|| (*what).to_owned(), |owner| share(what, &owner));
-            let what = format!("{what} on node {}", self.node());
-            Some(in_use(what, (used, max), task))
+            let what = format!("{what} on node {}", self.context.node());
+            Some(in_use(what, used, max, task))
         };
         let mut all: Vec<_> = own.iter().filter_map(of_node).collect();
         if led.contains(&GroupId::META) {
@@ -156,7 +147,7 @@ fn of_transactions(handle: &NodeHandle, led: &[GroupId]) -> impl Iterator<Item =
     }
     let task = "Find the application that abandons transactions with `tidelog transaction list`, and lower its \
                 `transaction.timeout.ms`.";
-    fullest.into_iter().flatten().map(move |(what, used, max)| in_use(what, (wide(used), wide(max)), task))
+    fullest.into_iter().flatten().map(move |(what, used, max)| in_use(what, wide(used), wide(max), task))
 }
 
 fn of_catalogue(catalogue: &Catalogue) -> [LimitUse; 4] {
@@ -173,10 +164,10 @@ fn of_catalogue(catalogue: &Catalogue) -> [LimitUse; 4] {
             "Replace similar rules by one with a prefix.",
         ),
     ]
-    .map(|(what, used, max, task)| in_use(what.to_owned(), (used, max.into()), task))
+    .map(|(what, used, max, task)| in_use(what.to_owned(), used, max.into(), task))
 }
 
-fn in_use(what: String, (used, max): (u64, u64), task: &str) -> LimitUse {
+fn in_use(what: String, used: u64, max: u64, task: &str) -> LimitUse {
     LimitUse { what, used, max, next: NextStep::Person { task: task.to_owned() } }
 }
 

@@ -12,7 +12,7 @@ use tidelog_wire::protocol::{
 };
 
 use crate::cluster::views::member_node;
-use crate::usage::queues::NodeQueues;
+use crate::monitoring::usage::queues::NodeQueues;
 
 /// Everything that the rules for findings may look at.
 pub(super) struct Survey<'a> {
@@ -40,7 +40,8 @@ pub(super) struct Survey<'a> {
 impl<'a> Survey<'a> {
     pub(super) fn new(
         catalogue: &'a Catalogue,
-        (node, time): (NodeId, TimestampMs),
+        node: NodeId,
+        time: TimestampMs,
         reports: &'a BTreeMap<NodeId, NodeReport>,
     ) -> Self {
         let (nodes, groups, held, queues, directories) = Default::default();

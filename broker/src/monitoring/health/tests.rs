@@ -115,7 +115,7 @@ impl World {
     /// The verdict, and the keys of new losses.
     fn judge(&self) -> (Health, Vec<String>) {
         let (health, losses) =
-            findings::judge(Survey::new(&self.catalogue, (NodeId(0), NOW), &self.reports), true);
+            findings::judge(Survey::new(&self.catalogue, NodeId(0), NOW, &self.reports), true);
         (health, losses.into_iter().map(|loss| loss.key).collect())
     }
 
@@ -345,7 +345,7 @@ fn a_transaction_is_a_finding_if_it_is_old_overdue_or_left_by_a_restore() {
             since: TimestampMs(NOW.get() - minutes * 60_000),
         };
         let survey =
-            Survey { held: vec![open], ..Survey::new(&world.catalogue, (NodeId(0), NOW), &world.reports) };
+            Survey { held: vec![open], ..Survey::new(&world.catalogue, NodeId(0), NOW, &world.reports) };
         findings::judge(survey, true).0.findings.pop()
     };
     for (owner, minutes, summary) in [
@@ -386,11 +386,8 @@ fn what_a_tenant_causes_alone_leaves_the_cluster_healthy() {
             since: ago(age),
         }];
         // Regression: the clock of the node that judged was ahead, and the transaction counted as overdue.
-        let survey = Survey {
-            held,
-            stamp: NOW,
-            ..Survey::new(&world.catalogue, (NodeId(0), ago(-60)), &world.reports)
-        };
+        let survey =
+            Survey { held, stamp: NOW, ..Survey::new(&world.catalogue, NodeId(0), ago(-60), &world.reports) };
         let health = findings::judge(survey, true).0;
         assert_eq!((health.level, health.findings.len()), (level, 2), "{age} minutes old");
     }
@@ -407,7 +404,7 @@ fn removed_jobs_are_a_notice_for_a_day_and_no_name_of_a_group_gets_into_a_comman
     let judge = |hours: i64| {
         let removed_at = Some(TimestampMs(NOW.get() - hours * 3_600_000));
         let totals = QueueTotals { dead_letters: 1, removed: 7, removed_at, ..QueueTotals::default() };
-        let survey = Survey::new(&world.catalogue, (NodeId(0), NOW), &world.reports);
+        let survey = Survey::new(&world.catalogue, NodeId(0), NOW, &world.reports);
         findings::judge(Survey { queues: [(queue, totals)].into(), ..survey }, true).0
     };
     let health = judge(23);
@@ -480,7 +477,7 @@ fn a_task_that_fails_degrades_the_cluster_unless_the_batch_of_a_client_is_the_ca
 
 #[test]
 fn the_reference_explains_every_kind_of_finding() {
-    let page = include_str!("../../../docs/operations/health.md");
+    let page = include_str!("../../../../docs/operations/health.md");
     for kind in FindingKind::ALL {
         assert!(page.contains(&format!("\n### {}\n", kind.name())), "{kind:?}");
     }

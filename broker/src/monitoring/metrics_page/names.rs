@@ -17,8 +17,8 @@ use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{GroupLag, GroupState, Health, ReplicaSize, Traffic};
 
 use super::samples::{Label, Samples, label};
-use crate::usage::Usage;
-use crate::usage::lag::OwnLags;
+use crate::monitoring::usage::lag::OwnLags;
+use crate::records::traffic::Meters;
 
 /// No channel can have this name. A consumer group that has it is always folded.
 pub(super) const OTHER: &str = "(other)";
@@ -71,20 +71,21 @@ impl<T> Divided<'_, T> {
 /// `sizes` is empty while they are unknown.
 pub(super) fn channels(
     page: &mut Registry,
-    usage: &Usage,
+    names_max: usize,
+    traffic: &Meters,
     catalogue: &Catalogue,
     sizes: &[ReplicaSize],
     health: Option<&Health>,
 ) {
     let mut named: Vec<&Channel> = catalogue.channels().filter(|channel| channel.is_live()).collect();
     named.sort_unstable_by_key(|channel| channel.generation);
-    let folded = named.split_off(usage.names_max().min(named.len()));
+    let folded = named.split_off(names_max.min(named.len()));
     let channels = Divided::<Channel> { label: "channel", name: |channel| &channel.name, named, folded };
     let help = "Channels whose metrics are added up as `(other)`, because of `metrics.names_max`.";
     register(page, "tidelog_channels_folded", help, Samples::gauge(Some(wide(channels.folded.len()))));
 
     let generations = |some: &[&Channel]| some.iter().map(|channel| channel.generation).collect::<Vec<_>>();
-    let (totals, rest) = usage.traffic.totals(&generations(&channels.named), &generations(&channels.folded));
+    let (totals, rest) = traffic.totals(&generations(&channels.named), &generations(&channels.folded));
     for (name, help, read) in TRAFFIC {
         register(
             page,
@@ -159,7 +160,7 @@ pub(super) fn consumer_groups(page: &mut Registry, names_max: usize, own: Option
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics_page::text;
+    use crate::monitoring::metrics_page::text;
 
     fn lag(name: &str, behind: Option<u64>) -> GroupLag {
         GroupLag { name: name.to_owned(), records: behind, seconds: behind, ..GroupLag::default() }

@@ -10,7 +10,7 @@ use tidelog_wire::protocol::{QueueTotals, StuckCause};
 
 use super::names::OTHER;
 use super::samples::{Label, Samples, label};
-use crate::usage::queues::NodeQueues;
+use crate::monitoring::usage::queues::NodeQueues;
 
 /// A state of records, and their number.
 type State = (&'static str, fn(&QueueTotals) -> u64);

@@ -5,10 +5,10 @@ use tidelog_node::runtime::NodeHandle;
 use tidelog_wire::lengths::wide;
 
 use super::samples::{Samples, label};
-use crate::Broker;
+use crate::monitoring::Monitoring;
 
-pub(super) fn publish(page: &mut Registry, own: &Broker, handle: &NodeHandle) {
-    let (held, now) = (own.transactions().held().ok(), own.time());
+pub(super) fn publish(page: &mut Registry, own: Monitoring<'_>, handle: &NodeHandle) {
+    let (held, now) = (own.transactions().held().ok(), own.context.time());
     let oldest = held.as_ref().map(|held| held.first().map_or(0, |oldest| oldest.age_ms(now) / 1000));
     let help = "Age of the oldest open transaction in the partitions that this node leads; 0 without one.";
     register(page, "tidelog_transaction_oldest_open_seconds", help, Samples::gauge(oldest));
@@ -20,19 +20,19 @@ pub(super) fn publish(page: &mut Registry, own: &Broker, handle: &NodeHandle) {
         Samples::gauge(held.map(|held| wide(held.len()))),
     );
     let statuses = handle.group_status();
-    let homes = statuses.iter().filter(|status| status.serves).filter_map(|status| {
+    let coordinators = statuses.iter().filter(|status| status.serves).filter_map(|status| {
         let state = handle.readers().transactions(status.group)?;
         let (ids, bytes) = state.read(|state| (state.home.ids().len(), state.home.bytes()));
         (ids > 0).then(|| (vec![label("group", status.group.get())], wide(ids), wide(bytes)))
     });
-    let homes: Vec<_> = homes.collect();
+    let coordinators: Vec<_> = coordinators.collect();
     let help = "Transactional ids in each home that this node leads, by `group`.";
-    let ids = homes.iter().map(|(labels, ids, _)| (labels.clone(), *ids));
+    let ids = coordinators.iter().map(|(labels, ids, _)| (labels.clone(), *ids));
     register(page, "tidelog_transaction_home_ids", help, Samples::gauges(ids));
     let help = "Their size, by `group`. A principal at its share of 16 MiB evicts idle ids.";
-    let bytes = homes.into_iter().map(|(labels, _, bytes)| (labels, bytes));
+    let bytes = coordinators.into_iter().map(|(labels, _, bytes)| (labels, bytes));
     register(page, "tidelog_transaction_home_bytes", help, Samples::gauges(bytes));
-    let ends = own.shared.transactions.get().into_iter().flat_map(|coordinator| coordinator.ends.counts());
+    let ends = own.transactions().coordinator().into_iter().flat_map(|coordinator| coordinator.ends.counts());
     let help = "Transactions that this node has decided, by `cause`: `commit`, `abort`, `timeout`, `fenced`, `operator` or `lost`.";
     let ends = ends.map(|(cause, count)| (vec![label("cause", cause)], count));
     register(page, "tidelog_transactions_ended_total", help, Samples::counters(ends));

@@ -19,7 +19,7 @@ use tidelog_wire::protocol::{
 use tokio::sync::Mutex;
 
 use super::cache::{ANSWER_WITHIN, Cache};
-use crate::Broker;
+use crate::monitoring::Monitoring;
 
 /// Items, and the catalogue whose channels they are about.
 type OfChannels<T> = (Arc<Catalogue>, Vec<T>);
@@ -34,12 +34,13 @@ pub(super) struct Sizes {
     of_cluster: Cache<OfChannels<ChannelUsage>>,
 }
 
-impl Broker {
+impl Monitoring<'_> {
     /// Size and rates of all channels, by name.
-    pub(super) async fn channel_usage(&self, handle: &NodeHandle) -> Arc<OfChannels<ChannelUsage>> {
+    pub(super) async fn channel_usage(self, handle: &NodeHandle) -> Arc<OfChannels<ChannelUsage>> {
         let catalogue = handle.catalogue();
         let collect = async {
-            let answers = self.call_all(Request::Usage(UsageRequest::NodeChannels), ANSWER_WITHIN).await;
+            let answers =
+                self.forwarder().call_all(Request::Usage(UsageRequest::NodeChannels), ANSWER_WITHIN).await;
             let parts = answers.into_iter().filter_map(|(_, answer)| match answer {
                 Answer::Usage(UsageAnswer::NodeChannels { sizes, rates }) => Some((sizes, rates)),
                 _ => None,
@@ -47,13 +48,13 @@ impl Broker {
             ((Arc::clone(&catalogue), merge(&catalogue, parts)), partitions(&catalogue))
         };
         let is_valid = |(of, _): &OfChannels<_>| of.shares_channels(&catalogue);
-        self.shared.usage.channels.of_cluster.get(&self.shared.effects, is_valid, collect).await
+        self.shared.usage.channels.of_cluster.get(self.context.effects(), is_valid, collect).await
     }
 
     /// The sizes of this node's replicas, by generation.
-    pub(crate) async fn replica_sizes(&self, handle: &NodeHandle) -> Arc<OfChannels<ReplicaSize>> {
+    pub(crate) async fn replica_sizes(self, handle: &NodeHandle) -> Arc<OfChannels<ReplicaSize>> {
         let (sizes, effects, catalogue) =
-            (&self.shared.usage.channels, &self.shared.effects, handle.catalogue());
+            (&self.shared.usage.channels, self.context.effects(), handle.catalogue());
         let measured = async {
             let mut segments = Arc::clone(&sizes.segments).lock_owned().await;
             let (node, of, led) = (handle.clone(), Arc::clone(&catalogue), self.served_groups(handle));
@@ -65,9 +66,10 @@ impl Broker {
 
     /// The raft groups of which this node has every acknowledged record, because it leads them. A node that is
     /// cut off may not know that another one has taken over.
-    pub(super) fn served_groups(&self, handle: &NodeHandle) -> BTreeSet<GroupId> {
-        let (statuses, is_current) = (handle.group_status(), !self.is_cut_off());
-        let led = statuses.iter().filter(|status| status.serves && status.leader == Some(self.node()));
+    pub(super) fn served_groups(self, handle: &NodeHandle) -> BTreeSet<GroupId> {
+        let (statuses, is_current) = (handle.group_status(), !self.context.is_cut_off());
+        let led =
+            statuses.iter().filter(|status| status.serves && status.leader == Some(self.context.node()));
         led.filter(|_| is_current).map(|status| status.group).collect()
     }
 }

@@ -14,8 +14,10 @@ use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::protocol::{Answer, Request, SAMPLE_SECONDS, Sample, Traffic, UsageAnswer, UsageRequest};
 
 use super::cache::{ANSWER_WITHIN, Cache, lock};
-use super::traffic::per_second;
-use crate::{Broker, Effects, FrontEndCounts};
+use crate::counts::FrontEndCounts;
+use crate::effects::Effects;
+use crate::monitoring::Monitoring;
+use crate::records::traffic::per_second;
 
 const INTERVAL_MS: i64 = SAMPLE_SECONDS.cast_signed() * 1_000;
 const HOUR_MS: i64 = 3_600_000;
@@ -77,12 +79,13 @@ impl History {
     }
 }
 
-impl Broker {
+impl Monitoring<'_> {
     /// The last hour of all nodes that answer.
-    pub(super) async fn history(&self) -> Arc<Vec<Sample>> {
+    pub(super) async fn history(self) -> Arc<Vec<Sample>> {
         let collect = async {
-            let asked = self.shared.effects.clock.wall();
-            let answers = self.call_all(Request::Usage(UsageRequest::NodeHistory), ANSWER_WITHIN).await;
+            let asked = self.context.effects().clock.wall();
+            let answers =
+                self.forwarder().call_all(Request::Usage(UsageRequest::NodeHistory), ANSWER_WITHIN).await;
             let parts = answers.into_iter().filter_map(|(_, answer)| match answer {
                 Answer::Usage(UsageAnswer::NodeHistory { samples, now }) => Some((samples, now)),
                 _ => None,
@@ -90,7 +93,7 @@ impl Broker {
             let parts: Vec<_> = parts.collect();
             (merge(asked, &parts), parts.iter().map(|(samples, _)| samples.len()).sum())
         };
-        self.shared.usage.history.of_cluster.get(&self.shared.effects, |_| true, collect).await
+        self.shared.usage.history.of_cluster.get(self.context.effects(), |_| true, collect).await
     }
 }
 

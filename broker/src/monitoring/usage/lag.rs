@@ -19,7 +19,8 @@ use tidelog_wire::protocol::{
 };
 
 use super::cache::{ANSWER_WITHIN, Cache, lock};
-use crate::{Broker, BrokerError};
+use crate::error::BrokerError;
+use crate::monitoring::Monitoring;
 
 /// Values of a trend.
 const TREND_MAX: usize = 60;
@@ -49,9 +50,9 @@ pub(super) struct Lags {
     trends: Mutex<BTreeMap<String, VecDeque<Option<u64>>>>,
 }
 
-impl Broker {
+impl Monitoring<'_> {
     /// The lags of the consumer groups that this node coordinates, by name.
-    pub(crate) async fn own_lags(&self, handle: &NodeHandle) -> Arc<OwnLags> {
+    pub(crate) async fn own_lags(self, handle: &NodeHandle) -> Arc<OwnLags> {
         let measure = async {
             let listed = self.coordinated(String::new(), false).await.groups;
             let without_commits = listed
@@ -62,11 +63,11 @@ impl Broker {
             let (groups, items) = self.lags(handle, listed).await;
             (OwnLags { groups, without_commits }, items)
         };
-        self.shared.usage.lags.of_node.get(&self.shared.effects, |_| true, measure).await
+        self.shared.usage.lags.of_node.get(self.context.effects(), |_| true, measure).await
     }
 
     /// The lags of all consumer groups.
-    pub(super) async fn group_lags(&self, handle: &NodeHandle) -> Arc<GroupLags> {
+    pub(super) async fn group_lags(self, handle: &NodeHandle) -> Arc<GroupLags> {
         let measure = async {
             let CoordinatedGroups { stored_by, groups, .. } = self.collect_groups("", false).await;
             let catalogue = handle.catalogue();
@@ -76,11 +77,11 @@ impl Broker {
             let (groups, items) = self.lags(handle, groups).await;
             (GroupLags { groups, complete }, items)
         };
-        self.shared.usage.lags.of_cluster.get(&self.shared.effects, |_| true, measure).await
+        self.shared.usage.lags.of_cluster.get(self.context.effects(), |_| true, measure).await
     }
 
     /// The lag of one consumer group in each partition.
-    pub(super) async fn group_lag(&self, handle: &NodeHandle, name: String) -> Detail {
+    pub(super) async fn group_lag(self, handle: &NodeHandle, name: String) -> Detail {
         let cache = {
             let mut details = lock(&self.shared.usage.lags.details);
             if details.len() >= DETAILS_MAX {
@@ -93,15 +94,18 @@ impl Broker {
             let items = detail.iter().flatten().map(|detail| detail.partitions.len()).sum();
             (detail, items)
         };
-        Detail::clone(&*cache.get(&self.shared.effects, |_| true, measure).await)
+        Detail::clone(&*cache.get(self.context.effects(), |_| true, measure).await)
     }
 
     /// The consumer groups that this node coordinates, with their trends, from the name `from` on.
-    pub(super) async fn coordinated(&self, from: String, only: bool) -> CoordinatedGroups {
-        let own = self.own();
+    pub(super) async fn coordinated(self, from: String, only: bool) -> CoordinatedGroups {
+        let shared = Arc::clone(self.shared);
         // A node may have a million commits, which is too much work for a network thread.
-        let listed = self.shared.effects.blocking(async move {
-            own.consumer_groups().read_positions(|name| if only { name == from } else { *name >= *from })
+        let listed = self.context.effects().blocking(async move {
+            shared
+                .own()
+                .consumer_groups()
+                .read_positions(|name| if only { name == from } else { *name >= *from })
         });
         let mut listed = listed.await.unwrap_or_default();
         let trends = lock(&self.shared.usage.lags.trends);
@@ -112,8 +116,8 @@ impl Broker {
     }
 
     /// Adds the current lags to the trends, and forgets the consumer groups that this node no longer has.
-    pub(crate) async fn extend_trends(&self) {
-        let Ok(handle) = self.attached() else { return };
+    pub(crate) async fn extend_trends(self) {
+        let Ok(handle) = self.context.attached() else { return };
         let lags = self.own_lags(handle).await;
         let mut trends = lock(&self.shared.usage.lags.trends);
         let mut before = std::mem::take(&mut *trends);
@@ -127,7 +131,7 @@ impl Broker {
         }
     }
 
-    async fn detail(&self, handle: &NodeHandle, name: &str) -> Detail {
+    async fn detail(self, handle: &NodeHandle, name: &str) -> Detail {
         let mut listed = self.collect_groups(name, true).await;
         let catalogue = handle.catalogue();
         let Some((lag, positions)) = listed.groups.pop() else {
@@ -157,7 +161,7 @@ impl Broker {
 
     /// Completes the lags. Also returns the number of items that this took.
     async fn lags(
-        &self,
+        self,
         handle: &NodeHandle,
         groups: Vec<(GroupLag, Vec<ReadPosition>)>,
     ) -> (Vec<GroupLag>, usize) {
@@ -169,9 +173,9 @@ impl Broker {
     }
 
     /// The lists of all coordinators that answer, as one.
-    async fn collect_groups(&self, from: &str, only: bool) -> CoordinatedGroups {
+    async fn collect_groups(self, from: &str, only: bool) -> CoordinatedGroups {
         let request = Request::Usage(UsageRequest::NodeGroups { from: from.to_owned(), only });
-        let firsts = self.call_all(request, ANSWER_WITHIN).await;
+        let firsts = self.forwarder().call_all(request, ANSWER_WITHIN).await;
         let lists = join_all(firsts.into_iter().map(|(node, first)| self.all_pages(node, first))).await;
         let mut all = CoordinatedGroups::default();
         for list in lists.into_iter().flatten() {
@@ -185,15 +189,17 @@ impl Broker {
     }
 
     /// Adds the further pages of `node` to its `first` one. `None` if one of them does not come in time.
-    async fn all_pages(&self, node: NodeId, first: Answer) -> Option<CoordinatedGroups> {
+    async fn all_pages(self, node: NodeId, first: Answer) -> Option<CoordinatedGroups> {
         let page_of = |answer| match answer {
             Answer::Usage(UsageAnswer::NodeGroups(page)) => Some(page),
             _ => None,
         };
-        let (mut list, deadline) = (page_of(first)?, self.shared.effects.after(ANSWER_WITHIN));
+        let (mut list, deadline) = (page_of(first)?, self.context.effects().after(ANSWER_WITHIN));
         while let Some(from) = list.next.take() {
-            let asked = self.call_node(node, Request::Usage(UsageRequest::NodeGroups { from, only: false }));
-            let page = page_of(self.shared.effects.by(deadline, asked).await?.ok()?)?;
+            let asked = self
+                .forwarder()
+                .call_node(node, Request::Usage(UsageRequest::NodeGroups { from, only: false }));
+            let page = page_of(self.context.effects().by(deadline, asked).await?.ok()?)?;
             let still: BTreeSet<GroupId> = page.stored_by.into_iter().collect();
             list.stored_by.retain(|group| still.contains(group));
             list.groups.extend(page.groups);

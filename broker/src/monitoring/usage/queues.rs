@@ -23,7 +23,7 @@ use tidelog_wire::protocol::{
 
 use super::cache::{ANSWER_WITHIN, Cache, lock};
 use super::lag::LIST_BYTES_MAX;
-use crate::Broker;
+use crate::monitoring::Monitoring;
 use crate::queues::QueueState;
 
 /// A queue that is stalled for so long may be stuck. The alert rules have the same number.
@@ -67,7 +67,7 @@ struct Bound {
 
 impl Bound {
     /// The bound of a queue that is now at `start`, in a log that ends at `end`.
-    fn after(known: Option<Self>, (start, end): (Offset, Offset), now: TimestampMs) -> Self {
+    fn after(known: Option<Self>, start: Offset, end: Offset, now: TimestampMs) -> Self {
         match known {
             Some(Self { ahead, .. }) if ahead.0 <= start => Self { reached: Some(ahead), ahead: (end, now) },
             // A reset or a retry moves the start back.
@@ -148,7 +148,7 @@ fn longer_stall(one: Option<u64>, other: Option<u64>) -> Option<u64> {
 }
 
 /// Adds `part` to the sums of its subscription.
-fn add(all: &mut NodeQueues, (queue, part): (QueueId, QueueTotals)) {
+fn add(all: &mut NodeQueues, queue: QueueId, part: QueueTotals) {
     let sum = all.entry(queue).or_insert_with(|| QueueTotals { idle_seconds: u64::MAX, ..no_queues() });
     for (sum, part) in [
         (&mut sum.partitions, part.partitions),
@@ -185,7 +185,7 @@ pub(crate) fn merged(answers: impl Iterator<Item = Answer>) -> NodeQueues {
     let mut all = NodeQueues::new();
     for answer in answers {
         if let Answer::Usage(UsageAnswer::NodeQueues(parts)) = answer {
-            parts.into_iter().for_each(|part| add(&mut all, part));
+            parts.into_iter().for_each(|(queue, part)| add(&mut all, queue, part));
         }
     }
     for stuck in all.values_mut().flat_map(|totals| &mut totals.stuck) {
@@ -204,9 +204,9 @@ fn judged(mut totals: QueueTotals, partitions: u64) -> (Option<QueueTotals>, Vec
     (is_whole.then_some(totals), stuck)
 }
 
-impl Broker {
+impl Monitoring<'_> {
     /// The queues of all subscriptions, by group and channel.
-    pub(super) async fn queue_usage(&self, handle: &NodeHandle) -> Arc<Vec<SubscriptionUsage>> {
+    pub(super) async fn queue_usage(self, handle: &NodeHandle) -> Arc<Vec<SubscriptionUsage>> {
         let measure = async {
             let (catalogue, mut list) = (handle.catalogue(), Vec::new());
             // Only a cluster without nodes of release 0.1 can have a subscription.
@@ -214,8 +214,9 @@ impl Broker {
                 return (list, 0);
             }
             let request = Request::Usage(UsageRequest::NodeQueues { with_ages: true });
-            let mut all =
-                merged(self.call_all(request, ANSWER_WITHIN).await.into_iter().map(|(_, answer)| answer));
+            let mut all = merged(
+                self.forwarder().call_all(request, ANSWER_WITHIN).await.into_iter().map(|(_, answer)| answer),
+            );
             for (group, found) in catalogue.share_groups().iter() {
                 for (channel, subscription) in found.channels.iter().filter(|(_, one)| one.is_active) {
                     let live = catalogue.channel(channel).filter(|channel| channel.is_live());
@@ -232,21 +233,21 @@ impl Broker {
             let items = list.len();
             (list, items)
         };
-        self.shared.usage.queues.of_cluster.get(&self.shared.effects, |_| true, measure).await
+        self.shared.usage.queues.of_cluster.get(self.context.effects(), |_| true, measure).await
     }
 
     /// The sums of the queues that this node leads. Without `with_ages` it reads nothing, and has only the queues that are
     /// stuck, have dead letters or have lost records. `None` if the node stops.
-    pub(crate) async fn own_queues(&self, handle: &NodeHandle, with_ages: bool) -> Arc<Option<NodeQueues>> {
-        let (effects, measures) = (&self.shared.effects, &self.shared.usage.queues);
+    pub(crate) async fn own_queues(self, handle: &NodeHandle, with_ages: bool) -> Arc<Option<NodeQueues>> {
+        let (effects, measures) = (self.context.effects(), &self.shared.usage.queues);
         let measure = async {
-            let (own, node, mut all) = (self.own(), handle.clone(), NodeQueues::new());
+            let (shared, node, mut all) = (Arc::clone(self.shared), handle.clone(), NodeQueues::new());
             if handle.catalogue().share_groups().subscriptions() == 0 {
                 lock(&measures.bounds).clear();
                 return (Some(all), 0);
             }
             // There may be 100,000 queues, which is too much work for a network thread.
-            let Ok(mut queues) = effects.blocking(async move { own.led_queues(&node) }).await else {
+            let Ok(mut queues) = effects.blocking(async move { shared.own().led_queues(&node) }).await else {
                 return (None, 0);
             };
             let (now, items) = (handle.append_time(), queues.len());
@@ -256,7 +257,7 @@ impl Broker {
                     cause.is_some() || info.dead > 0 || info.dead_letters > 0 || info.removed > 0
                 }),
             }
-            queues.iter().for_each(|queue| add(&mut all, (queue.key.queue, queue.totals(now))));
+            queues.iter().for_each(|queue| add(&mut all, queue.key.queue, queue.totals(now)));
             (Some(all), items)
         };
         let cache = if with_ages { &measures.with_ages } else { &measures.without_ages };
@@ -264,13 +265,13 @@ impl Broker {
     }
 
     /// Keeps the remembered ages and the bounds current, also while nobody asks.
-    pub(super) async fn follow_queues(&self) {
-        if let Ok(handle) = self.attached() {
+    pub(super) async fn follow_queues(self) {
+        if let Ok(handle) = self.context.attached() {
             self.own_queues(handle, true).await;
         }
     }
 
-    fn led_queues(&self, handle: &NodeHandle) -> Vec<Measured> {
+    fn led_queues(self, handle: &NodeHandle) -> Vec<Measured> {
         let (catalogue, led, mut all) = (handle.catalogue(), self.served_groups(handle), Vec::new());
         let subscriptions = catalogue.share_groups().iter().flat_map(|(_, group)| &group.channels);
         for (name, subscription) in subscriptions.filter(|(_, subscription)| subscription.is_active) {
@@ -278,7 +279,7 @@ impl Broker {
             let logs = live.into_iter().flat_map(|channel| channel.logs());
             all.extend(logs.filter(|(_, group)| led.contains(group)).filter_map(|(log, group)| {
                 let key = QueueKey { log, queue: subscription.queue };
-                let mut state = self.queue_state(handle, &catalogue, (key, group))?;
+                let mut state = self.queues().queue_state(handle, &catalogue, key, group)?;
                 // A queue without workers has not stored the time of this removal yet.
                 if state.next < handle.log_start(log)? {
                     state.info.removed_at = Some(handle.append_time());
@@ -289,12 +290,12 @@ impl Broker {
         all
     }
 
-    async fn add_ages(&self, handle: &NodeHandle, queues: &mut [Measured], now: TimestampMs) {
+    async fn add_ages(self, handle: &NodeHandle, queues: &mut [Measured], now: TimestampMs) {
         let known = &self.shared.usage.queues.bounds;
         let mut bounds: Vec<(Bound, &mut Measured)> = {
             let known = lock(known);
             let bound = |one: &Measured| {
-                Bound::after(known.get(&one.key).copied(), (one.state.info.start, one.end), now)
+                Bound::after(known.get(&one.key).copied(), one.state.info.start, one.end, now)
             };
             queues.iter_mut().map(|queue| (bound(queue), queue)).collect()
         };
@@ -467,7 +468,7 @@ mod tests {
     fn an_age_without_a_read_counts_from_the_measurement_before_the_append() {
         let mut known = None;
         let mut measure = |start, end, before| {
-            known = Some(Bound::after(known, (Offset(start), Offset(end)), ago(before)));
+            known = Some(Bound::after(known, Offset(start), Offset(end), ago(before)));
             known?.seconds(ago(before))
         };
         assert_eq!(measure(0, 10, 40), None);

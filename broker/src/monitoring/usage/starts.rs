@@ -5,18 +5,19 @@ use tidelog_wire::protocol::{Answer, HeldStart, Holder, LogStarts, Request, Usag
 
 use super::cache::ANSWER_WITHIN;
 use crate::channels::settings::existing;
-use crate::{Broker, BrokerError};
+use crate::error::BrokerError;
+use crate::monitoring::Monitoring;
 
-impl Broker {
+impl Monitoring<'_> {
     /// Collects the starts from all nodes. Leaves out the names that the client may not see.
-    pub(super) async fn log_starts(&self, channel: &str) -> Result<Vec<LogStarts>, BrokerError> {
-        let (own, handle) = (self.own(), self.open()?);
+    pub(super) async fn log_starts(self, channel: &str) -> Result<Vec<LogStarts>, BrokerError> {
+        let (own, handle) = (self.shared.own(), self.context.open()?);
         if existing(&handle.catalogue(), channel).is_err() {
-            self.catch_up_catalogue().await;
+            self.context.catch_up_catalogue().await;
         }
         let request = UsageRequest::NodeStarts(existing(&handle.catalogue(), channel)?.generation);
         let mut all = Vec::new();
-        for (_, answer) in own.call_all(Request::Usage(request), ANSWER_WITHIN).await {
+        for (_, answer) in own.forwarder().call_all(Request::Usage(request), ANSWER_WITHIN).await {
             if let Answer::Usage(UsageAnswer::Starts(part)) = answer {
                 all.extend(part);
             }
@@ -32,12 +33,12 @@ impl Broker {
         Ok(all)
     }
 
-    fn may_see_holder(&self, holder: Holder, name: &str) -> bool {
+    fn may_see_holder(self, holder: Holder, name: &str) -> bool {
         match holder {
             Holder::Retention | Holder::Transaction | Holder::Archive => true,
             Holder::Queue => self.consumer_groups().may_see(name),
             Holder::RunningBackup | Holder::Backup | Holder::UnknownBackup => {
-                self.may(Operation::Describe, ResourceKind::Cluster, "")
+                self.context.may(Operation::Describe, ResourceKind::Cluster, "")
             }
         }
     }

@@ -28,7 +28,9 @@ use tidelog_wire::records::TransactionEnd;
 use tokio::sync::Semaphore;
 
 use super::cache::{ANSWER_WITHIN, lock};
-use crate::{Broker, BrokerError, place};
+use crate::error::BrokerError;
+use crate::monitoring::Monitoring;
+use crate::place;
 
 /// Longest wait for the reads of one request.
 const READS_WITHIN: Duration = Duration::from_millis(400);
@@ -41,7 +43,7 @@ const PASSED_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct AppendTimes {
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<TimeCache>>,
     /// One thread reads from the disk, and one from the archive. A slow store delays no other age.
     turns: [Arc<Semaphore>; 2],
 }
@@ -53,21 +55,21 @@ impl Default for AppendTimes {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct TimeCache {
     times: BTreeMap<(LogId, Offset), Remembered>,
     swept: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Remembered {
-    found: Found,
+    found: FirstRecord,
     read: Duration,
     asked: Duration,
 }
 
 /// The first record at or after an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
+enum FirstRecord {
     Appended(TimestampMs),
     /// Its transaction is open, so it may still be aborted.
     Undecided(TimestampMs),
@@ -86,7 +88,7 @@ struct Backlog {
     is_compacted: bool,
 }
 
-impl Known {
+impl TimeCache {
     /// Whether the append time of `backlog` must be read.
     fn is_due(&mut self, backlog: &Backlog, now: Duration) -> bool {
         if backlog.first >= backlog.end {
@@ -97,9 +99,9 @@ impl Known {
         known.asked = now;
         let is_old = now.saturating_sub(known.read) >= KEPT;
         match known.found {
-            Found::Appended(_) => is_old && backlog.is_compacted,
-            Found::NoneBefore(end) => end < backlog.end,
-            Found::Undecided(_) | Found::Unreadable => is_old,
+            FirstRecord::Appended(_) => is_old && backlog.is_compacted,
+            FirstRecord::NoneBefore(end) => end < backlog.end,
+            FirstRecord::Undecided(_) | FirstRecord::Unreadable => is_old,
         }
     }
 
@@ -114,11 +116,11 @@ impl Known {
         let (end, records) = (backlog.end, backlog.end.get().saturating_sub(backlog.first.get()));
         let (records, seconds) = match self.times.get(&backlog.key()).map(|known| known.found) {
             _ if records == 0 => (0, Some(0)),
-            Some(Found::NoneBefore(before)) if before >= end => (0, Some(0)),
-            Some(Found::Appended(time) | Found::Undecided(time)) => {
+            Some(FirstRecord::NoneBefore(before)) if before >= end => (0, Some(0)),
+            Some(FirstRecord::Appended(time) | FirstRecord::Undecided(time)) => {
                 (records, Some(u64::try_from(now.get().saturating_sub(time.get()) / 1_000).unwrap_or(0)))
             }
-            Some(Found::NoneBefore(_) | Found::Unreadable) | None => (records, None),
+            Some(FirstRecord::NoneBefore(_) | FirstRecord::Unreadable) | None => (records, None),
         };
         Unread { end, records, seconds }
     }
@@ -134,15 +136,19 @@ impl Backlog {
     }
 
     /// May block on files.
-    async fn read(&self, archive: Option<&ArchiveReader>) -> Option<Found> {
+    async fn read(&self, archive: Option<&ArchiveReader>) -> Option<FirstRecord> {
         if self.is_archived() {
             let archive = archive?.before(&self.reader).ok()?;
-            return archive.segment_begun(self.reader.log(), self.first).await.ok().map(Found::Appended);
+            return archive
+                .segment_begun(self.reader.log(), self.first)
+                .await
+                .ok()
+                .map(FirstRecord::Appended);
         }
         let (first, is_decided) = self.first_record()?;
         let time = if first < self.end { self.reader.append_time_from(first).ok()? } else { None };
-        let found = if is_decided { Found::Appended } else { Found::Undecided };
-        Some(time.map_or(Found::NoneBefore(self.end), found))
+        let found = if is_decided { FirstRecord::Appended } else { FirstRecord::Undecided };
+        Some(time.map_or(FirstRecord::NoneBefore(self.end), found))
     }
 
     /// Passes control batches and aborted batches. Returns the offset behind them, and whether it is stable.
@@ -168,16 +174,16 @@ impl Backlog {
     }
 }
 
-impl Broker {
+impl Monitoring<'_> {
     /// Asks the leaders what lies behind `positions`. Those without an answer are missing in the result.
     pub(super) async fn unread(
-        &self,
+        self,
         handle: &NodeHandle,
         mut positions: Vec<ReadPosition>,
     ) -> BTreeMap<ReadPosition, Unread> {
         positions.sort_unstable();
         positions.dedup();
-        let (catalogue, effects) = (handle.catalogue(), &self.shared.effects);
+        let (catalogue, effects) = (handle.catalogue(), self.context.effects());
         let (mut leaders, mut by_node) = (BTreeMap::new(), BTreeMap::<NodeId, Vec<ReadPosition>>::new());
         for position in positions {
             let Ok(group) = place::group_of(&catalogue, position.log) else { continue };
@@ -189,7 +195,9 @@ impl Broker {
         let ask = |(node, positions): (NodeId, Vec<ReadPosition>)| async move {
             let mut found = Vec::new();
             for chunk in positions.chunks(POSITIONS_PER_REQUEST_MAX) {
-                let asked = self.call_node(node, Request::Usage(UsageRequest::NodeUnread(chunk.to_vec())));
+                let asked = self
+                    .forwarder()
+                    .call_node(node, Request::Usage(UsageRequest::NodeUnread(chunk.to_vec())));
                 let answer = effects.by(deadline, asked).await;
                 let Some(Ok(Answer::Usage(UsageAnswer::NodeUnread(answers)))) = answer else { break };
                 found.extend(chunk.iter().zip(answers).filter_map(|(at, unread)| Some((*at, unread?))));
@@ -201,7 +209,7 @@ impl Broker {
 
     /// What lies behind each position, in the logs that this node leads.
     pub(super) async fn unread_here(
-        &self,
+        self,
         handle: &NodeHandle,
         positions: &[ReadPosition],
     ) -> Result<Vec<Option<Unread>>, BrokerError> {
@@ -213,10 +221,10 @@ impl Broker {
         Ok(self.unread_with(handle, positions, usize::MAX).await)
     }
 
-    /// As [`Broker::unread_here`]. Of the times that it does not remember, it reads only the first `reads_max` on the disk,
+    /// As [`Monitoring::unread_here`]. Of the times that it does not remember, it reads only the first `reads_max` on the disk,
     /// and as many in the archive.
     pub(super) async fn unread_with(
-        &self,
+        self,
         handle: &NodeHandle,
         positions: &[ReadPosition],
         reads_max: usize,
@@ -232,7 +240,7 @@ impl Broker {
         };
         let backlogs: Vec<Option<Backlog>> = positions.iter().map(backlog).collect();
         let (AppendTimes { known, turns: [disk, archive] }, now) =
-            (&self.shared.usage.append_times, self.shared.effects.now());
+            (&self.shared.usage.append_times, self.context.effects().now());
         let (mut archived, mut local): (Vec<_>, Vec<_>) = {
             let mut known = lock(known);
             let due = backlogs.iter().flatten().filter(|backlog| known.is_due(backlog, now));
@@ -241,25 +249,25 @@ impl Broker {
         archived.truncate(reads_max);
         local.truncate(reads_max);
         let reads = async { tokio::join!(self.read_times(disk, local), self.read_times(archive, archived)) };
-        self.shared.effects.by(self.shared.effects.after(READS_WITHIN), reads).await;
+        self.context.effects().by(self.context.effects().after(READS_WITHIN), reads).await;
         let (mut known, time) = (lock(known), handle.append_time());
         known.sweep(now);
         backlogs.iter().map(|backlog| Some(known.unread(backlog.as_ref()?, time))).collect()
     }
 
     /// Reads and remembers append times. Once it has its turn, it goes on if the caller stops waiting.
-    async fn read_times(&self, turn: &Arc<Semaphore>, backlogs: Vec<Backlog>) {
+    async fn read_times(self, turn: &Arc<Semaphore>, backlogs: Vec<Backlog>) {
         if backlogs.is_empty() {
             return;
         }
         let Ok(turn) = Arc::clone(turn).acquire_owned().await else { return };
-        let archive = self.attached().ok().and_then(|handle| handle.archive_reader().cloned());
-        let (known, now) = (Arc::clone(&self.shared.usage.append_times.known), self.shared.effects.now());
-        let read = self.shared.effects.blocking(async move {
+        let archive = self.context.attached().ok().and_then(|handle| handle.archive_reader().cloned());
+        let (known, now) = (Arc::clone(&self.shared.usage.append_times.known), self.context.effects().now());
+        let read = self.context.effects().blocking(async move {
             for backlog in backlogs {
                 // The request before this one may have read it.
                 if lock(&known).is_due(&backlog, now) {
-                    let found = backlog.read(archive.as_ref()).await.unwrap_or(Found::Unreadable);
+                    let found = backlog.read(archive.as_ref()).await.unwrap_or(FirstRecord::Unreadable);
                     lock(&known).times.insert(backlog.key(), Remembered { found, read: now, asked: now });
                 }
             }

@@ -13,27 +13,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::Channel;
-use tidelog_state::queues::{DeadLetter, Letter, QueueKey};
+use tidelog_state::queues::{DeadLetter, Letter};
 use tidelog_wire::ids::{GroupId, Offset};
 
+use crate::error::BrokerError;
 use crate::queues::jobs::Job;
 use crate::queues::pages::Pages;
-use crate::{Broker, BrokerError, Isolation};
+use crate::queues::{QueueLocation, WorkQueues};
+use crate::records::committed::Isolation;
 
 /// Most dead letters that a search checks at once.
 const CHECKED_MAX: usize = 256;
 
-/// A queue, and the raft group that stores it.
-type Place = (QueueKey, GroupId);
-
 /// The queues of the `led` groups that have an exposed dead letter.
-pub(super) fn exposed_queues(handle: &NodeHandle, led: &BTreeSet<GroupId>) -> Vec<Place> {
-    let mut all = Vec::<Place>::new();
+pub(super) fn exposed_queues(handle: &NodeHandle, led: &BTreeSet<GroupId>) -> Vec<QueueLocation> {
+    let mut all = Vec::<QueueLocation>::new();
     for &group in led {
         let Some(stored) = handle.readers().queues(group) else { continue };
         stored.read(|queues| {
             let with_letters = queues.all().iter().filter(|(_, queue)| !queue.dead_letters.is_empty());
-            all.extend(with_letters.map(|(key, _)| (*key, group)));
+            all.extend(with_letters.map(|(key, _)| QueueLocation { key: *key, group }));
         });
     }
     all.retain(|place| !exposed(handle, *place, Offset::ZERO, 1).is_empty());
@@ -43,7 +42,7 @@ pub(super) fn exposed_queues(handle: &NodeHandle, led: &BTreeSet<GroupId>) -> Ve
 /// Up to `count` exposed dead letters of a queue, from an offset on. Leaves out the records that only the archive has.
 fn exposed(
     handle: &NodeHandle,
-    (key, group): Place,
+    QueueLocation { key, group }: QueueLocation,
     from: Offset,
     count: usize,
 ) -> Vec<(Offset, DeadLetter)> {
@@ -73,28 +72,31 @@ fn exposed(
 }
 
 /// Tells each queue which of its exposed dead letters are lost.
-pub(super) async fn tell_queues(broker: Broker, all: Vec<Place>) {
+pub(super) async fn tell_queues(queues: WorkQueues<'_>, all: Vec<QueueLocation>) {
     for place in all {
-        if let Err(error) = tell_queue(&broker, place).await {
-            tracing::debug!(log = %place.0.log, %error, "cannot check dead letters now");
+        if let Err(error) = tell_queue(queues, place).await {
+            tracing::debug!(log = %place.key.log, %error, "cannot check dead letters now");
         }
     }
 }
 
-async fn tell_queue(broker: &Broker, (key, group): Place) -> Result<(), BrokerError> {
+async fn tell_queue(
+    queues: WorkQueues<'_>,
+    QueueLocation { key, group }: QueueLocation,
+) -> Result<(), BrokerError> {
     let (mut pages, mut from) = (Pages::new(key.log, Isolation::Uncommitted), Offset::ZERO);
     loop {
-        let some = exposed(broker.open()?, (key, group), from, CHECKED_MAX);
+        let some = exposed(queues.context.open()?, QueueLocation { key, group }, from, CHECKED_MAX);
         let Some(&(last, _)) = some.last() else { return Ok(()) };
         let mut without_record = Vec::new();
         for (offset, dead) in some {
-            if Box::pin(pages.decoded(broker, offset)).await?.is_none() {
+            if Box::pin(pages.decoded(queues, offset)).await?.is_none() {
                 without_record.push((offset, dead));
             }
         }
-        let lost = Box::pin(without_copy(broker, without_record)).await?;
+        let lost = Box::pin(without_copy(queues, without_record)).await?;
         if !lost.is_empty() {
-            broker.send_job(key, group, Job::Lost(lost));
+            queues.send_job(key, group, Job::Lost(lost));
         }
         from = last.plus(1);
     }
@@ -102,19 +104,19 @@ async fn tell_queue(broker: &Broker, (key, group): Place) -> Result<(), BrokerEr
 
 /// Those of `all` that have no copy in a letter. A copy in a deleted channel stays, because an operator may restore it.
 async fn without_copy(
-    broker: &Broker,
+    queues: WorkQueues<'_>,
     mut all: Vec<(Offset, DeadLetter)>,
 ) -> Result<Vec<(Offset, DeadLetter)>, BrokerError> {
     let mut unread: Vec<Letter> = all.iter().filter_map(|(_, dead)| copy_of(dead)).collect();
     let mut gone = BTreeSet::<Letter>::new();
     unread.sort_unstable();
     while !unread.is_empty() {
-        let letters = broker.read_letters(&unread, false).await?;
+        let letters = queues.read_letters(&unread, false).await?;
         let read = unread.drain(..letters.len()).zip(letters);
         gone.extend(read.filter(|(_, letter)| letter.is_none()).map(|(place, _)| place));
     }
     // After the reads, because they find nothing in a deleted channel.
-    let catalogue = broker.open()?.catalogue();
+    let catalogue = queues.context.open()?.catalogue();
     gone.retain(|(log, _)| catalogue.channel_of(log.generation).is_some_and(Channel::is_live));
     all.retain(|(_, dead)| copy_of(dead).is_none_or(|letter| gone.contains(&letter)));
     Ok(all)

@@ -16,8 +16,9 @@ use tidelog_wire::records::{EncodedRecord, EncodedRecords};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::notices::{alone, original};
-use crate::queues::pages::Found;
-use crate::{Broker, BrokerError};
+use crate::error::BrokerError;
+use crate::queues::WorkQueues;
+use crate::queues::pages::RecordLookup;
 
 /// Most copies that one read asks for.
 const WANTED_MAX: usize = 500;
@@ -44,17 +45,17 @@ pub(in crate::queues) struct CopiedRecords {
 
 impl Copies {
     /// The record at `offset` from its `letter`. Asks for it if that is not read yet.
-    pub(in crate::queues) fn find(&mut self, offset: Offset, letter: Letter) -> Found<'_> {
+    pub(in crate::queues) fn find(&mut self, offset: Offset, letter: Letter) -> RecordLookup<'_> {
         match self.ready.records.get(&offset) {
-            Some(Some((record, batch))) => Found::Record(record, batch),
-            Some(None) => Found::Nothing(offset.plus(1)),
+            Some(Some((record, batch))) => RecordLookup::Record(record, batch),
+            Some(None) => RecordLookup::Nothing(offset.plus(1)),
             None if self.wanted.len() < WANTED_MAX && !self.is_reading => {
                 self.wanted.insert(offset, letter);
-                Found::Later
+                RecordLookup::Later
             }
             // While letters cannot be read, the other records of the queue go first.
-            None if self.has_failed => Found::Later,
-            None => Found::Spent,
+            None if self.has_failed => RecordLookup::Later,
+            None => RecordLookup::Spent,
         }
     }
 
@@ -84,22 +85,23 @@ impl Copies {
 
 /// Reads the first of the `wanted` records of `log`.
 pub(in crate::queues) async fn read(
-    broker: &Broker,
-    (log, tenant): (LogId, Owner),
+    queues: WorkQueues<'_>,
+    log: LogId,
+    tenant: Owner,
     wanted: BTreeMap<Offset, Letter>,
 ) -> Result<CopiedRecords, BrokerError> {
-    let table = &broker.shared.queues;
+    let table = &queues.shared.table;
     let _turn = table.archive_searches.acquire().await;
-    let letters = broker.read_letters(&Vec::from_iter(wanted.values().copied()), true).await?;
+    let letters = queues.read_letters(&Vec::from_iter(wanted.values().copied()), true).await?;
     let (mut records, mut bytes) = (BTreeMap::new(), 0);
     for (offset, letter) in wanted.into_keys().zip(letters) {
-        let batch = letter.and_then(|letter| alone(&original(letter, (log.partition, offset))?));
+        let batch = letter.and_then(|letter| alone(&original(letter, log.partition, offset)?));
         bytes += batch.as_ref().map_or(0, |batch| batch.bytes().len());
         let decoded = |batch| Some((EncodedRecords::of(&batch, offset).ok()?.next()?.ok()?, batch));
         records.insert(offset, batch.and_then(decoded));
     }
     let (memory, kept_until) =
-        (table.memory_for_copies(tenant, bytes), broker.shared.effects.now().saturating_add(KEPT));
+        (table.memory_for_copies(tenant, bytes), queues.context.effects().now().saturating_add(KEPT));
     let no_memory = || BrokerError::NotReady { what: "memory for the records of dead letters".to_owned() };
     Ok(CopiedRecords { records, kept_until, _memory: Some(memory.ok_or_else(no_memory)?) })
 }

@@ -21,7 +21,7 @@ use tidelog_wire::protocol::{Answer, OffsetSpec, Request};
 use tokio::sync::Semaphore;
 
 use super::compacted;
-use crate::Broker;
+use crate::queues::WorkQueues;
 use crate::queues::jobs::Job;
 
 /// The shortest and the longest pause between two searches of a node.
@@ -34,7 +34,7 @@ type OnlyCopies = BTreeMap<LogId, BTreeMap<(QueueKey, GroupId), Offset>>;
 
 /// Begins a search for the queues of the `led` groups, unless the last one still has the `turn`.
 pub(in crate::queues) fn search(
-    broker: &Broker,
+    queues: WorkQueues<'_>,
     handle: &NodeHandle,
     led: &BTreeSet<GroupId>,
     turn: &Arc<Semaphore>,
@@ -44,11 +44,11 @@ pub(in crate::queues) fn search(
     if all.is_empty() && exposed.is_empty() {
         return;
     }
-    let (own, effects) = (broker.own(), broker.shared.effects.clone());
-    broker.shared.effects.executor.spawn(Box::pin(async move {
-        tell_queues(&own, all).await;
+    let (shared, effects) = (Arc::clone(queues.shared), queues.context.effects().clone());
+    queues.context.effects().executor.spawn(Box::pin(async move {
+        tell_queues(shared.own(), all).await;
         let begun = effects.now();
-        Box::pin(compacted::tell_queues(own, exposed)).await;
+        Box::pin(compacted::tell_queues(shared.own(), exposed)).await;
         let took = effects.now().saturating_sub(begun);
         effects.sleep(took.saturating_mul(REST).clamp(PAUSES.0, PAUSES.1)).await;
         drop(turn);
@@ -83,14 +83,14 @@ fn only_copies(handle: &NodeHandle, led: &BTreeSet<GroupId>) -> OnlyCopies {
     all
 }
 
-async fn tell_queues(broker: &Broker, all: OnlyCopies) {
-    for (log, queues) in all {
+async fn tell_queues(queues: WorkQueues<'_>, all: OnlyCopies) {
+    for (log, firsts) in all {
         let request = Request::OffsetAt { log, at: OffsetSpec::Earliest, any_replica: false };
-        let answer = Box::pin(broker.call(request, Bytes::new())).await;
+        let answer = queues.shared.cluster.call(request, Bytes::new()).await;
         let Ok(Answer::Offset { offset: start }) = answer else { continue };
-        for ((key, group), first) in queues {
+        for ((key, group), first) in firsts {
             if first < start {
-                broker.send_job(key, group, Job::LettersStart((log, start)));
+                queues.send_job(key, group, Job::LettersStart((log, start)));
             }
         }
     }

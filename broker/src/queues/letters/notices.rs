@@ -40,7 +40,8 @@ pub(in crate::queues) const fn reason(failure: Failure) -> &'static str {
 /// The notice for a record of `group` in this partition.
 pub(in crate::queues) fn notice(
     group: &str,
-    (channel, partition): (&Channel, Partition),
+    channel: &Channel,
+    partition: Partition,
     dead: &Dead,
 ) -> Vec<RecordHeader> {
     let FailureReport { message, exit_code, output } = dead.report.clone().unwrap_or_default();
@@ -89,16 +90,21 @@ pub(in crate::queues) fn has_copy(letter: &Record) -> bool {
 }
 
 /// Whether it is a letter for this record. After an unsafe recovery, its offset may have another one.
-pub(in crate::queues) fn names(letter: &Record, (partition, offset): (Partition, Offset)) -> bool {
+pub(in crate::queues) fn names(letter: &Record, partition: Partition, offset: Offset) -> bool {
     text(letter, "partition") == Some(&partition.to_string())
         && text(letter, "offset") == Some(&offset.to_string())
 }
 
 /// The record at this `place`, if the letter has all of it.
-pub(in crate::queues) fn original(mut letter: Record, place: (Partition, Offset)) -> Option<Record> {
-    let timestamp = TimestampMs(text(&letter, TIME).filter(|_| names(&letter, place))?.parse().ok()?);
+pub(in crate::queues) fn original(
+    mut letter: Record,
+    partition: Partition,
+    offset: Offset,
+) -> Option<Record> {
+    let timestamp =
+        TimestampMs(text(&letter, TIME).filter(|_| names(&letter, partition, offset))?.parse().ok()?);
     letter.headers.retain(|header| !is_of_notice(header));
-    Some(Record { offset: place.1, timestamp, ..letter })
+    Some(Record { offset, timestamp, ..letter })
 }
 
 /// What the worker has reported, if anything.

@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::machine::Catalogue;
-use tidelog_state::queues::{DeadLetter, Letter, Queue, QueueKey, RecordState};
+use tidelog_state::queues::{DeadLetter, Letter, Queue, RecordState};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
-use tidelog_wire::ids::{GroupId, LogId, Offset};
+use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::lengths::{narrow, wide};
 use tidelog_wire::protocol::{
     Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, EventKind, OffsetSpec,
@@ -24,11 +24,13 @@ use tidelog_wire::records::{Record, Records};
 
 use super::notices::{alone, names, only_notice, reason, report};
 use super::writing::bytes_of;
+use crate::error::BrokerError;
+use crate::forwarding::PAYLOAD_BYTES_MAX;
+use crate::place::read_barrier;
 use crate::queues::jobs::{Job, Settling};
 use crate::queues::pages::Pages;
-use crate::queues::requests::WorkQueues;
-use crate::requests::forwarding::PAYLOAD_BYTES_MAX;
-use crate::{Broker, BrokerError, Isolation, read_barrier};
+use crate::queues::{QueueLocation, WorkQueues};
+use crate::records::committed::Isolation;
 
 /// Most dead letters of a list with their reports.
 const REPORTED_MAX: usize = 256;
@@ -38,37 +40,39 @@ impl WorkQueues<'_> {
     /// for their letter. With `with_reports`, it reads the letters in the channels that the client may read.
     pub async fn dead_letters(
         self,
-        (group, log): (&str, LogId),
-        (from, count): (Offset, u32),
+        group: &str,
+        log: LogId,
+        from: Offset,
+        count: u32,
         with_reports: bool,
     ) -> Result<Vec<DeadLetterInfo>, BrokerError> {
         let place = self.locate_current(group, log).await?;
         let count =
             narrow(count.into()).min(if with_reports { REPORTED_MAX } else { DEAD_LETTERS_PER_REQUEST_MAX });
         let mut listed = self.read_queue(place, |queue| listed(queue, from, count))?;
-        let catalogue = self.client.open()?.catalogue();
+        let catalogue = self.context.open()?.catalogue();
         let may_read = |(log, _): &Letter| {
             catalogue
                 .name_of(log.generation)
-                .is_some_and(|name| self.client.may(Operation::Read, ResourceKind::Channel, name))
+                .is_some_and(|name| self.context.may(Operation::Read, ResourceKind::Channel, name))
         };
         let mut unread: Vec<_> = listed
             .iter_mut()
             .filter(|_| with_reports)
             .filter_map(|info| Some((info.letter.filter(may_read)?, info)))
             .collect();
-        let (own, deadline) = (self.client.own(), self.client.deadline());
+        let (own, deadline) = (self.shared.own(), self.context.deadline());
         while !unread.is_empty() {
             let places: Vec<Letter> = unread.iter().map(|(letter, _)| *letter).collect();
             let late = || BrokerError::NotReady { what: "the dead-letter channel".to_owned() };
             let letters = own
-                .shared
-                .effects
+                .context
+                .effects()
                 .by(deadline, own.read_letters(&places, false))
                 .await
                 .ok_or_else(late)??;
             for ((_, info), letter) in unread.drain(..letters.len()).zip(letters) {
-                if let Some(letter) = letter.filter(|letter| names(letter, (log.partition, info.offset))) {
+                if let Some(letter) = letter.filter(|letter| names(letter, log.partition, info.offset)) {
                     (info.written_at, info.report) = (Some(letter.timestamp), report(&letter));
                 }
             }
@@ -80,7 +84,8 @@ impl WorkQueues<'_> {
     /// client also needs `delete` on the group.
     pub async fn settle(
         self,
-        (group, log): (&str, LogId),
+        group: &str,
+        log: LogId,
         offsets: Vec<Offset>,
         action: DeadLetterAction,
     ) -> Result<Settled, BrokerError> {
@@ -94,14 +99,14 @@ impl WorkQueues<'_> {
             return Err(BrokerError::InvalidRequest { reason });
         }
         let (handle, offsets, mut starts) =
-            (self.client.open()?, BTreeSet::from_iter(offsets), BTreeMap::new());
+            (self.context.open()?, BTreeSet::from_iter(offsets), BTreeMap::new());
         let start = handle.log_start(log).filter(|_| action == DeadLetterAction::Retry).unwrap_or_default();
         let goal =
             handle.compaction_goal(log).filter(|_| action == DeadLetterAction::Retry).unwrap_or_default();
         let (own, mut pages, mut compacted) =
-            (self.client.own(), Pages::new(log, Isolation::Uncommitted), BTreeSet::new());
+            (self.shared.own(), Pages::new(log, Isolation::Uncommitted), BTreeSet::new());
         for &offset in offsets.range(start..goal.keys.max(start)) {
-            compacted.extend(pages.decoded(&own, offset).await?.is_none().then_some(offset));
+            compacted.extend(pages.decoded(own, offset).await?.is_none().then_some(offset));
         }
         let with_letters = self.read_queue(place, |queue| {
             offsets
@@ -118,7 +123,7 @@ impl WorkQueues<'_> {
         if let count @ 1.. = settled.done.len() {
             let verb = if action == DeadLetterAction::Retry { "retried" } else { "discarded" };
             let (group, log) = (quoted(group), handle.describe_log(log));
-            self.client.note_event(
+            self.context.note_event(
                 EventKind::Group,
                 format!("{verb} {count} dead letters of share group {group} in {log}"),
             );
@@ -129,11 +134,12 @@ impl WorkQueues<'_> {
     /// Answers [`QueueRequest::Relink`]. The client vouches that the `copies` are true, so it must be an administrator.
     pub(in crate::queues) async fn relink(
         self,
-        (group, log): (&str, LogId),
+        group: &str,
+        log: LogId,
         copies: Vec<(LogId, Letter)>,
     ) -> Result<u64, BrokerError> {
-        self.client.check_cluster(Operation::Alter)?;
-        let (handle, catalogue) = (self.client.open()?, self.current_catalogue().await?);
+        self.context.check_cluster(Operation::Alter)?;
+        let (handle, catalogue) = (self.context.open()?, self.current_catalogue().await?);
         let place = self.locate_current(group, log).await?;
         let copies = copies.into_iter().filter(|(from, _)| is_deleted(&catalogue, *from)).collect();
         self.ask(place, |to| Job::Relink(copies, to)).await?;
@@ -145,23 +151,23 @@ impl WorkQueues<'_> {
     }
 
     /// Finds a queue that this node leads, and waits until it has all earlier changes.
-    async fn locate_current(self, group: &str, log: LogId) -> Result<(QueueKey, GroupId), BrokerError> {
+    async fn locate_current(self, group: &str, log: LogId) -> Result<QueueLocation, BrokerError> {
         let place = match self.locate(group, log) {
             Ok(place) => place,
             Err(error) => return Err(self.confirmed(error).await),
         };
-        read_barrier(self.client.open()?, place.1, self.client.shared.limits.request).await?;
+        read_barrier(self.context.open()?, place.group, self.context.limits().request).await?;
         Ok(place)
     }
 
     /// What `read` returns for a stored queue, or the default for one that is not stored.
     fn read_queue<T: Default>(
         self,
-        (key, group): (QueueKey, GroupId),
+        QueueLocation { key, group }: QueueLocation,
         read: impl FnOnce(&Queue) -> T,
     ) -> Result<T, BrokerError> {
         let not_open = || BrokerError::NotReady { what: format!("log {}", key.log) };
-        let stored = self.client.open()?.readers().queues(group).ok_or_else(not_open)?;
+        let stored = self.context.open()?.readers().queues(group).ok_or_else(not_open)?;
         Ok(stored.read(|queues| queues.all().get(&key).map(read).unwrap_or_default()))
     }
 
@@ -172,15 +178,15 @@ impl WorkQueues<'_> {
         offsets: Vec<Offset>,
         with_records: bool,
     ) -> Result<Vec<Option<Vec<u8>>>, BrokerError> {
-        let (broker, mut letters, mut bytes) = (self.client, Vec::new(), 0);
-        broker.check_cluster(Operation::Alter)?;
-        let handle = broker.open()?;
-        read_barrier(handle, broker.led_group(handle, log)?, broker.shared.limits.request).await?;
+        let (mut letters, mut bytes) = (Vec::new(), 0);
+        self.context.check_cluster(Operation::Alter)?;
+        let handle = self.context.open()?;
+        read_barrier(handle, self.context.led_group(handle, log)?, self.context.limits().request).await?;
         let end =
             handle.reader(log).ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?.end();
         let mut pages = Pages::new(log, Isolation::Uncommitted);
         for offset in offsets.into_iter().take(DEAD_LETTERS_PER_REQUEST_MAX) {
-            let letter = if offset < end { pages.decoded(broker, offset).await? } else { None };
+            let letter = if offset < end { pages.decoded(self, offset).await? } else { None };
             bytes += letter.as_ref().map_or(0, bytes_of);
             if bytes > PAYLOAD_BYTES_MAX && !letters.is_empty() {
                 break;
@@ -190,12 +196,10 @@ impl WorkQueues<'_> {
         }
         Ok(letters)
     }
-}
 
-impl Broker {
     /// Reads at least the first of these letters. `None` stands for one that is gone.
     pub(in crate::queues) async fn read_letters(
-        &self,
+        self,
         places: &[Letter],
         with_records: bool,
     ) -> Result<Vec<Option<Record>>, BrokerError> {
@@ -203,7 +207,7 @@ impl Broker {
         let offsets: Vec<Offset> =
             places.iter().take_while(|(of, _)| *of == log).map(|(_, offset)| *offset).collect();
         let asked = offsets.len();
-        if is_deleted(&self.open()?.catalogue(), log) {
+        if is_deleted(&self.context.open()?.catalogue(), log) {
             return Ok(vec![None; asked]);
         }
         let request = Request::Queues(QueueRequest::ReadLetters { log, offsets, with_records });
@@ -215,7 +219,7 @@ impl Broker {
                 .and_then(|mut records| records.next().transpose())
                 .map_err(|error| invalid(error.to_string()))
         };
-        match Box::pin(self.call(request, Bytes::new())).await.map_err(BrokerError::Forwarded)? {
+        match self.shared.cluster.call(request, Bytes::new()).await.map_err(BrokerError::Forwarded)? {
             Answer::Queues(QueueAnswer::Letters(letters)) if (1..=asked).contains(&letters.len()) => {
                 letters.into_iter().map(|letter| letter.map_or(Ok(None), decode)).collect()
             }
@@ -224,12 +228,12 @@ impl Broker {
     }
 
     /// No letter below this offset of `log` exists any more.
-    async fn first_letter(&self, log: LogId) -> Result<Offset, BrokerError> {
-        if is_deleted(&self.open()?.catalogue(), log) {
+    async fn first_letter(self, log: LogId) -> Result<Offset, BrokerError> {
+        if is_deleted(&self.context.open()?.catalogue(), log) {
             return Ok(Offset(u64::MAX));
         }
         let request = Request::OffsetAt { log, at: OffsetSpec::Earliest, any_replica: false };
-        let answer = Box::pin(self.call(request, Bytes::new())).await.map_err(BrokerError::Forwarded)?;
+        let answer = self.shared.cluster.call(request, Bytes::new()).await.map_err(BrokerError::Forwarded)?;
         Ok(if let Answer::Offset { offset } = answer { offset } else { Offset::ZERO })
     }
 }

@@ -33,10 +33,12 @@ use tidelog_wire::protocol::{Answer, ErrorCode, QueueRequest, Request, Retry};
 use tidelog_wire::records::Record;
 
 use super::notices::{self, Dead, has_copy, notice, only_notice, original, with_copy, without_value};
+use crate::error::BrokerError;
+use crate::forwarding::PAYLOAD_BYTES_MAX;
+use crate::queues::WorkQueues;
 use crate::queues::pages::Pages;
 use crate::queues::settings::{COPIES, DEAD_LETTERS, ShareSettings};
-use crate::requests::forwarding::PAYLOAD_BYTES_MAX;
-use crate::{Broker, BrokerError, Isolation};
+use crate::records::committed::Isolation;
 
 /// More bytes than a record needs besides its key, value and headers, and twice as many as a header needs besides its own.
 const FRAMING_BYTES: usize = 24;
@@ -69,7 +71,7 @@ impl Step {
 
 /// The queue whose letters are written.
 struct Origin<'a> {
-    broker: &'a Arc<Broker>,
+    queues: WorkQueues<'a>,
     catalogue: &'a Catalogue,
     log: LogId,
     channel: &'a Channel,
@@ -93,14 +95,14 @@ struct Target<'a> {
 /// Takes the next step for the stored `outbox`. `dead` are the records of its batch if it has one, and else the oldest dead
 /// ones. `is_awaited`: full disks wait for the letter of the oldest one. Fails with the reason for people.
 pub(in crate::queues) async fn advance(
-    broker: &Arc<Broker>,
+    queues: WorkQueues<'_>,
     key: QueueKey,
     outbox: Option<Outbox>,
     dead: Vec<Unwritten>,
     is_awaited: bool,
 ) -> Result<Step, String> {
-    let handle = broker.open().map_err(|error| error.to_string())?;
-    if !handle.confirm_catalogue(broker.shared.limits.request).await {
+    let handle = queues.context.open().map_err(|error| error.to_string())?;
+    if !handle.confirm_catalogue(queues.context.limits().request).await {
         return Err("no majority confirms the settings of the group".to_owned());
     }
     let catalogue = &handle.catalogue();
@@ -110,7 +112,7 @@ pub(in crate::queues) async fn advance(
         (ShareSettings::of(&stored.settings), catalogue.settings(channel).removes_finished());
     settings.copies_records |= removes_finished && !stored.settings.contains_key(COPIES);
     let origin =
-        Origin { broker, catalogue, log: key.log, channel, group, settings, removes_finished, is_awaited };
+        Origin { queues, catalogue, log: key.log, channel, group, settings, removes_finished, is_awaited };
     match outbox {
         Some(outbox) if !outbox.offsets.is_empty() => origin.send(outbox, &dead).await,
         outbox => origin.fix(outbox, &dead).await,
@@ -127,7 +129,11 @@ impl<'a> Origin<'a> {
                  `tidelog channel configure {name} --set cleanup.policy=delete`"
             ));
         }
-        let actor = self.settings.letters_for.clone().map(|principal| self.broker.serve_as(principal));
+        let actor = self
+            .settings
+            .letters_for
+            .clone()
+            .map(|principal| self.queues.context.for_caller(Some(principal), None, None));
         let actor = actor.filter(|_| !seeded!(LettersWithoutRights));
         let may = |operation, name| {
             actor.as_ref().is_none_or(|actor| actor.may(operation, ResourceKind::Channel, name))
@@ -142,7 +148,7 @@ impl<'a> Origin<'a> {
                  `{DEAD_LETTERS}` of the group again as a principal that has it"
             ));
         }
-        let limit = self.broker.batch_bytes_max(&settings);
+        let limit = self.queues.records().batch_bytes_max(&settings);
         let space = limit.min(PAYLOAD_BYTES_MAX).saturating_sub(HEADER_BYTES);
         // The creator of a channel chooses its limit, too.
         let may_choose_limit = may(Operation::AlterConfigs, name)
@@ -163,7 +169,7 @@ impl<'a> Origin<'a> {
 
     /// Whether the letters compete for the last space on the disks of `channel`. Fails if they must leave it to others.
     fn is_space_scarce(&self, channel: &Channel) -> Result<bool, String> {
-        let handle = self.broker.attached().map_err(|error| error.to_string())?;
+        let handle = self.queues.context.attached().map_err(|error| error.to_string())?;
         let group = channel.group(self.partition_in(channel));
         let is_scarce = self.removes_finished && group.is_some_and(|group| handle.has_full_disks(group));
         if is_scarce && !self.is_awaited {
@@ -193,11 +199,11 @@ impl<'a> Origin<'a> {
             .target(self.catalogue.channel(name).filter(|channel| channel.is_live()).ok_or_else(missing)?)?;
         let is_scarce = self.is_space_scarce(target.channel)?;
         let (channel, _turn) =
-            (target.channel, self.broker.shared.queues.letter_turn(target.channel.generation).await);
+            (target.channel, self.queues.shared.table.letter_turn(target.channel.generation).await);
         let (mut pages, mut space, mut offsets) =
             (Pages::new(self.log, Isolation::Uncommitted), target.space, Vec::new());
-        for dead in dead.iter().take(LETTERS_MAX) {
-            let letter = match self.letter(&mut pages, &target, dead).await? {
+        for (dead, copy) in dead.iter().take(LETTERS_MAX) {
+            let letter = match self.letter(&mut pages, &target, dead, *copy).await? {
                 Some(letter) => letter,
                 None if is_scarce => break,
                 None => continue,
@@ -206,7 +212,7 @@ impl<'a> Origin<'a> {
                 break;
             }
             space = space.saturating_sub(bytes_of(&letter));
-            offsets.push(dead.0.offset);
+            offsets.push(dead.offset);
         }
         if let Some((first, _)) = dead.first().filter(|_| offsets.is_empty()) {
             return Err(format!(
@@ -224,7 +230,8 @@ impl<'a> Origin<'a> {
             Some(last) => Outbox { offsets, ..last },
             None => {
                 let partition = self.partition_in(channel);
-                let producer = self.broker.init_producer().await.map_err(|error| error.to_string())?;
+                let producer =
+                    self.queues.channels().init_producer().await.map_err(|error| error.to_string())?;
                 Outbox {
                     target: LogId { generation: channel.generation, partition },
                     producer,
@@ -250,26 +257,26 @@ impl<'a> Origin<'a> {
             Err(_) if is_replaced => return Ok(abandoned),
             target => target?,
         };
-        let _turn = self.broker.shared.queues.letter_turn(channel.generation).await;
+        let _turn = self.queues.shared.table.letter_turn(channel.generation).await;
         let stamp = ProducerStamp { id: producer, epoch: 0, first_sequence: sequence };
         let Some((batch, copied)) = self.batch(dead, &target, stamp).await? else { return Ok(abandoned) };
         let (frees_space, exceeds_limit) =
             (self.is_awaited, target.space_alone + HEADER_BYTES == BATCH_BYTES_CAP);
         let request = Request::Queues(QueueRequest::WriteLetters { log, frees_space, exceeds_limit });
         if seeded!(FinishWithoutLetter) {
-            let own = self.broker.own();
-            self.broker
-                .shared
-                .effects
+            let cluster = Arc::clone(&self.queues.shared.cluster);
+            self.queues
+                .context
+                .effects()
                 .executor
-                .spawn(Box::pin(async move { drop(own.call(request, batch).await) }));
+                .spawn(Box::pin(async move { drop(cluster.call(request, batch).await) }));
             return Ok(Step::stored(&outbox, Offset::ZERO, dead, copied));
         }
-        let sent = Box::pin(self.broker.call(request, batch)).await;
+        let sent = self.queues.shared.cluster.call(request, batch).await;
         let error = match sent {
             Ok(Answer::Produced { base_offset, duplicate, .. }) => {
                 let copied =
-                    if duplicate { self.stored_copies((log, base_offset), copied).await? } else { copied };
+                    if duplicate { self.stored_copies(log, base_offset, copied).await? } else { copied };
                 return Ok(Step::stored(&outbox, base_offset, dead, copied));
             }
             Ok(_) => {
@@ -293,12 +300,17 @@ impl<'a> Origin<'a> {
 
     /// Which letters of an earlier attempt have a copy. The log or the settings may have changed since then, so `copied`, which
     /// describes the repetition, counts only for letters that are gone.
-    async fn stored_copies(&self, (log, base): Letter, mut copied: Vec<bool>) -> Result<Vec<bool>, String> {
+    async fn stored_copies(
+        &self,
+        log: LogId,
+        base: Offset,
+        mut copied: Vec<bool>,
+    ) -> Result<Vec<bool>, String> {
         let mut read = 0;
         while read < copied.len() {
             let places: Vec<Letter> =
                 (read..copied.len()).map(|number| (log, base.plus(wide(number)))).collect();
-            let letters = Box::pin(self.broker.read_letters(&places, true)).await;
+            let letters = Box::pin(self.queues.read_letters(&places, true)).await;
             let letters = letters.map_err(|error| format!("cannot read a stored letter: {error}"))?;
             for (copied, letter) in copied.iter_mut().skip(read).zip(&letters) {
                 *copied = letter.as_ref().map_or(*copied, has_copy);
@@ -317,9 +329,9 @@ impl<'a> Origin<'a> {
     ) -> Result<Option<(Bytes, Vec<bool>)>, String> {
         let (mut builder, mut pages) = (notices::builder(), Pages::new(self.log, Isolation::Uncommitted));
         let (time, mut copied) =
-            (self.broker.attached().map_err(|error| error.to_string())?.append_time(), Vec::new());
-        for dead in dead {
-            match self.letter(&mut pages, target, dead).await? {
+            (self.queues.context.attached().map_err(|error| error.to_string())?.append_time(), Vec::new());
+        for (dead, copy) in dead {
+            match self.letter(&mut pages, target, dead, *copy).await? {
                 Some(letter) if notices::push(&mut builder, time, &letter) => copied.push(has_copy(&letter)),
                 _ => return Ok(None),
             }
@@ -333,12 +345,13 @@ impl<'a> Origin<'a> {
         &self,
         pages: &mut Pages,
         target: &Target<'_>,
-        dead: &Unwritten,
+        dead: &Dead,
+        copy: Option<Letter>,
     ) -> Result<Option<Record>, String> {
-        let headers = notice(self.group, (self.channel, self.log.partition), &dead.0);
-        let Some(record) = self.record(pages, dead).await.map_err(|error| error.to_string())? else {
+        let headers = notice(self.group, self.channel, self.log.partition, dead);
+        let Some(record) = self.record(pages, dead, copy).await.map_err(|error| error.to_string())? else {
             return Ok(Some(Record {
-                offset: dead.0.offset,
+                offset: dead.offset,
                 timestamp: TimestampMs::ZERO,
                 key: None,
                 value: None,
@@ -360,15 +373,16 @@ impl<'a> Origin<'a> {
     async fn record(
         &self,
         pages: &mut Pages,
-        (dead, copy): &Unwritten,
+        dead: &Dead,
+        copy: Option<Letter>,
     ) -> Result<Option<Record>, BrokerError> {
         if !self.settings.copies_records {
             return Ok(None);
         }
-        match (pages.decoded(self.broker, dead.offset).await?, copy) {
+        match (pages.decoded(self.queues, dead.offset).await?, copy) {
             (None, Some(copy)) => {
-                let letter = self.broker.read_letters(&[*copy], true).await?.pop().flatten();
-                Ok(letter.and_then(|letter| original(letter, (self.log.partition, dead.offset))))
+                let letter = self.queues.read_letters(&[copy], true).await?.pop().flatten();
+                Ok(letter.and_then(|letter| original(letter, self.log.partition, dead.offset)))
             }
             (record, _) => Ok(record),
         }

@@ -12,9 +12,10 @@
 //! All of this is in memory, and lapses after [`LEASE`]. A silent node counts as clear. So a fault stops no worker.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::queues::{Holder, QueueKey, Queues, RecordState};
 use tidelog_wire::access::Operation;
@@ -22,7 +23,8 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId};
 use tidelog_wire::protocol::{Answer, QueueAnswer, QueueRequest, Request, Reservation};
 use tokio::sync::watch;
 
-use crate::{Broker, BrokerError};
+use crate::error::BrokerError;
+use crate::queues::{Shared, WorkQueues};
 
 /// How long a reservation of another node holds. The timers of queues renew it well before.
 const LEASE: Duration = Duration::from_secs(2);
@@ -136,25 +138,29 @@ impl Member {
     }
 
     /// A turn for records that need not be alone. `None` while another node has reserved the member.
-    pub(in crate::queues) fn share(&self, broker: &Broker) -> Option<Turn<'_>> {
+    pub(in crate::queues) fn share(&self, queues: WorkQueues<'_>) -> Option<Turn<'_>> {
         let own = std::mem::take(&mut self.state().own);
         if let Own::Waiting(ticket) | Own::Used(ticket) = own {
-            self.announce(broker, ticket, true);
+            self.announce(queues, ticket, true);
         }
         let mut state = self.state();
-        state.first_other(broker.shared.effects.now()).is_none().then(|| {
+        state.first_other(queues.context.effects().now()).is_none().then(|| {
             state.turns += 1;
             Turn(self)
         })
     }
 
     /// Reserves the member. Returns a turn if it is clear on all other nodes, and `is_clear_here`.
-    pub(in crate::queues) async fn reserve(&self, broker: &Broker, is_clear_here: bool) -> Option<Turn<'_>> {
-        let (here, ticket) = (broker.node(), self.draw_ticket());
-        let is_clear_elsewhere = tell(&broker.own(), self.request(here, ticket, false)).await;
+    pub(in crate::queues) async fn reserve(
+        &self,
+        queues: WorkQueues<'_>,
+        is_clear_here: bool,
+    ) -> Option<Turn<'_>> {
+        let (here, ticket) = (queues.context.node(), self.draw_ticket());
+        let is_clear_elsewhere = tell(queues.shared, self.request(here, ticket, false)).await;
         let mut state = self.state();
         let is_first =
-            state.first_other(broker.shared.effects.now()).is_none_or(|other| (ticket, here) < other);
+            state.first_other(queues.context.effects().now()).is_none_or(|other| (ticket, here) < other);
         (is_clear_here && is_clear_elsewhere && is_first).then(|| {
             (state.turns, state.own) = (state.turns + 1, Own::Used(ticket));
             Turn(self)
@@ -162,17 +168,17 @@ impl Member {
     }
 
     /// Ends the reservation under which the member has got a record.
-    pub(in crate::queues) fn has_acknowledged(&self, broker: &Broker) {
+    pub(in crate::queues) fn has_acknowledged(&self, queues: WorkQueues<'_>) {
         let mut state = self.state();
         if let Own::Used(ticket) = state.own {
             state.own = Own::None;
             drop(state);
-            self.announce(broker, ticket, true);
+            self.announce(queues, ticket, true);
         }
     }
 
     /// Renews the reservation under which the member has got a record, or ends it if its lock is gone.
-    pub(in crate::queues) fn renew(&self, broker: &Broker, handle: &NodeHandle) {
+    pub(in crate::queues) fn renew(&self, queues: WorkQueues<'_>, handle: &NodeHandle) {
         let mut state = self.state();
         let Own::Used(ticket) = state.own else { return };
         let is_over = state.is_clear(handle);
@@ -180,7 +186,7 @@ impl Member {
             state.own = Own::None;
         }
         drop(state);
-        self.announce(broker, ticket, is_over);
+        self.announce(queues, ticket, is_over);
     }
 
     /// Notes that a log has failed under a reservation.
@@ -206,9 +212,10 @@ impl Member {
     }
 
     /// Tells the other nodes, and waits for no answer.
-    fn announce(&self, broker: &Broker, ticket: u64, is_over: bool) {
-        let (own, request) = (broker.own(), self.request(broker.node(), ticket, is_over));
-        broker.shared.effects.executor.spawn(Box::pin(async move { _ = tell(&own, request).await }));
+    fn announce(&self, queues: WorkQueues<'_>, ticket: u64, is_over: bool) {
+        let (shared, request) =
+            (Arc::clone(queues.shared), self.request(queues.context.node(), ticket, is_over));
+        queues.context.effects().executor.spawn(Box::pin(async move { _ = tell(&shared, request).await }));
     }
 
     fn request(&self, node: NodeId, ticket: u64, is_over: bool) -> Request {
@@ -218,30 +225,35 @@ impl Member {
 }
 
 /// Sends a reservation to all nodes. Returns whether it was sent, and none has answered that the member is busy.
-async fn tell(own: &Broker, request: Request) -> bool {
-    let effects = &own.shared.effects;
-    let Some(_turn) = effects.by(effects.after(ANSWER_MAX), own.shared.queues.reservations.acquire()).await
-    else {
+async fn tell(shared: &Shared, request: Request) -> bool {
+    let effects = shared.own.effects();
+    let Some(_turn) = effects.by(effects.after(ANSWER_MAX), shared.table.reservations.acquire()).await else {
         return false;
     };
-    let answers = own.send_all(own.connected(), &request, effects.after(ANSWER_MAX)).await;
-    !answers.iter().any(|(_, answer)| *answer == Answer::Queues(QueueAnswer::Reserved(false)))
+    let deadline = effects.after(ANSWER_MAX);
+    let ask = |node| effects.by(deadline, shared.cluster.send(node, request.clone()));
+    let answers = join_all(shared.own.connected().into_iter().map(ask)).await;
+    !answers
+        .into_iter()
+        .flatten()
+        .flatten()
+        .any(|answer| answer == Answer::Queues(QueueAnswer::Reserved(false)))
 }
 
-impl Broker {
+impl WorkQueues<'_> {
     /// Answers [`QueueRequest::Reserve`]. Returns whether the member is clear on this node.
-    pub(in crate::queues) fn note_reservation(&self, reservation: &Reservation) -> Result<bool, BrokerError> {
-        self.check_cluster(Operation::Alter)?;
+    pub(in crate::queues) fn note_reservation(self, reservation: &Reservation) -> Result<bool, BrokerError> {
+        self.context.check_cluster(Operation::Alter)?;
         let &Reservation { ref group, member: ref id, node, ticket, is_over } = reservation;
-        if node == self.node() {
+        if node == self.context.node() {
             return Ok(true);
         }
-        let (handle, member) = (self.attached()?, self.shared.queues.member(group, id));
+        let (handle, member) = (self.context.attached()?, self.shared.table.member(group, id));
         let mut state = member.state();
         let (is_known, is_clear) =
             (state.others.get(&node).is_some_and(|lease| lease.ticket == ticket), state.is_clear(handle));
         if !is_over {
-            let until = is_clear.then(|| self.shared.effects.now() + LEASE);
+            let until = is_clear.then(|| self.context.effects().now() + LEASE);
             state.others.insert(node, Lease { ticket, until });
             state.highest_ticket = state.highest_ticket.max(ticket);
         } else if is_known {

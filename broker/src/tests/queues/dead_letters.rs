@@ -5,6 +5,7 @@ use tidelog_state::command::Command;
 use tidelog_state::logs::LogCommand;
 use tidelog_state::outcome::Outcome;
 use tidelog_state::queues::{Failure, Outbox, QueueChange, QueueCommand, QueueKey, RecordState, Unfinished};
+use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::protocol::FailureReport;
 
 use super::*;
@@ -12,10 +13,10 @@ use DeadLetterAction::{Discard, Retry};
 
 impl Jobs {
     /// Takes these records, and rejects them.
-    pub(super) async fn reject(&self, (first, last): (u64, u64)) {
+    pub(super) async fn reject(&self, first: u64, last: u64) {
         let count = usize::try_from(last - first + 1).unwrap();
         assert_eq!(self.take(&worker(1), count).await.len(), count);
-        self.acknowledge(&worker(1), (first, last), Reject).await.unwrap();
+        self.acknowledge(&worker(1), first, last, Reject).await.unwrap();
     }
 
     /// Puts the queue back to the moment at which the target had the first letter, and the leader did not know that yet.
@@ -40,7 +41,7 @@ impl Jobs {
             TakeLimits { records_max: 9, bytes_max: 1 << 20, wait: PROMPT, asks_in_turn: false },
         );
         let taken = queues
-            .take((NAME, &worker(2)), (&[self.log], limits), queues.pending(), &mut Counted::default())
+            .take(NAME, &worker(2), &[self.log], limits, queues.pending(), &mut Counted::default())
             .await;
         records(taken.unwrap().logs.remove(0).1.unwrap().batches)
     }
@@ -57,17 +58,13 @@ async fn a_letter_has_the_report_of_its_worker_also_after_a_failover() {
         output: "no such user".to_owned(),
     };
     let reject = vec![Acknowledgement { first: Offset(0), last: Offset(0), kind: Reject }];
-    jobs.broker
-        .queues()
-        .acknowledge((NAME, &worker(1)), (jobs.log, reject), Some(report.clone()))
-        .await
-        .unwrap();
+    jobs.broker.queues().acknowledge(NAME, &worker(1), jobs.log, reject, Some(report.clone())).await.unwrap();
 
     jobs.fail_over();
     let letters = create(&jobs.broker, "letters", &[]).await;
     jobs.until(|info| info.dead_letters == 1).await;
     assert_eq!(jobs.letters(letters).await[0].1["__dlq.errors.exit.code"], "65");
-    let listed = jobs.broker.queues().dead_letters((NAME, jobs.log), (Offset(0), 9), true).await.unwrap();
+    let listed = jobs.broker.queues().dead_letters(NAME, jobs.log, Offset(0), 9, true).await.unwrap();
     assert_eq!((listed[0].letter, &listed[0].report), (Some((letters, Offset(0))), &Some(report)));
 }
 
@@ -75,12 +72,12 @@ async fn a_letter_has_the_report_of_its_worker_also_after_a_failover() {
 async fn each_dead_letter_is_retried_or_discarded_once() {
     let jobs = Jobs::start(&[]).await;
     jobs.append_plain(3).await;
-    jobs.reject((0, 2)).await;
+    jobs.reject(0, 2).await;
     jobs.until(|info| info.dead_letters == 3).await;
     assert_eq!(jobs.settle(&[0], Discard).await.done, [Offset(0)]);
     assert_eq!(jobs.settle(&[0, 1], Retry).await.done, [Offset(1)]);
     assert_eq!(jobs.take(&worker(2), 9).await, [(1, 1)]);
-    jobs.acknowledge(&worker(2), (1, 1), Accept).await.unwrap();
+    jobs.acknowledge(&worker(2), 1, 1, Accept).await.unwrap();
     assert_eq!(jobs.settle(&[0, 1], Retry).await, Settled::default());
     let info = jobs.until(|_| true).await;
     assert_eq!((info.discarded, info.accepted, info.dead_letters), (1, 1, 1));
@@ -105,12 +102,12 @@ async fn a_large_job_is_retried_from_its_letter_after_its_log_has_lost_it() {
         builder.push(TimestampMs(17), Some(b"key"), Some(&value), &[(b"trace", Some(b"1"))]),
         Ok(Pushed::Taken)
     );
-    jobs.broker.produce(jobs.log, builder.build(None).unwrap().into_bytes()).await.unwrap();
+    jobs.broker.records().produce(jobs.log, builder.build(None).unwrap().into_bytes()).await.unwrap();
     let original = jobs.take_records().await;
     for _ in 0..2 {
-        jobs.acknowledge(&worker(2), (0, 0), Reject).await.unwrap();
+        jobs.acknowledge(&worker(2), 0, 0, Reject).await.unwrap();
         jobs.until(|info| info.dead_letters == 1).await;
-        jobs.broker.trim(jobs.log, Offset(1)).await.unwrap();
+        jobs.broker.channels().trim(jobs.log, Offset(1)).await.unwrap();
         assert_eq!(jobs.settle(&[0], Retry).await.done, [Offset(0)]);
         assert!(jobs.take_records().await == original);
     }
@@ -121,10 +118,10 @@ async fn a_retry_leaves_out_a_job_whose_record_and_letter_are_gone() {
     let jobs = Jobs::start(&[LETTERS, COPIES]).await;
     let letters = create(&jobs.broker, "letters", &[]).await;
     jobs.append_plain(2).await;
-    jobs.reject((0, 1)).await;
+    jobs.reject(0, 1).await;
     jobs.until(|info| info.dead_letters == 2).await;
-    jobs.broker.trim(jobs.log, Offset(2)).await.unwrap();
-    jobs.broker.trim(letters, Offset(1)).await.unwrap();
+    jobs.broker.channels().trim(jobs.log, Offset(2)).await.unwrap();
+    jobs.broker.channels().trim(letters, Offset(1)).await.unwrap();
     assert_eq!(jobs.settle(&[0, 1], Retry).await.done, [Offset(1)]);
     assert_eq!(jobs.until(|_| true).await.removed, 1);
 }
@@ -133,7 +130,7 @@ async fn a_retry_leaves_out_a_job_whose_record_and_letter_are_gone() {
 async fn a_record_whose_letter_cannot_be_written_can_be_retried() {
     let jobs = Jobs::start(&[LETTERS]).await;
     jobs.append_plain(1).await;
-    jobs.reject((0, 0)).await;
+    jobs.reject(0, 0).await;
     jobs.until(|info| info.trouble.is_some()).await;
     assert_eq!(jobs.settle(&[0], Retry).await.done, [Offset(0)]);
     assert_eq!(jobs.take(&worker(2), 9).await, [(0, 1)]);
@@ -145,10 +142,10 @@ async fn a_record_whose_letter_cannot_be_written_can_be_retried() {
 async fn a_dead_letter_cannot_be_accepted() {
     let jobs = Jobs::start(&[]).await;
     jobs.append_plain(1).await;
-    jobs.reject((0, 0)).await;
+    jobs.reject(0, 0).await;
     jobs.until(|info| info.dead_letters == 1).await;
-    assert!(is_lost(&jobs.acknowledge(&worker(1), (0, 0), Accept).await));
-    jobs.acknowledge(&worker(1), (0, 0), Reject).await.expect("a repetition");
+    assert!(is_lost(&jobs.acknowledge(&worker(1), 0, 0, Accept).await));
+    jobs.acknowledge(&worker(1), 0, 0, Reject).await.expect("a repetition");
 }
 
 /// Regression: no reset can reach a record below the log start, so it dropped the retried job without a count.
@@ -157,9 +154,9 @@ async fn a_reset_waits_for_a_retried_record_that_only_its_letter_has() {
     let jobs = Jobs::start(&[LETTERS, COPIES]).await;
     create(&jobs.broker, "letters", &[]).await;
     jobs.append_plain(1).await;
-    jobs.reject((0, 0)).await;
+    jobs.reject(0, 0).await;
     jobs.until(|info| info.dead_letters == 1).await;
-    jobs.broker.trim(jobs.log, Offset(1)).await.unwrap();
+    jobs.broker.channels().trim(jobs.log, Offset(1)).await.unwrap();
     jobs.settle(&[0], Retry).await;
     let queue = jobs.node.handle().catalogue().share_groups().of_channel("jobs").next().unwrap();
     let reset =
@@ -175,7 +172,7 @@ async fn a_reset_waits_for_given_up_records_that_compaction_may_remove() {
     let jobs = Jobs::start(&[LETTERS, COPIES]).await;
     create(&jobs.broker, "letters", &[]).await;
     jobs.append_plain(2).await;
-    jobs.reject((0, 1)).await;
+    jobs.reject(0, 1).await;
     jobs.until(|info| info.dead_letters == 2).await;
     let (handle, goal) = (jobs.node.handle(), CompactionGoal { keys: Offset(1), tombstones: Offset::ZERO });
     let compact = Command::Log { log: jobs.log, command: LogCommand::Compact { goal } };
@@ -190,7 +187,7 @@ async fn a_reset_waits_for_given_up_records_that_compaction_may_remove() {
     assert_eq!(jobs.settle(&[0], Retry).await.done, [Offset(0)]);
     assert!(reset().await.unwrap_err().to_string().contains("retried records"));
     assert_eq!(jobs.take(&worker(2), 9).await, [(0, 1)]);
-    jobs.acknowledge(&worker(2), (0, 0), Accept).await.unwrap();
+    jobs.acknowledge(&worker(2), 0, 0, Accept).await.unwrap();
     reset().await.expect("the log has the record of the other dead letter");
 }
 
@@ -200,13 +197,13 @@ async fn a_reset_waits_for_given_up_records_that_compaction_may_remove() {
 async fn a_dead_letter_that_ends_with_its_record_counts_as_removed() {
     let jobs = Jobs::start(&[]).await;
     jobs.append_plain(2).await;
-    jobs.reject((0, 0)).await;
+    jobs.reject(0, 0).await;
     jobs.until(|info| info.dead_letters == 1).await;
     assert_eq!(jobs.take(&worker(1), 1).await, [(1, 1)]);
 
     // The first job dies before the trim, and the second one after it.
-    jobs.broker.trim(jobs.log, Offset(2)).await.unwrap();
-    jobs.acknowledge(&worker(1), (1, 1), Reject).await.unwrap();
+    jobs.broker.channels().trim(jobs.log, Offset(2)).await.unwrap();
+    jobs.acknowledge(&worker(1), 1, 1, Reject).await.unwrap();
     let info = jobs.until(|info| info.given_up == 2 && info.dead_letters == 0).await;
     assert_eq!((info.removed, info.discarded, info.removed_at.is_some()), (2, 0, true));
 }
@@ -217,14 +214,14 @@ async fn an_idle_queue_counts_a_lost_dead_letter_behind_one_that_has_a_letter() 
     let mut jobs = Jobs::start(&[LETTERS, COPIES]).await;
     create(&jobs.broker, "letters", &[]).await;
     jobs.append_plain(2).await;
-    jobs.reject((0, 0)).await;
+    jobs.reject(0, 0).await;
     jobs.until(|info| info.dead_letters == 1).await;
     jobs.configure(&[(LETTERS.0, "")]).await.unwrap();
-    jobs.reject((1, 1)).await;
+    jobs.reject(1, 1).await;
     jobs.until(|info| info.dead_letters == 2).await;
 
     jobs.fail_over();
-    jobs.broker.trim(jobs.log, Offset(2)).await.unwrap();
+    jobs.broker.channels().trim(jobs.log, Offset(2)).await.unwrap();
     assert_eq!(jobs.until(|info| info.dead_letters == 1).await.removed, 1);
 }
 
@@ -235,9 +232,9 @@ async fn a_job_is_retried_from_its_stored_letter_although_the_repetition_had_no_
     let jobs = Jobs::start(&[LETTERS, COPIES]).await;
     let letters = create(&jobs.broker, "letters", &[]).await;
     jobs.append_plain(1).await;
-    jobs.reject((0, 0)).await;
+    jobs.reject(0, 0).await;
     jobs.until(|info| info.dead_letters == 1).await;
-    jobs.broker.trim(jobs.log, Offset(1)).await.unwrap();
+    jobs.broker.channels().trim(jobs.log, Offset(1)).await.unwrap();
 
     jobs.forget_first_letter().await;
     jobs.until(|info| info.given_up == 2).await;
@@ -252,9 +249,9 @@ async fn a_dead_letter_without_a_copy_counts_as_removed_with_its_record() {
     let jobs = Jobs::start(&[LETTERS]).await;
     create(&jobs.broker, "letters", &[]).await;
     jobs.append_plain(1).await;
-    jobs.reject((0, 0)).await;
+    jobs.reject(0, 0).await;
     jobs.until(|info| info.dead_letters == 1).await;
-    jobs.broker.trim(jobs.log, Offset(1)).await.unwrap();
+    jobs.broker.channels().trim(jobs.log, Offset(1)).await.unwrap();
     let info = jobs.until(|info| info.dead_letters == 0).await;
     assert_eq!((info.removed, info.removed_at.is_some()), (1, true));
 }

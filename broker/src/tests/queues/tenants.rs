@@ -1,7 +1,10 @@
 //! What one tenant can do to the queues and channels of another.
 
+use std::time::Duration;
+
 use tidelog_state::queues::{NEVER, Queue, RecordState, Unfinished};
 use tidelog_wire::fields::Field as _;
+use tidelog_wire::ids::TimestampMs;
 
 use super::*;
 
@@ -62,7 +65,7 @@ async fn letters_wait_while_their_principal_lacks_a_permission() {
         configure(&eve, &[LETTERS, (PRINCIPAL, "user:root")]).await.unwrap();
         change_access(&jobs.broker, AccessRequest::Withdraw(acl("user:eve", operation, resource))).await;
         jobs.append_plain(1).await;
-        jobs.reject((0, 0)).await;
+        jobs.reject(0, 0).await;
         let waiting = jobs.until(|info| info.trouble.is_some() || info.dead == 0).await;
         assert!(waiting.trouble.unwrap().contains(&format!("user:eve, which lacks `{operation}`")));
         assert_eq!(jobs.letters(letters).await, []);
@@ -82,8 +85,8 @@ async fn a_letter_exceeds_the_limit_of_a_channel_that_its_principal_may_create()
         let eve =
             jobs.eve(&[("all", "group:*"), ("write", "channel:letters"), ("read", "channel:jobs")]).await;
         configure(&eve, &[LETTERS]).await.unwrap();
-        jobs.broker.produce(jobs.log, batch_of(&[&"x".repeat(5_000)])).await.unwrap();
-        jobs.reject((0, 0)).await;
+        jobs.broker.records().produce(jobs.log, batch_of(&[&"x".repeat(5_000)])).await.unwrap();
+        jobs.reject(0, 0).await;
         let waiting = jobs.until(|info| info.trouble.is_some() || info.dead == 0).await;
         assert!(waiting.trouble.unwrap().contains("does not fit"));
 
@@ -126,7 +129,7 @@ async fn a_tenant_with_its_share_of_unfinished_records_stops_only_its_own_queues
     let limits = TakeLimits { records_max: 1, bytes_max: 1 << 20, wait: Duration::ZERO, asks_in_turn: false };
     let taken = eve
         .queues()
-        .take(("eve-0", &worker(1)), (&[jobs.log], limits), eve.queues().pending(), &mut Counted::default())
+        .take("eve-0", &worker(1), &[jobs.log], limits, eve.queues().pending(), &mut Counted::default())
         .await;
     assert_eq!(taken.unwrap().logs, []);
     assert_eq!(jobs.take(&worker(2), 1_000).await.len(), 1_000);
@@ -138,12 +141,12 @@ async fn a_reset_that_forgets_dead_letters_needs_the_permission_to_discard_them(
     let jobs = Jobs::start(&[]).await;
     let eve = jobs.eve(&[("read", "group:*"), ("read", "channel:jobs")]).await;
     jobs.append_plain(1).await;
-    jobs.reject((0, 0)).await;
+    jobs.reject(0, 0).await;
     jobs.until(|info| info.dead_letters == 1).await;
     let reset = async |to: u64| loop {
         match eve.queues().reset(NAME, vec![(jobs.log, Offset(to))]).await {
             Err(BrokerError::NotReady { .. }) => {
-                jobs.broker.shared.effects.sleep(Duration::from_millis(50)).await;
+                jobs.broker.effects().sleep(Duration::from_millis(50)).await;
             }
             result => break result,
         }

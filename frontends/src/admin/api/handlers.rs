@@ -61,7 +61,7 @@ struct OfProcess<T> {
 }
 
 pub(super) async fn readiness(broker: Arc<Broker>) -> Response {
-    let readiness = broker.readiness().await;
+    let readiness = broker.cluster().readiness().await;
     let status = if readiness.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(OfProcess { pid: std::process::id(), answer: readiness })).into_response()
 }
@@ -69,7 +69,7 @@ pub(super) async fn readiness(broker: Arc<Broker>) -> Response {
 pub(super) async fn metrics(call: Call) -> Answered {
     call.visitor.viewing()?.check(Operation::Describe, ResourceKind::Cluster, "")?;
     // All who may see the cluster get the same page.
-    let page = call.visitor.state().broker.metrics_page(LOG_LINES.lost()).await;
+    let page = call.visitor.state().broker.monitoring().metrics_page(LOG_LINES.lost()).await;
     Ok(([(header::CONTENT_TYPE, PROMETHEUS)], page).into_response())
 }
 
@@ -96,6 +96,7 @@ pub(super) async fn cluster(call: Call) -> Answered {
     broker.check(Operation::Describe, ResourceKind::Cluster, "")?;
     broker
         .cluster()
+        .view()
         .map(shown)
         .ok_or_else(|| BrokerError::NotReady { what: format!("node {}", broker.node()) }.into())
 }

@@ -32,7 +32,7 @@ pub(super) async fn render(visitor: &Visitor, in_full: bool) -> Verdict {
         (Ok(health), _) if in_full => full(health),
         (Ok(health), _) => line(health),
         (Err(problem), Ok(broker)) if in_full && !problem.login_helps => {
-            let readiness = within(1, async { Ok(broker.readiness().await) }).await;
+            let readiness = within(1, async { Ok(broker.cluster().readiness().await) }).await;
             missing(problem, readiness.ok().as_ref())
         }
         (Err(problem), Ok(_)) if in_full => missing(problem, None),

@@ -61,8 +61,8 @@ pub(crate) struct ChannelChange {
 /// The channels that the visitor may see, by name.
 pub(crate) async fn channels(visitor: &Visitor) -> Result<Vec<ListedChannel>, Problem> {
     let broker = visitor.viewing()?;
-    let mut metadata = broker.metadata(None)?;
-    broker.add_expected_leaders(&mut metadata);
+    let mut metadata = broker.cluster().metadata(None)?;
+    broker.cluster().add_expected_leaders(&mut metadata);
     let mut usage = usage(&broker).await;
     let listed = |info: ChannelInfo| ListedChannel { usage: take_usage(&mut usage, &info.name), info };
     Ok(metadata.channels.into_iter().map(listed).collect())
@@ -80,7 +80,7 @@ pub(crate) async fn channel(visitor: &Visitor, name: &str) -> Result<ChannelDeta
         let Answer::Settings(settings) = answer else { return Err(Problem::unexpected(&answer)) };
         Ok(Some(settings))
     };
-    let starts = Box::pin(broker.usage(UsageRequest::Starts { channel: name.to_owned() }));
+    let starts = Box::pin(broker.monitoring().usage(UsageRequest::Starts { channel: name.to_owned() }));
     let (settings, mut usage, starts) = tokio::join!(settings, usage(&broker), starts);
     let starts = if let Ok(UsageAnswer::Starts(starts)) = starts { starts } else { Vec::new() };
     Ok(ChannelDetail { info, usage: take_usage(&mut usage, name), settings: settings?, starts })
@@ -107,7 +107,7 @@ pub(crate) async fn configure_channel(
         (name, value.map_or(SettingChange::Reset, SettingChange::Set))
     };
     let changes = settings.into_iter().map(change).collect();
-    Ok(visitor.acting()?.configure_channel(name, Some(generation), partitions, &changes).await?)
+    Ok(visitor.acting()?.channels().configure_channel(name, Some(generation), partitions, &changes).await?)
 }
 
 /// Deletes a channel with all its records.
@@ -137,8 +137,8 @@ pub(crate) async fn find_channel(
 ) -> Result<ChannelInfo, Problem> {
     broker.check(Operation::Describe, ResourceKind::Channel, name)?;
     let find = || {
-        let mut metadata = broker.metadata(Some(&[name.to_owned()]))?;
-        broker.add_expected_leaders(&mut metadata);
+        let mut metadata = broker.cluster().metadata(Some(&[name.to_owned()]))?;
+        broker.cluster().add_expected_leaders(&mut metadata);
         let info =
             metadata.channels.pop().ok_or_else(|| BrokerError::UnknownChannel { name: name.to_owned() })?;
         match seen.filter(|seen| *seen != info.generation) {
@@ -169,7 +169,8 @@ pub(super) fn log_of(channel: &ChannelInfo, partition: Partition) -> Result<LogI
 
 /// Sizes and rates by name. A list is useful without them, so an error only makes them unknown.
 async fn usage(broker: &Broker) -> BTreeMap<String, ChannelUsage> {
-    let Ok(UsageAnswer::Channels(all)) = Box::pin(broker.usage(UsageRequest::Channels)).await else {
+    let Ok(UsageAnswer::Channels(all)) = Box::pin(broker.monitoring().usage(UsageRequest::Channels)).await
+    else {
         return BTreeMap::new();
     };
     all.into_iter().map(|usage| (usage.name.clone(), usage)).collect()

@@ -77,7 +77,7 @@ pub(crate) struct ResetStep {
 
 /// The consumer groups that the visitor may see, with their lag.
 pub(crate) async fn groups(visitor: &Visitor) -> Result<GroupLags, Problem> {
-    let answer = Box::pin(visitor.viewing()?.usage(UsageRequest::Groups)).await?;
+    let answer = Box::pin(visitor.viewing()?.monitoring().usage(UsageRequest::Groups)).await?;
     let UsageAnswer::Groups(groups) = answer else { return Err(Problem::unexpected(&Answer::Usage(answer))) };
     Ok(groups)
 }
@@ -85,7 +85,7 @@ pub(crate) async fn groups(visitor: &Visitor) -> Result<GroupLags, Problem> {
 /// One consumer group with its members and its lag.
 pub(crate) async fn group(visitor: &Visitor, name: &str) -> Result<GroupDetail, Problem> {
     let broker = visitor.viewing()?;
-    let lag = Box::pin(broker.usage(UsageRequest::Group { name: name.to_owned() }));
+    let lag = Box::pin(broker.monitoring().usage(UsageRequest::Group { name: name.to_owned() }));
     let (info, lag) = tokio::join!(describe(&broker, name), lag);
     let info = info?.ok_or_else(|| no_group(name))?;
     let lag = if let Ok(UsageAnswer::Group(lag)) = lag { lag.map(|lag| *lag) } else { None };
@@ -209,6 +209,7 @@ async fn offset_at(broker: &Broker, log: LogId, at: OffsetSpec) -> Result<Offset
 
 pub(super) fn channel_names(broker: &Broker) -> Result<BTreeMap<Generation, String>, Problem> {
     Ok(broker
+        .cluster()
         .metadata(None)?
         .channels
         .into_iter()

@@ -9,7 +9,7 @@ use crate::admin::visitor::Visitor;
 
 /// All quotas, ascending by entity.
 pub(crate) async fn quotas(visitor: &Visitor) -> Result<Vec<(Entity, Rates)>, Problem> {
-    Ok(visitor.acting()?.quotas().await?)
+    Ok(visitor.acting()?.access().quotas().await?)
 }
 
 /// The rates of one entity. Fails if it has none.

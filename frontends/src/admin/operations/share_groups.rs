@@ -34,7 +34,7 @@ pub(crate) struct NamedQueue {
 
 /// The subscriptions of share groups that the visitor may see, with the sums of their queues.
 pub(crate) async fn share_groups(visitor: &Visitor) -> Result<QueueUsage, Problem> {
-    let answer = Box::pin(visitor.viewing()?.usage(UsageRequest::Queues)).await?;
+    let answer = Box::pin(visitor.viewing()?.monitoring().usage(UsageRequest::Queues)).await?;
     let UsageAnswer::Queues(all) = answer else { return Err(Problem::unexpected(&Answer::Usage(answer))) };
     Ok(all)
 }

@@ -34,7 +34,7 @@ pub(crate) struct HeldPartitions {
 pub(crate) async fn held_partitions(visitor: &Visitor) -> Result<HeldPartitions, Problem> {
     let broker = visitor.viewing()?;
     broker.check(Operation::Describe, ResourceKind::Cluster, "")?;
-    let (nodes, mut held, mut whole) = (broker.metadata(Some(&[]))?.nodes.len(), Vec::new(), 0);
+    let (nodes, mut held, mut whole) = (broker.cluster().metadata(Some(&[]))?.nodes.len(), Vec::new(), 0);
     for (_, answer) in broker.call_all(Request::Transactions(TransactionRequest::Held), ANSWER_WITHIN).await {
         let Answer::Transactions(TransactionAnswer::Open(of_node)) = answer else {
             return Err(Problem::unexpected(&answer));
@@ -64,6 +64,7 @@ pub(crate) async fn transaction(
 
 fn channel_names(broker: &Broker) -> Result<ChannelNames, Problem> {
     Ok(broker
+        .cluster()
         .metadata(None)?
         .channels
         .into_iter()

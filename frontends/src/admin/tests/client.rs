@@ -121,7 +121,14 @@ impl Served {
     }
 
     pub(super) fn channel_names(&self) -> Vec<String> {
-        self.broker.metadata(None).unwrap().channels.into_iter().map(|channel| channel.name).collect()
+        self.broker
+            .cluster()
+            .metadata(None)
+            .unwrap()
+            .channels
+            .into_iter()
+            .map(|channel| channel.name)
+            .collect()
     }
 }
 

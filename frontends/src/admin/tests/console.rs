@@ -42,15 +42,15 @@ pub(super) async fn submit(client: &Client, page: &str, typed: &[(&str, &str)]) 
 
 pub(super) async fn create(served: &Served, name: &str, partitions: u32) -> Vec<LogId> {
     let new = NewChannel { name: name.to_owned(), partitions, replicas: None, segment_bytes: None };
-    served.broker.create_channel(new).await.unwrap();
-    let channel = served.broker.metadata(Some(&[name.to_owned()])).unwrap().channels.remove(0);
+    served.broker.channels().create_channel(new).await.unwrap();
+    let channel = served.broker.cluster().metadata(Some(&[name.to_owned()])).unwrap().channels.remove(0);
     channel.partitions.iter().map(|partition| partition.log).collect()
 }
 
 async fn commit(served: &Served, group: &str, log: LogId, offset: u64) {
     let request =
         ConsumerRequest::SetOffsets { name: group.to_owned(), offsets: vec![(log, Offset(offset))] };
-    served.broker.consumers(request).await.unwrap();
+    served.broker.consumer_groups().answer(request).await.unwrap();
 }
 
 /// What a stream sends up to the event that contains `wanted`.
@@ -83,7 +83,7 @@ async fn every_page_has_the_verdict_and_escapes_what_clients_chose() {
         .await;
     served.set_user("<img>", "secret", &[("read", &format!("group:{HOSTILE}"))]).await;
     let log = create(&served, "orders", 2).await[0];
-    served.broker.produce(log, batch_of(&[HOSTILE])).await.unwrap();
+    served.broker.records().produce(log, batch_of(&[HOSTILE])).await.unwrap();
     commit(&served, HOSTILE, log, 0).await;
     served.broker.queues().subscribe(&format!("{HOSTILE}2"), "orders", Vec::new()).await.unwrap();
     begin_transaction(&served.broker, HOSTILE, "orders", "open").await;
@@ -171,7 +171,7 @@ async fn a_form_works_once_and_keeps_what_was_typed_after_an_error() {
         submit(&client, "/console/delete-channel?name=orders", &[("confirmation", "order")]).await;
     assert_eq!((unconfirmed.status, served.channel_names().len()), (400, 1));
     let deletion = filled(&unconfirmed, &[("confirmation", "orders")]);
-    served.broker.delete_channel("orders", None).await.unwrap();
+    served.broker.channels().delete_channel("orders", None).await.unwrap();
 
     let forged = (form.0.clone(), "name=orders&partitions=1&token=1".to_owned());
     for form in [form, forged] {
@@ -192,6 +192,7 @@ async fn settings_change_only_after_a_review_and_only_where_they_were_edited() {
     let value = |name: &str| {
         served
             .broker
+            .channels()
             .settings("orders")
             .unwrap()
             .into_iter()
@@ -215,7 +216,7 @@ async fn records_need_a_login_which_leads_back_and_never_to_another_site() {
     let served = Served::local(&node);
     served.set_user("ops", "secret", &[("read", "channel:orders")]).await;
     let log = create(&served, "orders", 1).await[0];
-    served.broker.produce(log, batch_of(&["private"])).await.unwrap();
+    served.broker.records().produce(log, batch_of(&["private"])).await.unwrap();
     let (client, records) = (served.client(), "/console/records?name=orders");
     let asked = client.get(records).await;
     assert_eq!((asked.status, asked.body.contains("private")), (401, false));
@@ -245,6 +246,7 @@ async fn pages_of_several_partitions_show_each_record_once() {
         let values: Vec<String> = (0..45).map(|number| format!("v{}-{number}", log.partition)).collect();
         served
             .broker
+            .records()
             .produce(log, batch_of(&values.iter().map(String::as_str).collect::<Vec<_>>()))
             .await
             .unwrap();
@@ -287,16 +289,16 @@ async fn a_tail_continues_at_its_cursor_and_says_what_it_skips() {
     let served = Served::local(&node);
     served.set_user("ops", "secret", &[("read", "channel:orders")]).await;
     let log = create(&served, "orders", 1).await[0];
-    served.broker.produce(log, batch_of(&["early"])).await.unwrap();
+    served.broker.records().produce(log, batch_of(&["early"])).await.unwrap();
     let client = served.client().logged_in("ops", "secret").await;
     let page = client.get("/console/records?name=orders&follow=on").await.body;
-    served.broker.produce(log, batch_of(&["missed\n\ndata: forged"])).await.unwrap();
+    served.broker.records().produce(log, batch_of(&["missed\n\ndata: forged"])).await.unwrap();
     let address =
         format!("/console/live/records?name=orders&follow=on&at={}", between(&page, "data-cursor=\"", "\""));
     let mut tail = client.begin("GET", &address).await;
     let events = events_until(&mut tail, "missed").await;
     assert!(!events.contains("early") && !events.contains("\ndata: forged"), "{events}");
-    served.broker.produce(log, batch_of(&["flood"; 1000])).await.unwrap();
+    served.broker.records().produce(log, batch_of(&["flood"; 1000])).await.unwrap();
     events_until(&mut tail, "Skipped 950 offsets").await;
 }
 

@@ -13,7 +13,7 @@ async fn a_visitor_sees_the_queues_and_settings_that_its_permissions_allow() {
     let node = TestNode::start().await;
     let served = Served::local(&node);
     let (jobs, salaries) = (create(&served, "jobs", 2).await[1], create(&served, "salaries", 1).await[0]);
-    served.broker.produce(jobs, batch_of(&["a", "b", "c"])).await.unwrap();
+    served.broker.records().produce(jobs, batch_of(&["a", "b", "c"])).await.unwrap();
     for (group, channel, log) in
         [("mailer", "jobs", jobs), ("mailer", "salaries", salaries), ("payroll", "jobs", jobs)]
     {
@@ -69,7 +69,7 @@ async fn add_dead_letters(served: &Served, channel: &str) -> Vec<LogId> {
     let (logs, queues) = (create(served, channel, 2).await, served.broker.queues());
     queues.subscribe("mailer", channel, vec![(logs[0], Offset::ZERO)]).await.unwrap();
     for &log in &logs {
-        served.broker.produce(log, batch_of(&["a", "b"])).await.unwrap();
+        served.broker.records().produce(log, batch_of(&["a", "b"])).await.unwrap();
         let request = TakeRequest {
             group: "mailer".to_owned(),
             generation: log.generation,
@@ -85,7 +85,7 @@ async fn add_dead_letters(served: &Served, channel: &str) -> Vec<LogId> {
             exit_code: Some(65),
             output: HOSTILE.to_owned(),
         };
-        queues.acknowledge(("mailer", &worker), (log, vec![reject]), Some(report)).await.unwrap();
+        queues.acknowledge("mailer", &worker, log, vec![reject], Some(report)).await.unwrap();
     }
     let written = async {
         while queues

@@ -51,7 +51,7 @@ pub(super) async fn describe(client: &Client, request: DescribeConfigsRequest) -
         let DescribeConfigsResource { resource_type, resource_name, configuration_keys } = resource;
         let found = match resource_type {
             TOPIC => {
-                let settings = broker.settings(&resource_name);
+                let settings = broker.channels().settings(&resource_name);
                 settings
                     .map(|settings| settings.into_iter().map(|one| of_topic(one, is_documented)).collect())
                     .map_err(|error| (errors::of_settings(&error), error.to_string()))
@@ -181,7 +181,7 @@ pub(super) async fn list(
         return failed(ErrorCode::UNSUPPORTED_VERSION);
     }
     let is_current = broker.catch_up_catalogue().await;
-    let Some(found) = broker.metadata(None).ok().filter(|_| is_current) else {
+    let Some(found) = broker.cluster().metadata(None).ok().filter(|_| is_current) else {
         return failed(ErrorCode::LEADER_NOT_AVAILABLE);
     };
     let brokers = serving(client, &found.nodes).into_iter().map(|node| (BROKER, node.node_id.to_string()));
@@ -276,7 +276,7 @@ async fn change(
     }
     // MirrorMaker resets every setting that its source does not set, also those of a newer Kafka.
     changes.retain(|name, change| *change != SettingChange::Reset || Setting::named(name).is_some());
-    let changed = broker.change_settings(name, &changes, only_check).await;
+    let changed = broker.channels().change_settings(name, &changes, only_check).await;
     changed.map_err(|error: BrokerError| (errors::of_settings(&error), error.to_string()))
 }
 

@@ -35,7 +35,10 @@ async fn add_to_one(
     let refused = |error: &BrokerError| (errors::of_change(error), error.to_string());
     let allowed = broker.check(Operation::Alter, ResourceKind::Channel, &topic.name);
     allowed.map_err(|error| refused(&error))?;
-    let found = broker.metadata(Some(std::slice::from_ref(&topic.name))).map_err(|error| refused(&error))?;
+    let found = broker
+        .cluster()
+        .metadata(Some(std::slice::from_ref(&topic.name)))
+        .map_err(|error| refused(&error))?;
     let unknown = BrokerError::UnknownChannel { name: topic.name.clone() };
     let channel = found.channels.first().ok_or_else(|| refused(&unknown))?;
     let present = channel.partitions.len();
@@ -50,8 +53,8 @@ async fn add_to_one(
         check_assigned(assigned.len() == more, replicas, &nodes(broker))?;
     }
     let added = match only_check {
-        true => broker.admit_partitions(0, wide(more)),
-        false => broker.set_partitions(&topic.name, wanted).await.map(|()| Vec::new()),
+        true => broker.channels().admit_partitions(0, wide(more)),
+        false => broker.channels().set_partitions(&topic.name, wanted).await.map(|()| Vec::new()),
     };
     added.map_err(|error| {
         if matches!(error, BrokerError::InvalidRequest { .. }) {

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tidelog_broker::{Broker, BrokerError, ChannelRef, Channels, NewSettings};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{ChannelUuid, Generation};
 use tidelog_wire::kafka::{
@@ -18,7 +19,6 @@ use tidelog_wire::protocol::{CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChan
 use super::configs;
 use crate::kafka::KafkaSettings;
 use crate::kafka::errors::{self, Refused};
-use tidelog_broker::{Broker, BrokerError, ChannelRef, NewSettings};
 
 /// A channel has 1, 3 or 5 replicas.
 const REPLICAS_MAX: i16 = 5;
@@ -77,7 +77,7 @@ fn no_result<T>() -> Result<T, Refused> {
 
 /// The nodes of the cluster, by their numbers in Kafka's protocol.
 pub(super) fn nodes(broker: &Broker) -> BTreeSet<i32> {
-    let nodes = broker.metadata(Some(&[])).map(|found| found.nodes).unwrap_or_default();
+    let nodes = broker.cluster().metadata(Some(&[])).map(|found| found.nodes).unwrap_or_default();
     nodes.iter().filter_map(|node| i32::try_from(node.node.get()).ok()).collect()
 }
 
@@ -86,7 +86,7 @@ pub(super) fn check_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<Created
     let results: Vec<_> = new.iter().map(|(new, _)| only_check(broker, &new.name)).collect();
     let possible = new.iter().zip(&results).filter(|(_, result)| result.is_ok());
     let partitions = possible.clone().map(|((new, _), _)| u64::from(new.partitions)).sum();
-    let refused = broker.admit_partitions(wide(possible.count()), partitions).err();
+    let refused = broker.channels().admit_partitions(wide(possible.count()), partitions).err();
     let refused = refused.map(|error| (errors::of_change(&error), error.to_string()));
     results
         .into_iter()
@@ -95,8 +95,8 @@ pub(super) fn check_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<Created
 }
 
 fn only_check(broker: &Broker, name: &str) -> Result<CreatedChannel, Refused> {
-    broker.check_creation(name).map_err(|error| (errors::of_change(&error), error.to_string()))?;
-    match broker.find_log(ChannelRef::Name(name), 0, Operation::Describe) {
+    broker.channels().check_creation(name).map_err(|error| (errors::of_change(&error), error.to_string()))?;
+    match broker.channels().find_log(ChannelRef::Name(name), 0, Operation::Describe) {
         Ok(_) => {
             let error = BrokerError::ChannelExists { name: name.to_owned() };
             Err((errors::of_change(&error), error.to_string()))
@@ -117,7 +117,11 @@ async fn create_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<CreatedChan
     for (settings, places) in by_settings {
         for places in places.chunks(CHANNELS_PER_REQUEST_MAX) {
             let channels = places.iter().filter_map(|place| new.get(*place)).map(|(new, _)| new.clone());
-            match broker.create_channels(channels.collect(), ChannelStart::Continue, settings).await {
+            match broker
+                .channels()
+                .create_channels(channels.collect(), ChannelStart::Continue, settings)
+                .await
+            {
                 Ok(created) => {
                     let created = created.into_iter().map(|one| one.map_err(|error| refused(&error)));
                     results.extend(places.iter().copied().zip(created));
@@ -135,10 +139,10 @@ fn describe_created(
     (new, settings): Checked,
 ) -> CreatableTopicResult {
     // The number that the cluster chose is known once the topic exists.
-    let found = broker.metadata(Some(std::slice::from_ref(&new.name))).ok();
+    let found = broker.cluster().metadata(Some(std::slice::from_ref(&new.name))).ok();
     let info = found.and_then(|found| found.channels.into_iter().next());
-    let replicas = info.map_or_else(|| broker.copies(new.replicas), |info| info.replicas);
-    let configs = broker.settings_of_new(&new.name, &settings, replicas);
+    let replicas = info.map_or_else(|| broker.channels().copies(new.replicas), |info| info.replicas);
+    let configs = broker.channels().settings_of_new(&new.name, &settings, replicas);
     CreatableTopicResult {
         name: new.name,
         topic_id,
@@ -156,7 +160,7 @@ fn check(
     nodes: &BTreeSet<i32>,
     node_settings: &KafkaSettings,
 ) -> Result<Checked, Refused> {
-    if !Broker::is_channel_name(&topic.name) {
+    if !Channels::is_channel_name(&topic.name) {
         let message = "1 to 249 letters, digits, `.`, `_` and `-` are allowed, but not `.` or `..`";
         return Err((ErrorCode::INVALID_TOPIC_EXCEPTION, message.to_owned()));
     }
@@ -179,7 +183,7 @@ fn check(
     let replicas = check_replicas(replicas, nodes.len(), node_settings)?;
     let wanted =
         topic.configs.iter().filter_map(|config| Some((config.name.as_str(), config.value.as_deref()?)));
-    let settings = broker.new_settings(wanted, replicas);
+    let settings = broker.channels().new_settings(wanted, replicas);
     let settings = settings.map_err(|error| (errors::of_settings(&error), error.to_string()))?;
     Ok((NewChannel { name: topic.name, partitions, replicas, segment_bytes: None }, settings))
 }

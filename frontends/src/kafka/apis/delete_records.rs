@@ -43,18 +43,19 @@ async fn delete_before(
 ) -> Result<Offset, ErrorCode> {
     // A repeated deletion has no further effect, so it has the errors of a read.
     let code = |error: BrokerError| errors::of_read(&error, false);
-    let log = broker.find_log(ChannelRef::Name(topic), partition.partition_index, Operation::Delete);
+    let log =
+        broker.channels().find_log(ChannelRef::Name(topic), partition.partition_index, Operation::Delete);
     let log = log.map_err(code)?;
     if !knows_settings {
         return Err(code(BrokerError::NotReady { what: "the catalogue".to_owned() }));
     }
-    if broker.keeps_every_key(log).map_err(code)? {
+    if broker.channels().keeps_every_key(log).map_err(code)? {
         return Err(ErrorCode::POLICY_VIOLATION);
     }
     let to = match partition.offset {
-        ALL_RECORDS => broker.offset_at(log, OffsetSpec::Latest, false).await.map_err(code)?,
+        ALL_RECORDS => broker.records().offset_at(log, OffsetSpec::Latest, false).await.map_err(code)?,
         // No log reaches the largest offset, so a negative number is out of range, too.
         to => Offset(u64::try_from(to).unwrap_or(u64::MAX)),
     };
-    broker.trim(log, to).await.map_err(code)
+    broker.channels().trim(log, to).await.map_err(code)
 }

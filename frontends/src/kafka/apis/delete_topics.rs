@@ -52,14 +52,14 @@ async fn delete_together(broker: &Broker, topics: &[DeleteTopicState]) -> Vec<Re
     let found = topics.iter().map(|topic| match &topic.name {
         Some(name) => Ok((name.clone(), None)),
         None => {
-            let log = broker.find_log(ChannelRef::Uuid(topic.topic_id), 0, Operation::Delete)?;
-            Ok((broker.channel_name(topic.topic_id).unwrap_or_default(), Some(log.generation)))
+            let log = broker.channels().find_log(ChannelRef::Uuid(topic.topic_id), 0, Operation::Delete)?;
+            Ok((broker.channels().channel_name(topic.topic_id).unwrap_or_default(), Some(log.generation)))
         }
     });
     let found: Vec<Result<(String, Option<Generation>), BrokerError>> = found.collect();
     let wanted: Vec<_> =
         found.iter().flatten().map(|(name, generation)| (name.as_str(), *generation)).collect();
-    let mut deleted = match broker.delete_channels(&wanted).await {
+    let mut deleted = match broker.channels().delete_channels(&wanted).await {
         Ok(deleted) => deleted.into_iter(),
         Err(error) => return topics.iter().map(|_| Err(error.clone())).collect(),
     };

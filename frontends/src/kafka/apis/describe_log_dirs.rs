@@ -24,7 +24,7 @@ pub(super) async fn answer(broker: &Broker, request: DescribeLogDirsRequest) -> 
             asked.get(channel).is_some_and(|partitions| partitions.contains(&index(partition)))
         })
     };
-    let sizes = match broker.log_sizes(wanted).await {
+    let sizes = match broker.records().log_sizes(wanted).await {
         Ok(sizes) => sizes,
         Err(error) => {
             let error_code = errors::of_change(&error);

@@ -260,7 +260,7 @@ async fn read(
     let first = turn.checked_rem(places.len()).unwrap_or(0);
     places.rotate_left(first);
     let requests: Vec<LogFetch> = places.iter().map(|(_, fetch, _)| *fetch).collect();
-    let fetched = client.broker.fetch_many(&requests, limits, budget).await;
+    let fetched = client.broker.records().fetch_many(&requests, limits, budget).await;
     for ((place, LogFetch { log, offset: from, any_replica, .. }, epoch), fetched) in
         places.into_iter().zip(fetched)
     {
@@ -269,7 +269,7 @@ async fn read(
         // while librdkafka validates its position in the old one, librdkafka could report a truncation.
         if !fetcher.rack.is_empty()
             && fetched.as_ref().is_ok_and(|fetched| !fetched.batches.is_empty())
-            && let Err(error_code) = check_epoch(client.broker.leader_epoch(log), epoch)
+            && let Err(error_code) = check_epoch(client.broker.channels().leader_epoch(log), epoch)
         {
             *slot = failed(error_code);
             continue;
@@ -292,7 +292,7 @@ async fn read(
 /// The channel of a partition, if the client may read it.
 fn find(broker: &Broker, version: i16, key: &Key) -> Result<FoundChannel, ErrorCode> {
     let channel = topic_ref(&key.topic, key.topic_id, version >= TOPIC_IDS_FROM);
-    match broker.find_channel(channel, Operation::Read) {
+    match broker.channels().find_channel(channel, Operation::Read) {
         Err(BrokerError::UnknownChannel { .. }) if version >= TOPIC_IDS_FROM => {
             Err(ErrorCode::UNKNOWN_TOPIC_ID)
         }
@@ -337,7 +337,7 @@ async fn sources(
     }
     let reads: Vec<ReadFrom> = starts.iter().flatten().copied().collect();
     let has_address = |node| address_of(client, node).is_some();
-    client.zone_reads.lock().await.route(&client.broker, (rack, isolation), has_address, &reads).await
+    client.zone_reads.lock().await.route(client.broker.records(), rack, isolation, has_address, &reads).await
 }
 
 async fn resolve(
@@ -366,7 +366,7 @@ async fn resolve(
 /// Where the client's log and this one part, if they do.
 async fn diverging(broker: &Broker, start: ReadFrom) -> Result<Option<EpochEndOffset>, BrokerError> {
     let ReadFrom { log, offset: from, last_epoch: Some(last_epoch) } = start else { return Ok(None) };
-    let parts = broker.divergence(log, from, last_epoch).await?;
+    let parts = broker.records().divergence(log, from, last_epoch).await?;
     Ok(parts.map(|(epoch, end)| EpochEndOffset { epoch: epoch.get(), end_offset: offset(end.get()) }))
 }
 

@@ -38,7 +38,7 @@ fn failed(error_code: ErrorCode) -> InitProducerIdResponse {
 /// Returns an id that no other producer has, always with epoch 0. A producer that asks again gets a
 /// new id, which fences nothing and needs no fencing: its sequence starts anew.
 async fn idempotent(broker: &Broker) -> InitProducerIdResponse {
-    match broker.init_producer().await {
+    match broker.channels().init_producer().await {
         Ok(producer) => InitProducerIdResponse {
             producer_id: producer.get(),
             producer_epoch: 0,

@@ -32,9 +32,10 @@ pub(super) async fn answer(
     let code = |error: BrokerError| errors::of_read(&error, version >= NOT_AVAILABLE_FROM);
     let query = |topic: &str, asked: &ListOffsetsPartition| {
         let log = broker
+            .channels()
             .find_log(ChannelRef::Name(topic), asked.partition_index, Operation::Describe)
             .map_err(code)?;
-        check_epoch(broker.leader_epoch(log), asked.current_leader_epoch)?;
+        check_epoch(broker.channels().leader_epoch(log), asked.current_leader_epoch)?;
         Ok(query_of(asked.timestamp).map(|query| (log, query)))
     };
     let mut queries: Vec<Result<_, ErrorCode>> = Vec::new();
@@ -42,7 +43,8 @@ pub(super) async fn answer(
         queries.extend(topic.partitions.iter().map(|asked| query(&topic.name, asked)));
     }
     let valid: Vec<_> = queries.iter().flatten().flatten().copied().collect();
-    let mut found = broker.list_offsets_with(&valid, isolation(request.isolation_level)).await.into_iter();
+    let mut found =
+        broker.records().list_offsets_with(&valid, isolation(request.isolation_level)).await.into_iter();
     let mut responses = queries.into_iter().map(|query| match query? {
         Some(query) => Ok(response(broker, query, found.next().unwrap_or(Ok(None)).map_err(code)?)),
         None => Ok(ListOffsetsPartitionResponse::default()),
@@ -77,7 +79,7 @@ fn response(
     found: FoundOffset,
 ) -> ListOffsetsPartitionResponse {
     let Some((at, time)) = found else { return ListOffsetsPartitionResponse::default() };
-    let epoch = broker.leader_epoch(log).filter(|_| query == OffsetQuery::Latest);
+    let epoch = broker.channels().leader_epoch(log).filter(|_| query == OffsetQuery::Latest);
     ListOffsetsPartitionResponse {
         offset: offset(at.get()),
         timestamp: time.map_or(-1, TimestampMs::get),

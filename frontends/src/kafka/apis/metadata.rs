@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tidelog_broker::{Broker, BrokerError, ChannelRef, Channels};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{ChannelUuid, NodeId};
 use tidelog_wire::kafka::{
@@ -18,7 +19,6 @@ use tidelog_wire::protocol::{ChannelInfo, ChannelState, MetadataInfo, NewChannel
 use crate::kafka::brokers::{controller, serving};
 use crate::kafka::connection::Client;
 use crate::kafka::{KafkaSettings, errors};
-use tidelog_broker::{Broker, BrokerError, ChannelRef};
 
 /// The name of a topic that a client asks about. The error is the answer for a topic that this node does not know, or
 /// that the client may not see.
@@ -29,7 +29,9 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
     let topics = request.topics.filter(|topics| version > 0 || !topics.is_empty());
     let topics: Option<Vec<_>> = topics.map(|topics| once_each(topics).collect());
     let is_shown = |topic: &MetadataRequestTopic| {
-        broker.shows_channel(topic.name.as_deref().map_or(ChannelRef::Uuid(topic.topic_id), ChannelRef::Name))
+        broker
+            .channels()
+            .shows_channel(topic.name.as_deref().map_or(ChannelRef::Uuid(topic.topic_id), ChannelRef::Name))
     };
     // A topic or a permission may have been added a moment ago.
     let is_certain = topics.iter().flatten().all(is_shown) || broker.catch_up_catalogue().await;
@@ -42,7 +44,7 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
         // Clients retry if there are no brokers in the answer.
         Err(_) => return MetadataResponse::default(),
     };
-    broker.add_expected_leaders(&mut found);
+    broker.cluster().add_expected_leaders(&mut found);
     let brokers = serving(client, &found.nodes);
     let connected = broker.connected();
     let failed: BTreeMap<String, ErrorCode> = failed.into_iter().collect();
@@ -113,7 +115,7 @@ fn find(broker: &Broker, topic: MetadataRequestTopic) -> Asked {
             Ok(()) => Ok(name),
             Err(error) => unknown(errors::of_any(&error), Some(name)),
         },
-        None => match broker.channel_name(topic.topic_id) {
+        None => match broker.channels().channel_name(topic.topic_id) {
             Some(name) => Ok(name),
             None => unknown(ErrorCode::UNKNOWN_TOPIC_ID, None),
         },
@@ -152,7 +154,7 @@ async fn look(
     wants: bool,
     settings: &KafkaSettings,
 ) -> Result<(MetadataInfo, Failed), BrokerError> {
-    let found = broker.metadata(names)?;
+    let found = broker.cluster().metadata(names)?;
     let known = by_name(&found);
     let is_missing = |name: &&String| !known.contains_key(name.as_str());
     let missing: Vec<&String> = names.unwrap_or_default().iter().filter(is_missing).collect();
@@ -160,7 +162,7 @@ async fn look(
     for name in &missing {
         // After "unknown", a client that expects a creation would wait for it forever. Tools that only
         // look expect "unknown" for an internal topic, as from a new Kafka cluster.
-        let code = if !Broker::is_channel_name(name) || wants && Broker::is_reserved_name(name) {
+        let code = if !Channels::is_channel_name(name) || wants && Channels::is_reserved_name(name) {
             ErrorCode::INVALID_TOPIC_EXCEPTION
         } else if wants && settings.auto_create {
             let name = (*name).clone();
@@ -170,7 +172,7 @@ async fn look(
                 replicas: settings.replicas(None),
                 segment_bytes: None,
             };
-            match broker.ensure_channel(new).await {
+            match broker.channels().ensure_channel(new).await {
                 Ok(()) => continue,
                 Err(error @ (BrokerError::InvalidRequest { .. } | BrokerError::Denied { .. })) => {
                     errors::of_change(&error)
@@ -183,7 +185,7 @@ async fn look(
         };
         failed.push(((*name).clone(), code));
     }
-    let found = if missing.len() > failed.len() { broker.metadata(names)? } else { found };
+    let found = if missing.len() > failed.len() { broker.cluster().metadata(names)? } else { found };
     Ok((found, failed))
 }
 
@@ -228,7 +230,9 @@ fn partition(
         error_code: if leader.is_some() { ErrorCode::NONE } else { ErrorCode::LEADER_NOT_AVAILABLE },
         partition_index: i32::try_from(info.log.partition.get()).unwrap_or(i32::MAX),
         leader_id: leader.unwrap_or(-1),
-        leader_epoch: leader.and_then(|_| broker.leader_epoch(info.log)).map_or(-1, |epoch| epoch.get()),
+        leader_epoch: leader
+            .and_then(|_| broker.channels().leader_epoch(info.log))
+            .map_or(-1, |epoch| epoch.get()),
         replica_nodes: replicas.iter().filter_map(id).collect(),
         isr_nodes,
         offline_replicas,

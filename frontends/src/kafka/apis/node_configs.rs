@@ -34,8 +34,8 @@ const DEFAULTS: [(&str, &str); 18] = [
 /// somebody has stored without effect.
 pub(super) fn defaults(client: &Client) -> Result<Vec<(&'static str, DescribedSetting)>, BrokerError> {
     let broker = &client.broker;
-    let replicas = broker.copies(client.shared.settings.replicas(None));
-    let all = broker.settings_of_new("", &NewSettings::default(), replicas)?;
+    let replicas = broker.channels().copies(client.shared.settings.replicas(None));
+    let all = broker.channels().settings_of_new("", &NewSettings::default(), replicas)?;
     let named = all.into_iter().filter_map(|described| {
         let (name, _) = DEFAULTS.iter().find(|(_, of_topic)| *of_topic == described.setting.name())?;
         let is_true = described.has_effect || described.source == SettingSource::Default;
@@ -53,7 +53,9 @@ pub(super) fn fixed(client: &Client) -> Result<Vec<Fixed>, BrokerError> {
 
     let (broker, settings) = (&client.broker, &client.shared.settings);
     let (limits, groups, id) = (broker.limits(), broker.limits().groups, number_of(broker.node()));
-    let own = serving(client, &broker.metadata(Some(&[]))?.nodes).into_iter().find(|node| node.node_id == id);
+    let own = serving(client, &broker.cluster().metadata(Some(&[]))?.nodes)
+        .into_iter()
+        .find(|node| node.node_id == id);
     let hours = groups.offsets_kept.as_secs().div_ceil(3600);
     let one = |name, kind, value: &dyn ToString| (name, kind, Some(value.to_string()));
     Ok(vec![
@@ -61,7 +63,7 @@ pub(super) fn fixed(client: &Client) -> Result<Vec<Fixed>, BrokerError> {
         one("auto.leader.rebalance.enable", Boolean, &true),
         one("broker.id", Int, &id),
         ("broker.rack", ValueType::String, own.and_then(|own| own.rack)),
-        one("default.replication.factor", Int, &broker.copies(settings.replicas(None))),
+        one("default.replication.factor", Int, &broker.channels().copies(settings.replicas(None))),
         one("delete.topic.enable", Boolean, &true),
         one("fetch.max.bytes", Int, &limits.fetch_bytes),
         one("group.consumer.assignors", List, &"uniform,range"),

@@ -42,10 +42,10 @@ async fn catch_up(broker: &Broker, request: &OffsetForLeaderEpochRequest) -> BTr
         asked
             .partitions
             .iter()
-            .flat_map(move |asked| broker.find_log(topic, asked.partition, Operation::Describe))
+            .flat_map(move |asked| broker.channels().find_log(topic, asked.partition, Operation::Describe))
     });
     let ends: Vec<_> = logs.map(|log| (log, OffsetQuery::Latest)).collect();
-    let found = broker.list_offsets(&ends).await;
+    let found = broker.records().list_offsets(&ends).await;
     ends.into_iter().zip(found).filter_map(|((log, _), found)| Some((log, found.err()?))).collect()
 }
 
@@ -55,17 +55,20 @@ async fn epoch_end(
     behind: &BTreeMap<LogId, BrokerError>,
 ) -> Result<OffsetForLeaderPartitionResult, ErrorCode> {
     let code = |error: BrokerError| errors::of_read(&error, true);
-    let log = broker.find_log(ChannelRef::Name(topic), asked.partition, Operation::Describe).map_err(code)?;
-    check_epoch(broker.leader_epoch(log), asked.current_leader_epoch)?;
+    let log = broker
+        .channels()
+        .find_log(ChannelRef::Name(topic), asked.partition, Operation::Describe)
+        .map_err(code)?;
+    check_epoch(broker.channels().leader_epoch(log), asked.current_leader_epoch)?;
     let epoch = LeaderEpoch(asked.leader_epoch);
-    let current = broker.leader_epoch(log);
+    let current = broker.channels().leader_epoch(log);
     if asked.leader_epoch < 0 || current.is_some_and(|current| epoch > current) {
         return Ok(OffsetForLeaderPartitionResult::default());
     }
     if let Some(error) = behind.get(&log) {
         return Err(code(error.clone()));
     }
-    let (found, end) = broker.epoch_end(log, epoch).await.map_err(code)?;
+    let (found, end) = broker.records().epoch_end(log, epoch).await.map_err(code)?;
     // The current epoch may have no records yet.
     let leader_epoch = if current == Some(epoch) { epoch } else { found };
     Ok(OffsetForLeaderPartitionResult {

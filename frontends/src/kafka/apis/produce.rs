@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tidelog_broker::{Broker, BrokerError, Later, PartitionBatch, Produced};
+use tidelog_broker::{Broker, BrokerError, InTransaction, Later, PartitionBatch, Produced};
 use tidelog_wire::batch::{BatchHeader, Codec, HEADER_BYTES, MAGIC};
 use tidelog_wire::kafka::{
     BatchIndexAndErrorMessage, ErrorCode, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
@@ -66,7 +66,9 @@ pub(super) async fn begin(
         })
     });
     let batches = batches.collect();
-    let transaction = transactional_id.as_deref().map(|id| (id, protocol(version, NEW_TRANSACTIONS_FROM)));
+    let transaction = transactional_id
+        .as_deref()
+        .map(|id| InTransaction { id, protocol: protocol(version, NEW_TRANSACTIONS_FROM) });
     let produced = client.pipeline.produce_in(transaction, batches, within.unwrap_or(Duration::MAX)).await;
     let (client, asked) =
         (Arc::clone(client), Asked { version, has_transactional_id: transaction.is_some() });
@@ -120,9 +122,11 @@ fn answer(
             index,
             base_offset: offset(acknowledged.base_offset.get()),
             log_append_time_ms: log
-                .filter(|log| broker.stamps_append_time(*log))
+                .filter(|log| broker.channels().stamps_append_time(*log))
                 .map_or(-1, |_| acknowledged.append_time.get()),
-            log_start_offset: log.and_then(|log| broker.log_start(log)).map_or(-1, |at| offset(at.get())),
+            log_start_offset: log
+                .and_then(|log| broker.channels().log_start(log))
+                .map_or(-1, |at| offset(at.get())),
             ..PartitionProduceResponse::default()
         },
         Err(error) => PartitionProduceResponse {

@@ -94,8 +94,9 @@ async fn add_offsets(
     version: i16,
     request: &AddOffsetsToTxnRequest,
 ) -> AddOffsetsToTxnResponse {
-    let writer = (request.transactional_id.as_str(), run(request.producer_id, request.producer_epoch));
-    let added = broker.transactions().add_consumer_group(session, writer, &request.group_id).await;
+    let (id, producer) =
+        (request.transactional_id.as_str(), run(request.producer_id, request.producer_epoch));
+    let added = broker.transactions().add_consumer_group(session, id, producer, &request.group_id).await;
     let error_code =
         added.map_or_else(|error| errors::of_coordinator(&error, knows(version)), |()| ErrorCode::NONE);
     AddOffsetsToTxnResponse { error_code, ..AddOffsetsToTxnResponse::default() }
@@ -107,9 +108,10 @@ async fn end(
     version: i16,
     request: &EndTxnRequest,
 ) -> EndTxnResponse {
-    let writer = (request.transactional_id.as_str(), run(request.producer_id, request.producer_epoch));
+    let (id, producer) =
+        (request.transactional_id.as_str(), run(request.producer_id, request.producer_epoch));
     let end = if request.committed { TransactionEnd::Committed } else { TransactionEnd::Aborted };
-    match broker.transactions().end(session, writer, (end, protocol(version, NEW_FROM))).await {
+    match broker.transactions().end(session, id, producer, end, protocol(version, NEW_FROM)).await {
         Ok(next) => EndTxnResponse {
             producer_id: next.id.get(),
             producer_epoch: next.epoch,

@@ -9,10 +9,14 @@ const HASHES: [ScramHash; 2] = [ScramHash::Sha256, ScramHash::Sha512];
 const CLUSTER: ClusterId = ClusterId(7);
 
 /// A cluster with the user `alice`, whose password is `sesame`.
-fn users(hashing: &Hashing) -> Users<'_> {
+fn users() -> Users<'static> {
     let stored = user_keys(CLUSTER, "alice", "sesame");
     let keys = move |user: &str, hash| (user == "alice").then(|| ScramKeys::of_user(&stored, hash)).flatten();
-    Users { keys: Box::new(keys), cluster: Box::new(|| CLUSTER), hashing }
+    Users { keys: Box::new(keys), cluster: Box::new(|| CLUSTER) }
+}
+
+fn hashing() -> Hashing {
+    Hashing::new(HASHING_MAX, tidelog_broker::Effects::system())
 }
 
 /// What a client sends as proof that it knows `password`. Some clients write something `before` the
@@ -39,14 +43,13 @@ async fn with_nonce(
     password: &str,
     before: &str,
 ) -> (String, Result<String, Denied>) {
-    let hashing = Hashing::default();
-    let users = users(&hashing);
+    let users = users();
     let first = format!("n={user},r=client");
     let begun = Login::Chosen(Mechanism::Scram(hash));
-    let next = begun.next(&users, 9, format!("n,,{first}").as_bytes()).await.unwrap();
+    let next = begun.next(&users, &hashing(), 9, format!("n,,{first}").as_bytes()).await.unwrap();
     let Next::Answer { login, message } = next else { panic!("{next:?}") };
     let last = last_message(hash, password, &first, &message, before);
-    let result = match login.next(&users, 9, last.as_bytes()).await {
+    let result = match login.next(&users, &hashing(), 9, last.as_bytes()).await {
         Ok(Next::LoggedIn { user, .. }) => Ok(user.name),
         Ok(next) => panic!("{next:?}"),
         Err(denied) => Err(denied),
@@ -62,9 +65,8 @@ async fn only_the_right_password_logs_a_user_in() {
         assert_eq!(by_scram(hash, "alice", "Sesame").await.1, wrong);
         assert_eq!(by_scram(hash, "mallory", "sesame").await.1, Err(Denied::UnknownUser));
     }
-    let hashing = Hashing::default();
     let plain = async |message: &[u8]| {
-        Login::Chosen(Mechanism::Plain).next(&users(&hashing), 9, message).await.map(|next| match next {
+        Login::Chosen(Mechanism::Plain).next(&users(), &hashing(), 9, message).await.map(|next| match next {
             Next::LoggedIn { user, message } => (user.name, message),
             Next::Answer { .. } => panic!("{next:?}"),
         })
@@ -104,8 +106,7 @@ async fn an_unknown_user_gets_the_challenge_of_a_known_one() {
 
 #[tokio::test]
 async fn a_mechanism_is_chosen_once_and_before_the_first_message() {
-    let hashing = Hashing::default();
-    let users = users(&hashing);
+    let users = users();
     let offered = Mechanism::offered(Security::SaslPlaintext, false);
     let names: Vec<&str> = offered.iter().map(|mechanism| mechanism.name()).collect();
     assert_eq!(names, ["SCRAM-SHA-256", "SCRAM-SHA-512"], "nobody may send a password in the open");
@@ -130,18 +131,20 @@ async fn a_mechanism_is_chosen_once_and_before_the_first_message() {
         let (error, login) = ask(login, version, name);
         assert_eq!((error, login.is_err()), (expected, true));
     }
-    assert_eq!(Login::Begun.next(&users, 9, b"n,,n=alice,r=x").await.err(), Some(Denied::Malformed));
+    assert_eq!(
+        Login::Begun.next(&users, &hashing(), 9, b"n,,n=alice,r=x").await.err(),
+        Some(Denied::Malformed)
+    );
 }
 
 /// Kafka's tools set the password of one mechanism at a time.
 #[tokio::test]
 async fn a_password_in_plain_text_works_with_the_keys_of_either_mechanism() {
     for stored in HASHES {
-        let hashing = Hashing::default();
-        let both = users(&hashing);
+        let both = users();
         let keys = Box::new(move |user: &str, hash| (both.keys)(user, hash).filter(|_| hash == stored));
-        let users = Users { keys, cluster: Box::new(|| CLUSTER), hashing: &hashing };
-        let next = Login::Chosen(Mechanism::Plain).next(&users, 9, b"\0alice\0sesame").await;
+        let users = Users { keys, cluster: Box::new(|| CLUSTER) };
+        let next = Login::Chosen(Mechanism::Plain).next(&users, &hashing(), 9, b"\0alice\0sesame").await;
         assert!(matches!(next, Ok(Next::LoggedIn { .. })), "{stored:?}: {next:?}");
     }
 }

@@ -129,7 +129,7 @@ async fn unreadable_records_are_neither_appended_nor_copied() {
     let client = Client::connect(&served).await;
     let mut pipeline = client.greet().await;
     let log = pipeline.create("orders").await;
-    let chain = served.broker.chain_at(log, Offset(0)).await.unwrap();
+    let chain = served.broker.records().chain_at(log, Offset(0)).await.unwrap();
     let copy = |after| Request::Copy { log, base: Offset(0), chain, after };
     // The attributes say gzip, and the checksum is correct.
     let mut bad = batch_of(&["x"]).to_vec();
@@ -140,5 +140,5 @@ async fn unreadable_records_are_neither_appended_nor_copied() {
         let refused = pipeline.ask(request, &bad).await;
         assert_eq!(error_of(&refused), (ErrorCode::InvalidBatch, Retry::Never));
     }
-    assert_eq!(served.broker.offset_at(log, OffsetSpec::Latest, false).await, Ok(Offset(0)));
+    assert_eq!(served.broker.records().offset_at(log, OffsetSpec::Latest, false).await, Ok(Offset(0)));
 }

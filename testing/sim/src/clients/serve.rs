@@ -42,12 +42,12 @@ pub(super) async fn serve(
     process: &Process<Report>,
     mut calls: UnboundedReceiver<Arc<Call>>,
 ) {
-    let pipeline = ProducePipeline::new(Arc::clone(&broker));
+    let pipeline = broker.records().pipeline();
     let session = Arc::<(TransactionSession, ShareSession)>::default();
     let guest = broker.serve_as(Principal::User(GUEST.to_owned()));
     let intruding = broker.serve_as(intruder::principal());
-    let forging = ProducePipeline::new(Arc::clone(&intruding));
-    let meter = Meter::new(broker.serve_as(Principal::User(METERED.to_owned())));
+    let forging = intruding.records().pipeline();
+    let meter = broker.serve_as(Principal::User(METERED.to_owned())).access().meter();
     let (to_respond, mut begun) = unbounded_channel();
     let receiving = async {
         while let Some(call) = calls.recv().await {
@@ -132,33 +132,42 @@ async fn execute(
 ) -> Result<Response, BrokerError> {
     match &call.request {
         Request::Metadata { name } => {
-            let mut found = broker.metadata(Some(std::slice::from_ref(name)))?;
-            broker.add_expected_leaders(&mut found);
+            let mut found = broker.cluster().metadata(Some(std::slice::from_ref(name)))?;
+            broker.cluster().add_expected_leaders(&mut found);
             return Ok(Response::Channel(found.channels.pop()));
         }
-        Request::InitProducer => return broker.init_producer().await.map(Response::Producer),
+        Request::InitProducer => return broker.channels().init_producer().await.map(Response::Producer),
         Request::Fetch { log, from, is_linearizable, any_replica } => {
             if *is_linearizable {
-                broker.list_offsets(&[(*log, OffsetQuery::Latest)]).await.pop().transpose()?;
+                broker.records().list_offsets(&[(*log, OffsetQuery::Latest)]).await.pop().transpose()?;
             }
             return fetch(broker, (*log, *from), *any_replica, Isolation::Uncommitted).await;
         }
         Request::GuestFetch { name } => {
-            let log = broker.find_log(ChannelRef::Name(name), 0, Operation::Read)?;
+            let log = broker.channels().find_log(ChannelRef::Name(name), 0, Operation::Read)?;
             fetch(broker, (log, None), true, Isolation::Uncommitted).await?;
         }
         Request::Create { channel, settings } => {
             let settings = settings.iter().map(|(setting, value)| (setting.name(), value.as_str()));
-            let settings = broker.new_settings(settings, channel.replicas)?;
-            let created = broker.create_channels(vec![channel.clone()], ChannelStart::Continue, &settings);
+            let settings = broker.channels().new_settings(settings, channel.replicas)?;
+            let created =
+                broker.channels().create_channels(vec![channel.clone()], ChannelStart::Continue, &settings);
             created.await?.pop().transpose()?;
         }
-        Request::Delete { name, generation } => drop(broker.delete_channel(name, Some(*generation)).await?),
-        Request::Configure { name, changes } => broker.change_settings(name, changes, false).await?,
-        Request::AddPartitions { name, partitions } => broker.set_partitions(name, *partitions).await?,
-        Request::Trim { log, start } => drop(broker.trim(*log, *start).await?),
-        Request::Cursor { log, name, place } => broker.set_cursor(*log, name.clone(), *place).await?,
-        Request::Access(change) => drop(broker.access(change.clone()).await?),
+        Request::Delete { name, generation } => {
+            broker.channels().delete_channel(name, Some(*generation)).await?;
+        }
+        Request::Configure { name, changes } => {
+            broker.channels().change_settings(name, changes, false).await?;
+        }
+        Request::AddPartitions { name, partitions } => {
+            broker.channels().set_partitions(name, *partitions).await?;
+        }
+        Request::Trim { log, start } => drop(broker.channels().trim(*log, *start).await?),
+        Request::Cursor { log, name, place } => {
+            broker.channels().set_cursor(*log, name.clone(), *place).await?;
+        }
+        Request::Access(change) => drop(broker.access().answer(change.clone()).await?),
         Request::Group(name, request) => {
             let response = of_group(broker.consumer_groups(), name.clone(), request).await;
             return Ok(response.unwrap_or_else(Response::Refused));
@@ -193,11 +202,11 @@ async fn fetch(
 ) -> Result<Response, BrokerError> {
     let offset = match from {
         Some(offset) => offset,
-        None => broker.offset_at(log, OffsetSpec::Earliest, true).await?,
+        None => broker.records().offset_at(log, OffsetSpec::Earliest, true).await?,
     };
     let request =
         FetchRequest { log, offset, max_bytes: READ_BYTES, min_bytes: 1, max_wait_ms: 10, any_replica };
-    Ok(Response::Fetched(offset, broker.fetch_with(&request, isolation, &mut Unlimited).await?))
+    Ok(Response::Fetched(offset, broker.records().fetch_with(&request, isolation, &mut Unlimited).await?))
 }
 
 async fn of_group(

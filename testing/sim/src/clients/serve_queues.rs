@@ -60,18 +60,18 @@ pub(super) async fn execute(
             let native = token.map(|token| Arc::new(Worker::with_token(token)));
             let no_session = || BrokerError::NotReady { what: "a session".to_owned() };
             let worker = native.or_else(|| session.current().clone()).ok_or_else(no_session)?;
-            queues.acknowledge((group, &worker), (*log, ranges_of(kinds)), report.clone()).await?;
+            queues.acknowledge(group, &worker, *log, ranges_of(kinds), report.clone()).await?;
         }
         QueueRequest::EndSession => drop(session.current().take()),
         QueueRequest::CloseSession => session.current().take().iter().for_each(|worker| worker.close()),
         QueueRequest::DeadLetters { log, from } => {
             return queues
-                .dead_letters((group, *log), (*from, LISTED_MAX), true)
+                .dead_letters(group, *log, *from, LISTED_MAX, true)
                 .await
                 .map(Response::DeadLetters);
         }
         QueueRequest::Settle { log, offsets, action } => {
-            return queues.settle((group, *log), offsets.clone(), *action).await.map(Response::Settled);
+            return queues.settle(group, *log, offsets.clone(), *action).await.map(Response::Settled);
         }
     }
     Ok(Response::Done)
@@ -107,21 +107,26 @@ async fn take(
         wait: Duration::from_millis(request.wait_ms.into()),
         asks_in_turn: true,
     };
-    let (worker, mut pending, mut acknowledging) =
-        ((request.group.as_str(), worker), queues.pending(), Vec::new());
+    let (group, mut pending, mut acknowledging) = (request.group.as_str(), queues.pending(), Vec::new());
     for one in &request.acknowledgements {
-        acknowledging.push(queues.acknowledge_with_take(worker, (one.log, one.ranges.clone()), &mut pending));
+        acknowledging.push(queues.acknowledge_with_take(
+            group,
+            worker,
+            one.log,
+            one.ranges.clone(),
+            &mut pending,
+        ));
     }
-    let taken = queues.take(worker, (logs, limits), pending, &mut Unlimited).await?;
+    let taken = queues.take(group, worker, logs, limits, pending, &mut Unlimited).await?;
     let mut delivery = Delivery { is_acknowledged: true, ..Delivery::default() };
     for result in acknowledging {
         delivery.is_acknowledged &= result.await.is_ok();
     }
     for (log, result) in taken.logs {
         match result {
-            Ok(parcel) => {
-                delivery.jobs_max = delivery.jobs_max.or(parcel.jobs_max.map(u32::from));
-                delivery.logs.push(Handed { log, acquired: parcel.acquired, batches: parcel.batches });
+            Ok(acquired) => {
+                delivery.jobs_max = delivery.jobs_max.or(acquired.jobs_max.map(u32::from));
+                delivery.logs.push(Handed { log, acquired: acquired.ranges, batches: acquired.batches });
             }
             Err(error) => delivery.errors.push(error),
         }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::{
-    Broker, BrokerError, ChannelRef, Later, PartitionBatch, ProducePipeline, TransactionSession,
+    Broker, BrokerError, ChannelRef, InTransaction, Later, PartitionBatch, ProducePipeline,
+    TransactionSession,
 };
 use tidelog_wire::kafka::{
     ErrorCode, OffsetFetchRequestGroup, OffsetFetchRequestTopic, TxnOffsetCommitRequest,
@@ -30,7 +31,8 @@ pub(super) async fn produce(
     if writer.reuses_sequences {
         pipeline.client_reuses_sequences();
     }
-    let (transaction, batches) = ((writer.id.as_str(), writer.protocol), writes.iter().map(batch).collect());
+    let (transaction, batches) =
+        (InTransaction { id: &writer.id, protocol: writer.protocol }, writes.iter().map(batch).collect());
     let produced = pipeline.produce_in(Some(transaction), batches, Duration::MAX).await;
     Box::pin(async move { Response::Produced(produced.await) })
 }
@@ -46,13 +48,13 @@ pub(super) async fn execute(
             transactions.init(id, *timeout_ms, *named).await.map(Response::Run)
         }
         TransactionRequest::AddLogs(Writer { id, producer, .. }, logs) => {
-            transactions.add_logs(session, (id, *producer), logs).await.map(|()| Response::Done)
+            transactions.add_logs(session, id, *producer, logs).await.map(|()| Response::Done)
         }
         TransactionRequest::AddGroup(Writer { id, producer, .. }) => {
-            transactions.add_consumer_group(session, (id, *producer), GROUP).await.map(|()| Response::Done)
+            transactions.add_consumer_group(session, id, *producer, GROUP).await.map(|()| Response::Done)
         }
         TransactionRequest::End(Writer { id, producer, protocol, .. }, end) => {
-            transactions.end(session, (id, *producer), (*end, *protocol)).await.map(Response::Run)
+            transactions.end(session, id, *producer, *end, *protocol).await.map(Response::Run)
         }
         TransactionRequest::Stage(writer, position) => Ok(stage(broker, session, writer, position).await),
         TransactionRequest::ReadOffset { is_stable } => Ok(read_offset(broker, *is_stable).await),

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tidelog_archive::Objects as _;
 use tidelog_broker::{
-    Broker, BrokerError, ChannelRef, FetchLimits, Isolation, LogFetch, PartitionBatch, ProducePipeline,
+    Broker, BrokerError, ChannelRef, FetchLimits, InTransaction, Isolation, LogFetch, PartitionBatch,
     Protocol, ResponseBudget, SettingChange, TransactionSession,
 };
 use tidelog_engine::transactions::ABORTS_LISTED;
@@ -45,7 +45,7 @@ impl Cluster {
     /// Begins with a log whose three records only the archive has.
     async fn begin_with_archived_records(&mut self) -> (GroupId, LogId) {
         let group = self.begin_settled().await;
-        let log = self.broker(2).find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
+        let log = self.broker(2).channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
         self.leave_to_archive(log).await;
         (group, log)
     }
@@ -68,16 +68,16 @@ impl Cluster {
         let first = self.broker(1);
         assert_eq!(commit(&first, 1, "old topic").await, ErrorCode::NONE);
         self.cut(0, 2);
-        first.delete_channel("orders", None).await.unwrap();
+        first.channels().delete_channel("orders", None).await.unwrap();
         let new = protocol::NewChannel {
             name: "orders".to_owned(),
             partitions: 1,
             replicas: None,
             segment_bytes: None,
         };
-        first.create_channel(new).await.unwrap();
+        first.channels().create_channel(new).await.unwrap();
         assert_eq!(commit(&first, 3, "earlier").await, ErrorCode::NONE);
-        first.transfer_leader(group, NodeId(2)).await.unwrap();
+        first.cluster().transfer_leader(group, NodeId(2)).await.unwrap();
         self.wait("node 2 serves", |cluster| cluster.node(2).status(group).unwrap().serves).await;
         let generation = |number| self.node(number).catalogue().channel("orders").unwrap().generation;
         assert_ne!(generation(2), generation(1), "node 2 has an old catalogue");
@@ -125,7 +125,8 @@ async fn delete_offset(broker: &Broker) -> Result<ErrorCode, ErrorCode> {
 
 /// The committed offsets that `tidelog group describe` shows.
 async fn describe(broker: &Broker) -> Result<Vec<Option<Offset>>, BrokerError> {
-    let answer = broker.consumers(ConsumerRequest::Describe { name: "billing".to_owned() }).await;
+    let answer =
+        broker.consumer_groups().answer(ConsumerRequest::Describe { name: "billing".to_owned() }).await;
     answer.map(|answer| {
         let Answer::ConsumerGroup(Some(info)) = &answer else { panic!("{answer:?}") };
         info.partitions.iter().map(|partition| partition.committed).collect()
@@ -142,7 +143,7 @@ fn a_deposed_leader_that_catches_up_with_a_snapshot_knows_the_new_end() {
     cluster.settings.checkpoint_bytes = 500;
     cluster.play(async |cluster| {
         let (group, broker) = (cluster.begin_settled().await, cluster.broker(1));
-        let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
+        let log = broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
         let continues = cluster.now() + Duration::from_micros(PAUSE_MICROS);
         cluster.processes.pause(cluster.nodes[1].running.as_ref().unwrap().process.number, PAUSE_MICROS);
         cluster
@@ -157,7 +158,7 @@ fn a_deposed_leader_that_catches_up_with_a_snapshot_knows_the_new_end() {
         let offset = Offset(199);
         let request =
             FetchRequest { log, offset, max_bytes: 1_000, min_bytes: 1, max_wait_ms: 0, any_replica: false };
-        let fetched = broker.fetch(&request, &mut Unlimited).await;
+        let fetched = broker.records().fetch(&request, &mut Unlimited).await;
         assert!(matches!(fetched, Ok(_) | Err(BrokerError::Propose(_))), "{fetched:?}");
         assert_eq!(cluster.node(1).reader(log).unwrap().end(), Offset(200), "it has waited for the snapshot");
     });
@@ -182,7 +183,7 @@ fn a_search_by_time_finds_a_record_that_a_snapshot_moves_to_the_archive() {
         // Each search asks the archive for the old records. It continues only when the test awaits it.
         let before = cluster.node(2).reader(log).unwrap();
         let mut searches: Vec<_> =
-            (0..SEARCHES).map(|_| Box::pin(broker.record_at_time(log, true, TIME))).collect();
+            (0..SEARCHES).map(|_| Box::pin(broker.records().record_at_time(log, true, TIME))).collect();
         for search in &mut searches {
             assert!(search.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         }
@@ -265,9 +266,9 @@ fn a_node_with_an_old_catalogue_does_not_change_a_list() {
         cluster.cut(0, 2);
         let change = |change| BTreeMap::from([("cleanup.policy".to_owned(), change)]);
         let set = change(SettingChange::Set("compact".to_owned()));
-        cluster.broker(0).change_settings("orders", &set, false).await.unwrap();
+        cluster.broker(0).channels().change_settings("orders", &set, false).await.unwrap();
         let append = change(SettingChange::Append("compact".to_owned()));
-        let refused = cluster.broker(2).change_settings("orders", &append, true).await;
+        let refused = cluster.broker(2).channels().change_settings("orders", &append, true).await;
         assert!(matches!(refused, Err(BrokerError::NotReady { .. })), "{refused:?}");
     });
 }
@@ -277,7 +278,7 @@ struct Trimming(Arc<Broker>, LogId);
 
 impl ResponseBudget for Trimming {
     async fn grow(&mut self, _: usize) {
-        self.0.trim(self.1, Offset(2)).await.unwrap();
+        self.0.channels().trim(self.1, Offset(2)).await.unwrap();
     }
 
     fn shrink(&mut self, _: usize) {}
@@ -291,10 +292,10 @@ fn a_fetch_that_a_trim_overtakes_is_out_of_range() {
         cluster.begin_settled().await;
         let broker = cluster.broker(1);
         let (log, offset) =
-            (broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap(), Offset(0));
+            (broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap(), Offset(0));
         let request =
             FetchRequest { log, offset, max_bytes: 1_000, min_bytes: 1, max_wait_ms: 0, any_replica: false };
-        let fetched = broker.fetch(&request, &mut Trimming(Arc::clone(&broker), log)).await;
+        let fetched = broker.records().fetch(&request, &mut Trimming(Arc::clone(&broker), log)).await;
         assert_eq!(
             fetched,
             Err(BrokerError::OffsetOutOfRange { log, asked: offset, start: Offset(2), end: Offset(3) })
@@ -324,7 +325,7 @@ fn a_replica_that_has_missed_a_trim_reports_no_records_as_lost() {
         };
         // Some operations of the simulated store fail, and their fetches with them.
         for _ in 0..8 {
-            let error = broker.fetch(&request, &mut Unlimited).await.unwrap_err();
+            let error = broker.records().fetch(&request, &mut Unlimited).await.unwrap_err();
             assert!(matches!(error, BrokerError::NotReady { .. } | BrokerError::Propose(_)), "{error}");
         }
     });
@@ -346,7 +347,8 @@ fn a_silent_store_does_not_delay_the_new_records_of_a_fetch() {
             cluster.pause(Duration::from_millis(20)).await;
             cluster.append(group, log, 3).await;
         };
-        let (fetched, ()) = tokio::join!(broker.fetch_many(&old_and_new, limits, &mut budget), later);
+        let (fetched, ()) =
+            tokio::join!(broker.records().fetch_many(&old_and_new, limits, &mut budget), later);
         let counts: Vec<_> =
             fetched.into_iter().map(|found| found.map(|found| found.batches.len())).collect();
         assert_eq!(counts, [Ok(0), Ok(1)]);
@@ -365,11 +367,11 @@ const SOON: FetchLimits = FetchLimits { bytes_min: 1, bytes_max: 4 << 20, wait: 
 fn a_consumer_at_the_end_of_a_log_needs_no_thread_for_its_reads() {
     Cluster::new(1).play(async |cluster| {
         let (group, broker) = (cluster.begin_settled().await, cluster.broker(1));
-        let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
+        let log = broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
         let fetch = async |offsets: &[u64]| {
             let logs: Vec<_> =
                 offsets.iter().map(|at| from(log, Offset(*at), Isolation::Uncommitted)).collect();
-            let found = broker.fetch_many(&logs, SOON, &mut Unlimited).await;
+            let found = broker.records().fetch_many(&logs, SOON, &mut Unlimited).await;
             found.into_iter().map(|found| found.unwrap().batches.len()).collect::<Vec<_>>()
         };
         assert_eq!(fetch(&[0]).await, [3]);
@@ -389,13 +391,13 @@ fn the_cache_of_the_archive_answers_while_a_silent_store_keeps_all_turns() {
     Cluster::with_archive().play(async |cluster| {
         let ((_, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
         let oldest = [from(log, Offset(0), Isolation::Uncommitted)];
-        let read = async || broker.fetch_many(&oldest, SOON, &mut Unlimited).await.remove(0);
+        let read = async || broker.records().fetch_many(&oldest, SOON, &mut Unlimited).await.remove(0);
         // Some operations of the simulated store fail.
         while read().await.is_err() {}
         cluster.store.as_ref().unwrap().fall_silent();
         for _ in 0..17 {
             // Each lookup lists the archive again.
-            broker.record_at_time(log, true, TimestampMs(0)).await.unwrap_err();
+            broker.records().record_at_time(log, true, TimestampMs(0)).await.unwrap_err();
         }
         assert_eq!(read().await.unwrap().batches.len(), 3);
     });
@@ -417,7 +419,7 @@ impl ResponseBudget for Held {
 
 /// Commits a transaction with three records of 700 KiB, and aborts more small ones than a log lists.
 async fn commit_and_abort(coordinator: &Broker, leader: Arc<Broker>) {
-    let (session, pipeline) = (TransactionSession::default(), ProducePipeline::new(leader));
+    let (session, pipeline) = (TransactionSession::default(), leader.records().pipeline());
     let mut producer = coordinator.transactions().init("shop", 60_000, None).await.unwrap();
     let aborts = std::iter::repeat_n((1, 1, TransactionEnd::Aborted), ABORTS_LISTED + 1);
     for (count, bytes, end) in [(3, 700 << 10, TransactionEnd::Committed)].into_iter().chain(aborts) {
@@ -428,12 +430,17 @@ async fn commit_and_abort(coordinator: &Broker, leader: Arc<Broker>) {
             let records = batch.build(Some(stamp)).unwrap().in_transaction().into_bytes();
             let batch =
                 PartitionBatch { channel: ChannelRef::Name("orders"), partition: 0, records, refusal: None };
-            let produced =
-                pipeline.produce_in(Some(("shop", Protocol::New)), vec![batch], Duration::MAX).await;
+            let produced = pipeline
+                .produce_in(
+                    Some(InTransaction { id: "shop", protocol: Protocol::New }),
+                    vec![batch],
+                    Duration::MAX,
+                )
+                .await;
             produced.await.remove(0).result.unwrap().unwrap();
         }
         producer =
-            coordinator.transactions().end(&session, ("shop", producer), (end, Protocol::New)).await.unwrap();
+            coordinator.transactions().end(&session, "shop", producer, end, Protocol::New).await.unwrap();
     }
 }
 
@@ -444,7 +451,7 @@ fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
     Cluster::with_archive().with_ordered_messages().play(async |cluster| {
         cluster.begin_settled().await;
         let broker = cluster.broker(2);
-        let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
+        let log = broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
         let rests = |node: &NodeHandle| {
             node.leader(GroupId(2)) == Some(NodeId(2))
                 && node.status(GroupId(2)).is_some_and(|home| home.hibernated)
@@ -457,7 +464,7 @@ fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
         // The cache gets the first large batch. Its commit is in a later segment.
         let [uncommitted, committed] = [Isolation::Uncommitted, Isolation::Committed]
             .map(|isolation| [from(log, Offset(3), isolation); 2]);
-        while broker.fetch_many(&uncommitted, SOON, &mut Unlimited).await[0].is_err() {}
+        while broker.records().fetch_many(&uncommitted, SOON, &mut Unlimited).await[0].is_err() {}
         cluster.store.as_ref().unwrap().fall_silent();
 
         let mut budget = Held::default();
@@ -467,8 +474,9 @@ fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
             held.load(Ordering::Relaxed)
         };
         let begun = cluster.now();
-        let searching =
-            async { (broker.fetch_many(&committed, SOON, &mut budget).await, cluster.now() - begun) };
+        let searching = async {
+            (broker.records().fetch_many(&committed, SOON, &mut budget).await, cluster.now() - begun)
+        };
         let ((mut fetched, took), held) = tokio::join!(searching, meanwhile);
         let fetched = fetched.remove(0).unwrap();
         assert_eq!((fetched.batches.len(), fetched.next_offset), (0, Offset(3)), "no outcome is proven");
@@ -476,14 +484,14 @@ fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
 
         // A part with proven batches is served at once, however large the response is.
         let (begun, mixed) = (cluster.now(), [committed[0], uncommitted[0]]);
-        let fetched = broker.fetch_many(&mixed, SOON, &mut Unlimited).await;
+        let fetched = broker.records().fetch_many(&mixed, SOON, &mut Unlimited).await;
         let counts: Vec<_> = fetched.into_iter().map(|found| found.unwrap().batches.len()).collect();
         assert_eq!(counts, [0, 1]);
         assert!(cluster.now() - begun < Duration::from_secs(1), "in virtual time");
 
         cluster.store.as_ref().unwrap().end_silence();
         let is_served = async || {
-            let fetched = broker.fetch_many(&committed, SOON, &mut Unlimited).await;
+            let fetched = broker.records().fetch_many(&committed, SOON, &mut Unlimited).await;
             fetched.iter().all(|found| found.as_ref().is_ok_and(|found| found.next_offset == Offset(4)))
         };
         for _ in 0..8 {
@@ -513,6 +521,7 @@ fn a_cluster_is_not_healthy_once_a_client_cannot_read_an_archived_record() {
         }
         let has_failed_drill = async || {
             leader
+                .monitoring()
                 .health()
                 .await
                 .unwrap()
@@ -523,7 +532,13 @@ fn a_cluster_is_not_healthy_once_a_client_cannot_read_an_archived_record() {
         assert!(!has_failed_drill().await);
 
         let oldest = [from(log, Offset(0), Isolation::Uncommitted)];
-        let error = leader.fetch_many(&oldest, SOON, &mut Unlimited).await.remove(0).unwrap_err().to_string();
+        let error = leader
+            .records()
+            .fetch_many(&oldest, SOON, &mut Unlimited)
+            .await
+            .remove(0)
+            .unwrap_err()
+            .to_string();
         assert!(error.starts_with("E1603"), "no other replica could help: {error}");
         cluster.pause(Duration::from_secs(10)).await;
         assert!(has_failed_drill().await);
@@ -536,7 +551,7 @@ fn a_cluster_is_not_healthy_once_a_client_cannot_read_an_archived_record() {
 fn a_follower_forwards_a_corrupt_batch_only_once() {
     Cluster::new(1).with_ordered_messages().play(async |cluster| {
         cluster.begin_settled().await;
-        let pipeline = ProducePipeline::new(cluster.broker(2));
+        let pipeline = cluster.broker(2).records().pipeline();
         pipeline.client_cannot_retry();
         let is_forwarded = async |records: Bytes| {
             let channel = ChannelRef::Name("orders");

@@ -42,7 +42,7 @@ impl Cluster {
     async fn stamp_error_ms(&self, log: LogId) -> i64 {
         let deadline = self.now() + PATIENCE;
         loop {
-            match self.broker(1).produce(log, batch(1)).await {
+            match self.broker(1).records().produce(log, batch(1)).await {
                 Ok(done) => return done.append_time.get() - self.processes.wall().get(),
                 Err(error) => assert!(self.now() < deadline, "{error}"),
             }
@@ -161,7 +161,7 @@ fn a_node_that_has_missed_a_confirmation_does_not_bring_the_doubt_back() {
         cluster.pause(SOME_PASSES).await;
         cluster.kill(2);
         let time = TimestampMs(cluster.processes.wall().get() + 8 * DAY_MS);
-        cluster.broker(0).confirm_time(time).await.unwrap();
+        cluster.broker(0).monitoring().confirm_time(time).await.unwrap();
         (0..NODES).for_each(|number| cluster.kill(number));
         cluster.start(2).await;
         cluster.start(0).await;

@@ -25,7 +25,7 @@ impl Cluster {
     pub(crate) async fn verdict(&self, number: usize, expected: &[FindingKind]) -> Arc<Health> {
         let deadline = self.now() + PATIENCE;
         loop {
-            let health = self.broker(number).health().await.unwrap();
+            let health = self.broker(number).monitoring().health().await.unwrap();
             if health.findings.iter().map(|finding| finding.kind).eq(expected.iter().copied()) {
                 return health;
             }
@@ -110,7 +110,7 @@ fn a_checkpointer_that_hangs_is_named_and_idle_tasks_are_not() {
 
         // Longer than any task may be silent.
         cluster.pause(Duration::from_secs(660)).await;
-        assert_eq!(cluster.broker(0).health().await.unwrap().findings, []);
+        assert_eq!(cluster.broker(0).monitoring().health().await.unwrap().findings, []);
     });
 }
 
@@ -124,7 +124,7 @@ fn checkpoints_that_keep_failing_are_named_until_one_succeeds() {
         cluster.nodes[2].disk.inject(Fault { lasting: Lasting::Always, ..fault });
         cluster.append(group, log, 3).await;
         cluster.pause(Duration::from_secs(100)).await;
-        assert_eq!(cluster.broker(0).health().await.unwrap().findings, []);
+        assert_eq!(cluster.broker(0).monitoring().health().await.unwrap().findings, []);
         let health = cluster.verdict(0, &[FindingKind::TaskStalled]).await;
         assert_eq!(health.findings[0].summary, "node 2 makes no progress in the task `checkpoints`");
         cluster.nodes[2].disk.clear_faults();
@@ -144,7 +144,7 @@ fn the_verdict_stays_healthy_during_planned_changes_of_leaders() {
             let (from, to) = (cluster.node(leader), NodeId((leader + 1) % 3));
             let verdict = async {
                 cluster.pause(Duration::from_micros(round * 600)).await;
-                cluster.broker(0).health().await.unwrap()
+                cluster.broker(0).monitoring().health().await.unwrap()
             };
             let (_, health) = tokio::join!(from.transfer(group, Some(to), PATIENCE), verdict);
             assert_eq!(health.findings, [], "round {round}");
@@ -163,9 +163,9 @@ fn a_consumer_that_names_the_epoch_of_a_new_leader_reads_the_backlog() {
         cluster.node(1).transfer(group, Some(NodeId(2)), PATIENCE).await.unwrap();
         cluster.wait("node 2 serves", |cluster| cluster.node(2).status(group).unwrap().serves).await;
         let (leader, end) = (cluster.broker(2), cluster.node(2).reader(log).unwrap().end());
-        let epoch = leader.leader_epoch(log).unwrap();
-        assert_eq!(leader.divergence(log, Offset(1), epoch).await.unwrap(), None);
-        assert_eq!(leader.divergence(log, end.plus(1), epoch).await.unwrap().unwrap().1, end);
+        let epoch = leader.channels().leader_epoch(log).unwrap();
+        assert_eq!(leader.records().divergence(log, Offset(1), epoch).await.unwrap(), None);
+        assert_eq!(leader.records().divergence(log, end.plus(1), epoch).await.unwrap().unwrap().1, end);
     });
 }
 
@@ -227,7 +227,7 @@ fn a_node_behind_a_dead_link_reports_through_a_peer() {
         cluster.begin_settled().await;
         cluster.cut(1, 2);
         cluster.pause(Duration::from_secs(5)).await;
-        let health = cluster.broker(2).health().await.unwrap();
+        let health = cluster.broker(2).monitoring().health().await.unwrap();
         assert_eq!((health.level, health.findings[0].kind), (Level::Degraded, FindingKind::BrokenLink));
         assert_eq!(health.findings[0].nodes, [NodeId(1), NodeId(2)]);
         assert!(health.nodes.iter().all(|node| node.report.is_some()));

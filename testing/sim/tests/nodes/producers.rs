@@ -1,8 +1,8 @@
 //! Producers and transactions beside other principals, on followers, and after the loss of a participant.
 
 use tidelog_broker::{
-    Broker, BrokerError, ChannelRef, PartitionBatch, Principal, ProducePipeline, Protocol,
-    TransactionRefusal, TransactionSession,
+    Broker, BrokerError, ChannelRef, InTransaction, PartitionBatch, Principal, Protocol, TransactionRefusal,
+    TransactionSession,
 };
 use tidelog_consensus::core::ProposeError;
 use tidelog_state::versions::{GENESIS_VERSION, OWNERS_VERSION, expects_owners};
@@ -25,8 +25,11 @@ fn batch_of(ProducerEpoch { id, epoch }: ProducerEpoch, first_sequence: i32) -> 
 async fn write(broker: Arc<Broker>, channel: &str, producer: ProducerEpoch) {
     let (channel, records) = (ChannelRef::Name(channel), batch_of(producer, 0).in_transaction().into_bytes());
     let batches = vec![PartitionBatch { channel, partition: 0, records, refusal: None }];
-    let produced =
-        ProducePipeline::new(broker).produce_in(Some((ID, Protocol::New)), batches, PATIENCE).await;
+    let produced = broker
+        .records()
+        .pipeline()
+        .produce_in(Some(InTransaction { id: ID, protocol: Protocol::New }), batches, PATIENCE)
+        .await;
     produced.await.remove(0).result.unwrap().unwrap();
 }
 
@@ -47,7 +50,7 @@ impl Cluster {
         let producer = self.broker(1).transactions().init(ID, 600_000, None).await.unwrap();
         let name = "credits".to_owned();
         let new = protocol::NewChannel { name, partitions: 1, replicas: Some(1), segment_bytes: None };
-        self.broker(0).create_channel(new).await.unwrap();
+        self.broker(0).channels().create_channel(new).await.unwrap();
         let group = self.node(0).catalogue().channel("credits").unwrap().groups[0];
         let node = (0..NODES).position(|number| self.node(number).status(group).is_some()).unwrap();
         self.wait("the catalogue has its members", |cluster| {
@@ -79,8 +82,8 @@ impl Cluster {
         loop {
             assert!(self.now() < deadline, "the home never answers");
             for running in self.nodes.iter().filter_map(|node| node.running.as_ref()) {
-                let commit = (TransactionEnd::Committed, Protocol::New);
-                match running.broker.transactions().end(&session, (ID, producer), commit).await {
+                let (end, protocol) = (TransactionEnd::Committed, Protocol::New);
+                match running.broker.transactions().end(&session, ID, producer, end, protocol).await {
                     Ok(_) => return Ok(()),
                     Err(BrokerError::Transaction(refusal)) => return Err(refusal),
                     Err(_) => self.pause(Duration::from_millis(50)).await,
@@ -136,11 +139,12 @@ fn a_principal_at_its_share_of_producers_is_refused_and_named_in_a_notice() {
         let (_, log) = cluster.begin_upgraded().await;
         let (principal, resource) = ("user:eve".parse().unwrap(), "channel:orders".parse().unwrap());
         let acl = Acl { principal, resource, operations: [Operation::Write].into_iter().collect() };
-        cluster.broker(0).access(AccessRequest::Allow(acl)).await.unwrap();
+        cluster.broker(0).access().answer(AccessRequest::Allow(acl)).await.unwrap();
         cluster.wait("the leader knows the rule", |all| all.node(1).catalogue().rules().count() > 0).await;
         let eve = cluster.broker(1).serve_as(Principal::User("eve".to_owned()));
         for is_refused in [false, false, false, true] {
-            let producer = ProducerEpoch { id: cluster.broker(0).init_producer().await.unwrap(), epoch: 0 };
+            let producer =
+                ProducerEpoch { id: cluster.broker(0).channels().init_producer().await.unwrap(), epoch: 0 };
             let answer = eve.call(Request::Produce { log }, batch_of(producer, 0).into_bytes()).await;
             assert_eq!(answer.err().map(|error| error.message.contains("E2155")), is_refused.then_some(true));
         }
@@ -160,7 +164,7 @@ fn a_refused_transactional_id_is_in_the_verdict() {
         cluster.begin_upgraded().await;
         let (principal, resource) = ("user:ann".parse().unwrap(), "transaction:bank".parse().unwrap());
         let acl = Acl { principal, resource, operations: [Operation::Write].into_iter().collect() };
-        cluster.broker(0).access(AccessRequest::Allow(acl)).await.unwrap();
+        cluster.broker(0).access().answer(AccessRequest::Allow(acl)).await.unwrap();
         cluster.wait("the leader knows the rule", |all| all.node(1).catalogue().rules().count() > 0).await;
         let ann = cluster.broker(1).serve_as(Principal::User("ann".to_owned()));
         let refused = ann.transactions().init(ID, 600_000, None).await;
@@ -198,7 +202,8 @@ fn a_batch_is_a_duplicate_only_of_one_of_its_own_principal_through_any_node() {
         let (group, log) = cluster.begin_upgraded().await;
         cluster.let_all_users_write().await;
         cluster.settle(group).await;
-        let producer = ProducerEpoch { id: cluster.broker(0).init_producer().await.unwrap(), epoch: 0 };
+        let producer =
+            ProducerEpoch { id: cluster.broker(0).channels().init_producer().await.unwrap(), epoch: 0 };
         for (user, node, expected) in
             [("shop", 1, (3, false)), ("billing", 1, (4, false)), ("billing", 2, (4, true))]
         {
@@ -250,14 +255,18 @@ fn only_administrators_are_idempotent_producers_while_a_founder_is_missing() {
         cluster.start(1).await;
         let (group, log) = cluster.create_channel().await;
         cluster.let_all_users_write().await;
-        let producer = ProducerEpoch { id: cluster.broker(0).init_producer().await.unwrap(), epoch: 0 };
+        let producer =
+            ProducerEpoch { id: cluster.broker(0).channels().init_producer().await.unwrap(), epoch: 0 };
         let first = || batch_of(producer, 0).into_bytes();
         cluster.retried(async || cluster.broker(0).call(Request::Produce { log }, first()).await).await;
         let leader = usize::try_from(cluster.node(0).leader(group).unwrap().get()).unwrap();
         let eve = cluster.broker(leader).serve_as(Principal::User("eve".to_owned()));
-        let forged = eve.produce(log, batch_of(producer, 1).into_bytes()).await;
+        let forged = eve.records().produce(log, batch_of(producer, 1).into_bytes()).await;
         assert_eq!(forged, Err(ProposeError::NotReady { group }.into()));
-        assert!(eve.produce(log, batch(1)).await.is_ok(), "a batch without a producer can forge nothing");
+        assert!(
+            eve.records().produce(log, batch(1)).await.is_ok(),
+            "a batch without a producer can forge nothing"
+        );
 
         cluster.start(2).await;
         assert!(!is_forgeable(cluster, log, ProducerEpoch { epoch: 1, ..producer }).await);
@@ -273,7 +282,8 @@ fn a_leader_takes_no_batch_without_its_owner_once_all_nodes_are_upgraded() {
         }
         let (group, log) = cluster.begin().await;
         cluster.let_all_users_write().await;
-        let producer = ProducerEpoch { id: cluster.broker(0).init_producer().await.unwrap(), epoch: 0 };
+        let producer =
+            ProducerEpoch { id: cluster.broker(0).channels().init_producer().await.unwrap(), epoch: 0 };
         assert!(is_forgeable(cluster, log, producer).await, "a cluster of release 0.1 takes such batches");
 
         for node in [0, 1, 2] {
@@ -292,7 +302,7 @@ fn a_leader_takes_no_batch_without_its_owner_once_all_nodes_are_upgraded() {
         catalogue.wait_for(|catalogue| expects_owners(catalogue, group)).await.unwrap();
         assert!(leader.readers().apply_version(group) < OWNERS_VERSION, "the test comes too late");
         let eve = cluster.broker(1).serve_as(Principal::User("eve".to_owned()));
-        let early = eve.produce(log, batch_of(producer, 1).into_bytes()).await;
+        let early = eve.records().produce(log, batch_of(producer, 1).into_bytes()).await;
         assert_eq!(early, Err(ProposeError::NotReady { group }.into()));
         assert!(!is_forgeable(cluster, log, ProducerEpoch { epoch: 1, ..producer }).await);
     });

@@ -56,9 +56,14 @@ impl Cluster {
         let new =
             protocol::NewChannel { name: name.to_owned(), partitions: 1, replicas: None, segment_bytes };
         self.retried(async || {
-            let settings =
-                broker.new_settings(settings.iter().map(|(key, value)| (key.name(), *value)), None)?;
-            broker.create_channels(vec![new.clone()], ChannelStart::Continue, &settings).await?.remove(0)
+            let settings = broker
+                .channels()
+                .new_settings(settings.iter().map(|(key, value)| (key.name(), *value)), None)?;
+            broker
+                .channels()
+                .create_channels(vec![new.clone()], ChannelStart::Continue, &settings)
+                .await?
+                .remove(0)
         })
         .await;
     }
@@ -230,7 +235,7 @@ fn the_verdict_names_a_large_rejected_job_that_keeps_the_disks_full_and_its_step
         cluster.acknowledge(log, &first, AcknowledgeType::Reject).await;
 
         let findings = cluster.retried(async || {
-            let health = cluster.broker(0).health().await.map_err(|error| error.to_string())?;
+            let health = cluster.broker(0).monitoring().health().await.map_err(|error| error.to_string())?;
             let of = |kind| health.findings.iter().find(|found| found.kind == kind).cloned();
             of(FindingKind::DiskFilling)
                 .zip(of(FindingKind::QueueStuck))
@@ -352,13 +357,15 @@ fn retention_of_finished_records_keeps_dead_letters_without_a_copy_and_the_verdi
     Cluster::for_full_disks().play(async |cluster| {
         let [(_, log), _] = cluster.begin_with_dead_letters(&[]).await;
         let change = [(FINISHED.0.name().to_owned(), SettingChange::Set("true".to_owned()))].into();
-        cluster.retried(async || cluster.broker(0).change_settings("jobs", &change, false).await).await;
+        cluster
+            .retried(async || cluster.broker(0).channels().change_settings("jobs", &change, false).await)
+            .await;
         let is_whole = |cluster: &Cluster| cluster.node(0).log_start(log) == Some(Offset(0));
         cluster.throughout(Duration::from_secs(30), "the log keeps the only copies", is_whole).await;
 
         cluster.nodes.iter().for_each(|node| node.disk.set_free_bytes(900_000));
         let named = cluster.retried(async || {
-            let health = cluster.broker(0).health().await.map_err(|error| error.to_string())?;
+            let health = cluster.broker(0).monitoring().health().await.map_err(|error| error.to_string())?;
             let disks = health.findings.iter().filter(|found| found.kind == FindingKind::DiskFilling);
             let is_named =
                 disks.flat_map(|found| &found.evidence).any(|line| line.contains("`workers` lack a copy"));
@@ -622,13 +629,13 @@ impl Session {
         let (queues, wait) = (self.broker.queues(), Duration::from_secs(30));
         let limits = TakeLimits { records_max: 1, bytes_max: 1 << 20, wait, asks_in_turn: false };
         let taken =
-            queues.take((GROUP, &self.worker), (&[self.log], limits), queues.pending(), &mut Unlimited).await;
-        taken?.logs.pop().map(|(_, parcel)| Ok(parcel?.acquired[0].first.get())).transpose()
+            queues.take(GROUP, &self.worker, &[self.log], limits, queues.pending(), &mut Unlimited).await;
+        taken?.logs.pop().map(|(_, acquired)| Ok(acquired?.ranges[0].first.get())).transpose()
     }
 
     async fn acknowledge(&self, offset: u64, kind: AcknowledgeType) {
         let ranges = vec![Acknowledgement { first: Offset(offset), last: Offset(offset), kind }];
-        self.broker.queues().acknowledge((GROUP, &self.worker), (self.log, ranges), None).await.unwrap();
+        self.broker.queues().acknowledge(GROUP, &self.worker, self.log, ranges, None).await.unwrap();
     }
 }
 

@@ -72,7 +72,7 @@ impl Cluster {
             "{why}"
         );
         for asked in [number, orders.other] {
-            let health = self.broker(usize::try_from(asked).unwrap()).health().await.unwrap();
+            let health = self.broker(usize::try_from(asked).unwrap()).monitoring().health().await.unwrap();
             let own = health.findings.iter().filter(|found| found.nodes == [NodeId(number)]);
             let text = format!("{:?}", own.collect::<Vec<_>>());
             assert!(
@@ -237,7 +237,7 @@ fn retired_directories_acknowledge_nothing_and_keep_their_records() {
         cluster.wait("they halt their replicas", is_halted).await;
         cluster.expect_refusals(&pair, &orders).await;
         for asked in [pair[0], orders.other] {
-            let health = cluster.broker(usize::try_from(asked).unwrap()).health().await.unwrap();
+            let health = cluster.broker(usize::try_from(asked).unwrap()).monitoring().health().await.unwrap();
             assert!(health.findings.iter().any(|one| one.summary.ends_with("has retired")), "{health:?}");
         }
 

@@ -9,7 +9,7 @@ use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::{Finding, FindingKind, Level};
 
 use super::draft::{finding, named, person, wait};
-use crate::health::survey::Survey;
+use crate::monitoring::health::survey::Survey;
 
 /// Why `node` is down, if its directory is the reason.
 pub(super) fn explain(survey: &Survey<'_>, node: NodeId) -> Option<Finding> {

@@ -11,7 +11,7 @@ use tidelog_wire::protocol::{
 };
 
 use super::draft::{LISTED_MAX, counted, finding, last_argument, named, person, run, wait};
-use crate::health::survey::Survey;
+use crate::monitoring::health::survey::Survey;
 
 /// A node that has just started may still write a damaged end again from its raft log.
 const SETTLED_MS: u64 = 10_000;
@@ -20,11 +20,11 @@ const LOST: &str = "Acknowledged records are gone from all nodes, or may be. Onl
 
 /// A loss that the catalogue does not have yet.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::health) struct NewLoss {
+pub(in crate::monitoring::health) struct NewLoss {
     /// The same for the same loss, whichever node finds it.
-    pub(in crate::health) key: String,
-    pub(in crate::health) text: String,
-    pub(in crate::health) logs: Vec<LogId>,
+    pub(in crate::monitoring::health) key: String,
+    pub(in crate::monitoring::health) text: String,
+    pub(in crate::monitoring::health) logs: Vec<LogId>,
 }
 
 /// The damaged ranges of one log, by node.

@@ -8,7 +8,7 @@ use tidelog_wire::protocol::{Finding, FindingKind, Level, NodeHealth, NodeState,
 
 use super::directories;
 use super::draft::{LISTED_MAX, duration, finding, named, person, wait};
-use crate::health::survey::Survey;
+use crate::monitoring::health::survey::Survey;
 
 /// Clocks may differ by this much. Reports are less than 2 s apart.
 const SKEW_MS_MAX: u64 = CLOCK_TOLERANCE_MS.unsigned_abs();

@@ -13,8 +13,8 @@ use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{Finding, FindingKind, Level, NextStep, QueueTotals, StuckCause, StuckQueues};
 
 use super::draft::{LISTED_MAX, NOTICE, counted, duration, finding, named, person, run};
-use crate::Broker;
-use crate::health::survey::Survey;
+use crate::channels::Channels;
+use crate::monitoring::health::survey::Survey;
 use crate::queues::DEAD_LETTERS;
 
 /// How long removed jobs are a finding.
@@ -93,7 +93,7 @@ fn dead_letters(survey: &Survey<'_>) -> Option<Finding> {
     let all = having(survey, |totals| totals.dead.saturating_add(totals.dead_letters));
     // Clients choose the names of groups. Only a name that a channel could have is safe in a shell.
     let name =
-        Some(all.first()?.group).filter(|name| Broker::is_channel_name(name) && !name.starts_with('-'));
+        Some(all.first()?.group).filter(|name| Channels::is_channel_name(name) && !name.starts_with('-'));
     let (name, (subject, sum)) = (name.unwrap_or("NAME"), summed(&all));
     let next = person(format!(
         "See why the jobs have failed with `tidelog group dead-letters {name}`, and remove the cause. Only then run `tidelog \

@@ -8,7 +8,7 @@ use tidelog_wire::protocol::{
 };
 
 use super::draft::{LISTED_MAX, counted, finding, named, person, wait};
-use crate::health::survey::Survey;
+use crate::monitoring::health::survey::Survey;
 
 pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let with = |state| survey.groups.iter().filter(move |group| group.state == state);

@@ -10,8 +10,8 @@ use tidelog_wire::protocol::{
 
 use super::draft::{NOTICE, duration, finding, person, run};
 use super::queues::retention_holds;
-use crate::health::limit_kinds::LimitKind;
-use crate::health::survey::Survey;
+use crate::monitoring::health::limit_kinds::LimitKind;
+use crate::monitoring::health::survey::Survey;
 
 /// A disk fills if the forecast is shorter than this.
 const FULL_IN_SECONDS_MIN: u64 = 3 * 86_400;

@@ -5,8 +5,8 @@ use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{Finding, FindingKind, GroupHealth, Level, NodeReport};
 
 use super::draft::{LISTED_MAX, NOTICE, finding, named, person};
-use crate::health::limit_kinds::LimitKind;
-use crate::health::survey::Survey;
+use crate::monitoring::health::limit_kinds::LimitKind;
+use crate::monitoring::health::survey::Survey;
 
 /// Without one of these threads, a node stores no raft entry.
 const FOR_APPENDS: [&str; 2] = ["log-writer", "raft"];

@@ -9,7 +9,7 @@ use tidelog_state::cluster::events::quoted;
 use tidelog_wire::protocol::{Finding, FindingKind, Level, OpenRecords, Owner};
 
 use super::draft::{LISTED_MAX, NOTICE, counted, duration, finding, person, wait};
-use crate::health::survey::Survey;
+use crate::monitoring::health::survey::Survey;
 
 /// A transaction may be open for this time. It is the longest timeout that Kafka allows by default.
 const OPEN_MS_MAX: u64 = 15 * 60_000;

@@ -12,7 +12,7 @@ use tidelog_wire::protocol::{Finding, FindingKind, GroupHealth, Level, NextStep}
 
 use super::draft::{LISTED_MAX, NOTICE, finding, named, person, wait};
 use super::losses::fewest_intact_copies;
-use crate::health::survey::Survey;
+use crate::monitoring::health::survey::Survey;
 
 /// With fewer zones, or fewer voters, no placement survives the loss of a zone. The operator has chosen that.
 const SPREAD_MIN: usize = 3;

@@ -116,7 +116,7 @@ pub(super) async fn reset(visit: &Visit) -> Result<Outcome, Problem> {
         let (channel, cursor) = field.split_once(' ').unwrap_or_default();
         let Cursor { generation, offsets } = Cursor::parse("offsets", cursor)?;
         // Each step copies the name.
-        if !tidelog_broker::Broker::is_channel_name(channel) {
+        if !tidelog_broker::Channels::is_channel_name(channel) {
             return Err(Problem::malformed("`offsets` must begin with the name of a channel"));
         }
         let step = |(partition, to)| ResetStep {

@@ -61,7 +61,7 @@ impl Names {
             !report.damaged.is_empty() || report.transfers.iter().any(|transfer| transfer.repaired.is_some())
         };
         let channels = if reports(health).any(names_logs) {
-            visit.visitor.viewing()?.metadata(None)?.channels
+            visit.visitor.viewing()?.cluster().metadata(None)?.channels
         } else {
             Vec::new()
         };

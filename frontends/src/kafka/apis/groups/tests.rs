@@ -24,7 +24,7 @@ async fn start() -> (TestNode, Arc<Broker>) {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     let new = NewChannel { name: "orders".to_owned(), partitions: 1, replicas: None, segment_bytes: None };
-    broker.create_channel(new).await.unwrap();
+    broker.channels().create_channel(new).await.unwrap();
     (node, broker)
 }
 

@@ -21,7 +21,7 @@ use super::changes::Changes;
 use crate::kafka::errors::{self, Refused};
 
 async fn rules(broker: &Broker) -> Result<Vec<Acl>, Refused> {
-    broker.rules().await.map_err(|error| errors::of_cluster(&error))
+    broker.access().rules().await.map_err(|error| errors::of_cluster(&error))
 }
 
 pub(super) async fn describe(broker: &Broker, request: DescribeAclsRequest) -> DescribeAclsResponse {

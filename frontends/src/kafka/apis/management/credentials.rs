@@ -34,7 +34,7 @@ type Users = BTreeMap<String, Vec<(ScramHash, u32)>>;
 type Wanted = (i8, Option<ScramCredentialUpsertion>);
 
 async fn users(broker: &Broker) -> Result<Users, Refused> {
-    broker.mechanisms().await.map_err(|error| errors::of_cluster(&error))
+    broker.access().mechanisms().await.map_err(|error| errors::of_cluster(&error))
 }
 
 pub(super) async fn describe(

@@ -31,7 +31,7 @@ async fn describe(
     broker: &Broker,
     request: &DescribeQuorumRequest,
 ) -> Result<DescribeQuorumResponse, Refused> {
-    let members = broker.members().await.map_err(|error| errors::of_cluster(&error))?;
+    let members = broker.cluster().members().await.map_err(|error| errors::of_cluster(&error))?;
     let asked = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(move |partition| (topic.topic_name.as_str(), partition.partition_index))
     });

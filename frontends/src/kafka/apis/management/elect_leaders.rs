@@ -45,7 +45,7 @@ pub(super) async fn answer(broker: &Broker, request: ElectLeadersRequest) -> Ele
         groups.extend(partitions.iter().filter_map(|partition| group_of(topic, *partition)));
     }
     let within = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(TIME_MAX);
-    let elections = match broker.elect_preferred(groups, within).await {
+    let elections = match broker.cluster().elect_preferred(groups, within).await {
         Ok(elections) => elections,
         Err(error) => return failed(asked, &errors::of_cluster(&error)),
     };
@@ -74,7 +74,7 @@ async fn begin(broker: &Broker, election_type: i8) -> Result<Topics, Refused> {
     if ![PREFERRED, UNCLEAN].contains(&election_type) {
         return Err((ErrorCode::INVALID_REQUEST, format!("{election_type} is no type of election")));
     }
-    broker.partition_groups().await.map_err(|error| errors::of_cluster(&error))
+    broker.cluster().partition_groups().await.map_err(|error| errors::of_cluster(&error))
 }
 
 fn all(topics: &Topics) -> Vec<ElectLeadersTopic> {

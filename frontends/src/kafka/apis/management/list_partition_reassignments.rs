@@ -33,8 +33,8 @@ async fn list(
     broker: &Broker,
     request: ListPartitionReassignmentsRequest,
 ) -> Result<Vec<OngoingTopicReassignment>, Refused> {
-    let topics = broker.partition_groups().await.map_err(|error| errors::of_cluster(&error))?;
-    let members = broker.members().await.map_err(|error| errors::of_cluster(&error))?;
+    let topics = broker.cluster().partition_groups().await.map_err(|error| errors::of_cluster(&error))?;
+    let members = broker.cluster().members().await.map_err(|error| errors::of_cluster(&error))?;
     if !members.current {
         return Err((ErrorCode::NOT_CONTROLLER, "the meta group has no leader with a majority".to_owned()));
     }

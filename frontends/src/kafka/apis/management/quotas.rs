@@ -38,7 +38,7 @@ pub(super) async fn describe(
     broker: &Broker,
     request: &DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
-    let quotas = broker.quotas().await.map_err(|error| errors::of_cluster(&error));
+    let quotas = broker.access().quotas().await.map_err(|error| errors::of_cluster(&error));
     match quotas.and_then(|quotas| selected(&quotas, request)) {
         Ok(entries) => DescribeClientQuotasResponse { entries: Some(entries), ..Default::default() },
         Err((error_code, message)) => {

@@ -104,7 +104,7 @@ async fn a_binding_becomes_the_same_rule_or_is_refused() {
         );
     }
     assert_eq!(results[refused.len()..], vec![AclCreationResult::default(); kept.len()]);
-    assert_eq!(broker.rules().await.unwrap(), kept.clone().map(|(_, rule)| rule));
+    assert_eq!(broker.access().rules().await.unwrap(), kept.clone().map(|(_, rule)| rule));
     let shown = describe(&broker, filter(ANY, None, ANY)).await.resources;
     assert_eq!(shown.len(), kept.len());
     for DescribeAclsResource { resource_type, resource_name, pattern_type, acls } in shown {
@@ -163,10 +163,13 @@ async fn a_deletion_names_what_it_removed_and_what_still_allows_the_operation() 
     let (done, kept) = (ErrorCode::NONE, ErrorCode::INVALID_REQUEST);
     let found = results(vec![filter(ANY, None, READ); 2]).await;
     assert_eq!(found, [vec![(READ, done), (ALL, kept)], vec![]]);
-    assert_eq!(broker.rules().await.unwrap(), [acl("user:alice", "write", "channel:orders"), everything]);
+    assert_eq!(
+        broker.access().rules().await.unwrap(),
+        [acl("user:alice", "write", "channel:orders"), everything]
+    );
     let found = results(vec![filter(ANY, None, WRITE), filter(ANY, None, ALL)]).await;
     assert_eq!(found, [[(WRITE, done)], [(ALL, done)]]);
-    assert_eq!(broker.rules().await.unwrap(), []);
+    assert_eq!(broker.access().rules().await.unwrap(), []);
 }
 
 fn password(mechanism: i8, iterations: i32, salt: &'static str, bytes: usize) -> ScramCredentialUpsertion {
@@ -215,7 +218,10 @@ async fn each_mechanism_has_its_own_password_within_the_limits_of_kafka() {
     assert_eq!(alter(&broker, &[], vec![good()]).await, ErrorCode::NONE);
     let keys =
         ScramKeys::of_salted(ScramHash::Sha256, &[1; 32], SALT.as_bytes(), NonZeroU32::new(4096).unwrap());
-    assert_eq!(ScramHash::PREFERRED.map(|hash| broker.scram_keys("alice", hash)), [None, Some(keys)]);
+    assert_eq!(
+        ScramHash::PREFERRED.map(|hash| broker.access().scram_keys("alice", hash)),
+        [None, Some(keys)]
+    );
     assert_eq!(alter(&broker, &[2], vec![]).await, ErrorCode::RESOURCE_NOT_FOUND);
     assert_eq!(alter(&broker, &[], vec![password(2, 16_384, SALT, 64)]).await, ErrorCode::NONE);
     assert_eq!(described().await, (ErrorCode::NONE, vec![(1, 4096), (2, 16_384)]));
@@ -399,7 +405,7 @@ async fn a_request_that_only_validates_is_refused_beyond_the_share_of_partitions
     let mut topics = Vec::new();
     for new in [topic(0, 1), topic(1, 1)] {
         topics.push(CreatePartitionsTopic { name: new.name.clone(), count: 20_000, assignments: None });
-        eve.create_channel(new).await.unwrap();
+        eve.channels().create_channel(new).await.unwrap();
     }
     let request = CreatePartitionsRequest { topics, timeout_ms: 10_000, validate_only: true };
     let refused = create_partitions::answer(&eve, request).await.results.remove(1).error_message;

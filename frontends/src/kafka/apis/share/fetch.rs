@@ -10,7 +10,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use tidelog_broker::{
-    Broker, BrokerError, ChannelRef, Later, Parcel, PendingAcknowledgements, TakeLimits, TakenRecords, Worker,
+    Broker, BrokerError, ChannelRef, Later, PendingAcknowledgements, TakeLimits, TakenRecords, Worker,
 };
 use tidelog_wire::access::Operation;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
@@ -85,7 +85,7 @@ async fn fetch(
     let mut partitions = named(&request.topics);
     update(&session, &partitions, request)?;
     let mut pending = broker.queues().pending();
-    let acknowledging = begin(broker, (group, &session.worker), &request.topics, &mut pending);
+    let acknowledging = begin(broker, group, &session.worker, &request.topics, &mut pending);
     let size = |number: i32| usize::try_from(number).unwrap_or(0);
     if epoch != CLOSE && request.max_records > 0 && !request.is_renew_ack {
         let limits = TakeLimits {
@@ -103,7 +103,7 @@ async fn fetch(
             biased;
             // The wait of a dead worker would keep its locks, and take further records along.
             _ = has_closed.wait_for(|has_closed| *has_closed) => Ok(TakenRecords::default()),
-            taken = broker.queues().take((group, &session.worker), (&all, limits), pending, budget) => taken,
+            taken = broker.queues().take(group, &session.worker, &all, limits, pending, budget) => taken,
         };
         let failed = |error: BrokerError| all.iter().map(|log| (*log, Err(error.clone()))).collect();
         for (log, result) in taken.map_or_else(failed, |taken| taken.logs) {
@@ -142,7 +142,7 @@ pub(super) async fn acknowledge(
         }
     };
     let acknowledging =
-        begin(broker, (group, &session.worker), &request.topics, &mut broker.queues().pending());
+        begin(broker, group, &session.worker, &request.topics, &mut broker.queues().pending());
     end(broker, acknowledging, &mut partitions).await;
     if epoch == CLOSE {
         session.worker.close();
@@ -238,7 +238,7 @@ fn logs_of(broker: &Broker, places: &[Place], partitions: &mut Partitions) -> BT
     let mut logs = BTreeMap::new();
     for places in places.chunk_by(|one, next| one.0 == next.0) {
         let Some((topic, _)) = places.first() else { continue };
-        let channel = broker.find_channel(ChannelRef::Uuid(*topic), Operation::Read);
+        let channel = broker.channels().find_channel(ChannelRef::Uuid(*topic), Operation::Read);
         for place in places {
             match channel.as_ref().map_err(Clone::clone).and_then(|channel| channel.log(place.1)) {
                 Ok(log) => _ = logs.insert(log, *place),
@@ -254,7 +254,8 @@ type Acknowledging = Vec<(Place, Option<LogId>, Later<Result<(), BrokerError>>)>
 
 fn begin(
     broker: &Broker,
-    worker: (&str, &Worker),
+    group: &str,
+    worker: &Worker,
     topics: &[ShareTopic],
     pending: &mut PendingAcknowledgements<'_>,
 ) -> Acknowledging {
@@ -269,9 +270,9 @@ fn begin(
         }
     }
     let begin = |(place, batches): (Place, Vec<_>)| {
-        let log = broker.find_log(ChannelRef::Uuid(place.0), place.1, Operation::Read);
+        let log = broker.channels().find_log(ChannelRef::Uuid(place.0), place.1, Operation::Read);
         let sent = log.clone().and_then(|log| {
-            Ok(broker.queues().acknowledge_with_take(worker, (log, ranges(&batches)?), pending))
+            Ok(broker.queues().acknowledge_with_take(group, worker, log, ranges(&batches)?, pending))
         });
         let result: Later<_> = sent.unwrap_or_else(|error| Box::pin(std::future::ready(Err(error))));
         (place, log.ok(), result)
@@ -330,16 +331,16 @@ fn note(
     broker: &Broker,
     found: &mut ShareFetchPartitionResponse,
     log: Option<LogId>,
-    result: Result<Parcel, BrokerError>,
+    result: Result<tidelog_broker::AcquiredRecords, BrokerError>,
 ) {
     match result {
-        Ok(parcel) => {
-            let acquired = parcel.acquired.iter().map(|range| AcquiredRecords {
+        Ok(taken) => {
+            let acquired = taken.ranges.iter().map(|range| AcquiredRecords {
                 first_offset: offset(range.first.get()),
                 last_offset: offset(range.last.get()),
                 delivery_count: i16::try_from(range.deliveries).unwrap_or(i16::MAX),
             });
-            (found.acquired_records, found.records) = (acquired.collect(), Batches(parcel.batches));
+            (found.acquired_records, found.records) = (acquired.collect(), Batches(taken.batches));
         }
         Err(error) => {
             (found.error_code, found.error_message) = (of_queue(&error), Some(error.to_string()));

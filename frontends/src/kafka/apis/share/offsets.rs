@@ -59,7 +59,7 @@ fn describe_topics(
     let topics =
         topics.unwrap_or_else(|| info.iter().flat_map(|info| &info.channels).filter_map(all).collect());
     let describe = |ShareOffsetsTopic { topic_name, partitions }| {
-        let channel = broker.find_channel(ChannelRef::Name(&topic_name), Operation::Describe);
+        let channel = broker.channels().find_channel(ChannelRef::Name(&topic_name), Operation::Describe);
         let partition = |partition_index| {
             let mut found =
                 ShareOffsetsPartitionResponse { partition_index, ..ShareOffsetsPartitionResponse::default() };
@@ -87,7 +87,7 @@ pub(super) async fn alter(
     broker.catch_up_catalogue().await;
     let (mut starts, mut responses) = (Vec::new(), Vec::new());
     for asked in request.topics {
-        let channel = broker.find_channel(ChannelRef::Name(&asked.topic_name), Operation::Read);
+        let channel = broker.channels().find_channel(ChannelRef::Name(&asked.topic_name), Operation::Read);
         let partitions = asked.partitions.iter().map(|one| {
             let negative = |_| BrokerError::InvalidRequest {
                 reason: format!("the start offset {} is negative", one.start_offset),
@@ -158,7 +158,7 @@ pub(super) async fn delete(
 
 /// The id of a topic that the client may see, and its number of partitions.
 fn topic(broker: &Broker, name: &str) -> Option<(ChannelUuid, u32)> {
-    broker.find_channel(ChannelRef::Name(name), Operation::Describe).ok()?.id_and_partitions()
+    broker.channels().find_channel(ChannelRef::Name(name), Operation::Describe).ok()?.id_and_partitions()
 }
 
 fn topic_id(broker: &Broker, name: &str) -> ChannelUuid {

@@ -66,13 +66,13 @@ async fn add(
         return Err(Failed::Each(logs.into_iter().map(Result::err).collect()));
     };
     let producer = super::run(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
-    broker.transactions().add_logs(session, (id.as_str(), producer), &found).await.map_err(all)
+    broker.transactions().add_logs(session, id.as_str(), producer, &found).await.map_err(all)
 }
 
 fn find(broker: &Broker, knows: Knows, topics: &[AddPartitionsToTxnTopic]) -> Vec<Result<LogId, ErrorCode>> {
     let mut logs = Vec::new();
     for topic in topics {
-        let channel = broker.find_channel(ChannelRef::Name(&topic.name), Operation::Write);
+        let channel = broker.channels().find_channel(ChannelRef::Name(&topic.name), Operation::Write);
         logs.extend(topic.partitions.iter().map(|partition| {
             let channel = channel.as_ref().map_err(|error| errors::of_coordinator(error, knows))?;
             channel.log(*partition).map_err(|error| errors::of_coordinator(&error, knows))

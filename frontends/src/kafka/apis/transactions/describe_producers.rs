@@ -37,7 +37,7 @@ pub(super) async fn answer(broker: &Broker, request: DescribeProducersRequest) -
 }
 
 async fn producers(broker: &Broker, topic: &str, partition: i32) -> Result<Vec<ActiveProducer>, BrokerError> {
-    let log = broker.find_log(ChannelRef::Name(topic), partition, Operation::Read)?;
+    let log = broker.channels().find_log(ChannelRef::Name(topic), partition, Operation::Read)?;
     let known = broker.transactions().producers(log).await?.into_iter().map(|known| ActiveProducer {
         producer_id: known.producer.id.get(),
         producer_epoch: known.producer.epoch.into(),

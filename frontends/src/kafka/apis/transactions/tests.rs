@@ -64,7 +64,7 @@ async fn a_producer_needs_permissions_for_its_id_its_topics_and_its_groups() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
     let new = NewChannel { name: "orders".to_owned(), partitions: 1, replicas: None, segment_bytes: None };
-    own.create_channel(new).await.unwrap();
+    own.channels().create_channel(new).await.unwrap();
     let mut catalogue = node.handle().watch_catalogue();
     drop(
         tokio::time::timeout(TIMEOUT, catalogue.wait_for(|now| now.has_transactions()))

@@ -59,7 +59,7 @@ fn described(
     TransactionInfo { summary, logs, .. }: &TransactionInfo,
 ) -> DescribedTransaction {
     let mut topics: BTreeMap<String, Vec<i32>> = BTreeMap::new();
-    for (name, log) in logs.iter().filter_map(|log| Some((broker.channel_name_of(*log)?, log))) {
+    for (name, log) in logs.iter().filter_map(|log| Some((broker.channels().channel_name_of(*log)?, log))) {
         topics.entry(name).or_default().extend(i32::try_from(log.partition.get()).ok());
     }
     DescribedTransaction {

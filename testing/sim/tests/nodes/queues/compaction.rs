@@ -128,7 +128,9 @@ fn retention_of_finished_records_keeps_dead_letters_whose_channel_is_or_was_comp
             let set = async |channel: &str, (setting, value): (Setting, &str)| {
                 let change = [(setting.name().to_owned(), SettingChange::Set(value.to_owned()))].into();
                 cluster
-                    .retried(async || cluster.broker(0).change_settings(channel, &change, false).await)
+                    .retried(async || {
+                        cluster.broker(0).channels().change_settings(channel, &change, false).await
+                    })
                     .await;
             };
             if has_ended {

@@ -52,7 +52,7 @@ impl Cluster {
     /// Waits until the next step for a stuck queue has this command.
     async fn wait_for_step(&self, command: &str) {
         self.retried(async || {
-            let health = self.broker(0).health().await.map_err(|error| error.to_string())?;
+            let health = self.broker(0).monitoring().health().await.map_err(|error| error.to_string())?;
             let mut stuck = health.findings.iter().filter(|found| found.kind == FindingKind::QueueStuck);
             let is_named = stuck.any(|found| format!("{:?}", found.next).contains(command));
             is_named.then_some(()).ok_or_else(|| format!("{:?}", health.findings))

@@ -1,5 +1,3 @@
-use futures_util::FutureExt as _;
-
 use super::*;
 use crate::Effects;
 
@@ -33,22 +31,22 @@ async fn each_principal_leaves_a_quarter_and_is_named_while_it_holds_its_share()
 #[tokio::test(start_paused = true)]
 async fn what_is_stored_and_what_is_about_to_be_stored_count_together() {
     let (budget, eve) = (Budget::new(100, Effects::paused().clock), user("eve"));
-    let far = budget.admit((&eve, 5), 70, || unreachable!("far from the limit, nothing is counted"));
+    let far = budget.admit(&eve, 5, 70, || unreachable!("far from the limit, nothing is counted"));
     let stored = || Stored { own: 70, all: 70 };
-    assert_eq!(budget.admit((&eve, 1), 70, stored).unwrap_err().used, 76);
-    assert!(budget.admit((&eve, 1), 70, || unreachable!("it was counted a moment ago")).is_err());
+    assert_eq!(budget.admit(&eve, 1, 70, stored).unwrap_err().used, 76);
+    assert!(budget.admit(&eve, 1, 70, || unreachable!("it was counted a moment ago")).is_err());
     drop(far.unwrap());
     assert!(budget.recently_refused().is_some());
     tokio::time::advance(REPORTED).await;
     assert_eq!(budget.recently_refused(), None);
-    assert!(budget.admit((&user("bob"), 20), 70, || Stored { own: 0, all: 70 }).is_ok());
+    assert!(budget.admit(&user("bob"), 20, 70, || Stored { own: 0, all: 70 }).is_ok());
 }
 
 /// Regression: after a request that only validated, its partitions counted for another second.
 #[tokio::test(start_paused = true)]
 async fn what_was_never_stored_does_not_count_after_a_refusal() {
     let (budget, eve) = (Budget::new(100, Effects::paused().clock), user("eve"));
-    let admit = |amount| budget.admit((&eve, amount), 100, || Stored { own: 10, all: 10 });
+    let admit = |amount| budget.admit(&eve, amount, 100, || Stored { own: 10, all: 10 });
     let validated = admit(60).unwrap();
     assert_eq!(admit(10).unwrap_err().used, 80);
     drop(validated);
@@ -61,7 +59,7 @@ async fn a_principal_is_named_if_it_fills_a_queue_again_and_again() {
     let (budget, eve) = (Budget::new(1_000, Effects::paused().clock), user("eve"));
     let burst = async |pause| {
         tokio::time::advance(pause).await;
-        let taken: Vec<_> = std::iter::from_fn(|| budget.enqueue((&eve, 1), 100).ok()).collect();
+        let taken: Vec<_> = std::iter::from_fn(|| budget.enqueue(&eve, 1, 100).ok()).collect();
         assert_eq!(taken.len(), 75);
     };
     for pause in [0, 100, 100, 100, 100, 100, 500, 500, 21_000, 500, 10_000, 10_000] {
@@ -80,21 +78,8 @@ async fn the_principal_that_fills_a_queue_is_named_and_not_its_victim() {
     let (budget, eve, bob) = (Budget::new(1_000, Effects::paused().clock), user("eve"), user("bob"));
     let _held = (budget.overdraw(&eve, 400), budget.overdraw(&bob, 16));
     for _ in 0..5 {
-        budget.enqueue((&bob, 1), 100).unwrap_err();
+        budget.enqueue(&bob, 1, 100).unwrap_err();
         tokio::time::advance(PEAK).await;
     }
     assert_eq!(budget.recently_refused(), Some(InUse { owner: Some(eve), used: 401, max: 63 }));
-}
-
-/// Story: one user had compressed batches waiting on a hundred connections. The batch of another one came after all of them.
-#[tokio::test]
-async fn a_principal_waits_for_one_turn_of_another_one_however_many_that_has_waiting() {
-    let (turns, eve, bob) = (Turns::new(1), Some(user("eve")), Some(user("bob")));
-    let running = turns.take(&eve).await;
-    let mut waiting: Vec<_> =
-        [&eve, &eve, &bob].into_iter().map(|client| Box::pin(turns.take(client))).collect();
-    assert!(waiting.iter_mut().all(|turn| turn.now_or_never().is_none()));
-    drop(running);
-    let got: Vec<_> = waiting.iter_mut().map(|turn| turn.now_or_never().flatten()).collect();
-    assert_eq!(got.iter().map(Option::is_some).collect::<Vec<_>>(), [false, false, true]);
 }

@@ -1,0 +1,255 @@
+//! What every feature gets: the node, its clock and limits, and who calls.
+//!
+//! A connection has one [`Context`]. All contexts of a node share everything but the caller. A context knows no
+//! feature, and has no state of one.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `permissions`, `rules` | whether the caller may do something |
+//! | `refusals`, `throttle` | logs refused requests at a limited rate |
+//! | `catalogue` | confirms and changes the catalogue; events |
+//! | `logs` | whether this node leads a log, and may read it |
+
+mod catalogue;
+mod logs;
+mod permissions;
+mod refusals;
+pub(crate) mod rules;
+pub(crate) mod throttle;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use tidelog_consensus::core::ProposeError;
+use tidelog_engine::directory::identity::Identity;
+use tidelog_node::metrics::NodeMetrics;
+use tidelog_node::runtime::{NodeHandle, Pace};
+use tidelog_state::command::Owner;
+use tidelog_wire::access::Principal;
+use tidelog_wire::ids::{CertificateId, GroupId, Incarnation, NodeId, TimestampMs};
+use tokio::sync::watch;
+
+use crate::counts::FrontEndCounts;
+use crate::effects::{Deadline, Effects, Later};
+use crate::error::BrokerError;
+use crate::fairness::{Budget, Budgets, FairPermit, FairSemaphore, InUse, Limit};
+use crate::limits::Limits;
+pub(crate) use catalogue::CURRENT_MAX;
+pub(crate) use logs::Statuses;
+use rules::Caller;
+use throttle::Throttle;
+
+/// The node, as one caller sees it.
+pub struct Context {
+    shared: Arc<Shared>,
+    caller: Caller,
+    /// Who the client is, also if it is an administrator. `None` for the node itself.
+    pub(crate) principal: Option<Principal>,
+    /// The same, as logs know the client.
+    pub(crate) owner: Owner,
+    /// Where the client connects from, for the log.
+    pub(crate) address: Option<SocketAddr>,
+    /// The certificate with which the client has connected.
+    pub(crate) certificate: Option<CertificateId>,
+}
+
+/// What all contexts of a node share.
+struct Shared {
+    node: NodeId,
+    limits: Limits,
+    effects: Effects,
+    /// Principals that may do everything.
+    admins: BTreeSet<Principal>,
+    counts: FrontEndCounts,
+    metrics: Arc<NodeMetrics>,
+    budgets: Budgets,
+    handle: OnceLock<NodeHandle>,
+    refusals: Throttle,
+    stopping: watch::Sender<bool>,
+}
+
+impl std::fmt::Debug for Context {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Context")
+            .field("node", &self.shared.node)
+            .field("limits", &self.shared.limits)
+            .field("caller", &self.caller)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Context {
+    /// The context of the node itself, which may do everything.
+    pub(crate) fn new(
+        node: NodeId,
+        limits: Limits,
+        admins: BTreeSet<Principal>,
+        metrics: Arc<NodeMetrics>,
+        effects: Effects,
+    ) -> Self {
+        let shared = Arc::new(Shared {
+            node,
+            limits,
+            admins,
+            counts: FrontEndCounts::default(),
+            metrics,
+            budgets: Budgets::new(Arc::clone(&effects.clock)),
+            handle: OnceLock::new(),
+            refusals: Throttle::default(),
+            stopping: watch::Sender::new(false),
+            effects,
+        });
+        let (caller, owner) = (Caller::Unlimited, Owner::NODES);
+        Self { shared, caller, principal: None, owner, address: None, certificate: None }
+    }
+
+    /// The context of another caller on this node. Without a `principal`, that is the node itself.
+    pub(crate) fn for_caller(
+        &self,
+        principal: Option<Principal>,
+        address: Option<SocketAddr>,
+        certificate: Option<CertificateId>,
+    ) -> Arc<Self> {
+        let shared = Arc::clone(&self.shared);
+        let caller =
+            principal.clone().map_or(Caller::Unlimited, |client| Caller::new(client, &shared.admins));
+        let owner = principal.as_ref().map_or(Owner::NODES, Owner::of);
+        Arc::new(Self { shared, caller, principal, owner, address, certificate })
+    }
+
+    /// From now on, all contexts of the node serve requests through `handle`.
+    pub(crate) fn set_handle(&self, handle: NodeHandle) {
+        self.shared.handle.get_or_init(|| handle);
+    }
+
+    /// The running node, or `None` before its start.
+    pub(crate) fn handle(&self) -> Option<&NodeHandle> {
+        self.shared.handle.get()
+    }
+
+    /// The running node, for new work.
+    pub(crate) fn open(&self) -> Result<&NodeHandle, BrokerError> {
+        if self.is_stopping() { Err(ProposeError::Stopping.into()) } else { self.attached() }
+    }
+
+    /// The running node, also while it stops.
+    pub(crate) fn attached(&self) -> Result<&NodeHandle, BrokerError> {
+        self.shared
+            .handle
+            .get()
+            .ok_or_else(|| BrokerError::NotReady { what: format!("node {}", self.shared.node) })
+    }
+
+    /// Refuses new work from now on. Waiting fetches return what they have read so far.
+    pub fn begin_stop(&self) {
+        self.shared.stopping.send_replace(true);
+    }
+
+    /// Whether [`Context::begin_stop`] was called.
+    pub fn is_stopping(&self) -> bool {
+        *self.shared.stopping.borrow()
+    }
+
+    /// Completes once [`Context::begin_stop`] is called, or if it was called before.
+    pub fn stopped(&self) -> Later<()> {
+        let mut stopping = self.shared.stopping.subscribe();
+        Box::pin(async move {
+            // An error means that the broker was dropped, which is a reason to stop, too.
+            drop(stopping.wait_for(|stopping| *stopping).await);
+        })
+    }
+
+    /// Becomes true when the node begins to stop.
+    pub(crate) fn watch_stopping(&self) -> watch::Receiver<bool> {
+        self.shared.stopping.subscribe()
+    }
+
+    /// The id of this node.
+    pub fn node(&self) -> NodeId {
+        self.shared.node
+    }
+
+    /// The identity of this node, or `None` before [`Broker::attach`](crate::Broker::attach).
+    pub fn identity(&self) -> Option<Identity> {
+        self.shared.handle.get().map(NodeHandle::identity)
+    }
+
+    /// The origin of the cluster, or `None` until this node has joined it.
+    pub fn origin(&self) -> Option<Incarnation> {
+        self.shared.handle.get()?.catalogue().origin()
+    }
+
+    /// This node, and the members that are connected to it.
+    pub fn connected(&self) -> BTreeSet<NodeId> {
+        self.attached().map(NodeHandle::connected).unwrap_or_default()
+    }
+
+    /// Returns the leader of the meta group, if this node knows it. Kafka calls it the controller.
+    pub fn meta_leader(&self) -> Option<NodeId> {
+        self.attached().ok()?.reported_leader(GroupId::META)
+    }
+
+    /// The time of the cluster, to compare with stamps. Before the node runs, it is that of its clock.
+    pub fn time(&self) -> TimestampMs {
+        self.attached().map_or_else(|_| self.shared.effects.clock.wall(), NodeHandle::append_time)
+    }
+
+    /// The limits of requests.
+    pub fn limits(&self) -> &Limits {
+        &self.shared.limits
+    }
+
+    /// The counters of the front-ends.
+    pub fn counts(&self) -> &FrontEndCounts {
+        &self.shared.counts
+    }
+
+    /// The metrics of consensus and of the engine.
+    pub fn metrics(&self) -> &NodeMetrics {
+        &self.shared.metrics
+    }
+
+    pub(crate) fn effects(&self) -> &Effects {
+        &self.shared.effects
+    }
+
+    /// The end of the time for a request that begins now.
+    pub(crate) fn deadline(&self) -> Deadline {
+        self.shared.effects.after(self.shared.limits.request)
+    }
+
+    /// Waits for one of the `turns` of this client. `None` after the deadline.
+    pub(crate) async fn turn(&self, turns: &FairSemaphore, deadline: Deadline) -> Option<FairPermit> {
+        self.shared.effects.by(deadline, turns.take(&self.principal)).await.flatten()
+    }
+
+    /// Spawns a task that wakes regularly. Once the node runs, the verdict shows if the task stalls.
+    pub(crate) fn spawn_watched(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.shared.effects.executor.spawn(match self.attached() {
+            Ok(handle) => handle.watchdog().watch(name, Pace::Regular, task),
+            Err(_) => Box::pin(task),
+        });
+    }
+
+    pub(crate) fn budgets(&self) -> &Budgets {
+        &self.shared.budgets
+    }
+
+    /// Lets the verdict warn before a limit of a front-end is reached. `what` is counted, in the plural. `read`
+    /// returns how much is in use, if anything is. `task` says how a person frees some of it.
+    pub fn report_limit(
+        &self,
+        what: &'static str,
+        read: impl Fn() -> Option<InUse> + Send + Sync + 'static,
+        task: &'static str,
+    ) {
+        self.shared.budgets.limits().push(Limit { what, read: Box::new(read), task });
+    }
+
+    /// Creates a budget of `total` with a share for each principal. The verdict names a principal whose share is too small.
+    /// The texts are as for [`Context::report_limit`].
+    pub fn budget(&self, what: &'static str, total: u64, task: &'static str) -> Arc<Budget> {
+        self.shared.budgets.budget(what, total, task)
+    }
+}

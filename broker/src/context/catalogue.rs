@@ -1,0 +1,107 @@
+//! Reads a current catalogue, and changes it in the name of the caller.
+//!
+//! A change carries its cause, so its event is atomic with it. A trim or a change of a consumer group belongs to
+//! another raft group. Its event follows the change.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_consensus::core::ProposeError;
+use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::machine::Catalogue;
+use tidelog_state::outcome::Outcome;
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::GroupId;
+use tidelog_wire::protocol::EventKind;
+
+use super::Context;
+use crate::effects::Deadline;
+use crate::error::BrokerError;
+
+/// Longest wait of [`ClusterAdmin::members`](crate::ClusterAdmin::members) for a majority of the meta group.
+pub(crate) const CURRENT_MAX: Duration = Duration::from_secs(1);
+
+impl Context {
+    /// Completes once this node knows all changes of channels that were committed before the call.
+    /// Gives up after a moment if the meta group has no leader, and returns `false`. The last known
+    /// state is then the best answer.
+    pub async fn catch_up_catalogue(&self) -> bool {
+        match self.open() {
+            Ok(handle) => handle.confirm_catalogue(CURRENT_MAX.min(self.shared.limits.request)).await,
+            Err(_) => false,
+        }
+    }
+
+    /// The catalogue with all changes that were acknowledged before the call, for a client that has the permission
+    /// `operation` on the cluster.
+    pub(crate) async fn confirmed_catalogue(
+        &self,
+        operation: Operation,
+    ) -> Result<Arc<Catalogue>, BrokerError> {
+        self.check_cluster(operation)?;
+        if !self.catch_up_catalogue().await {
+            return Err(BrokerError::NotReady { what: "the meta group".to_owned() });
+        }
+        Ok(self.open()?.catalogue())
+    }
+
+    /// Changes the catalogue, from any node. A refusal of the whole command is an error.
+    pub(crate) async fn change_catalogue(&self, command: MetaCommand) -> Result<Outcome, BrokerError> {
+        let handle = self.open()?;
+        self.confirm_certificate().await?;
+        match handle
+            .change_catalogue(command.caused_by(handle.cause(self.actor())), self.retry_time())
+            .await?
+        {
+            Outcome::Refused(refusal) => Err((&refusal).into()),
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// How long a change waits for the meta group. The client waits as long as a request may take, and should get
+    /// the reason of a failure.
+    pub(crate) fn retry_time(&self) -> Duration {
+        self.shared.limits.request / 2
+    }
+
+    /// Proposes a change of members or of access to the meta group. Fails unless this node leads it: the checks
+    /// before such a change need the leader's view.
+    pub(crate) async fn meta(&self, command: MetaCommand) -> Result<Outcome, BrokerError> {
+        let handle = self.open()?;
+        self.check_leads(handle, GroupId::META)?;
+        self.confirm_certificate().await?;
+        let command = command.caused_by(handle.cause(self.actor()));
+        Ok(handle.submit(GroupId::META, Command::Meta(command), self.shared.limits.request).await?)
+    }
+
+    /// Waits until `done` holds for the catalogue on this node. The change is committed already, so
+    /// no error may say that nothing was done.
+    pub(crate) async fn until(
+        &self,
+        deadline: Deadline,
+        done: impl Fn(&Catalogue) -> bool,
+    ) -> Result<(), BrokerError> {
+        let mut catalogue = self.attached()?.watch_catalogue();
+        let reached = async { catalogue.wait_for(|catalogue| done(catalogue)).await.is_ok() };
+        let reached = tokio::select! {
+            // A completed change is a success, also on a node that stops.
+            biased;
+            reached = self.shared.effects.timeout_at(deadline, reached) => reached.unwrap_or(false),
+            () = self.stopped() => false,
+        };
+        let unknown = ProposeError::MayHaveCommitted { group: GroupId::META };
+        if reached { Ok(()) } else { Err(unknown.into()) }
+    }
+
+    /// The name of the client in events. `None` for the node itself.
+    pub(crate) fn actor(&self) -> Option<String> {
+        self.principal.as_ref().map(ToString::to_string)
+    }
+
+    /// Notes an event that the client has caused.
+    pub(crate) fn note_event(&self, kind: EventKind, text: String) {
+        if let Ok(handle) = self.attached() {
+            handle.note_event(kind, self.actor(), text);
+        }
+    }
+}
