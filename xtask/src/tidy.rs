@@ -4,10 +4,10 @@
 //! | rule | requires that |
 //! |---|---|
 //! | `length` | a Rust source file has at most 800 lines |
-//! | `circles` | no two files import each other, directly or through others; in the folders that are free of it |
 //! | `names` | the name of each file and folder states a purpose: no `util`, no `misc` |
 //! | `reachable` | every Rust file is compiled: a `mod` line or a manifest refers to it |
 //! | `layers` | a crate depends only on the crates that ARCHITECTURE.md allows |
+//! | `broker` | a module of the broker uses only those below it, and at most 5 files have `impl Broker` |
 //! | `locks` | the engine takes its locks and atomics from `engine/src/locks.rs` |
 //! | `codes` | one variant uses each error code, and the code has a page and a line in docs/SUMMARY.md |
 //! | `invariants` | docs/design/invariants.md has each invariant of a log or a group, with a test that exists |
@@ -20,7 +20,7 @@
 //! This module defines every exception to a rule.
 
 pub(crate) mod book;
-mod circles;
+mod broker;
 pub(crate) mod codes;
 mod constants;
 mod files;
@@ -67,10 +67,10 @@ pub(crate) struct Rule {
 /// Every rule.
 pub(crate) const RULES: [Rule; 13] = [
     Rule { name: "length", check: files::length },
-    Rule { name: "circles", check: circles::check },
     Rule { name: "names", check: files::names },
     Rule { name: "reachable", check: reachable::check },
     Rule { name: "layers", check: layers::check },
+    Rule { name: "broker", check: broker::check },
     Rule { name: "locks", check: locks::check },
     Rule { name: "codes", check: codes::check },
     Rule { name: "invariants", check: invariants::check },

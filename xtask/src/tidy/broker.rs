@@ -1,108 +1,136 @@
-//! Finds files that import each other in a circle. Nobody understands one of them without the others.
+//! The order of the modules of the broker. It keeps each feature understandable without those above it.
 //!
-//! An import is a `use` declaration outside of tests. A `pub use` does not count: with it, a file only
-//! passes on names of its own parts.
+//! - A path leads only to a module lower in [`ORDER`]. That holds for imports and for paths in the code.
+//! - A path names that module. An export of `lib.rs`, such as `crate::Broker`, would hide the direction.
+//! - A module adds no methods to the type of another one. A call of a method needs no path, so nothing would show it.
+//! - At most [`BROKER_FILES_MAX`] files have methods of `Broker`.
+//!
+//! Tests may use everything.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{Report, is_test, without_inline_tests};
 use crate::tree::Tree;
 
-/// Folders without such circles.
-const FREE: [&str; 7] = [
-    "consensus/src/core",
-    "consensus/src/transport",
-    "state/src",
-    "node/src/maintenance",
-    "node/src/runtime",
-    "broker/src",
-    "tools/src",
+const SOURCE: &str = "broker/src/";
+/// The modules below `lib.rs`, from the lowest to the highest.
+const ORDER: [&str; 16] = [
+    "effects",
+    "error",
+    "limits",
+    "counts",
+    "place",
+    "fairness",
+    "context",
+    "forwarding",
+    "access",
+    "channels",
+    "transactions",
+    "records",
+    "groups",
+    "queues",
+    "cluster",
+    "monitoring",
 ];
+/// These may use every module, and add methods to `Broker`.
+const TOP: [&str; 3] = ["lib", "requests", "test_node"];
+const BROKER_FILES_MAX: usize = 5;
 
-/// Modules, and those that each of them imports.
-type Imports = BTreeMap<String, BTreeSet<String>>;
+/// A file without its comments and tests.
+struct Source<'a> {
+    path: &'a str,
+    /// The module below `lib.rs` that it belongs to.
+    module: &'a str,
+    /// So many `super` lead to `lib.rs`.
+    depth: usize,
+    code: String,
+}
 
 pub(super) fn check(tree: &Tree, report: &mut Report) {
-    for folder in FREE {
-        let files = tree.texts("rs").filter(|(path, _)| path.starts_with(folder) && !is_test(path));
-        let files: BTreeMap<String, (&str, &str)> = files.map(|file| (module(file.0), file)).collect();
-        let imports = files.iter().map(|(module, (_, text))| {
-            let named = names(text).into_iter().filter_map(|name| absolute(module, &name));
-            let others = named.filter_map(|name| owner(name, &files)).filter(|other| other != module);
-            (module.clone(), others.collect())
-        });
-        for (module, others) in circles(imports.collect()) {
-            let others: Vec<String> = others.into_iter().collect();
-            let path = files.get(&module).map_or(folder, |(path, _)| path);
-            report.add(path, 0, format!("imports {}, and is imported in return", others.join(", ")));
-        }
-    }
-}
-
-/// The module that a file contains, such as `crate::core::replica`.
-fn module(path: &str) -> String {
-    let inside = path.split_once("/src/").map_or(path, |(_, inside)| inside);
-    let inside = format!("crate::{}", inside.trim_end_matches(".rs").replace('/', "::"));
-    let folder = ["::mod", "::lib", "::main"].iter().find_map(|end| inside.strip_suffix(end));
-    folder.unwrap_or(&inside).to_owned()
-}
-
-/// The names in the `use` declarations of a file. `a::{b, c::d}` names `a::b` and `a::c::d`.
-fn names(text: &str) -> Vec<String> {
-    let mut names = Vec::new();
-    for statement in without_inline_tests(text).split(';') {
-        let Some((_, tree)) = statement.rsplit_once("\nuse ") else { continue };
-        let mut prefixes = vec![String::new()];
-        let mut name = String::new();
-        for letter in tree.chars().chain([',']) {
-            if !matches!(letter, '{' | '}' | ',') {
-                name.push(letter);
-                continue;
-            }
-            let item = std::mem::take(&mut name);
-            let whole = prefixes.last().cloned().unwrap_or_default() + item.trim();
-            match letter {
-                '{' => prefixes.push(whole),
-                // After `}`, or after the last comma.
-                _ if item.trim().is_empty() => {}
-                _ => names.push(whole),
-            }
-            if letter == '}' {
-                prefixes.pop();
+    let files: Vec<Source<'_>> = tree.texts("rs").filter_map(|(path, text)| Source::of(path, text)).collect();
+    let types: BTreeSet<(&str, &str)> =
+        files.iter().flat_map(|file| file.types().map(|name| (file.module, name))).collect();
+    for file in files.iter().filter(|file| !TOP.contains(&file.module)) {
+        let Some(rank) = ORDER.iter().position(|module| *module == file.module) else {
+            report.add(file.path, 0, format!("`{}` has no place in the order of modules", file.module));
+            continue;
+        };
+        for (line, name) in file.roots() {
+            if !ORDER.iter().take(rank + 1).any(|lower| *lower == name) {
+                report.add(file.path, line, format!("`crate::{name}` is no module below `{}`", file.module));
             }
         }
-    }
-    names
-}
-
-/// The full name of what `module` calls `name`. Names of other crates seem to be inside of `module`.
-fn absolute(module: &str, name: &str) -> Option<String> {
-    let (mut module, mut name) = (module, name);
-    while let Some(rest) = name.strip_prefix("super::") {
-        (module, name) = (module.rsplit_once("::")?.0, rest);
-    }
-    Some(if name.starts_with("crate::") { name.to_owned() } else { format!("{module}::{name}") })
-}
-
-/// The module that has this name.
-fn owner(mut name: String, files: &BTreeMap<String, (&str, &str)>) -> Option<String> {
-    while !files.contains_key(&name) {
-        name = name.rsplit_once("::")?.0.to_owned();
-    }
-    Some(name)
-}
-
-/// Leaves only the modules between which there are circles.
-fn circles(mut imports: Imports) -> Imports {
-    loop {
-        let before: BTreeSet<String> = imports.keys().cloned().collect();
-        let imported: BTreeSet<String> = imports.values().flatten().cloned().collect();
-        imports.retain(|module, others| {
-            others.retain(|other| before.contains(other));
-            imported.contains(module) && !others.is_empty()
-        });
-        if imports.len() == before.len() {
-            return imports;
+        for name in file.extended().filter(|name| !types.contains(&(file.module, name))) {
+            report.add(file.path, 0, format!("adds methods to `{name}`, a type of another module"));
         }
     }
+    let count = files.iter().filter(|file| file.extended().any(|name| name == "Broker")).count();
+    if count > BROKER_FILES_MAX {
+        report.add(SOURCE, 0, format!("{count} files have `impl Broker`, allowed are {BROKER_FILES_MAX}"));
+    }
+}
+
+impl<'a> Source<'a> {
+    fn of(path: &'a str, text: &str) -> Option<Self> {
+        let inside = path.strip_prefix(SOURCE).filter(|_| !is_test(path))?;
+        let lines = without_inline_tests(text).lines();
+        let code: Vec<&str> =
+            lines.map(|line| if line.trim_start().starts_with("//") { "" } else { line }).collect();
+        let module = inside.split(['/', '.']).next()?;
+        Some(Self { path, module, depth: inside.split('/').count(), code: code.join("\n") })
+    }
+
+    /// The names that its paths take from `lib.rs`, with their lines.
+    fn roots(&self) -> Vec<(usize, &str)> {
+        let mut roots = Vec::new();
+        for prefix in ["crate::".to_owned(), "super::".repeat(self.depth)] {
+            for (start, _) in self.code.match_indices(&prefix) {
+                let (before, path) = self.code.split_at(start);
+                let line = before.matches('\n').count() + 1;
+                roots.extend(heads(path.split_at(prefix.len()).1).into_iter().map(|name| (line, name)));
+            }
+        }
+        roots
+    }
+
+    /// The structs and enums that it defines.
+    fn types(&self) -> impl Iterator<Item = &str> {
+        let defined =
+            |line| ["struct ", "enum "].into_iter().find_map(|keyword| str::split_once(line, keyword));
+        self.code.lines().filter_map(defined).map(|(_, rest)| word(rest))
+    }
+
+    /// The types to which it adds methods without a trait.
+    fn extended(&self) -> impl Iterator<Item = &str> {
+        let heads = self.code.lines().filter_map(|line| line.strip_prefix("impl"));
+        heads.filter(|head| !head.contains(" for ")).filter_map(|head| {
+            let name = head.strip_prefix(' ').or_else(|| Some(head.split_once("> ")?.1))?;
+            name.split(['<', ' ']).next()?.rsplit("::").next()
+        })
+    }
+}
+
+/// The first name of a path, or of each path in a list such as `{a::{b, c}, d}`.
+fn heads(path: &str) -> Vec<&str> {
+    if !path.starts_with('{') {
+        return vec![word(path)];
+    }
+    let (mut heads, mut depth) = (Vec::new(), 0);
+    for (at, mark) in path.match_indices(['{', '}', ',']) {
+        depth += i32::from(mark == "{") - i32::from(mark == "}");
+        if depth == 0 {
+            break;
+        }
+        if depth == 1 && mark != "}" {
+            heads.extend(Some(word(path.split_at(at + 1).1.trim_start())).filter(|name| !name.is_empty()));
+        }
+    }
+    heads
+}
+
+/// The name, or the `*`, with which `text` begins.
+fn word(text: &str) -> &str {
+    text.split(|letter: char| !(letter.is_alphanumeric() || matches!(letter, '_' | '*')))
+        .next()
+        .unwrap_or(text)
 }

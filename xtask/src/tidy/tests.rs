@@ -78,26 +78,49 @@ fn each_invariant_has_a_row_with_a_test_that_exists() {
     assert!(renamed.len() == 2 && renamed.iter().any(|found| found.contains("`StartRises` has no row")));
 }
 
+/// The findings of the rule `broker` for these files of `broker/src`.
+fn in_broker(files: &[(&str, &str)]) -> Vec<String> {
+    let mut tree = valid_tree();
+    for (path, text) in files {
+        tree.insert(&format!("broker/src/{path}"), text.as_bytes().to_vec());
+    }
+    check(&tree).iter().filter(|found| found.rule == "broker").map(ToString::to_string).collect()
+}
+
 #[test]
-fn files_that_import_each_other_through_a_third_are_found() {
-    let findings = |last: &str| {
-        let mut tree = valid_tree();
-        for (path, text) in [
-            ("tools/Cargo.toml", "[package]\n"),
-            ("tools/src/main.rs", "mod a;\nmod b;\nmod c;\n\npub use a::A;\nuse a::A;\n"),
-            ("tools/src/a.rs", "//! A.\n\nuse std::io;\n\nuse super::b::{self, B};\n"),
-            ("tools/src/b.rs", "//! B.\n\nuse crate::{\n    c::{C, D},\n};\n"),
-            ("tools/src/c.rs", last),
-        ] {
-            tree.insert(path, text.as_bytes().to_vec());
-        }
-        check(&tree).iter().map(ToString::to_string).collect::<Vec<_>>()
-    };
-    let tests = "//! C.\n\n#[cfg(test)]\nmod tests {\n    use crate::a::A;\n}\n";
-    assert_eq!(findings(tests), Vec::<String>::new());
-    let circle = findings("//! C.\n\nuse crate::a::A;\n");
-    assert_eq!(circle.len(), 3, "{circle:#?}");
-    assert!(circle[0].contains("tools/src/a.rs: circles: imports crate::b"), "{circle:#?}");
+fn a_path_that_leads_upwards_in_the_broker_is_found() {
+    let findings = |text| in_broker(&[("records/fetch.rs", text)]);
+    for allowed in [
+        "use crate::{context::{Context, queues}, place,};\nuse super::queues;\n",
+        "/// See [`crate::queues`].\npub(in crate::records) fn read() {}\n",
+        "#[cfg(test)]\nmod tests {\n    use crate::Broker;\n}\n",
+    ] {
+        assert_eq!(findings(allowed), Vec::<String>::new(), "{allowed}");
+    }
+    assert_only(
+        &findings("\nuse crate::queues::Worker;\n"),
+        "fetch.rs:2: broker: `crate::queues` is no module below",
+    );
+    assert_only(&findings("use crate::{\n    place::{a, b},\n    groups,\n};\n"), "`crate::groups`");
+    assert_only(&findings("fn read() { super::super::monitoring::count(); }\n"), "`crate::monitoring`");
+    assert_only(&findings("use crate::Broker;\n"), "`crate::Broker`");
+    assert_only(&in_broker(&[("records.rs", "use super::*;\n")]), "`crate::*`");
+    assert_only(&in_broker(&[("mirror.rs", "")]), "`mirror` has no place");
+}
+
+#[test]
+fn methods_for_the_type_of_another_module_of_the_broker_are_found() {
+    let (types, methods) =
+        ("pub struct Records<'a> {}\n", "impl<'a> Records<'a> {}\nimpl Drop for Other {}\n");
+    assert_eq!(in_broker(&[("records.rs", types), ("records/fetch.rs", methods)]), Vec::<String>::new());
+    assert_only(
+        &in_broker(&[("records.rs", types), ("queues/pages.rs", methods)]),
+        "adds methods to `Records`",
+    );
+    let files = ["lib.rs", "requests.rs", "requests/a.rs", "requests/b.rs", "requests/c.rs", "requests/d.rs"];
+    let files = files.map(|path| (path, "impl Broker {}\n"));
+    assert_eq!(in_broker(&files[..5]), Vec::<String>::new());
+    assert_only(&in_broker(&files), "6 files have `impl Broker`");
 }
 
 #[test]
