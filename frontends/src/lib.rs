@@ -80,7 +80,6 @@
 //! [`ClusterAdmin::metadata`]: tidelog_broker::ClusterAdmin::metadata
 //! [`ClusterAdmin::node_status`]: tidelog_broker::ClusterAdmin::node_status
 //! [`ConsumerGroups::answer`]: tidelog_broker::ConsumerGroups::answer
-//! [`Context::begin_stop`]: tidelog_broker::Context::begin_stop
 //! [`Records::append`]: tidelog_broker::Records::append
 //! [`Records::fetch`]: tidelog_broker::Records::fetch
 //! [`Records::fetch_many`]: tidelog_broker::Records::fetch_many
@@ -155,7 +154,8 @@ pub fn run() -> ExitCode {
 /// One protocol that a node serves. It serves from its creation on, which needs a tokio runtime.
 pub(crate) trait FrontEnd {
     /// Refuses new requests, answers those under way, and completes within `within`. The server has
-    /// called [`Context::begin_stop`] before, so no request waits for records that may never come.
+    /// called [`begin_stop`](tidelog_broker::Context::begin_stop) before, so no request
+    /// waits for records that may never come.
     async fn stop(self, within: Duration);
 }
 
