@@ -125,7 +125,7 @@ impl StoredCheckpoint {
 }
 
 /// A sealed segment in the archive. Equal chains at both ends prove equal records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ArchivedSegment {
     /// The log.
     pub log: LogId,

@@ -17,15 +17,16 @@ mod fetching;
 mod listings;
 mod no_store;
 mod piece_file;
-mod recent;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use lru::LruCache;
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_engine::replica::{FramePlace, SealedFault, SealedIndex, SealedReader};
 use tidelog_engine::storage::{Position, Storage};
@@ -43,16 +44,15 @@ use fetching::Fetcher;
 use listings::{Before, Listing, Listings};
 use no_store::NoStore;
 use piece_file::{Piece, PieceFile, missing_piece, number_at};
-use recent::Recent;
 
 /// Limit of bytes that one read returns, unless a single batch is longer.
 const READ_BYTES_MAX: usize = 32 << 20;
 
 /// Indexes of segments in memory. One has about 100 KiB per 256 MiB of records.
-const INDEXES_MAX: usize = 64;
+const INDEXES_MAX: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 
 /// Sequential readers whose positions are remembered.
-const PLACES_MAX: usize = 256;
+const PLACES_MAX: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 /// Manifests that are read at the same time.
 const MANIFESTS_AT_ONCE: usize = 16;
 
@@ -77,7 +77,7 @@ struct Shared {
     places: Remembered<(ArchivedSegment, Offset), Position>,
 }
 
-type Remembered<K, V> = Arc<Mutex<Recent<K, V>>>;
+type Remembered<K, V> = Arc<Mutex<LruCache<K, V>>>;
 
 /// Batches from the archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,8 +114,8 @@ impl ArchiveReader {
     ) -> Result<Self, ArchiveError> {
         let cache = Arc::new(Cache::open(storage, cache_dir, cache_bytes_max)?);
         let fetcher = Fetcher::new(archive.clone(), Arc::clone(&cache));
-        let indexes = Arc::new(Mutex::new(Recent::new(INDEXES_MAX)));
-        let (places, listings) = (Arc::new(Mutex::new(Recent::new(PLACES_MAX))), Arc::default());
+        let indexes = Arc::new(Mutex::new(LruCache::new(INDEXES_MAX)));
+        let (places, listings) = (Arc::new(Mutex::new(LruCache::new(PLACES_MAX))), Arc::default());
         let shared = Arc::new(Shared { archive, cache, fetcher, listings, indexes, places });
         Ok(Self { shared, before: None })
     }
@@ -249,7 +249,7 @@ impl Shared {
         let bytes_max = bytes_max.min(READ_BYTES_MAX);
         let read =
             self.complete(&mut opened, |reader, file| reader.read(file, place, bytes_max, until)).await?;
-        self.places().take(&(*segment, from));
+        self.places().pop(&(*segment, from));
         self.places().put((*segment, read.next.offset), read.next.position);
         Ok(ArchivedRead { batches: read.batches, next: read.next.offset })
     }
@@ -262,7 +262,7 @@ impl Shared {
     }
 
     async fn index(&self, opened: &mut Opened) -> Result<Arc<SealedIndex>, ArchiveError> {
-        let known = self.indexes().get(&opened.segment).map(|index| Arc::clone(index));
+        let known = self.indexes().get(&opened.segment).cloned();
         if let Some(index) = known {
             return Ok(index);
         }
@@ -333,11 +333,11 @@ impl Shared {
         }
     }
 
-    fn indexes(&self) -> MutexGuard<'_, Recent<ArchivedSegment, Arc<SealedIndex>>> {
+    fn indexes(&self) -> MutexGuard<'_, LruCache<ArchivedSegment, Arc<SealedIndex>>> {
         self.indexes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn places(&self) -> MutexGuard<'_, Recent<(ArchivedSegment, Offset), Position>> {
+    fn places(&self) -> MutexGuard<'_, LruCache<(ArchivedSegment, Offset), Position>> {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

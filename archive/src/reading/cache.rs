@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use lru::LruCache;
 use tidelog_engine::storage::{EntryKind, File, OpenMode, Position, Storage, is_gone};
 use tidelog_wire::lengths::wide;
 
-use super::recent::Recent;
 use crate::error::ArchiveError;
 use crate::names::ArchivedSegment;
 
@@ -21,7 +21,7 @@ use crate::names::ArchivedSegment;
 const SUFFIX: &str = ".piece";
 
 /// A piece of an archived segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct PieceId {
     pub(super) segment: ArchivedSegment,
     pub(super) number: u32,
@@ -38,7 +38,7 @@ pub(super) struct Cache {
 
 #[derive(Debug)]
 struct State {
-    files: Recent<PieceId, CachedFile>,
+    files: LruCache<PieceId, CachedFile>,
     /// Bytes of all files, including those that are being written.
     bytes: u64,
     /// Number of the newest file.
@@ -68,7 +68,7 @@ impl Cache {
                 storage.remove(&dir.join(entry.name)).map_err(failed("empty"))?;
             }
         }
-        let state = State { files: Recent::new(usize::MAX), bytes: 0, newest: 0 };
+        let state = State { files: LruCache::unbounded(), bytes: 0, newest: 0 };
         Ok(Self { storage, dir, bytes_max, state: Mutex::new(state) })
     }
 
@@ -133,7 +133,7 @@ impl Cache {
                     state.newest += 1;
                     return Some(self.dir.join(format!("{}{SUFFIX}", state.newest)));
                 }
-                state.files.take_oldest()
+                state.files.pop_lru()
             };
             let (_, file) = oldest?;
             self.unlink(&file);
@@ -142,7 +142,7 @@ impl Cache {
 
     /// Removes a piece, for example because it is damaged.
     pub(super) fn remove(&self, id: &PieceId) {
-        let removed = self.state().files.take(id);
+        let removed = self.state().files.pop(id);
         if let Some(file) = removed {
             self.unlink(&file);
         }

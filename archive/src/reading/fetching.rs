@@ -10,15 +10,16 @@
 //! A fetched piece is verified with its digest, and then cached.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
+use lru::LruCache;
 use tokio::sync::Semaphore;
 
 use super::cache::{Cache, PieceId};
-use super::recent::Recent;
 use crate::archive::Archive;
 use crate::error::ArchiveError;
 use crate::manifest::Manifest;
@@ -34,7 +35,7 @@ const AHEAD_MAX: usize = 4;
 const READS_UNTIL_ABANDONED: u64 = 1_000;
 
 /// Manifests in memory. Most have a few KiB.
-const MANIFESTS_MAX: usize = 256;
+const MANIFESTS_MAX: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 
 type Fetch = BoxFuture<'static, Result<Bytes, ArchiveError>>;
 
@@ -50,7 +51,7 @@ pub(super) struct Fetcher {
 struct Source {
     archive: Archive,
     cache: Arc<Cache>,
-    manifests: Arc<Mutex<Recent<ArchivedSegment, Arc<Manifest>>>>,
+    manifests: Arc<Mutex<LruCache<ArchivedSegment, Arc<Manifest>>>>,
     permits: Arc<Semaphore>,
 }
 
@@ -73,7 +74,7 @@ struct Ahead {
 
 impl Fetcher {
     pub(super) fn new(archive: Archive, cache: Arc<Cache>) -> Self {
-        let manifests = Arc::new(Mutex::new(Recent::new(MANIFESTS_MAX)));
+        let manifests = Arc::new(Mutex::new(LruCache::new(MANIFESTS_MAX)));
         let source = Source { archive, cache, manifests, permits: Arc::new(Semaphore::new(FETCHES_MAX)) };
         Self { source, running: Mutex::default() }
     }
@@ -95,7 +96,7 @@ impl Fetcher {
 
     /// Forgets the manifest of a segment that was removed.
     pub(super) fn forget(&self, segment: &ArchivedSegment) {
-        self.source.manifests().take(segment);
+        self.source.manifests().pop(segment);
     }
 
     /// A verified piece from the archive.
@@ -164,12 +165,12 @@ impl Running {
 }
 
 impl Source {
-    fn manifests(&self) -> MutexGuard<'_, Recent<ArchivedSegment, Arc<Manifest>>> {
+    fn manifests(&self) -> MutexGuard<'_, LruCache<ArchivedSegment, Arc<Manifest>>> {
         self.manifests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn manifest(&self, segment: &ArchivedSegment) -> Result<Arc<Manifest>, ArchiveError> {
-        let known = self.manifests().get(segment).map(|manifest| Arc::clone(manifest));
+        let known = self.manifests().get(segment).cloned();
         if let Some(manifest) = known {
             return Ok(manifest);
         }

@@ -13,13 +13,14 @@
 //! unsafe recovery raises the epoch. So a segment belongs to the log if both have the same epoch at its last offset.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use lru::LruCache;
 use tidelog_engine::log::LogReader;
 use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset, TimestampMs};
 
-use super::recent::Recent;
 use crate::archive::Archive;
 use crate::error::ArchiveError;
 use crate::history::Verdict;
@@ -27,7 +28,7 @@ use crate::manifest::Manifest;
 use crate::names::ArchivedSegment;
 
 /// Logs whose segments are remembered.
-const LOGS_MAX: usize = 256;
+const LOGS_MAX: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 
 /// Answers from a listing that lacks something, until it is repeated.
 const LACKING_MAX: u32 = 64;
@@ -149,17 +150,17 @@ impl Known {
 /// The listings of all logs.
 #[derive(Debug)]
 pub(super) struct Listings {
-    known: Mutex<Recent<LogId, Known>>,
+    known: Mutex<LruCache<LogId, Known>>,
 }
 
 impl Default for Listings {
     fn default() -> Self {
-        Self { known: Mutex::new(Recent::new(LOGS_MAX)) }
+        Self { known: Mutex::new(LruCache::new(LOGS_MAX)) }
     }
 }
 
 impl Listings {
-    fn known(&self) -> MutexGuard<'_, Recent<LogId, Known>> {
+    fn known(&self) -> MutexGuard<'_, LruCache<LogId, Known>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -170,7 +171,7 @@ impl Listings {
         (log, before): (LogId, Option<&Before>),
         until: Offset,
     ) -> Result<Arc<Listing>, ArchiveError> {
-        if let Some(known) = self.known().get(&log).filter(|known| known.answers(before)) {
+        if let Some(known) = self.known().get_mut(&log).filter(|known| known.answers(before)) {
             let last = until.get().checked_sub(1).map(Offset);
             if last.is_some_and(|last| known.listing.find(last).is_some()) {
                 return Ok(Arc::clone(&known.listing));
@@ -208,7 +209,7 @@ impl Listings {
 
     /// Repeats the listing of a log at its next use. Returns the segment that contained `offset`.
     pub(super) fn forget(&self, log: LogId, offset: Offset) -> Option<ArchivedSegment> {
-        let known = self.known().take(&log)?;
+        let known = self.known().pop(&log)?;
         known.listing.find(offset).map(|(segment, _)| *segment)
     }
 }

@@ -7,18 +7,19 @@
 //! This knowledge never admits a new producer: the log decides that alone. If it is missing, such as on
 //! a new connection, the producer retries once more.
 
-use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::num::NonZeroUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use lru::LruCache;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::ProducerId;
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use crate::ChannelRef;
 
-/// Most refused batches that a connection remembers.
-const REFUSED_MAX: usize = 16_384;
+/// Most refused batches that a connection remembers. It forgets the oldest refusal first.
+const REFUSED_MAX: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 /// Half of all sequence numbers. They wrap around at twice this value.
 const HALF: i32 = 1 << 30;
 
@@ -68,34 +69,12 @@ pub(super) enum Order {
 
 /// The epoch and sequence of the last refused batch of each producer and partition of a connection. Must
 /// be told the results in the order of the requests.
-#[derive(Debug, Default)]
-pub(super) struct Retries(Mutex<Refused>);
+#[derive(Debug)]
+pub(super) struct Retries(Mutex<LruCache<u64, Attempt>>);
 
-#[derive(Debug, Default)]
-struct Refused {
-    /// By key: the batch, and the number of its refusal.
-    last: BTreeMap<u64, (Attempt, u64)>,
-    /// The keys by that number. If there are too many, the oldest refusal is forgotten.
-    keys: BTreeMap<u64, u64>,
-}
-
-impl Refused {
-    fn remove(&mut self, key: u64) -> Option<Attempt> {
-        let (attempt, number) = self.last.remove(&key)?;
-        self.keys.remove(&number);
-        Some(attempt)
-    }
-
-    /// Adds a batch whose key has no entry.
-    fn push(&mut self, attempt: Attempt) {
-        if self.last.len() >= REFUSED_MAX
-            && let Some((_, oldest)) = self.keys.pop_first()
-        {
-            self.last.remove(&oldest);
-        }
-        let number = self.keys.last_key_value().map_or(0, |(newest, _)| newest + 1);
-        self.keys.insert(number, attempt.key);
-        self.last.insert(attempt.key, (attempt, number));
+impl Default for Retries {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::sparse(REFUSED_MAX)))
     }
 }
 
@@ -104,9 +83,9 @@ impl Retries {
     /// channel can add an entry.
     pub(super) fn refused(&self, attempt: Attempt, may_write: bool) -> Order {
         let mut refused = self.lock();
-        let last = refused.remove(attempt.key);
+        let last = refused.pop(&attempt.key);
         if may_write || last.is_some() {
-            refused.push(attempt);
+            refused.put(attempt.key, attempt);
         }
         match last {
             Some(last) if last.epoch == attempt.epoch => {
@@ -118,10 +97,10 @@ impl Retries {
     }
 
     pub(super) fn acknowledged(&self, attempt: Attempt) {
-        self.lock().remove(attempt.key);
+        self.lock().pop(&attempt.key);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Refused> {
+    fn lock(&self) -> MutexGuard<'_, LruCache<u64, Attempt>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -151,14 +130,14 @@ mod tests {
     fn a_denied_batch_counts_but_takes_no_memory() {
         let retries = Retries::default();
         retries.refused(attempt(1, 40), false);
-        assert!(retries.lock().last.is_empty());
+        assert!(retries.lock().is_empty());
         retries.refused(attempt(1, 45), true);
         retries.refused(attempt(1, 40), false);
         assert_eq!(retries.refused(attempt(1, 45), true), Behind);
         for key in 0..20_000 {
             retries.refused(attempt(key, 0), true);
         }
-        assert_eq!(retries.lock().last.len(), REFUSED_MAX);
+        assert_eq!(retries.lock().len(), REFUSED_MAX.get());
     }
 
     /// Story: a full connection forgot the entry with the lowest hash. So new entries replaced each other,
@@ -170,6 +149,6 @@ mod tests {
             retries.refused(attempt(key, 0), true);
         }
         assert_eq!([1, 2, 100].map(|key| retries.refused(attempt(key, 0), true)), [Oldest, Oldest, Unknown]);
-        assert_eq!(retries.lock().keys.len(), REFUSED_MAX);
+        assert_eq!(retries.lock().len(), REFUSED_MAX.get());
     }
 }

@@ -9,15 +9,16 @@
 //! earlier session is therefore never given to readers of the next one, for which the same name may
 //! be another file.
 
-use std::collections::BTreeMap;
 use std::io;
+use std::num::NonZeroUsize;
 use std::path::Path;
 
+use lru::LruCache;
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::salvage::Salvage;
 use super::{OpenMode, Storage};
-use crate::locks::{Arc, Mutex, OnceLock, PoisonError};
+use crate::locks::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use crate::segment::footer::IndexEntry;
 
 /// Log and base offset of a segment.
@@ -35,25 +36,25 @@ pub(crate) struct OpenSegment {
     pub(crate) index: OnceLock<Vec<IndexEntry>>,
 }
 
-#[derive(Debug, Default)]
-struct Lru {
-    files: BTreeMap<Key, (Arc<OpenSegment>, u64)>,
-    by_use: BTreeMap<u64, Key>,
-    uses: u64,
+#[derive(Debug)]
+struct State {
+    files: LruCache<Key, Arc<OpenSegment>>,
     /// Number of calls that closed files because their content or name changes.
     changes: u64,
 }
 
 /// The open files of an engine.
 #[derive(Debug)]
-pub(crate) struct OpenFiles {
-    budget: usize,
-    lru: Mutex<Lru>,
-}
+pub(crate) struct OpenFiles(Mutex<State>);
 
 impl OpenFiles {
     pub(crate) fn new(budget: usize) -> Self {
-        Self { budget: budget.max(1), lru: Mutex::new(Lru::default()) }
+        let files = LruCache::sparse(NonZeroUsize::new(budget).unwrap_or(NonZeroUsize::MIN));
+        Self(Mutex::new(State { files, changes: 0 }))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the file at `path` and opens it if this session of the log has not opened it yet.
@@ -64,95 +65,61 @@ impl OpenFiles {
         session: u64,
         path: &Path,
     ) -> io::Result<Arc<OpenSegment>> {
-        let key = (log, base, session);
-        if let Some(open) = self.hit(key) {
+        if let Some(open) = self.get((log, base), session) {
             return Ok(open);
         }
-        let changes = self.changes();
+        let changes = self.state().changes;
         let file = Arc::new(Salvage::new(storage.open(path, OpenMode::Read)?));
         let open = Arc::new(OpenSegment { file, index: OnceLock::new() });
-        let mut guard = self.lru.lock().unwrap_or_else(PoisonError::into_inner);
-        let lru = &mut *guard;
+        let mut state = self.state();
         // Another file may have this name now.
-        if lru.changes != changes {
+        if state.changes != changes {
             return Ok(open);
         }
-        let mut closed = Vec::from_iter(lru.forget(key));
-        lru.uses = lru.uses.wrapping_add(1);
-        lru.files.insert(key, (Arc::clone(&open), lru.uses));
-        lru.by_use.insert(lru.uses, key);
-        while lru.files.len() > self.budget {
-            let Some((_, oldest)) = lru.by_use.pop_first() else { break };
-            closed.extend(lru.files.remove(&oldest).map(|(file, _)| file));
-        }
-        // Outside the lock, as in `close_between`.
-        drop(guard);
+        let closed = state.files.push((log, base, session), Arc::clone(&open));
+        // Outside the lock, as in `close_where`.
+        drop(state);
         drop(closed);
         Ok(open)
     }
 
     /// The file, if this session of the log has it open.
     pub(crate) fn get(&self, (log, base): SegmentKey, session: u64) -> Option<Arc<OpenSegment>> {
-        self.hit((log, base, session))
-    }
-
-    fn changes(&self) -> u64 {
-        self.lru.lock().unwrap_or_else(PoisonError::into_inner).changes
-    }
-
-    fn hit(&self, key: Key) -> Option<Arc<OpenSegment>> {
-        let mut guard = self.lru.lock().unwrap_or_else(PoisonError::into_inner);
-        let lru = &mut *guard;
-        let now = lru.uses.wrapping_add(1);
-        let (open, used) = lru.files.get_mut(&key)?;
-        let before = std::mem::replace(used, now);
-        lru.uses = now;
-        lru.by_use.remove(&before);
-        lru.by_use.insert(now, key);
-        Some(Arc::clone(open))
+        self.state().files.get(&(log, base, session)).cloned()
     }
 
     /// Closes one file. Called before its content or name changes.
-    pub(crate) fn close(&self, (log, base): SegmentKey) {
-        self.close_between((log, base, 0), (log, base, u64::MAX));
+    pub(crate) fn close(&self, segment: SegmentKey) {
+        self.close_where(|(log, base, _)| (*log, *base) == segment);
     }
 
     /// Closes all files of a log.
     pub(crate) fn close_log(&self, log: LogId) {
-        self.close_between((log, Offset::ZERO, 0), (log, Offset(u64::MAX), u64::MAX));
+        self.close_where(|(other, _, _)| *other == log);
     }
 
-    fn close_between(&self, first: Key, last: Key) {
-        let mut lru = self.lru.lock().unwrap_or_else(PoisonError::into_inner);
-        lru.changes = lru.changes.wrapping_add(1);
-        let keys: Vec<Key> = lru.files.range(first..=last).map(|(key, _)| *key).collect();
-        let closed: Vec<_> = keys.into_iter().filter_map(|key| lru.forget(key)).collect();
+    fn close_where(&self, is_closed: impl Fn(&Key) -> bool) {
+        let mut state = self.state();
+        state.changes = state.changes.wrapping_add(1);
+        let keys: Vec<Key> = state.files.iter().map(|(key, _)| *key).filter(is_closed).collect();
+        let closed: Vec<_> = keys.iter().filter_map(|key| state.files.pop(key)).collect();
         // Outside the lock: closing a large unlinked file frees its blocks, which takes time.
-        drop(lru);
+        drop(state);
         drop(closed);
     }
 
     /// Closes the least recently used quarter of the files. Returns whether any was closed.
     pub(crate) fn close_oldest(&self) -> bool {
-        let mut lru = self.lru.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = lru.files.len().div_ceil(4);
-        let oldest: Vec<Key> = lru.by_use.values().take(count).copied().collect();
-        let closed: Vec<_> = oldest.into_iter().filter_map(|key| lru.forget(key)).collect();
-        drop(lru);
+        let mut state = self.state();
+        let count = state.files.len().div_ceil(4);
+        let closed: Vec<_> = (0..count).filter_map(|_| state.files.pop_lru()).collect();
+        drop(state);
         !closed.is_empty()
     }
 
     /// Number of open files.
     pub(crate) fn len(&self) -> usize {
-        self.lru.lock().unwrap_or_else(PoisonError::into_inner).files.len()
-    }
-}
-
-impl Lru {
-    fn forget(&mut self, key: Key) -> Option<Arc<OpenSegment>> {
-        let (open, used) = self.files.remove(&key)?;
-        self.by_use.remove(&used);
-        Some(open)
+        self.state().files.len()
     }
 }
 
@@ -179,7 +146,7 @@ mod tests {
         assert!(Arc::ptr_eq(&first, &files.open(disk.as_ref(), key(0), 1, &path(0)).unwrap()), "still open");
         files.open(disk.as_ref(), key(2), 1, &path(2)).unwrap();
         assert_eq!(files.len(), 2);
-        assert!(files.hit((key(0).0, key(0).1, 1)).is_some());
-        assert!(files.hit((key(1).0, key(1).1, 1)).is_none(), "used least recently");
+        assert!(files.get(key(0), 1).is_some());
+        assert!(files.get(key(1), 1).is_none(), "used least recently");
     }
 }
