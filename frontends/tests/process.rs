@@ -174,9 +174,8 @@ async fn a_sighup_during_the_start_does_not_end_the_node() {
     let mut node = started.unwrap();
     let number = node.id().unwrap();
     until("a handler for SIGHUP, which has number 1", || async move {
-        let status = std::fs::read_to_string(format!("/proc/{number}/status")).unwrap();
-        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
-        (u64::from_str_radix(caught.trim(), 16).unwrap() & 1 == 1).then_some(())
+        let process = procfs::process::Process::new(number.cast_signed()).unwrap();
+        (process.stat().unwrap().sigcatch & 1 == 1).then_some(())
     })
     .await;
     let pid = rustix::process::Pid::from_raw(i32::try_from(number).unwrap()).unwrap();

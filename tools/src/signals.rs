@@ -7,13 +7,12 @@
 //!
 //! Not here: the signals of a node (`frontends`).
 
-#![expect(clippy::disallowed_methods, reason = "reads the state of this process from `/proc`")]
-
-use std::fs;
 use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
 
+use procfs::ProcResult;
+use procfs::process::Process;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Completes when the process receives one of the signals. Handles the signals from the call on,
@@ -35,16 +34,13 @@ pub fn interrupted() -> impl Future<Output = io::Result<()>> + Send {
 }
 
 fn listen() -> io::Result<Vec<Signal>> {
-    let status = fs::read_to_string("/proc/self/status")?;
-    let hangup = (!ignores_hangup(&status)).then(SignalKind::hangup);
+    let hangup = (!ignores_hangup().map_err(io::Error::other)?).then(SignalKind::hangup);
     [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup).map(signal).collect()
 }
 
-/// Whether the process ignores SIGHUP, according to its `/proc` status. A signal handler would
-/// override that.
-fn ignores_hangup(status: &str) -> bool {
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
+/// Whether the process ignores SIGHUP, which has number 1. A signal handler would override that.
+fn ignores_hangup() -> ProcResult<bool> {
+    Ok(Process::myself()?.stat()?.sigignore & 1 == 1)
 }
 
 #[cfg(test)]
@@ -59,18 +55,12 @@ mod tests {
     /// The signals reach every test of this program. No other test of the library may wait for one.
     #[tokio::test]
     async fn each_signal_that_ends_a_process_ends_the_command_instead() {
-        let with_terminal = !ignores_hangup(&fs::read_to_string("/proc/self/status").unwrap());
+        let with_terminal = !ignores_hangup().unwrap();
         let hangup = with_terminal.then_some(Signal::HUP);
         for signal in [Signal::INT, Signal::TERM].into_iter().chain(hangup) {
             let interrupted = interrupted();
             kill_process(getpid(), signal).unwrap();
             interrupted.await.unwrap();
         }
-    }
-
-    #[test]
-    fn nohup_is_recognised_from_the_process_status() {
-        assert!(ignores_hangup("SigBlk:\t0000000000000000\nSigIgn:\t0000000000001001\n"));
-        assert!(!ignores_hangup("SigBlk:\t0000000000000001\nSigIgn:\t0000000000001000\n"));
     }
 }

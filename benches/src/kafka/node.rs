@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use tempfile::TempDir;
 use tidelog_client::{Client, ClientOptions, NewChannel, ProducerOptions, Profile};
 use tidelog_tools::local::{self, Shape};
+use tidelog_tools::measure::usage;
 use tidelog_tools::signals::interrupted;
 use tidelog_wire::ids::NodeId;
 use tokio::runtime::Runtime;
@@ -125,10 +126,8 @@ impl Node {
     }
 
     /// Files and connections that the node has open.
-    #[expect(clippy::disallowed_methods, reason = "the system's account of a process is a directory")]
     pub(super) fn open_files(&self) -> Result<usize> {
-        let listed = std::fs::read_dir(format!("/proc/{}/fd", self.pid));
-        Ok(listed.context("ask for the open files of the node")?.count())
+        usage::open_files(self.pid).context("ask for the open files of the node")
     }
 }
 

@@ -1,14 +1,10 @@
 //! Processor time, memory and files of this process, with the names that Prometheus's own clients use.
 //!
 //! Linux has them in `/proc`. Without it, the page lacks them.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "these files describe the real process, and only the page reads them"
-)]
 
-use std::fs;
 use std::time::Duration;
 
+use procfs::{CurrentSI as _, KernelStats};
 use prometheus_client::metrics::counter::ConstCounter;
 use rustix::process::{Resource, getrlimit};
 use tidelog_consensus::metrics::{Registry, register};
@@ -16,10 +12,7 @@ use tidelog_wire::lengths::wide;
 
 use super::samples::Samples;
 
-/// Length of a clock tick in `/proc`, on all supported processors.
-const TICK_MS: u64 = 10;
-
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) struct Process {
     cpu: Duration,
     /// Seconds since 1970.
@@ -32,28 +25,16 @@ pub(super) struct Process {
 
 /// May block.
 pub(super) fn read() -> Option<Process> {
-    let text = |path| fs::read_to_string(path).ok();
-    let process = parse(&text("/proc/self/stat")?, &text("/proc/self/status")?, &text("/proc/stat")?)?;
-    // From Linux 6.2 on, the size of the directory is the number of its entries.
-    let counted = fs::metadata("/proc/self/fd").ok().map(|folder| folder.len()).filter(|files| *files > 0);
-    let open_files = counted.or_else(|| Some(wide(fs::read_dir("/proc/self/fd").ok()?.count())));
-    Some(Process { open_files, ..process })
-}
-
-fn parse(stat: &str, status: &str, system: &str) -> Option<Process> {
-    // Field 2 is the name of the program in brackets, which may contain anything.
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-    let named = |text: &str, name: &str| {
-        text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse::<u64>().ok()
-    };
+    let process = procfs::process::Process::myself().ok()?;
+    let (stat, booted) = (process.stat().ok()?, KernelStats::current().ok()?.btime);
+    let time = |ticks: u64| Duration::from_millis(ticks.saturating_mul(1_000) / procfs::ticks_per_second());
     Some(Process {
-        cpu: Duration::from_millis(field(14)?.saturating_add(field(15)?).saturating_mul(TICK_MS)),
-        started: named(system, "btime")?.saturating_add(field(22)?.saturating_mul(TICK_MS) / 1_000),
-        resident_bytes: named(status, "VmRSS:")?.saturating_mul(1_024),
-        virtual_bytes: field(23)?,
-        threads: field(20)?,
-        open_files: None,
+        cpu: time(stat.utime.saturating_add(stat.stime)),
+        started: booted.saturating_add(time(stat.starttime).as_secs()),
+        resident_bytes: process.statm().ok()?.resident.saturating_mul(procfs::page_size()),
+        virtual_bytes: stat.vsize,
+        threads: stat.num_threads.unsigned_abs(),
+        open_files: process.fd_count().ok().map(wide),
     })
 }
 
@@ -87,17 +68,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fields_are_found_behind_any_name_of_the_program() {
-        let stat = "7 (a) 1 (b) S 1 7 7 0 -1 4194304 90 0 0 0 150 25 0 0 20 0 9 0 1250 8192 3 0";
-        let (cpu, open_files) = (Duration::from_millis(1_750), None);
-        let expected = Process {
-            cpu,
-            started: 112,
-            resident_bytes: 12_288,
-            virtual_bytes: 8_192,
-            threads: 9,
-            open_files,
-        };
-        assert_eq!(parse(stat, "Name:\ta\nVmRSS:\t  12 kB\n", "cpu 1 2\nbtime 100\n"), Some(expected));
+    fn the_figures_of_this_process_are_plausible() {
+        let process = read().unwrap();
+        assert!((1 << 20..=process.virtual_bytes).contains(&process.resident_bytes), "{process:?}");
+        assert!(
+            process.started > 1_700_000_000 && process.threads > 0 && process.open_files >= Some(3),
+            "{process:?}"
+        );
     }
 }

@@ -10,7 +10,9 @@
 use std::fs;
 use std::path::Path;
 
+use procfs::process::Process;
 use serde::Serialize;
+use tidelog_wire::lengths::wide;
 
 /// One measurement.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -48,16 +50,12 @@ const SLACK: [(&str, Of, u64); 4] = [
 impl Sample {
     /// Takes a sample.
     pub(crate) fn take(dir: &Path) -> Self {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let of = |name: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(name));
-            line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
-        };
+        let process = Process::myself();
+        let status = process.as_ref().ok().and_then(|process| process.status().ok());
         Self {
-            descriptors: fs::read_dir("/proc/self/fd")
-                .map_or(0, |entries| u64::try_from(entries.count()).unwrap_or(0)),
-            resident_kib: of("VmRSS:"),
-            threads: of("Threads:"),
+            descriptors: process.and_then(|process| process.fd_count()).map_or(0, wide),
+            resident_kib: status.as_ref().and_then(|status| status.vmrss).unwrap_or(0),
+            threads: status.map_or(0, |status| status.threads),
             disk_kib: bytes_below(dir) >> 10,
         }
     }

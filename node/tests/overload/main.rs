@@ -23,10 +23,9 @@ const OFFERED: usize = 32_768;
 const ALWAYS: usize = 256;
 
 /// Resident memory of this process.
-#[expect(clippy::disallowed_methods, reason = "the process's own memory, as the system tells it")]
 fn resident_bytes() -> usize {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
-    statm.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
+    let pages = procfs::process::Process::myself().unwrap().statm().unwrap().resident;
+    usize::try_from(pages * procfs::page_size()).unwrap()
 }
 
 /// The answers to the offered batches.

@@ -18,6 +18,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use procfs::process::Stat;
+use procfs::sys::kernel::random::boot_id;
+use procfs::{ProcError, ProcResult};
 use rustix::process::{Pid, PidfdFlags, Signal, getpgid, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
@@ -248,8 +251,7 @@ impl Identity {
 
     /// Whether a signal or a debugger has stopped the process.
     pub(crate) fn is_paused(&self) -> bool {
-        let stat = files::read(Path::new(&format!("/proc/{}/stat", self.pid))).unwrap_or_default();
-        stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with(['T', 't']))
+        stat(self.pid).is_ok_and(|stat| matches!(stat.state, 'T' | 't'))
     }
 
     /// Whether `pid` is this process or in its process group. The program may be a script that starts the server.
@@ -262,52 +264,43 @@ impl Identity {
     /// The identity of the process that has the id `pid` now; `None` if there is none or only a
     /// zombie.
     pub(crate) fn of(pid: u32) -> Result<Option<Self>> {
-        let stat = match files::read_if_there(Path::new(&format!("/proc/{pid}/stat"))) {
-            Ok(Some(stat)) => stat,
-            Ok(None) => return Ok(None),
-            // The process ended between opening and reading.
-            Err(CliError::File { source, .. })
-                if source.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error()) =>
-            {
-                return Ok(None);
-            }
-            Err(error) => return Err(error),
+        let failed = |error| CliError::File {
+            path: "/proc".into(),
+            action: "read it",
+            source: io::Error::other(error),
         };
-        let boot = files::read(Path::new("/proc/sys/kernel/random/boot_id"))?.trim().to_owned();
-        Ok(start_time(&stat).map(|started| Self { pid, started, boot }))
+        match stat(pid) {
+            Ok(stat) if !has_ended(&stat) => {
+                Ok(Some(Self { pid, started: stat.starttime, boot: boot_id().map_err(failed)? }))
+            }
+            Ok(_) | Err(ProcError::NotFound(_)) => Ok(None),
+            Err(error) => Err(failed(error)),
+        }
     }
 }
 
-/// The start time: field 22 of `/proc/PID/stat`. `None` for a zombie.
-///
+fn stat(pid: u32) -> ProcResult<Stat> {
+    procfs::process::Process::new(pid.cast_signed())?.stat()
+}
+
 /// A killed process becomes a zombie (`Z`) when its first thread ends, but its other threads may
-/// still hold ports and files. So it counts as ended only if no other thread (field 20) remains.
-fn start_time(stat: &str) -> Option<u64> {
-    // The second field is the program's name in parentheses. The name may itself contain spaces and
-    // parentheses.
-    let (_, after_name) = stat.rsplit_once(')')?;
-    let mut fields = after_name.split_ascii_whitespace();
-    let state = fields.next()?;
-    let threads: u64 = fields.nth(16)?.parse().ok()?;
-    let has_ended = matches!(state, "Z" | "X") && threads <= 1;
-    (!has_ended).then(|| fields.nth(1)?.parse().ok())?
+/// still hold ports and files. So it counts as ended only if no other thread remains.
+const fn has_ended(stat: &Stat) -> bool {
+    matches!(stat.state, 'Z' | 'X') && stat.num_threads <= 1
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn stat(state: &str, threads: u64) -> String {
-        format!("7 (a) b) (c) {state} 1 7 7 0 -1 4 0 0 0 0 1 2 0 0 20 0 {threads} 0 4711 99 1 2")
-    }
-
     /// Regression: `tidelog up` took a process for ended when its first thread had ended. Other threads still
     /// held its ports, so the new process could not open them.
     #[test]
     fn a_process_has_ended_when_its_last_thread_has() {
-        assert_eq!(start_time(&stat("S", 9)), Some(4711));
-        assert_eq!(start_time(&stat("Z", 3)), Some(4711), "other threads may still hold its ports");
-        assert_eq!(start_time(&stat("Z", 1)), None);
-        assert_eq!(start_time("7 (x"), None);
+        let mut stat = stat(std::process::id()).unwrap();
+        for (state, threads, expected) in [('S', 9, false), ('Z', 3, false), ('Z', 1, true)] {
+            (stat.state, stat.num_threads) = (state, threads);
+            assert_eq!(has_ended(&stat), expected, "{state} with {threads} threads");
+        }
     }
 }

@@ -173,9 +173,10 @@ impl Cluster {
 
     /// Kills the process of `node`, like a crash. When it returns, the process holds no files.
     pub(crate) fn kill(&self, node: u64) {
-        let stat = format!("/proc/{}/stat", self.pid(node).as_raw_pid());
+        let process = procfs::process::Process::new(self.pid(node).as_raw_pid()).unwrap();
         self.signal(node, Signal::KILL);
-        while std::fs::read_to_string(&stat).is_ok_and(|stat| holds_files(&stat)) {
+        // A killed process is a zombie as soon as its first thread has ended. The others may still run.
+        while process.stat().is_ok_and(|stat| stat.state != 'Z' || stat.num_threads != 1) {
             std::thread::yield_now();
         }
     }
@@ -204,13 +205,6 @@ pub(crate) fn pid_in(folder: &Path) -> Option<Pid> {
     let record = std::fs::read_to_string(folder.join("process.toml")).ok()?;
     let pid = record.lines().find_map(|line| line.strip_prefix("pid = "))?;
     Pid::from_raw(pid.parse().ok()?)
-}
-
-/// Whether a process with this `/proc/PID/stat` may have open files. A killed process is a zombie
-/// (`Z`) as soon as its first thread has ended. The other threads (field 20) may still run.
-fn holds_files(stat: &str) -> bool {
-    let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
-    fields.first() != Some(&"Z") || fields.get(17) != Some(&"1")
 }
 
 /// A running `tidelog produce`.

@@ -2,10 +2,7 @@
 //!
 //! With [`ONE_FAILURE`], any failure makes a dead letter. So a record that a successor gets has not failed.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "jobs and tests talk through real files, and `/proc` shows processes"
-)]
+#![expect(clippy::disallowed_methods, reason = "jobs and tests talk through real files")]
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -15,6 +12,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use procfs::process::{Process, all_processes};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::Value;
 use tidelog_client::{Client, ClientOptions, Profile, WorkerOptions};
@@ -121,9 +119,8 @@ fn started(cluster: &Cluster, count: usize) -> Vec<Pid> {
 
 /// Whether the process is no zombie, and its parent. `None` once it is reaped.
 fn state(pid: Pid) -> Option<(bool, i32)> {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid())).ok()?;
-    let mut fields = stat.rsplit(") ").next()?.split(' ');
-    Some((fields.next()? != "Z", fields.next()?.parse().ok()?))
+    let stat = Process::new(pid.as_raw_pid()).ok()?.stat().ok()?;
+    Some((stat.state != 'Z', stat.ppid))
 }
 
 fn runs(pid: Pid) -> bool {
@@ -132,14 +129,13 @@ fn runs(pid: Pid) -> bool {
 
 /// The children of a process, with its zombies.
 fn children(parent: Pid) -> Vec<Pid> {
-    let names = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.file_name());
-    let pids = names.filter_map(|name| Pid::from_raw(name.to_str()?.parse().ok()?));
+    let pids = all_processes().unwrap().flatten().filter_map(|process| Pid::from_raw(process.pid));
     pids.filter(|pid| state(*pid).is_some_and(|(_, found)| found == parent.as_raw_pid())).collect()
 }
 
 fn guard_of(worker: Pid) -> Pid {
-    let command = |pid: &Pid| fs::read(format!("/proc/{}/cmdline", pid.as_raw_pid())).unwrap_or_default();
-    children(worker).into_iter().find(|pid| command(pid).ends_with(b"work-guard\0")).unwrap()
+    let last_argument = |pid: &Pid| Process::new(pid.as_raw_pid()).ok()?.cmdline().ok()?.pop();
+    children(worker).into_iter().find(|pid| last_argument(pid).as_deref() == Some("work-guard")).unwrap()
 }
 
 #[track_caller]

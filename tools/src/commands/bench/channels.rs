@@ -109,6 +109,11 @@ fn usages(layout: &Layout) -> Result<Vec<Usage>> {
 fn usage(layout: &Layout, node: u64) -> Result<Usage> {
     let process = layout.process(node);
     let pid = process.running()?.ok_or_else(|| process.ended())?.pid;
-    let failed = |source| CliError::Process { node, pid, action: "read its memory and CPU time", source };
+    let failed = |error| CliError::Process {
+        node,
+        pid,
+        action: "read its memory and CPU time",
+        source: std::io::Error::other(error),
+    };
     Ok(Usage { resident_kib: resident_kib(pid).map_err(failed)?, cpu: cpu_time(pid).map_err(failed)? })
 }

@@ -12,20 +12,15 @@
 //!
 //! Deadlines are times since the machine's start. So a line that arrives late does not extend a deadline.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "reads the clock and the processes of this machine from `/proc`"
-)]
-
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Read as _};
-use std::path::Path;
+use std::ffi::OsStr;
+use std::io;
 use std::process::Stdio;
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use rustix::fs::{Mode, OFlags, openat};
+use procfs::process::{Process, all_processes};
+use procfs::{Current as _, Uptime};
 use rustix::process::{Pid, Signal, kill_process_group, pidfd_send_signal};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
@@ -166,31 +161,21 @@ fn kill(jobs: BTreeMap<u64, Watched>, searches: &mut JoinSet<()>) {
 
 fn kill_marked(marks: &BTreeSet<u64>) {
     for _ in 0..PASSES_MAX {
-        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let processes =
-            entries.filter(|entry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit));
-        if processes.filter_map(|process| kill_if_marked(&process.path(), marks)).count() == 0 {
+        let processes = all_processes().into_iter().flatten().flatten();
+        if processes.filter_map(|process| kill_if_marked(&process, marks)).count() == 0 {
             return;
         }
     }
 }
 
 /// Signals through the open folder, which names one process for ever. Its number may be reused, or be of another namespace.
-fn kill_if_marked(folder: &Path, marks: &BTreeSet<u64>) -> Option<()> {
-    let (process, mut environment) = (File::open(folder).ok()?, Vec::new());
-    let file = openat(&process, "environ", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).ok()?;
-    File::from(file).read_to_end(&mut environment).ok()?;
-    let mut variables = environment.split(|byte| *byte == 0);
-    let mark = variables.find_map(|variable| variable.strip_prefix(MARK.as_bytes())?.strip_prefix(b"="))?;
-    marks.get(&str::from_utf8(mark).ok()?.parse().ok()?)?;
-    pidfd_send_signal(&process, Signal::KILL).ok()
+fn kill_if_marked(process: &Process, marks: &BTreeSet<u64>) -> Option<()> {
+    let mark = process.environ().ok()?.remove(OsStr::new(MARK))?;
+    marks.get(&mark.to_str()?.parse().ok()?)?;
+    pidfd_send_signal(process.open_relative(".").ok()?, Signal::KILL).ok()
 }
 
 /// The time since the machine's start, in steps of 10 ms.
 fn uptime() -> io::Result<Duration> {
-    let text = fs::read_to_string("/proc/uptime")?;
-    let seconds = text.split(' ').next().and_then(|seconds| seconds.parse().ok());
-    Ok(seconds
-        .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
-        .ok_or(io::ErrorKind::InvalidData)?)
+    Ok(Uptime::current().map_err(io::Error::other)?.uptime_duration())
 }
