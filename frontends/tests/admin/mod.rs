@@ -6,22 +6,15 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tidelog_tls::HostAuthority;
 use tidelog_wire::ids::TimestampMs;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
-use crate::cluster::{Cluster, Node, get, until};
+use crate::cluster::{Cluster, Node, get, http, until};
 
 /// Returns the status and the JSON of the answer.
 async fn send(address: SocketAddr, method: &str, path: &str, body: &Value) -> (u16, Value) {
-    let (mut stream, body) = (TcpStream::connect(address).await.unwrap(), body.to_string());
-    let headers =
-        format!("Host: {address}\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
-    let request = format!("{method} {path} HTTP/1.1\r\n{headers}\r\nConnection: close\r\n\r\n{body}");
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await.unwrap();
-    let (head, body) = text.split_once("\r\n\r\n").unwrap();
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), serde_json::from_str(body).unwrap_or_default())
+    let request = http().request(method.parse().unwrap(), format!("http://{address}{path}"));
+    let answer =
+        request.header("Content-Type", "application/json").body(body.to_string()).send().await.unwrap();
+    (answer.status().as_u16(), serde_json::from_slice(&answer.bytes().await.unwrap()).unwrap_or_default())
 }
 
 /// Repeats a request while the cluster says that it has done nothing.

@@ -11,6 +11,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use reqwest::redirect::Policy;
 use rustix::process::{Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tidelog_tls::{Authority, Credentials, PemFile, Protocol};
 use tidelog_wire::batch::{Batch, BatchLimits, Codec, ProducerStamp};
@@ -20,8 +21,6 @@ use tidelog_wire::protocol::{
     HelloAnswer, MetadataInfo, NewChannel, NodeStatus, OffsetSpec, Request, Retry, encode_request,
 };
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
 pub(crate) use ports::Ports;
@@ -146,15 +145,16 @@ impl Node {
     }
 }
 
+/// A client for plain HTTP.
+pub(crate) fn http() -> reqwest::Client {
+    rustls::crypto::ring::default_provider().install_default().unwrap_or_default();
+    reqwest::Client::builder().tls_certs_only([]).no_proxy().redirect(Policy::none()).build().unwrap()
+}
+
 /// Status and body of a `GET` request, or `None` without a response.
 pub(crate) async fn get(address: SocketAddr, path: &str) -> Option<(u16, String)> {
-    let mut stream = TcpStream::connect(address).await.ok()?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.ok()?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await.ok()?;
-    let (head, body) = text.split_once("\r\n\r\n")?;
-    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
+    let answer = http().get(format!("http://{address}{path}")).send().await.ok()?;
+    Some((answer.status().as_u16(), answer.text().await.ok()?))
 }
 
 /// Three nodes with certificates of one authority.

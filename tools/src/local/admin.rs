@@ -1,20 +1,21 @@
 //! Reads pages from the admin HTTP of a node, such as `/readyz` and `/metrics`.
 //!
-//! Each request has a connection of its own, and the answer ends with it.
+//! Each request has a connection of its own, and goes to the given address: no proxy or redirect changes that.
 
+use std::error::Error;
 use std::fmt::Display;
-use std::io;
 use std::time::Duration;
+use std::{io, iter};
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use reqwest::redirect::Policy;
+use reqwest::{Client, StatusCode};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest part of an answer to read.
-const ANSWER_BYTES_MAX: u64 = 8 << 20;
+const ANSWER_BYTES_MAX: usize = 8 << 20;
 
 /// The answer of a node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
     /// Whether the status is 200.
     pub is_ok: bool,
@@ -31,23 +32,37 @@ impl Page {
         let admin = admin.to_string();
         // A node with TLS answers probes from its own machine without it, and refuses all other requests.
         let admin = admin.trim_start_matches("https://");
-        let exchange = async {
-            let mut stream = TcpStream::connect(&admin).await?;
-            let request = format!("GET {path} HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n");
-            stream.write_all(request.as_bytes()).await?;
-            let mut answer = Vec::new();
-            stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
-            Ok(Self::parse(&String::from_utf8_lossy(&answer)))
-        };
-        tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| {
+        let Ok(answer) = tokio::time::timeout(TIMEOUT, Self::request(format!("http://{admin}{path}"))).await
+        else {
             let late = format!("{admin} did not answer in {} s", TIMEOUT.as_secs());
-            Err(io::Error::new(io::ErrorKind::TimedOut, late))
+            return Err(io::Error::new(io::ErrorKind::TimedOut, late));
+        };
+        answer.or_else(|error| {
+            // The error itself names only the URL.
+            let mut causes = iter::successors(error.source(), |&cause| cause.source());
+            match causes.find_map(<dyn Error>::downcast_ref::<io::Error>) {
+                Some(cause) => Err(io::Error::new(cause.kind(), cause.to_string())),
+                None if error.is_builder() => Err(io::Error::other(error)),
+                None => Ok(Self::default()),
+            }
         })
     }
 
-    fn parse(answer: &str) -> Self {
-        let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-        Self { is_ok: answer.starts_with("HTTP/1.1 200 "), body: body.to_owned() }
+    async fn request(url: String) -> reqwest::Result<Self> {
+        // The client needs cryptography also for plain HTTP, but not the authorities of this machine.
+        rustls::crypto::ring::default_provider().install_default().unwrap_or_default();
+        let client = Client::builder().tls_certs_only([]).no_proxy().redirect(Policy::none()).build()?;
+        let (mut answer, mut body) = (client.get(url).send().await?, Vec::new());
+        while body.len() < ANSWER_BYTES_MAX
+            && let Some(chunk) = answer.chunk().await?
+        {
+            body.extend_from_slice(&chunk);
+        }
+        body.truncate(ANSWER_BYTES_MAX);
+        Ok(Self {
+            is_ok: answer.status() == StatusCode::OK,
+            body: String::from_utf8_lossy(&body).into_owned(),
+        })
     }
 
     /// The whole part of the metric `name`, summed over its labels. `None` if the page lacks it.
@@ -63,16 +78,37 @@ impl Page {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::TcpListener;
+
     use super::*;
 
-    #[test]
-    fn only_status_200_is_ok() {
-        assert_eq!(Page::parse("HTTP/1.1 200 OK\r\n\r\n{}"), Page { is_ok: true, body: "{}".to_owned() });
-        let refused = Page::parse("HTTP/1.1 503 Service Unavailable\r\ncontent-length: 9\r\n\r\nno leader");
+    /// The page of a server that sends `answer`.
+    async fn page_of(answer: &str) -> Page {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let serve = async {
+            let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+            while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+            lines.get_mut().write_all(answer.as_bytes()).await.unwrap();
+        };
+        tokio::join!(Page::get(listener.local_addr().unwrap(), "/readyz"), serve).0.unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_status_200_is_ok() {
+        assert_eq!(page_of("HTTP/1.1 200 OK\r\n\r\n{}").await, Page { is_ok: true, body: "{}".to_owned() });
+        let refused = page_of("HTTP/1.1 503 Service Unavailable\r\ncontent-length: 9\r\n\r\nno leader").await;
         assert_eq!(refused, Page { is_ok: false, body: "no leader".to_owned() });
-        for noise in ["", "200", "SSH-2.0 200\r\n", "\u{fffd}\u{fffd}"] {
-            assert!(!Page::parse(noise).is_ok, "{noise:?}");
+        let redirect = "HTTP/1.1 302 Found\r\nlocation: /healthz\r\n\r\n";
+        for noise in ["", "200", "SSH-2.0 200\r\n", "\u{fffd}\u{fffd}", redirect] {
+            assert!(!page_of(noise).await.is_ok, "{noise:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_failed_connection_is_reported_with_its_cause() {
+        let error = Page::get("127.0.0.1:1", "/readyz").await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused, "{error}");
     }
 
     #[test]
