@@ -1,5 +1,6 @@
 //! Readiness of a node: whether operators may stop or replace another node without losing records.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use tidelog_consensus::core::GroupStatus;
 use tidelog_node::metrics::NodeMetrics;
@@ -13,7 +14,7 @@ use crate::Broker;
 const WAITING_MAX: usize = 50;
 
 /// The phase of a node between start and stop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
     /// Opens the data directory and recovers its files.
@@ -41,7 +42,7 @@ impl Stage {
 }
 
 /// Whether a node is ready: all its replicas count, so another node may be stopped or replaced.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Readiness {
     /// Whether all its replicas count.
     pub ready: bool,
@@ -77,7 +78,7 @@ pub struct Readiness {
 }
 
 /// A replica that does not count yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct WaitingReplica {
     pub group: GroupId,
     pub replica: ReplicaId,
@@ -90,7 +91,7 @@ pub struct WaitingReplica {
 }
 
 /// Progress of the recovery of local files.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Recovery {
     /// Groups whose log and state are recovered.
     pub groups_done: u64,
@@ -117,7 +118,7 @@ fn recovery(metrics: &NodeMetrics) -> Recovery {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct HaltedReplica {
     pub group: GroupId,
     pub replica: ReplicaId,

@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use tidelog_consensus::core::{GroupStatus, Role};
 use tidelog_node::metrics::NodeMetrics;
@@ -41,7 +42,7 @@ pub(crate) const CURRENT_MAX: Duration = Duration::from_secs(1);
 const SIZES_MAX: Duration = Duration::from_secs(1);
 
 /// The cluster as one node knows it, for operators.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ClusterView {
     /// The id in the certificates.
     pub cluster_id: ClusterId,

@@ -1,23 +1,22 @@
 //! The JSON API, the probes and the metrics.
 //!
-//! One table has all routes, with the schemas of their parameters, bodies and answers. The router and the OpenAPI
+//! One table has all routes, with the types of their parameters, bodies and answers. The router and the OpenAPI
 //! document are made from it, and each request is checked against it. So the three cannot disagree.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `routes` | the table |
-//! | `schema` | the part of JSON Schema that the table needs, and the check of a value |
-//! | `shapes`, `health_shapes`, `queue_shapes` | the schemas of bodies and answers |
+//! | `requests`, `answers` | the types of parameters, bodies and answers |
+//! | `schema` | their JSON Schemas, and the check of a value |
 //! | `handlers` | translate checked requests into operations, and results into JSON |
 //! | `openapi` | the document |
 
+mod answers;
 mod handlers;
-mod health_shapes;
 mod openapi;
-mod queue_shapes;
+mod requests;
 pub(super) mod routes;
 pub(super) mod schema;
-pub(super) mod shapes;
 
 use axum::Router;
 use axum::body::Bytes;
@@ -35,30 +34,25 @@ use super::problem::{Problem, Refusal};
 use super::visitor::Visitor;
 use super::{AdminState, Purpose};
 use routes::{JSON, Needs, ROUTES, Route, Serve};
-use schema::Schema;
+use schema::Describe;
 
 /// A request that agrees with its route.
 pub(super) struct Call {
     visitor: Visitor,
     /// The parameters of path and query.
-    arguments: Value,
+    parameters: Value,
     body: Value,
 }
 
 impl Call {
-    /// A parameter. Read an optional one as an `Option`.
-    fn get<T: DeserializeOwned>(&self, name: &str) -> Result<T, Problem> {
-        read(self.arguments.get(name).unwrap_or(&Value::Null))
+    /// The parameters, as the type that the route names.
+    fn parameters<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        read(&self.parameters)
     }
 
-    /// A required parameter that is a text.
-    fn text(&self, name: &str) -> &str {
-        self.arguments.get(name).and_then(Value::as_str).unwrap_or_default()
-    }
-
-    /// A field of the body. Read an optional one as an `Option`.
-    fn field<T: DeserializeOwned>(&self, name: &str) -> Result<T, Problem> {
-        read(self.body.get(name).unwrap_or(&Value::Null))
+    /// The body, as the type that the route names.
+    fn body<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        read(&self.body)
     }
 }
 
@@ -102,34 +96,32 @@ async fn answer(route: &'static Route, state: AdminState, request: Request) -> R
         Serve::Probe(serve) => return Ok(serve(state.broker).await),
         Serve::Call(serve) => serve,
     };
-    let arguments = arguments(route, &mut parts).await?;
-    let body = match &route.body {
-        Some(schema) => json_body(schema, Request::from_parts(parts, body)).await?,
+    let parameters = parameters(route, &mut parts).await?;
+    let body = match route.body {
+        Some(describe) => json_body(describe, Request::from_parts(parts, body)).await?,
         None => Value::Null,
     };
-    serve(Call { visitor, arguments, body }).await
+    serve(Call { visitor, parameters, body }).await
 }
 
 /// The parameters of path and query, as a checked object.
-async fn arguments(route: &Route, parts: &mut Parts) -> Result<Value, Problem> {
+async fn parameters(route: &Route, parts: &mut Parts) -> Result<Value, Problem> {
     let path = RawPathParams::from_request_parts(parts, &()).await;
     let path = path.map_err(|error| Problem::malformed(error.body_text()))?;
     let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri);
     let Query(query) = query.map_err(|error| Problem::malformed(error.body_text()))?;
-    let mut arguments = Map::new();
+    let (schema, mut parameters) = (schema::of_request(route.parameters), Map::new());
     for (name, text) in path.iter().chain(query.iter().map(|(name, text)| (name.as_str(), text.as_str()))) {
-        let field = route.parameters.iter().find(|field| field.name == name);
-        let value = field.map_or(Value::Null, |field| field.schema.parse(text));
-        if arguments.insert(name.to_owned(), value).is_some() {
+        if parameters.insert(name.to_owned(), schema::parse(&schema, name, text)).is_some() {
             return Err(Problem::malformed("it has a parameter twice"));
         }
     }
-    let arguments = Value::Object(arguments);
-    Schema::Object(route.parameters).check(&arguments, "parameters").map_err(Problem::malformed)?;
-    Ok(arguments)
+    let parameters = Value::Object(parameters);
+    schema::check(&schema, &parameters, "parameters").map_err(Problem::malformed)?;
+    Ok(parameters)
 }
 
-async fn json_body(schema: &Schema, request: Request) -> Result<Value, Problem> {
+async fn json_body(describe: Describe, request: Request) -> Result<Value, Problem> {
     // A form of another site cannot have this type.
     if !has_type(request.headers(), JSON) {
         let reason = format!("its `Content-Type` must be `{JSON}`");
@@ -139,7 +131,7 @@ async fn json_body(schema: &Schema, request: Request) -> Result<Value, Problem> 
         Bytes::from_request(request, &()).await.map_err(|error| Problem::malformed(error.body_text()))?;
     let body = serde_json::from_slice(&bytes)
         .map_err(|error| Problem::malformed(format!("its body is not JSON: {error}")))?;
-    schema.check(&body, "body").map_err(Problem::malformed)?;
+    schema::check(&schema::of_request(describe), &body, "body").map_err(Problem::malformed)?;
     Ok(body)
 }
 

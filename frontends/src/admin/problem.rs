@@ -3,7 +3,8 @@
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 use tidelog_broker::BrokerError;
 use tidelog_wire::protocol::{Answer, ErrorCode, ErrorReply, Retry};
 
@@ -15,6 +16,16 @@ pub(crate) struct Problem {
     pub(crate) message: String,
     /// Whether a login, possibly as another user, would help.
     pub(crate) login_helps: bool,
+}
+
+/// Why a request has failed.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Error")]
+pub(crate) struct ErrorBody<'a> {
+    /// A stable code such as E2250. `tidelog explain` prints its page.
+    code: &'a str,
+    /// What is wrong, whether something was done, and the next step.
+    error: &'a str,
 }
 
 /// The errors of admin HTTP itself. All others come from the broker.
@@ -166,7 +177,7 @@ impl From<BrokerError> for Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let body = Json(json!({ "error": self.message, "code": self.code() }));
+        let body = Json(ErrorBody { code: self.code(), error: &self.message });
         let mut response = (self.status, body).into_response();
         if matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));

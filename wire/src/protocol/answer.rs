@@ -181,14 +181,15 @@ pub struct BadRange {
     pub refused: Option<String>,
 }
 
-/// A setting of a channel.
+/// A setting of a channel or of a share group.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SettingInfo {
     /// Its name, as in Kafka.
     pub name: String,
     /// Its value, as in Kafka.
     pub value: String,
-    /// Whether the channel has this value of its own. Otherwise it is a default of the nodes.
+    /// Whether the channel or the group has this value of its own. Otherwise it is a default of the nodes.
     pub is_set: bool,
     /// Whether users can change the value. Otherwise the nodes set it.
     pub can_change: bool,
@@ -227,6 +228,7 @@ pub struct MetadataInfo {
 
 /// A node and its addresses. Addresses have the form `host:port`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeInfo {
     /// Id of the node.
     pub node: NodeId,
@@ -252,6 +254,7 @@ impl NodeInfo {
 
 /// A channel.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ChannelInfo {
     /// Name of the channel.
     pub name: String,
@@ -273,6 +276,7 @@ pub struct ChannelInfo {
 
 /// State of a channel's generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ChannelState {
     /// The groups are opening its logs.
@@ -285,6 +289,7 @@ pub enum ChannelState {
 
 /// A partition.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PartitionInfo {
     /// Log of the partition.
     pub log: LogId,
@@ -356,6 +361,7 @@ pub struct RecoveryProgress {
 
 /// State of one replica on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GroupInfo {
     /// Group of the replica.
     pub group: GroupId,
@@ -381,6 +387,7 @@ pub struct GroupInfo {
 
 /// Raft role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ReplicaRole {
     /// Follows a leader, or waits for one.
@@ -399,6 +406,7 @@ pub enum ReplicaRole {
 
 /// Another replica, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PeerInfo {
     /// Node of the replica.
     pub node: NodeId,
@@ -416,6 +424,7 @@ pub struct PeerInfo {
 
 /// State of one log on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LogInfo {
     /// Id of the log.
     pub log: LogId,
@@ -435,6 +444,7 @@ pub struct LogInfo {
 
 /// A range of offsets that this node cannot read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DamagedRange {
     /// First offset.
     pub start: Offset,

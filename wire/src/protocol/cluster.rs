@@ -45,6 +45,7 @@ pub struct MemberNode {
 
 /// State of a node's membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
     /// Admitted to the cluster, and still receiving its replicas.

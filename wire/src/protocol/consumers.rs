@@ -4,6 +4,7 @@
 //! Not here: the requests of members, which use Kafka's protocol ([`crate::kafka`]).
 
 use bincode::{Decode, Encode};
+use serde::Serialize;
 
 use crate::ids::{GroupId, LogId, Offset};
 
@@ -75,7 +76,8 @@ pub struct ConsumerGroupInfo {
 }
 
 /// A member of a consumer group.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ConsumerMemberInfo {
     /// Id that the coordinator chose.
     pub id: String,

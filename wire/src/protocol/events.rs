@@ -38,6 +38,7 @@ pub struct EventsRequest {
 
 /// A part of the list of events.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct EventPage {
     /// The events, the oldest first. Each kind keeps its own newest events, so old numbers may have gaps.
     pub events: Vec<Event>,
@@ -49,6 +50,7 @@ pub struct EventPage {
 
 /// Something that happened.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Event {
     /// Its place in the list, from 1.
     pub number: u64,
@@ -66,6 +68,7 @@ pub struct Event {
 
 /// What an event is about. Add new variants at the end only, because their order is the encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum EventKind {
     /// Raft groups have a new leader.

@@ -33,6 +33,7 @@ pub enum HealthRequest {
 
 /// How bad a finding is, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
     /// The cluster needs no attention. A finding of this level is a notice: a tenant has caused it for itself.
@@ -72,6 +73,7 @@ impl Level {
 
 /// The verdict for a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Health {
     /// The worst level of all findings.
     pub level: Level,
@@ -108,6 +110,7 @@ impl Health {
 
 /// How many more nodes may fail in the worst case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LossBudget {
     /// Nodes that may stop while everything is still served. `None` if something is not served already.
     pub before_unavailable: Option<u32>,
@@ -145,6 +148,7 @@ macro_rules! finding_kinds {
     ($( $(#[$about:meta])* $kind:ident = $name:literal, )+) => {
         /// What a finding is about. Add new variants at the end only, because their order is the encoding.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+        #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
         #[serde(rename_all = "snake_case")]
         pub enum FindingKind {
             $( $(#[$about])* $kind, )+
@@ -220,6 +224,7 @@ finding_kinds! {
 
 /// One thing that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Finding {
     /// What it is about.
     pub kind: FindingKind,
@@ -253,6 +258,7 @@ impl Finding {
 
 /// The partitions that a finding is about.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Affected {
     /// Number of their channels.
     pub channel_count: u64,
@@ -264,6 +270,7 @@ pub struct Affected {
 
 /// A channel with affected partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AffectedChannel {
     /// Its name.
     pub name: String,
@@ -294,6 +301,7 @@ impl std::fmt::Display for Affected {
 
 /// What an operator does about a finding.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "action", rename_all = "snake_case")]
 #[expect(missing_docs, reason = "the comments of the steps explain the fields")]
 pub enum NextStep {
@@ -307,6 +315,7 @@ pub enum NextStep {
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeHealth {
     /// Its id, addresses and release.
     pub info: NodeInfo,
@@ -320,6 +329,7 @@ pub struct NodeHealth {
 
 /// Whether a member runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "state", rename_all = "snake_case")]
 #[expect(missing_docs, reason = "the comments of the states explain the fields")]
 pub enum Presence {
@@ -348,6 +358,7 @@ impl Presence {
 
 /// A raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GroupHealth {
     /// Its id.
     pub group: GroupId,
@@ -363,6 +374,7 @@ pub struct GroupHealth {
 
 /// The state of a raft group, and so of its partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum GroupState {
     /// All voters have all records.
@@ -396,6 +408,7 @@ impl GroupState {
 
 /// What a node knows about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeReport {
     /// The node.
     pub node: NodeId,
@@ -429,6 +442,7 @@ pub struct NodeReport {
 
 /// A replica, as its node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReplicaReport {
     /// Its group.
     pub group: GroupId,
@@ -450,6 +464,7 @@ pub struct ReplicaReport {
 
 /// A log with ranges that one node cannot read.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DamagedLog {
     /// The log.
     pub log: LogId,
@@ -459,6 +474,7 @@ pub struct DamagedLog {
 
 /// Data that a node receives from another replica.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Transfer {
     /// The raft group.
     pub group: GroupId,
@@ -474,6 +490,7 @@ pub struct Transfer {
 
 /// The disk of a data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DiskReport {
     /// Bytes of raft log and segments.
     pub used_bytes: u64,
@@ -487,6 +504,7 @@ pub struct DiskReport {
 
 /// A certificate of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CertificateReport {
     /// Who checks it.
     pub purpose: CertificatePurpose,
@@ -496,6 +514,7 @@ pub struct CertificateReport {
 
 /// Who checks a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum CertificatePurpose {
     /// Other nodes and native clients.
@@ -508,6 +527,7 @@ pub enum CertificatePurpose {
 
 /// What a node archives: the logs that it leads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ArchiveReport {
     /// The store.
     pub url: String,
@@ -523,6 +543,7 @@ pub struct ArchiveReport {
 
 /// A restore drill: a node reads a part of the archive back, and compares it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Drill {
     /// When it ended.
     pub time: TimestampMs,
@@ -534,6 +555,7 @@ pub struct Drill {
 
 /// How near a limit is.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LimitUse {
     /// What is counted, in the plural: `Kafka connections`.
     pub what: String,

@@ -94,12 +94,13 @@ pub struct Acknowledgements {
 
 /// What a worker knows about a failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct FailureReport {
     /// Why the job has failed. Nodes keep the first [`FAILURE_MESSAGE_BYTES_MAX`] bytes.
     pub message: String,
     /// The exit code of its process.
     pub exit_code: Option<i32>,
-    /// Its error output. Nodes keep the last [`FAILURE_OUTPUT_BYTES_MAX`] bytes.
+    /// Its error output. Nodes keep the last 1024 bytes ([`FAILURE_OUTPUT_BYTES_MAX`]).
     pub output: String,
 }
 
@@ -311,6 +312,7 @@ pub struct ShareGroupInfo {
 
 /// The state of one queue. The counts are records.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct QueueInfo {
     /// Its log.
     pub log: LogId,

@@ -52,6 +52,7 @@ pub enum UsageRequest {
 
 /// Where a log starts, and why the cluster removes no more of it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LogStarts {
     /// The partition.
     pub partition: Partition,
@@ -65,6 +66,7 @@ pub struct LogStarts {
 
 /// A first offset, and what holds it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HeldStart {
     /// The offset.
     pub offset: Offset,
@@ -76,6 +78,7 @@ pub struct HeldStart {
 
 /// A reason to keep records. Add new variants at the end only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Holder {
     /// The limits of the channel keep them, or it has none.
@@ -141,6 +144,7 @@ pub enum UsageAnswer {
 
 /// Size and rates of a channel. A rate is the mean of the last 15 s or so, rounded up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ChannelUsage {
     /// Its name.
     pub name: String,
@@ -160,6 +164,7 @@ pub struct ChannelUsage {
 
 /// The consumer groups of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GroupLags {
     /// Ordered by name.
     pub groups: Vec<GroupLag>,
@@ -170,6 +175,7 @@ pub struct GroupLags {
 /// How far a consumer group is behind. A partition that a member reads without a commit counts from its log
 /// start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GroupLag {
     /// Its name.
     pub name: String,
@@ -215,6 +221,7 @@ pub struct PartitionLag {
 
 /// One interval of the last hour, for the nodes that have answered. Intervals without any are missing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Sample {
     /// The end of the interval.
     pub time: TimestampMs,
@@ -313,15 +320,18 @@ pub struct Unread {
 
 /// The work queues of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct QueueUsage {
     /// Ordered by group and channel.
     pub subscriptions: Vec<SubscriptionUsage>,
-    /// Whether the list has all subscriptions that the client may see.
+    /// Whether the list has all subscriptions that the client may see. If there are too many for one answer, the
+    /// stuck ones have priority.
     pub complete: bool,
 }
 
 /// The queues of one share group for one channel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SubscriptionUsage {
     /// The share group.
     pub group: String,
@@ -333,23 +343,32 @@ pub struct SubscriptionUsage {
     pub stuck: Vec<StuckQueues>,
 }
 
-/// The sums of some queues. The counts are those of [`super::QueueInfo`].
+/// The sums of some queues.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
-#[expect(missing_docs, reason = "`QueueInfo` explains the counts")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct QueueTotals {
     /// Number of these queues.
     pub partitions: u64,
+    /// Offsets that the queues have not reached. Some may have no record.
     pub ready: u64,
+    /// Records that workers hold.
     pub locked: u64,
+    /// Records that wait for a retry, or for an earlier one with their key.
     pub waiting: u64,
+    /// Records that wait for their delivery time.
     pub delayed: u64,
+    /// Records whose dead letters are not written yet.
     pub dead: u64,
+    /// Finished records that an operator can retry or discard.
     pub dead_letters: u64,
     /// So many of the queues stop `retention.finished` with a dead letter that lacks its copy.
     #[serde(skip)]
     pub holding_retention: u64,
+    /// Records that were given up, since the opening or the last reset.
     pub given_up: u64,
+    /// Unfinished records that retention, a trim or compaction removed since then.
     pub removed: u64,
+    /// When the last of them was counted.
     pub removed_at: Option<TimestampMs>,
     /// Age of the oldest unfinished record, by its append time; 0 if there is none.
     pub oldest_seconds: Option<u64>,
@@ -364,6 +383,7 @@ pub struct QueueTotals {
 
 /// Queues of one subscription that are stuck for the same cause.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StuckQueues {
     /// Why.
     pub cause: StuckCause,
@@ -375,6 +395,7 @@ pub struct StuckQueues {
 
 /// Why a work queue is stuck. Add new variants at the end only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum StuckCause {
     /// It cannot write its dead letters.

@@ -1,11 +1,12 @@
 //! The OpenAPI document, made from the table of routes.
 
+use schemars::SchemaGenerator;
 use serde_json::{Map, Value, json};
 
-use super::routes::{JSON, Needs, PROMETHEUS, ROUTES, Route};
-use super::schema::{Field, Reader, Schema};
-use super::shapes::ERROR;
+use super::routes::{Content, JSON, Needs, PROMETHEUS, ROUTES, Route};
+use super::schema;
 use crate::admin::AdminState;
+use crate::admin::problem::ErrorBody;
 use crate::admin::visitor::WithoutLogin;
 
 const ABOUT: &str = "Any node answers for the whole cluster. A number that is null is unknown, and never means 0. Later \
@@ -21,20 +22,22 @@ const FAILED: &str =
 
 /// The document of one listener, which decides the name of the cookie, and where a login is optional.
 pub(super) fn document(state: &AdminState) -> Value {
-    let (mut paths, mut named) = (Map::new(), Map::new());
+    let settings =
+        schema::for_answers().with(|settings| settings.definitions_path = "/components/schemas".into());
+    let (mut paths, mut named) = (Map::new(), settings.into_generator());
     for route in ROUTES {
         if let Value::Object(methods) = paths.entry(route.path).or_insert_with(|| json!({})) {
             methods
                 .insert(route.method.to_ascii_lowercase(), operation(route, state.without_login, &mut named));
         }
     }
-    let error = content(ERROR, Reader::Client, &mut named);
+    let error = json!({ JSON: { "schema": named.subschema_for::<ErrorBody<'_>>() } });
     json!({
         "openapi": "3.1.0",
         "info": { "title": "tidelog admin API", "version": env!("CARGO_PKG_VERSION"), "description": ABOUT },
         "paths": paths,
         "components": {
-            "schemas": named,
+            "schemas": named.take_definitions(true),
             "responses": {
                 "Refused": { "description": REFUSED, "content": error },
                 "Failed": { "description": FAILED, "content": error },
@@ -47,26 +50,23 @@ pub(super) fn document(state: &AdminState) -> Value {
     })
 }
 
-fn operation(route: &Route, without_login: WithoutLogin, named: &mut Map<String, Value>) -> Value {
+fn operation(route: &Route, without_login: WithoutLogin, named: &mut SchemaGenerator) -> Value {
     let mut responses = Map::new();
-    for (status, schema) in route.answers {
+    for (status, content) in route.answers {
         let description = if *status < 300 { "Success." } else { "The node is not ready." };
-        let response = match schema {
-            Some(schema) => {
-                json!({ "description": description, "content": content(*schema, Reader::Client, named) })
-            }
-            None => json!({ "description": description }),
+        let with = |kind: &str, schema: Value| {
+            let content = json!({ kind: { "schema": schema } });
+            json!({ "description": description, "content": content })
+        };
+        let response = match content {
+            Content::Empty => json!({ "description": description }),
+            Content::Metrics => with(PROMETHEUS, json!({ "type": "string" })),
+            Content::Json(describe) => with(JSON, describe(named).to_value()),
         };
         responses.insert(status.to_string(), response);
     }
     responses.insert("4XX".to_owned(), json!({ "$ref": "#/components/responses/Refused" }));
     responses.insert("5XX".to_owned(), json!({ "$ref": "#/components/responses/Failed" }));
-    let parameter = |Field { name, schema, is_required, about }: &Field| {
-        let place = if route.path.contains(&format!("{{{name}}}")) { "path" } else { "query" };
-        let schema = schema.to_json(Reader::Node, named);
-        json!({ "name": name, "in": place, "required": is_required, "description": about, "schema": schema })
-    };
-    let parameters: Vec<_> = route.parameters.iter().map(parameter).collect();
     let security = match (route.needs, without_login) {
         (Needs::Nothing, _) => json!([]),
         (_, WithoutLogin::Anonymous) | (Needs::Viewing, WithoutLogin::View) => {
@@ -80,17 +80,34 @@ fn operation(route: &Route, without_login: WithoutLogin, named: &mut Map<String,
         "operationId": route.operation,
         "summary": route.summary,
         "security": security,
-        "parameters": parameters,
+        "parameters": parameters(route),
         "responses": responses,
     });
-    if let (Some(schema), Some(operation)) = (route.body, operation.as_object_mut()) {
-        let body = json!({ "required": true, "content": content(schema, Reader::Node, named) });
+    if let (Some(describe), Some(operation)) = (route.body, operation.as_object_mut()) {
+        let body =
+            json!({ "required": true, "content": { JSON: { "schema": schema::of_request(describe) } } });
         operation.insert("requestBody".to_owned(), body);
     }
     operation
 }
 
-fn content(schema: Schema, reader: Reader, named: &mut Map<String, Value>) -> Value {
-    let kind = if matches!(schema, Schema::Text) { PROMETHEUS } else { JSON };
-    json!({ kind: { "schema": schema.to_json(reader, named) } })
+/// Those of the path in their order, then those of the query.
+fn parameters(route: &Route) -> Vec<Value> {
+    let all = schema::of_request(route.parameters);
+    let position = |name: &str| route.path.find(&format!("{{{name}}}"));
+    let mut parameters = Vec::from_iter(schema::properties(&all));
+    parameters.sort_by_key(|(name, _)| position(name).unwrap_or(usize::MAX));
+    let described = parameters.into_iter().map(|(name, parameter)| {
+        let mut own = parameter.as_object().cloned().unwrap_or_default();
+        // A parameter can be missing, but not `null`.
+        own.insert("type".to_owned(), schema::types(parameter).next().into());
+        json!({
+            "name": name,
+            "in": if position(name).is_some() { "path" } else { "query" },
+            "required": schema::texts(&all, "required").any(|required| required == name),
+            "description": own.remove("description").unwrap_or_else(|| "".into()),
+            "schema": own,
+        })
+    });
+    described.collect()
 }

@@ -1,177 +1,181 @@
-//! The part of JSON Schema that the API needs. One value describes a type in the document, and checks requests.
+//! The JSON Schemas that `schemars` derives from types, and the check of a request against them.
 //!
-//! The functions recurse along a schema, never along a value. So a request cannot make them go deep.
+//! A request is checked before it is deserialized, because the errors of `serde` repeat values, which may be passwords.
+//! The check knows only the keywords that our types produce. It recurses along the schema, which is finite. So a
+//! request cannot make it go deep.
 
-use serde_json::{Map, Value, json};
+use std::ops::RangeInclusive;
+
+use schemars::generate::SchemaSettings;
+use schemars::transform::RecursiveTransform;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde_json::{Map, Value};
 
 /// Characters of an unknown name that an error repeats.
 const SHOWN_MAX: usize = 64;
 
-/// The JSON values that are allowed in some place.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Schema {
-    Boolean,
-    /// A whole number from the first to the second.
-    Integer(i64, u64),
-    Text,
-    /// One of these texts.
-    Word(&'static [&'static str]),
-    /// `null`, or such a value.
-    Nullable(&'static Schema),
-    List(&'static Schema),
-    /// A list of exactly these values.
-    Tuple(&'static [Schema]),
-    /// An object with any names, and such values.
-    Map(&'static Schema),
-    Object(&'static [Field]),
-    AnyOf(&'static [Schema]),
-    /// Any object.
-    Unspecified,
-    /// A schema that the document has once, under this name.
-    Named(&'static str, &'static Schema),
+/// Returns the schema of one type, or a reference to it.
+pub(crate) type Describe = fn(&mut SchemaGenerator) -> Schema;
+
+pub(crate) const fn of<T: JsonSchema>() -> Describe {
+    SchemaGenerator::subschema_for::<T>
 }
 
-/// A field of an object, or a parameter.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Field {
-    pub(crate) name: &'static str,
-    pub(crate) schema: Schema,
-    pub(crate) is_required: bool,
-    pub(crate) about: &'static str,
+/// The settings for answers. They allow unknown fields, because later releases add some.
+pub(crate) fn for_answers() -> SchemaSettings {
+    let settings = SchemaSettings::draft2020_12().for_serialize();
+    let settings = settings.with_transform(RecursiveTransform(add_bounds));
+    settings.with_transform(RecursiveTransform(reword))
 }
 
-pub(super) const fn field(name: &'static str, schema: Schema, about: &'static str) -> Field {
-    Field { name, schema, is_required: true, about }
+/// The schema of parameters or of a body. It refuses unknown fields, because they are usually typing errors.
+pub(super) fn of_request(describe: Describe) -> Value {
+    strict(describe, for_answers().for_deserialize())
 }
 
-pub(super) const fn optional(name: &'static str, schema: Schema, about: &'static str) -> Field {
-    Field { name, schema, is_required: false, about }
+/// A schema for [`check`]: it has no references, and refuses unknown fields.
+pub(crate) fn strict(describe: Describe, mut settings: SchemaSettings) -> Value {
+    settings.inline_subschemas = true;
+    let mut generator = settings.with_transform(RecursiveTransform(refuse_unknown_fields)).into_generator();
+    let mut schema = describe(&mut generator);
+    generator.transforms_mut().for_each(|transform| transform.transform(&mut schema));
+    schema.to_value()
 }
 
-/// Who reads a value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reader {
-    /// It refuses unknown fields, because they are usually typing errors.
-    Node,
-    /// It must accept them, because later releases add fields.
-    Client,
+/// Adds the limits of a number's type, which `schemars` only names.
+fn add_bounds(schema: &mut Schema) {
+    let (min, max): (i64, Value) = match schema.get("format").and_then(Value::as_str) {
+        Some("uint32") => (0, u32::MAX.into()),
+        Some("uint64" | "uint") => (0, u64::MAX.into()),
+        Some("int32") => (i32::MIN.into(), i32::MAX.into()),
+        Some("int64") => (i64::MIN, i64::MAX.into()),
+        _ => return,
+    };
+    schema.ensure_object().entry("minimum").or_insert(min.into());
+    schema.ensure_object().entry("maximum").or_insert(max);
 }
 
-impl Schema {
-    /// The value of a parameter with this text. [`Schema::check`] finds out whether it is valid.
-    pub(super) fn parse(&self, text: &str) -> Value {
-        let number =
-            || text.parse::<u64>().map(Value::from).or_else(|_| text.parse::<i64>().map(Value::from)).ok();
-        matches!(self, Self::Integer(..)).then(number).flatten().unwrap_or_else(|| text.into())
+/// Words a comment of Rust for readers of JSON.
+fn reword(schema: &mut Schema) {
+    if let Some(Value::String(text)) = schema.get_mut("description") {
+        *text = text.replace("`None`", "null").replace("[`", "`").replace("`]", "`");
     }
+}
 
-    /// Checks a value, which must have no unknown field. The error names the `place` and what is expected there. It
-    /// never repeats a value, which may be a password.
-    pub(crate) fn check(&self, value: &Value, place: &str) -> Result<(), String> {
-        let at = |step: &dyn std::fmt::Display| format!("{place}.{}", shown(&step.to_string()));
-        let is_valid = match (self, value) {
-            (Self::Named(_, schema), _) => return schema.check(value, place),
-            (Self::Nullable(_), Value::Null)
-            | (Self::Boolean, Value::Bool(_))
-            | (Self::Text, Value::String(_))
-            | (Self::Unspecified, Value::Object(_)) => true,
-            (Self::Nullable(schema), _) => return schema.check(value, place),
-            (Self::Integer(min, max), Value::Number(number)) => {
-                number.as_i128().is_some_and(|number| (i128::from(*min)..=i128::from(*max)).contains(&number))
-            }
-            (Self::Word(words), Value::String(word)) => words.contains(&word.as_str()),
-            (Self::AnyOf(schemas), _) => schemas.iter().any(|schema| schema.check(value, place).is_ok()),
-            (Self::List(schema), Value::Array(items)) => {
-                return items
-                    .iter()
-                    .enumerate()
-                    .try_for_each(|(number, item)| schema.check(item, &at(&number)));
-            }
-            (Self::Tuple(schemas), Value::Array(items)) if schemas.len() == items.len() => {
-                return schemas.iter().zip(items).try_for_each(|(schema, item)| schema.check(item, place));
-            }
-            (Self::Map(schema), Value::Object(items)) => {
-                return items.iter().try_for_each(|(name, item)| schema.check(item, &at(name)));
-            }
-            (Self::Object(fields), Value::Object(items)) => {
-                if let Some(unknown) =
-                    items.keys().find(|name| fields.iter().all(|field| field.name != *name))
-                {
-                    let known: Vec<_> = fields.iter().map(|field| field.name).collect();
-                    return Err(format!(
-                        "`{}` is unknown; the names are [{}]",
-                        at(unknown),
-                        known.join(", ")
-                    ));
-                }
-                return fields.iter().try_for_each(|field| match items.get(field.name) {
-                    Some(item) => field.schema.check(item, &at(&field.name)),
-                    None if field.is_required => Err(format!("`{}` is missing", at(&field.name))),
-                    None => Ok(()),
-                });
-            }
-            (_, _) => false,
-        };
-        if is_valid { Ok(()) } else { Err(format!("`{place}` must be {}", self.expected())) }
+fn refuse_unknown_fields(schema: &mut Schema) {
+    if has_type(schema.as_value(), "object") {
+        schema.ensure_object().entry("additionalProperties").or_insert(false.into());
     }
+}
 
-    fn expected(&self) -> String {
-        match self {
-            Self::Boolean => "true or false".to_owned(),
-            Self::Integer(min, max) => format!("a whole number from {min} to {max}"),
-            Self::Text => "a string".to_owned(),
-            Self::Word(words) => format!("one of {}", words.join(", ")),
-            Self::List(_) => "an array".to_owned(),
-            Self::Tuple(schemas) => format!("an array of {} values", schemas.len()),
-            Self::Map(_) | Self::Object(_) | Self::Unspecified => "an object".to_owned(),
-            Self::AnyOf(schemas) => schemas.iter().map(Self::expected).collect::<Vec<_>>().join(", or "),
-            Self::Nullable(schema) | Self::Named(_, schema) => schema.expected(),
+/// The value of the parameter `name` with this text. [`check`] finds out whether it is valid.
+pub(super) fn parse(parameters: &Value, name: &str, text: &str) -> Value {
+    let is_number = property(parameters, name).is_some_and(|schema| has_type(schema, "integer"));
+    let number =
+        || text.parse::<u64>().map(Value::from).or_else(|_| text.parse::<i64>().map(Value::from)).ok();
+    is_number.then(number).flatten().unwrap_or_else(|| text.into())
+}
+
+/// Checks a value against a [`strict`] schema. The error names the `place` and what is expected there. It never
+/// repeats a value.
+pub(crate) fn check(schema: &Value, value: &Value, place: &str) -> Result<(), String> {
+    if schema == true {
+        return Ok(());
+    }
+    if !fits(schema, value) {
+        return Err(format!("`{place}` must be {}", expected(schema)));
+    }
+    match value {
+        Value::Object(fields) => check_fields(schema, fields, place),
+        Value::Array(items) => items.iter().enumerate().try_for_each(|(number, item)| {
+            let schema = list(schema, "prefixItems").get(number).or_else(|| schema.get("items"));
+            schema.map_or(Ok(()), |schema| check(schema, item, &format!("{place}.{number}")))
+        }),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Ok(()),
+    }
+}
+
+fn check_fields(schema: &Value, fields: &Map<String, Value>, place: &str) -> Result<(), String> {
+    let at = |name: &str| format!("{place}.{}", name.chars().take(SHOWN_MAX).collect::<String>());
+    let schema_of = |name: &str| property(schema, name).or_else(|| schema.get("additionalProperties"));
+    if let Some(unknown) = fields.keys().find(|name| schema_of(name).is_some_and(|schema| schema == false)) {
+        let known: Vec<_> = properties(schema).map(|(name, _)| name.as_str()).collect();
+        return Err(format!("`{}` is unknown; the names are [{}]", at(unknown), known.join(", ")));
+    }
+    if let Some(missing) = texts(schema, "required").find(|name| !fields.contains_key(*name)) {
+        return Err(format!("`{}` is missing", at(missing)));
+    }
+    fields.iter().try_for_each(|(name, field)| {
+        schema_of(name).map_or(Ok(()), |schema| check(schema, field, &at(name)))
+    })
+}
+
+/// Whether the value itself fits, whatever its items and fields are.
+fn fits(schema: &Value, value: &Value) -> bool {
+    if let Some(Value::Array(alternatives)) = schema.get("anyOf").or_else(|| schema.get("oneOf")) {
+        return alternatives.iter().any(|schema| check(schema, value, "").is_ok());
+    }
+    let (words, tuple) = (list(schema, "enum"), list(schema, "prefixItems"));
+    let is_allowed =
+        (words.is_empty() || words.contains(value)) && schema.get("const").is_none_or(|only| only == value);
+    is_allowed
+        && match value {
+            Value::Null => has_type(schema, "null"),
+            Value::Bool(_) => has_type(schema, "boolean"),
+            Value::Number(number) => {
+                has_type(schema, "integer")
+                    && number.as_i128().is_some_and(|number| bounds(schema).contains(&number))
+            }
+            Value::String(_) => has_type(schema, "string"),
+            Value::Array(items) => {
+                has_type(schema, "array") && (tuple.is_empty() || tuple.len() == items.len())
+            }
+            Value::Object(_) => has_type(schema, "object"),
         }
-    }
+}
 
-    /// The same as JSON Schema. Adds the named schemas of answers to `named`, and refers to them.
-    pub(super) fn to_json(self, reader: Reader, named: &mut Map<String, Value>) -> Value {
-        let mut of = |schema: &Self| schema.to_json(reader, named);
-        match self {
-            Self::Boolean => json!({ "type": "boolean" }),
-            Self::Integer(min, max) => json!({ "type": "integer", "minimum": min, "maximum": max }),
-            Self::Text => json!({ "type": "string" }),
-            Self::Word(words) => json!({ "type": "string", "enum": words }),
-            Self::Nullable(schema) => json!({ "anyOf": [of(schema), { "type": "null" }] }),
-            Self::List(schema) => json!({ "type": "array", "items": of(schema) }),
-            Self::Tuple(schemas) => {
-                let (count, items) = (schemas.len(), schemas.iter().map(of).collect::<Vec<_>>());
-                json!({ "type": "array", "prefixItems": items, "minItems": count, "maxItems": count })
-            }
-            Self::Map(schema) => json!({ "type": "object", "additionalProperties": of(schema) }),
-            Self::AnyOf(schemas) => json!({ "anyOf": schemas.iter().map(of).collect::<Vec<_>>() }),
-            Self::Unspecified => json!({ "type": "object" }),
-            Self::Object(fields) => {
-                let described =
-                    |field: &Field| (field.name.to_owned(), describe(of(&field.schema), field.about));
-                let properties: Map<_, _> = fields.iter().map(described).collect();
-                let required: Vec<_> =
-                    fields.iter().filter(|field| field.is_required).map(|field| field.name).collect();
-                let is_open = reader == Reader::Client;
-                json!({ "type": "object", "properties": properties, "required": required, "additionalProperties": is_open })
-            }
-            Self::Named(_, schema) if reader == Reader::Node => of(schema),
-            Self::Named(name, schema) => {
-                let schema = of(schema);
-                named.insert(name.to_owned(), schema);
-                json!({ "$ref": format!("#/components/schemas/{name}") })
-            }
+fn expected(schema: &Value) -> String {
+    match types(schema).next() {
+        _ if schema.get("enum").is_some() => {
+            format!("one of {}", Vec::from_iter(texts(schema, "enum")).join(", "))
         }
+        Some("integer") => {
+            format!("a whole number from {} to {}", bounds(schema).start(), bounds(schema).end())
+        }
+        Some("boolean") => "true or false".to_owned(),
+        Some("string") => "a string".to_owned(),
+        Some("array") => "an array".to_owned(),
+        Some("object") => "an object".to_owned(),
+        _ => "as /openapi.json describes it".to_owned(),
     }
 }
 
-fn describe(mut schema: Value, about: &str) -> Value {
-    if let Some(schema) = schema.as_object_mut().filter(|_| !about.is_empty()) {
-        schema.insert("description".to_owned(), about.into());
-    }
-    schema
+fn bounds(schema: &Value) -> RangeInclusive<i128> {
+    let bound = |keyword: &str| schema.get(keyword)?.as_number()?.as_i128();
+    bound("minimum").unwrap_or(i128::MIN)..=bound("maximum").unwrap_or(i128::MAX)
 }
 
-fn shown(name: &str) -> String {
-    name.chars().take(SHOWN_MAX).collect()
+/// The type of a schema, followed by `null` if that is allowed too.
+pub(super) fn types(schema: &Value) -> impl Iterator<Item = &str> {
+    schema.get("type").and_then(Value::as_str).into_iter().chain(texts(schema, "type"))
+}
+
+fn has_type(schema: &Value, name: &str) -> bool {
+    types(schema).any(|found| found == name)
+}
+
+pub(super) fn properties(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    schema.get("properties").and_then(Value::as_object).into_iter().flatten()
+}
+
+fn property<'a>(schema: &'a Value, name: &str) -> Option<&'a Value> {
+    schema.get("properties")?.get(name)
+}
+
+pub(super) fn texts<'a>(schema: &'a Value, keyword: &'static str) -> impl Iterator<Item = &'a str> {
+    list(schema, keyword).iter().filter_map(Value::as_str)
+}
+
+fn list<'a>(schema: &'a Value, keyword: &str) -> &'a [Value] {
+    schema.get(keyword).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }

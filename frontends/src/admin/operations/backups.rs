@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use tidelog_archive::{Archive, ArchiveError, ArchiveId, Backup, BackupName, remote};
 use tidelog_broker::BrokerError;
@@ -29,7 +30,7 @@ const SUMMARY_KEPT: Duration = Duration::from_secs(300);
 const STORE_MAX: Duration = Duration::from_secs(10);
 
 /// The backups of the cluster.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct Backups {
     /// The store. `None` if this node has no archive.
     pub(crate) url: Option<String>,
@@ -40,7 +41,7 @@ pub(crate) struct Backups {
 }
 
 /// A backup in the list.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(crate) struct ListedBackup {
     pub(crate) name: String,
     pub(crate) state: BackupState,
@@ -49,7 +50,7 @@ pub(crate) struct ListedBackup {
 }
 
 /// The state of a backup's manifest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum BackupState {
     Complete,
@@ -59,7 +60,7 @@ pub(crate) enum BackupState {
 }
 
 /// What a complete backup has.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
 pub(crate) struct BackupContents {
     pub(crate) created: TimestampMs,
     /// `None`: never.

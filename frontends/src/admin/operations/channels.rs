@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidelog_broker::{Broker, BrokerError, SettingChange};
 use tidelog_wire::access::{Operation, ResourceKind};
@@ -24,7 +25,7 @@ pub(crate) struct ListedChannel {
 }
 
 /// One channel.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(crate) struct ChannelDetail {
     #[serde(flatten)]
     pub(crate) info: ChannelInfo,
@@ -36,22 +37,24 @@ pub(crate) struct ChannelDetail {
 }
 
 /// A channel to create.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 pub(crate) struct ChannelDraft {
     pub(crate) name: String,
+    #[schemars(range(min = 1))]
     pub(crate) partitions: u32,
     /// `None`: the default of the cluster.
     pub(crate) replicas: Option<u32>,
+    /// Names and values as in Kafka, such as `retention.ms`.
     #[serde(default)]
     pub(crate) settings: BTreeMap<String, String>,
 }
 
 /// A change of a channel.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 pub(crate) struct ChannelChange {
-    /// The generation that the visitor saw.
+    /// The generation that you saw. The request fails if the channel was created again.
     pub(crate) generation: Generation,
-    /// The new number of partitions. `None` keeps it.
+    /// The new number of partitions. It cannot decrease. `None` keeps it.
     pub(crate) partitions: Option<u32>,
     /// New values of settings. `None` returns to the default.
     #[serde(default)]

@@ -2,6 +2,7 @@
 //!
 //! A report has the error output of a job. So the list needs the same login and permissions as the records.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidelog_broker::Broker;
 use tidelog_wire::access::{Operation, ResourceKind};
@@ -22,9 +23,10 @@ use crate::admin::visitor::Visitor;
 const RETRIES_MAX: usize = 256;
 
 /// A record of a work queue.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct QueuedRecord {
     pub(crate) channel: String,
+    /// The generation that you saw. The request fails if the channel was created again.
     pub(crate) generation: Generation,
     pub(crate) partition: Partition,
     pub(crate) offset: Offset,
@@ -41,10 +43,11 @@ pub(crate) struct DeadLetterPage {
 }
 
 /// The result of a retry or a discard.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct SettledLetters {
+    /// So many were retried or discarded.
     pub(crate) done: u64,
-    /// Their records are gone, and now count as removed.
+    /// So many records are gone from their channel and from their letters. They now count as removed.
     pub(crate) gone: u64,
 }
 

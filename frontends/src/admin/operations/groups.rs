@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidelog_broker::Broker;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
@@ -55,23 +56,27 @@ pub(crate) struct Reset {
     pub(crate) partition: Option<Partition>,
 }
 
-/// What a reset would do.
-#[derive(Clone, Debug, Serialize)]
+/// What a reset would do: the answer of a preview, and the body that carries it out.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ResetPreview {
-    /// Number of members. The offsets can only be set while there is none.
+    /// Number of members, only for people. The offsets can only be set while there is none.
+    #[serde(default)]
     pub(crate) members: usize,
     /// Ordered by channel and partition.
     pub(crate) partitions: Vec<ResetStep>,
 }
 
 /// The new offset of one partition.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ResetStep {
     pub(crate) channel: String,
+    /// The generation that you saw. The request fails if the channel was created again.
     pub(crate) generation: Generation,
     pub(crate) partition: Partition,
-    /// The offset at the time of the preview. Only for people: [`apply_reset`] ignores it.
+    /// The offset at the time of the preview. Only for people: a reset ignores it.
     pub(crate) committed: Option<Offset>,
+    /// The new offset.
+    #[schemars(extend("maximum" = i64::MAX))]
     pub(crate) to: Offset,
 }
 

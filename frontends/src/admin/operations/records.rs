@@ -1,5 +1,6 @@
 //! Records: produce one, and read a page.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use tidelog_broker::{BrokerError, Isolation, Random as _, SystemRandom};
 use tidelog_wire::batch::Codec;
@@ -30,7 +31,7 @@ pub(crate) struct NewRecord {
 }
 
 /// Where a record is.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
 pub(crate) struct Appended {
     pub(crate) partition: Partition,
     pub(crate) offset: Offset,

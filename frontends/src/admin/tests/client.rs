@@ -16,9 +16,9 @@ use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::AccessRequest;
 use tokio_rustls::TlsConnector;
 
-use super::super::api::routes::Route;
-use super::super::api::schema::Schema;
-use super::super::api::shapes::ERROR;
+use super::super::api::routes::{Content, Route};
+use super::super::api::schema;
+use super::super::problem::ErrorBody;
 use super::super::stall::Socket;
 use super::super::visitor::Visitor;
 use super::*;
@@ -242,15 +242,16 @@ fn is_for(route: &Route, method: &str, path: &str) -> bool {
 
 /// The answer must be what the document says, and must have no other fields.
 fn check(route: &Route, answer: &Answer) {
-    let schema = match route.answers.iter().find(|(status, _)| *status == answer.status) {
-        Some((_, None)) => return assert_eq!(answer.body, ""),
-        Some((_, Some(Schema::Text))) => return assert_eq!(answer.header("content-type"), Some(PROMETHEUS)),
-        Some((_, Some(schema))) => *schema,
-        None if answer.status >= 400 => ERROR,
+    let describe = match route.answers.iter().find(|(status, _)| *status == answer.status) {
+        Some((_, Content::Empty)) => return assert_eq!(answer.body, ""),
+        Some((_, Content::Metrics)) => return assert_eq!(answer.header("content-type"), Some(PROMETHEUS)),
+        Some((_, Content::Json(describe))) => *describe,
+        None if answer.status >= 400 => schema::of::<ErrorBody<'_>>(),
         None => panic!("{} has no status {}", route.operation, answer.status),
     };
     assert_eq!(answer.header("content-type"), Some("application/json"), "{answer:?}");
-    assert_eq!(schema.check(&parsed(answer), route.operation), Ok(()), "{}", answer.body);
+    let strict = schema::strict(describe, schema::for_answers());
+    assert_eq!(schema::check(&strict, &parsed(answer), route.operation), Ok(()), "{}", answer.body);
 }
 
 pub(super) async fn ask(address: SocketAddr, method: &str, path: &str) -> Answer {
