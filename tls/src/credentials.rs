@@ -17,18 +17,14 @@ use tidelog_wire::ids::{CertificateId, ClusterId, TimestampMs};
 use tidelog_wire::protocol::CertificatePurpose;
 use tokio::sync::watch;
 use webpki::EndEntityCert;
+use x509_parser::asn1_rs::Tag;
+use x509_parser::parse_x509_certificate;
 
 use crate::authority::cluster_of_authorities;
-use crate::der::Der;
 use crate::resolver::CertResolver;
 use crate::verify::Trust;
 use crate::{Holder, Result, TlsError, configs, expiry, names, peer};
 use authorities::{Authorities, id_of};
-
-/// The object identifier of a common name, 2.5.4.3.
-const COMMON_NAME: [u8; 3] = [0x55, 0x04, 0x03];
-const UTF8_STRING: u8 = 0x0c;
-const PRINTABLE_STRING: u8 = 0x13;
 
 /// Content of a PEM file, with its path for error messages.
 #[derive(Clone, Copy, Debug)]
@@ -235,17 +231,10 @@ pub(crate) fn names_of(cert: &CertificateDer<'_>) -> Option<(Holder, ClusterId)>
 
 /// The common name of a certificate's holder, if there is exactly one.
 pub(crate) fn common_name(cert: &CertificateDer<'_>) -> Option<String> {
-    let cert = EndEntityCert::try_from(cert).ok()?;
-    // Name = SEQUENCE of SET of SEQUENCE { OBJECT IDENTIFIER, value }
-    let attributes = Der(cert.subject()).flat_map(|(_, set)| Der(set));
-    let mut names = attributes.filter_map(|(_, attribute)| {
-        let mut parts = Der(attribute);
-        let (_, kind) = parts.next()?;
-        parts.next().filter(|_| kind == COMMON_NAME)
-    });
-    let (tag, name) = names.next()?;
-    let is_text = tag == UTF8_STRING || tag == PRINTABLE_STRING;
-    let is_only = names.next().is_none();
-    let name = String::from_utf8(name.to_vec()).ok()?;
-    (is_text && is_only && !name.is_empty()).then_some(name)
+    let (_, cert) = parse_x509_certificate(cert).ok()?;
+    let mut names = cert.subject().iter_common_name();
+    let (first, is_only) = (names.next()?, names.next().is_none());
+    let is_text = matches!(first.attr_value().tag(), Tag::Utf8String | Tag::PrintableString);
+    let name = first.as_str().ok()?;
+    (is_text && is_only && !name.is_empty()).then(|| name.to_owned())
 }

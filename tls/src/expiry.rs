@@ -1,25 +1,16 @@
-//! Reads the expiry date of a certificate, for information only.
-//!
-//! The TLS library checks the validity at every handshake, but returns the date only with the error for an
-//! expired certificate. So this module verifies the certificate at a time when every one has expired,
-//! except those that never do.
+//! Reads the expiry date of a certificate, for information only. The TLS
+//! library checks the validity at every handshake.
 
-use std::time::Duration;
-
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 use tidelog_wire::ids::TimestampMs;
-use webpki::{EndEntityCert, KeyUsage};
+use x509_parser::parse_x509_certificate;
 
 use crate::authority::EXPIRES_MAX_SECONDS;
 
 /// When `cert` expires. `None` if it never does, or if the date cannot be parsed.
 pub(crate) fn of(cert: &CertificateDer<'_>) -> Option<TimestampMs> {
-    let cert = EndEntityCert::try_from(cert).ok()?;
-    let then = UnixTime::since_unix_epoch(Duration::from_secs(EXPIRES_MAX_SECONDS + 1));
-    // The library compares the dates first, so it needs no authority here.
-    let verified = cert.verify_for_usage(&[], &[], &[], then, KeyUsage::client_auth(), None, None);
-    let Err(webpki::Error::CertExpired { not_after, .. }) = verified else { return None };
-    Some(TimestampMs(i64::try_from(not_after.as_secs()).ok()?.saturating_mul(1000)))
+    let seconds = parse_x509_certificate(cert).ok()?.1.validity().not_after.timestamp();
+    (u64::try_from(seconds).ok()? <= EXPIRES_MAX_SECONDS).then(|| TimestampMs(seconds * 1000))
 }
 
 #[cfg(test)]

@@ -30,7 +30,6 @@
 mod authority;
 mod configs;
 mod credentials;
-mod der;
 mod error;
 mod expiry;
 mod host_authority;

@@ -1,10 +1,10 @@
 //! The ids of certificates, and the replacement of an authority.
 
 use rustls::pki_types::CertificateDer;
+use x509_parser::asn1_rs::{Any, FromDer as _};
 
 use super::*;
 use crate::credentials::authorities::id_of;
-use crate::der::Der;
 
 fn trusting(authorities: &[&Authority], pair: &PemPair) -> Result<Credentials> {
     let ca: String = authorities.iter().map(|authority| authority.cert_pem()).collect();
@@ -20,13 +20,23 @@ fn element(tag: u8, content: &[u8]) -> Vec<u8> {
     [&head, content].concat()
 }
 
+/// The contents of consecutive elements of DER.
+fn contents(mut der: &[u8]) -> Vec<&[u8]> {
+    let mut contents = Vec::new();
+    while let Ok((rest, element)) = Any::from_der(der) {
+        contents.push(element.data);
+        der = rest;
+    }
+    contents
+}
+
 /// The same certificate with the ECDSA signature (r, n - s) instead of (r, s). That needs no key.
 fn with_other_signature(cert: &[u8]) -> Vec<u8> {
     const ORDER: (u128, u128) =
         (0xffff_ffff_0000_0000_ffff_ffff_ffff_ffff, 0xbce6_faad_a717_9e84_f3b9_cac2_fc63_2551);
-    let parts: Vec<_> = Der(Der(cert).next().unwrap().1).collect();
-    let numbers: Vec<_> = Der(Der(&parts[2].1[1..]).next().unwrap().1).collect();
-    let padded = [&[0; 32], numbers[1].1].concat();
+    let parts = contents(contents(cert)[0]);
+    let numbers = contents(contents(&parts[2][1..])[0]);
+    let padded = [&[0; 32], numbers[1]].concat();
     let (rest, low) = padded.split_last_chunk().unwrap();
     let (low, borrow) = ORDER.1.overflowing_sub(u128::from_be_bytes(*low));
     let high = ORDER.0 - u128::from_be_bytes(*rest.last_chunk().unwrap()) - u128::from(borrow);
@@ -34,9 +44,9 @@ fn with_other_signature(cert: &[u8]) -> Vec<u8> {
     while negated[0] == 0 && negated[1] < 0x80 {
         negated.remove(0);
     }
-    let signature = element(0x30, &[element(2, numbers[0].1), element(2, &negated)].concat());
+    let signature = element(0x30, &[element(2, numbers[0]), element(2, &negated)].concat());
     let signature = element(3, &[&[0], signature.as_slice()].concat());
-    element(0x30, &[element(0x30, parts[0].1), element(0x30, parts[1].1), signature].concat())
+    element(0x30, &[element(0x30, parts[0]), element(0x30, parts[1]), signature].concat())
 }
 
 #[test]
