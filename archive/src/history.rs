@@ -27,7 +27,7 @@ use crate::names::ArchivedSegment;
 
 /// Whether a segment belongs to a history, if no chain shows that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum Inclusion {
     /// The history has this segment.
     Take,
     /// The history lacks this segment, but may have older ones.
@@ -51,7 +51,7 @@ impl Archive {
         mut segments: Vec<ArchivedSegment>,
         end: Option<(Offset, Chain)>,
         known: Option<(Offset, Chain)>,
-        judge: impl Fn(Option<&Manifest>) -> Verdict + Send,
+        judge: impl Fn(Option<&Manifest>) -> Inclusion + Send,
     ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
         // Each round removes a segment.
         'rounds: loop {
@@ -65,13 +65,13 @@ impl Archive {
                         manifest => Some(manifest?),
                     };
                     match judge(manifest.as_ref()) {
-                        Verdict::Take if manifest.is_none() => continue,
-                        Verdict::Take => {}
-                        Verdict::Skip => {
+                        Inclusion::Take if manifest.is_none() => continue,
+                        Inclusion::Take => {}
+                        Inclusion::Skip => {
                             segments.retain(|other| *other != segment);
                             continue 'rounds;
                         }
-                        Verdict::Stop => {
+                        Inclusion::Stop => {
                             history.retain(|later| later.end > segment.end);
                             break;
                         }

@@ -45,7 +45,7 @@ pub use checkpoints::{CHECKPOINTS_KEPT, FoundCheckpoint};
 pub use digest::Digest;
 pub use download::{download, salvage};
 pub use error::ArchiveError;
-pub use history::{Verdict, history_up_to};
+pub use history::{Inclusion, history_up_to};
 pub use inventory::{Absent, PieceBytes, StoredLog};
 pub use manifest::{AppendTimes, Manifest, ManifestFault};
 pub use names::{

@@ -351,7 +351,7 @@ impl Shared {
 // may state a time that no record has. So each result comes from the records, as on a node.
 
 /// Offset and timestamp of a record, if there is one.
-type Found = Result<Option<(Offset, TimestampMs)>, ArchiveError>;
+type SearchResult = Result<Option<(Offset, TimestampMs)>, ArchiveError>;
 
 impl ArchiveReader {
     /// Offset and time of the first record in `offsets` that is at or after `time`. `None` if all of them are
@@ -362,7 +362,12 @@ impl ArchiveReader {
     ///
     /// # Errors
     /// As [`ArchiveReader::read`]. It also fails if the archive lacks one of `offsets` that may be the result.
-    pub async fn offset_at_time(&self, log: LogId, offsets: Range<Offset>, time: TimestampMs) -> Found {
+    pub async fn offset_at_time(
+        &self,
+        log: LogId,
+        offsets: Range<Offset>,
+        time: TimestampMs,
+    ) -> SearchResult {
         self.search(log, offsets, Some(time)).await
     }
 
@@ -370,7 +375,7 @@ impl ArchiveReader {
     ///
     /// # Errors
     /// As [`ArchiveReader::offset_at_time`].
-    pub async fn newest_record(&self, log: LogId, offsets: Range<Offset>) -> Found {
+    pub async fn newest_record(&self, log: LogId, offsets: Range<Offset>) -> SearchResult {
         self.search(log, offsets, None).await
     }
 
@@ -386,7 +391,7 @@ impl ArchiveReader {
     }
 
     /// Without a `time`, searches for the largest one.
-    async fn search(&self, log: LogId, offsets: Range<Offset>, time: Option<TimestampMs>) -> Found {
+    async fn search(&self, log: LogId, offsets: Range<Offset>, time: Option<TimestampMs>) -> SearchResult {
         match self.shared.search((log, self.before.as_ref()), offsets.clone(), time).await {
             // A segment was removed or replaced since the listing.
             Err(ArchiveError::Object(ObjectError::Missing { .. })) => {
@@ -412,7 +417,7 @@ impl Shared {
         (log, before): (LogId, Option<&Before>),
         offsets: Range<Offset>,
         time: Option<TimestampMs>,
-    ) -> Found {
+    ) -> SearchResult {
         let listing = self.listings.get_new(&self.archive, (log, before), Offset::ZERO).await?;
         let missing = listing.first_missing(offsets.clone());
         let first = listing.segments.partition_point(|segment| segment.end <= offsets.start);
@@ -434,7 +439,7 @@ impl Shared {
 
 impl Search<'_> {
     /// The first record at or after `time`.
-    async fn at(&self, time: TimestampMs) -> Found {
+    async fn at(&self, time: TimestampMs) -> SearchResult {
         for segments in self.segments.chunks(MANIFESTS_AT_ONCE) {
             for (segment, limit) in segments.iter().zip(self.limits(segments).await?) {
                 if limit < time {
@@ -455,7 +460,7 @@ impl Search<'_> {
 
     /// The first record with the largest time. Usually it has the largest limit of all segments. Otherwise its
     /// time lies between two limits, and a binary search finds it.
-    async fn newest(&self) -> Found {
+    async fn newest(&self) -> SearchResult {
         let mut limits = BTreeSet::from([TimestampMs(i64::MIN)]);
         for segments in self.segments.chunks(MANIFESTS_AT_ONCE) {
             limits.extend(self.limits(segments).await?);
@@ -472,7 +477,11 @@ impl Search<'_> {
     }
 
     /// The first record with the largest time, which is at least that of `found`, and below `too_late`.
-    async fn newest_between(&self, mut found: (Offset, TimestampMs), mut too_late: TimestampMs) -> Found {
+    async fn newest_between(
+        &self,
+        mut found: (Offset, TimestampMs),
+        mut too_late: TimestampMs,
+    ) -> SearchResult {
         while found.1.get() < too_late.get().saturating_sub(1) {
             let middle = TimestampMs(found.1.get().midpoint(too_late.get()));
             match self.at(middle).await? {

@@ -28,7 +28,7 @@ use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::lengths::wide;
 
 use crate::objects::{ObjectError, Objects};
-use address::{Address, Place};
+use address::{Address, Location};
 use cloud::Cloud;
 use directory::Directory;
 
@@ -40,10 +40,10 @@ use directory::Directory;
 pub fn open(url: &str) -> Result<Arc<dyn Objects>, ObjectError> {
     let Address { place, folder } = Address::parse(url)?;
     Ok(match place {
-        Place::Directory(path) => in_directory(Arc::new(OsStorage), path),
-        Place::S3 { bucket } => Arc::new(Cloud::s3(&[], &bucket, folder)?),
-        Place::Azure { container } => Arc::new(Cloud::azure(&[], &container, folder)?),
-        Place::Google { bucket } => Arc::new(Cloud::google(&[], &bucket, folder)?),
+        Location::Directory(path) => in_directory(Arc::new(OsStorage), path),
+        Location::S3 { bucket } => Arc::new(Cloud::s3(&[], &bucket, folder)?),
+        Location::Azure { container } => Arc::new(Cloud::azure(&[], &container, folder)?),
+        Location::Google { bucket } => Arc::new(Cloud::google(&[], &bucket, folder)?),
     })
 }
 
@@ -53,7 +53,7 @@ pub fn open(url: &str) -> Result<Arc<dyn Objects>, ObjectError> {
 /// # Errors
 /// Those of [`open`].
 pub fn open_for_node(url: &str, data_dir: &Path) -> Result<Arc<dyn Objects>, ObjectError> {
-    let Place::Directory(root) = Address::parse(url)?.place else { return open(url) };
+    let Location::Directory(root) = Address::parse(url)?.place else { return open(url) };
     Ok(Arc::new(Directory::new(Arc::new(OsStorage), root).bound_to(data_dir)))
 }
 

@@ -40,8 +40,8 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::Archive => broker.archive().await.map(Answer::Archive),
         Request::Backup(step) => broker.back_up(step).await.map(Answer::Backup),
         Request::ExpiringBackup { step, keep_ms } => expiring_backup(broker, step, keep_ms).await,
-        Request::Cut { token, group, step } => {
-            broker.cut((token, group), step).await.map(|noted| Answer::Cut { noted })
+        Request::Barrier { token, group, step } => {
+            broker.cut((token, group), step).await.map(|noted| Answer::Barrier { noted })
         }
         Request::Settings { channel } => settings(broker, &channel).await.map(Answer::Settings),
         Request::ConfigureChannel { channel, partitions, set, reset } => {

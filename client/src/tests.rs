@@ -266,10 +266,10 @@ async fn a_timeout_before_sending_reports_not_committed() {
 #[tokio::test]
 async fn a_silent_leader_is_replaced_by_the_next_one() {
     let cluster = FakeCluster::start().await;
-    let patient = Duration::from_secs(60);
-    let options = ClientOptions { idle: patient, request_timeout: patient, ..ClientOptions::default() };
+    let long = Duration::from_secs(60);
+    let options = ClientOptions { idle: long, request_timeout: long, ..ClientOptions::default() };
     let client = Client::new(cluster.profile.clone(), options).unwrap();
-    let options = ProducerOptions { attempt_timeout: patient, delivery_timeout: patient, ..small_batches() };
+    let options = ProducerOptions { attempt_timeout: long, delivery_timeout: long, ..small_batches() };
     let producer = client.producer(CHANNEL, options).await.unwrap();
     let mut consumer =
         client.consumer(CHANNEL, 0, Start::Earliest, ConsumerOptions::default()).await.unwrap();
@@ -281,7 +281,7 @@ async fn a_silent_leader_is_replaced_by_the_next_one() {
     for outcome in outcomes(late).await {
         outcome.unwrap();
     }
-    assert!(started.elapsed() < patient / 4, "only the watch reacts this fast: {:?}", started.elapsed());
+    assert!(started.elapsed() < long / 4, "only the watch reacts this fast: {:?}", started.elapsed());
     assert_eq!(cluster.values(), values(0..200));
     while consumer.position() < Offset(200) {
         consumer.poll().await.unwrap();
@@ -386,15 +386,14 @@ async fn a_dead_node_does_not_delay_requests_to_any_node() {
     let cluster = FakeCluster::start().await;
     cluster.kill(0);
     cluster.with(|state| state.leader = 1);
-    let patient = Duration::from_secs(60);
-    let options =
-        ClientOptions { connect_timeout: patient, request_timeout: patient, ..ClientOptions::default() };
+    let long = Duration::from_secs(60);
+    let options = ClientOptions { connect_timeout: long, request_timeout: long, ..ClientOptions::default() };
     let client = Client::new(cluster.profile.clone(), options).unwrap();
     let new = NewChannel { name: CHANNEL.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
     let started = tokio::time::Instant::now();
     client.create_channel(new).await.unwrap_err();
     client.producer(CHANNEL, small_batches()).await.unwrap();
-    assert!(started.elapsed() < patient / 4);
+    assert!(started.elapsed() < long / 4);
     client.close().await;
 }
 

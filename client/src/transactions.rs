@@ -22,10 +22,11 @@ impl Client {
     /// [`ClientError::Refused`]; [`ClientError::Timeout`] if a raft group does not answer.
     pub async fn transactions(&self, with_idle: bool) -> Result<Vec<TransactionSummary>, ClientError> {
         let mut all: Vec<TransactionSummary> = Vec::new();
-        for home in self.data_groups().await? {
+        for coordinator in self.data_groups().await? {
             let mut after = None;
             loop {
-                let request = Request::Transactions(TransactionRequest::List { home, with_idle, after });
+                let request =
+                    Request::Transactions(TransactionRequest::List { coordinator, with_idle, after });
                 let page = ask!(self, Target::Any, request, Answer::Transactions(TransactionAnswer::Listed(page)) => page)?;
                 after = page.get(TRANSACTIONS_PER_ANSWER_MAX - 1).map(|last| last.id.clone());
                 all.extend(page);

@@ -22,7 +22,7 @@ pub mod table;
 use tidelog_wire::ids::{Chain, ClusterId, LogId, Offset};
 
 use crate::storage::Position;
-use table::{Mode, Place};
+use table::{MarkSide, Mode};
 
 /// Facts about a file from other sources: its name, its neighbors, a checkpoint. Each may be
 /// missing.
@@ -66,10 +66,10 @@ impl Default for DurableMark {
 
 impl DurableMark {
     /// The side on which the byte at `position` is.
-    const fn place_of(self, position: u64) -> Place {
+    const fn place_of(self, position: u64) -> MarkSide {
         match self {
-            Self::Exactly(mark) | Self::AtLeast(mark) if position >= mark.get() => Place::AboveMark,
-            Self::WholeFile | Self::Exactly(_) | Self::AtLeast(_) => Place::BelowMark,
+            Self::Exactly(mark) | Self::AtLeast(mark) if position >= mark.get() => MarkSide::AboveMark,
+            Self::WholeFile | Self::Exactly(_) | Self::AtLeast(_) => MarkSide::BelowMark,
         }
     }
 

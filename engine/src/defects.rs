@@ -224,11 +224,11 @@ defects! {
     /// A node that is cut off decides by the permissions that it knows.
     ServeWhileCutOff: Quick,
 
-    /// A home sends `Finish` before its decision is committed.
+    /// A coordinator sends `Finish` before its decision is committed.
     FinishBeforeDecision: Quick,
-    /// A home proposes `Done` before its participants have finished.
+    /// A coordinator proposes `Done` before its participants have finished.
     DoneBeforeFinish: Quick,
-    /// A new leader of a home does not repeat `Finish`.
+    /// A new leader of a coordinator does not repeat `Finish`.
     ForgetEnding: Long,
     /// The `EndTxn` of a zombie returns the epoch of its successor.
     TellZombieEpoch: Quick,
@@ -238,7 +238,7 @@ defects! {
     AppendAfterFinish: Long,
     /// A repeated `Finish` ends the next transaction of its producer.
     FinishAnyNumber: Long,
-    /// A participant aborts after the timeout without asking the home.
+    /// A participant aborts after the timeout without asking the coordinator.
     AbortWithoutAsking: Long,
     /// The transactions that a node finds at its start get no timers.
     LoseTimersAtStart: Long,

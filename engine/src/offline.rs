@@ -34,5 +34,5 @@ pub use dump::{Dumped, dump};
 pub use error::OfflineError;
 pub use finding::Finding;
 pub use inspect::{Outline, outline};
-pub use target::{Known, LogFiles, SegmentPath, Target, find};
+pub use target::{Durability, LogFiles, SegmentPath, Target, find};
 pub use verify::{LogVerdict, NotJudged, Unjudged, Verified, verify, verify_log};

@@ -101,7 +101,7 @@ impl ProducerStamp {
 
 /// The decision about a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum SequenceCheck {
     /// The batch is new: append it, then record it.
     Append,
     /// The batch is already in the log: answer with these values.
@@ -196,19 +196,19 @@ impl ProducerTable {
 
     /// Decides about a batch without changing the table.
     #[must_use]
-    pub fn check(&self, stamp: &ProducerStamp) -> Verdict {
+    pub fn check(&self, stamp: &ProducerStamp) -> SequenceCheck {
         let known = self.producers.get(&stamp.id).and_then(|producer| Some((producer, producer.last()?)));
         let Some((producer, last)) = known else {
-            return if stamp.first_sequence == 0 { Verdict::Append } else { Verdict::Unknown };
+            return if stamp.first_sequence == 0 { SequenceCheck::Append } else { SequenceCheck::Unknown };
         };
         if stamp.epoch < producer.epoch {
-            return Verdict::Fenced { current: producer.epoch };
+            return SequenceCheck::Fenced { current: producer.epoch };
         }
         if stamp.epoch > producer.epoch {
             return if stamp.first_sequence == 0 {
-                Verdict::Append
+                SequenceCheck::Append
             } else {
-                Verdict::OutOfOrder { expected: 0 }
+                SequenceCheck::OutOfOrder { expected: 0 }
             };
         }
         let last_sequence = stamp.last_sequence();
@@ -217,14 +217,18 @@ impl ProducerTable {
             .iter()
             .find(|kept| kept.first_sequence == stamp.first_sequence && kept.last_sequence == last_sequence);
         if let Some(kept) = same {
-            return Verdict::Duplicate(*kept);
+            return SequenceCheck::Duplicate(*kept);
         }
         let expected = following(last.last_sequence);
-        if stamp.first_sequence == expected { Verdict::Append } else { Verdict::OutOfOrder { expected } }
+        if stamp.first_sequence == expected {
+            SequenceCheck::Append
+        } else {
+            SequenceCheck::OutOfOrder { expected }
+        }
     }
 
     /// Records a batch that was appended after [`ProducerTable::check`] returned
-    /// [`Verdict::Append`], or the batch with which a forgotten producer resumes.
+    /// [`SequenceCheck::Append`], or the batch with which a forgotten producer resumes.
     pub fn record(
         &mut self,
         stamp: &ProducerStamp,

@@ -26,7 +26,8 @@ pub use crate::checkpoint::{
 pub use crate::directory::unlinking::Pin;
 pub use crate::log::opening::OpenedLog;
 pub use crate::producers::{
-    BATCHES_KEPT, PRODUCERS_MAX, ProducerStamp, ProducerTable, RecordedBatch, Verdict as ProducerVerdict,
+    BATCHES_KEPT, PRODUCERS_MAX, ProducerStamp, ProducerTable, RecordedBatch,
+    SequenceCheck,
 };
 pub use adopt::AdoptError;
 pub use copying::{CopiedTimes, CopyCheck, CopyFault};

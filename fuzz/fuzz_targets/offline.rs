@@ -38,7 +38,7 @@ struct Case {
     embedded: bool,
     with_copy: bool,
     ending: Ending,
-    known: Known,
+    known: FileContext,
     damage: Vec<Damage>,
     steps: Vec<Step>,
     file: Vec<u8>,
@@ -46,7 +46,7 @@ struct Case {
 
 /// Context for the map of a single file.
 #[derive(Arbitrary, Debug)]
-struct Known {
+struct FileContext {
     owner: bool,
     base: Option<u16>,
     end: Option<u16>,
@@ -88,7 +88,7 @@ fuzz_target!(|case: Case| {
 });
 
 /// Maps a file of arbitrary bytes, with arbitrary context.
-fn single_file(known: &Known, bytes: &[u8]) {
+fn single_file(known: &FileContext, bytes: &[u8]) {
     let disk = SimDisk::new(1);
     write(&disk, Path::new("/file"), bytes);
     let file = disk.open(Path::new("/file"), OpenMode::Read).expect("the file exists");

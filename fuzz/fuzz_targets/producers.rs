@@ -7,7 +7,7 @@
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
 use tidelog_engine::fuzzing::producers;
-use tidelog_engine::replica::{PRODUCERS_MAX, ProducerStamp, ProducerTable, ProducerVerdict};
+use tidelog_engine::replica::{PRODUCERS_MAX, ProducerStamp, ProducerTable, SequenceCheck};
 use tidelog_wire::ids::{Chain, Offset, ProducerId, TimestampMs};
 
 #[derive(Arbitrary, Debug)]
@@ -29,9 +29,9 @@ fuzz_target!(|case: Case<'_>| {
             first_sequence: first_sequence.max(0),
             count: u32::from(count).max(1),
         };
-        if table.check(&stamp) == ProducerVerdict::Append {
+        if table.check(&stamp) == SequenceCheck::Append {
             table.record(&stamp, Offset(u64::from(count)), Chain(1), TimestampMs(time));
-            assert!(matches!(table.check(&stamp), ProducerVerdict::Duplicate(_)), "a retry is a duplicate");
+            assert!(matches!(table.check(&stamp), SequenceCheck::Duplicate(_)), "a retry is a duplicate");
         }
         assert!(table.len() <= PRODUCERS_MAX);
     }

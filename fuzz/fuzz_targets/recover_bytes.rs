@@ -20,12 +20,12 @@ const FILES_MAX: usize = 8;
 #[derive(Arbitrary, Debug)]
 struct Case {
     embedded: bool,
-    files: Vec<(Place, Vec<u8>)>,
+    files: Vec<(FileLocation, Vec<u8>)>,
 }
 
 /// Location of a file, and how to transform its bytes.
 #[derive(Arbitrary, Debug)]
-enum Place {
+enum FileLocation {
     Segment { log: bool, base: u8, fixed: bool },
     InLog { log: bool, name: u8 },
     Checkpoint { group: bool, index: u8, fixed: bool },
@@ -34,7 +34,7 @@ enum Place {
     Other { name: u8 },
 }
 
-impl Place {
+impl FileLocation {
     fn path(&self) -> PathBuf {
         let below = match self {
             Self::Segment { log, base, .. } => {

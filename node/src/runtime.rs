@@ -104,7 +104,7 @@ pub use replicas::beginning::{Beginning, Held};
 pub(crate) use replicas::error::ReplicaError;
 pub(crate) use replicas::scrubbing::new_damage;
 pub(crate) use start::start;
-pub use start::{Disk, Found, votes_behind};
+pub use start::{Disk, GroupStart, votes_behind};
 pub use threads::checkpoint_pace::CheckpointPace;
 pub use threads::waiters::{APPENDS_ASSURED, Reservation};
 pub use tidelog_engine::directory::{Clock, SystemClock};

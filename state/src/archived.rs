@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, BackupLog, Manifest, StoredLog, Verdict};
+use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, BackupLog, Inclusion, Manifest, StoredLog};
 use tidelog_engine::replica::{Checkpoint, LogCheckpoint, LogState};
 use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset};
 
@@ -151,7 +151,7 @@ impl ArchivedState {
         let known = segments.first().and_then(|first| self.logs.get(&first.log));
         let judge = |manifest: Option<&Manifest>| {
             let is_discarded = manifest.is_some_and(|manifest| self.contradicts(manifest, end.is_some()));
-            if is_discarded { Verdict::Skip } else { Verdict::Take }
+            if is_discarded { Inclusion::Skip } else { Inclusion::Take }
         };
         archive.history(segments, end, known.map(|known| (known.end, known.chain)), judge).await
     }

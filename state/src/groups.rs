@@ -17,7 +17,7 @@ mod state;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use claims::{CLAIMS_MAX, Claim, CommittedLog, home_name, is_home_name};
+pub use claims::{CLAIMS_MAX, Claim, CommittedLog, coordinator_name, is_coordinator_name};
 pub use command::{
     CommittedOffset, ConsumerCommand, ConsumerOffset, METADATA_BYTES_MAX, MembershipChange, Opaque,
 };

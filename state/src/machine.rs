@@ -52,7 +52,7 @@ use data::{ClosedLogs, DataMachine, with_damage};
 pub use error::ApplyError;
 use error::contain;
 pub use readers::LogReaders;
-pub use table_sizes::{HOME_BYTES_MAX, OWNED_PRODUCERS_MAX, SimulatedSizes, TableSizes};
+pub use table_sizes::{COORDINATOR_BYTES_MAX, OWNED_PRODUCERS_MAX, SimulatedSizes, TableSizes};
 
 /// Most logs whose frames are written ahead of one write of the raft log. Each costs a sync.
 const LOGS_AHEAD_MAX: usize = 4;

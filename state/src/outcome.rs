@@ -76,8 +76,8 @@ encode_enum! {
         20 = Refused(refusal: Refusal),
         /// The catalogue has the notes of a node, or already had them.
         21 = Recorded,
-        /// The home has the change, or already had it. `producer` is the current run of the transactional id, and `open`
-        /// the number of its open transaction.
+        /// The coordinator has the change, or already had it. `producer` is the current run of the transactional id,
+        /// and `open` the number of its open transaction.
         22 = Transactional { producer: ProducerEpoch, open: Option<u64> },
         /// The transactions of the group have the change, or already had it.
         23 = TransactionsChanged,

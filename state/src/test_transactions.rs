@@ -7,7 +7,7 @@ use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex, Ti
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, TransactionEnd};
 
 pub(crate) const TIME: TimestampMs = TimestampMs(1_000);
-/// A home that is another group than the one under test.
+/// A coordinator that is another group than the one under test.
 pub(crate) const ELSEWHERE: GroupId = GroupId(9);
 
 pub(crate) const fn run(id: i64, epoch: i16) -> ProducerEpoch {
@@ -17,7 +17,8 @@ pub(crate) const fn run(id: i64, epoch: i16) -> ProducerEpoch {
 /// The permit for the transaction `number` of a producer in epoch 0.
 pub(crate) fn permit(producer: i64, number: u64) -> Permit {
     let (id, producer) = (format!("id-{producer}"), run(producer, 0));
-    let transaction = Transaction { id, producer, home: ELSEWHERE, number, timeout_ms: 60_000, opened: TIME };
+    let transaction =
+        Transaction { id, producer, coordinator: ELSEWHERE, number, timeout_ms: 60_000, opened: TIME };
     Permit { transaction, follows_abort: false, confirmed_at: RaftIndex::ZERO }
 }
 

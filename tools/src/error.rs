@@ -321,7 +321,7 @@ pub enum CliError {
         "E3380 there is no new backup, because {attempts} attempts have not saved all groups between the same two \
          commits; the last one failed for this reason: {why}; check `tidelog health`, and repeat the command"
     )]
-    NoCut { attempts: u32, why: String },
+    NoBarrier { attempts: u32, why: String },
     #[error(
         "E3283 the restore is not complete: {gaps} ranges of records and {others} other things are missing, as listed; \
          everything else is restored"

@@ -38,7 +38,7 @@ use commands::{
     produce, restore, segment, status, transaction,
 };
 use error::CliError;
-use online::Patience;
+use online::Timeouts;
 use output::Output;
 
 /// Runs the command in the arguments of this process.
@@ -72,7 +72,7 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
     let profile = profiles::resolve(arguments.profile, arguments.command.uses_selected_profile())?;
     let profile = profile.as_deref();
     profile.map_or(Ok(()), |profile| cluster::named::check(&arguments.command, profile, names_profile))?;
-    let online = |patience| online::reach(profile, patience);
+    let online = |timeouts| online::reach(profile, timeouts);
     match arguments.command {
         Command::Up(up) => commands::local::up(up, output).await,
         Command::Down(down) => commands::local::down(down, output).await,
@@ -83,29 +83,29 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
         Command::Profile(command) => profiles::command::run(command, output),
         Command::Health(flags) => Box::pin(health::run(flags, profile, output)).await,
         Command::Doctor(flags) => Box::pin(doctor::run(flags, profile, output)).await,
-        Command::Events(flags) => events::run(flags, &online(Patience::Work).await?, output).await,
+        Command::Events(flags) => events::run(flags, &online(Timeouts::Work).await?, output).await,
         Command::Status { groups } => Box::pin(status::run(groups, profile, output)).await,
         Command::Cluster(cluster) => Box::pin(cluster::run(cluster, profile, output)).await,
-        Command::Channel(channel) => channel::run(channel, &online(Patience::Work).await?, output).await,
+        Command::Channel(channel) => channel::run(channel, &online(Timeouts::Work).await?, output).await,
         Command::Produce(produce) => produce::run(produce, profile, output).await,
-        Command::Consume(consume) => consume::run(consume, &online(Patience::Work).await?, output).await,
+        Command::Consume(consume) => consume::run(consume, &online(Timeouts::Work).await?, output).await,
         Command::Work(_) if group::work::init::is_process_1() => group::work::init::run().await,
         Command::WorkGuard => group::work::guard::run().await.map_err(|source| CliError::Runtime { source }),
-        Command::Work(work) => Box::pin(group::work::run(work, &online(Patience::Work).await?, output)).await,
-        Command::Cursor(cursor) => cursor::run(cursor, &online(Patience::Work).await?, output).await,
-        Command::Group(group) => group::run(group, &online(Patience::Work).await?, output).await,
+        Command::Work(work) => Box::pin(group::work::run(work, &online(Timeouts::Work).await?, output)).await,
+        Command::Cursor(cursor) => cursor::run(cursor, &online(Timeouts::Work).await?, output).await,
+        Command::Group(group) => group::run(group, &online(Timeouts::Work).await?, output).await,
         Command::Transaction(command) => {
-            Box::pin(transaction::run(command, &online(Patience::Work).await?, output)).await
+            Box::pin(transaction::run(command, &online(Timeouts::Work).await?, output)).await
         }
-        Command::User(user) => user::run(user, &online(Patience::Work).await?, output).await,
-        Command::Acl(acl) => acl::run(acl, &online(Patience::Work).await?, output).await,
-        Command::Quota(quota) => quota::run(quota, &online(Patience::Work).await?, output).await,
+        Command::User(user) => user::run(user, &online(Timeouts::Work).await?, output).await,
+        Command::Acl(acl) => acl::run(acl, &online(Timeouts::Work).await?, output).await,
+        Command::Quota(quota) => quota::run(quota, &online(Timeouts::Work).await?, output).await,
         Command::Import(import) => {
-            Box::pin(import::run(import, &online(Patience::Work).await?, output)).await
+            Box::pin(import::run(import, &online(Timeouts::Work).await?, output)).await
         }
         Command::Backup(backup) => Box::pin(backup::run(backup, profile, names_profile, output)).await,
         Command::Restore(restore) => {
-            Box::pin(restore::run(restore, &online(Patience::Copy).await?, output)).await
+            Box::pin(restore::run(restore, &online(Timeouts::Copy).await?, output)).await
         }
         Command::Segment(segment) => segment::run(segment, output),
         Command::Explain { code } => explain::run(code, output),

@@ -36,7 +36,7 @@ pub(crate) async fn ask(client: &Client, nodes: impl IntoIterator<Item = NodeId>
 
 /// How long a command waits for nodes that do not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum Timeouts {
     /// Long enough for an election or the start of a node.
     Work,
     /// Short, because the command shows the current state, including nodes that do not answer.
@@ -48,15 +48,15 @@ pub(crate) enum Patience {
 }
 
 /// Returns a client of the cluster that `profile` names. It connects on its first request.
-pub(crate) fn connect(profile: Option<&Path>, patience: Patience) -> Result<Client> {
+pub(crate) fn connect(profile: Option<&Path>, timeouts: Timeouts) -> Result<Client> {
     let profile = Profile::load(profile.ok_or(CliError::NoProfile)?)?;
     let name = concat!("tidelog ", env!("CARGO_PKG_VERSION")).to_owned();
-    let options = match patience {
-        Patience::Work => ClientOptions { name, ..ClientOptions::default() },
-        Patience::Read => {
+    let options = match timeouts {
+        Timeouts::Work => ClientOptions { name, ..ClientOptions::default() },
+        Timeouts::Read => {
             ClientOptions { name, request_timeout: Duration::from_secs(60), ..ClientOptions::default() }
         }
-        Patience::Copy => ClientOptions {
+        Timeouts::Copy => ClientOptions {
             name,
             silence: Duration::from_secs(2),
             connect_timeout: Duration::from_secs(3),
@@ -64,7 +64,7 @@ pub(crate) fn connect(profile: Option<&Path>, patience: Patience) -> Result<Clie
             idle: Duration::from_secs(10),
             ..ClientOptions::default()
         },
-        Patience::Look => ClientOptions {
+        Timeouts::Look => ClientOptions {
             name,
             connect_timeout: Duration::from_millis(500),
             request_timeout: Duration::from_secs(2),
@@ -78,8 +78,8 @@ pub(crate) fn connect(profile: Option<&Path>, patience: Patience) -> Result<Clie
 ///
 /// # Errors
 /// As [`connect`] and [`wait_for_answer`].
-pub(crate) async fn reach(profile: Option<&Path>, patience: Patience) -> Result<Client> {
-    let client = connect(profile, patience)?;
+pub(crate) async fn reach(profile: Option<&Path>, timeouts: Timeouts) -> Result<Client> {
+    let client = connect(profile, timeouts)?;
     wait_for_answer(&client, profile).await?;
     Ok(client)
 }

@@ -86,7 +86,7 @@ impl CliError {
             | Self::ReaderGone
             | Self::Archive(_)
             | Self::NotBackedUp { .. }
-            | Self::NoCut { .. }
+            | Self::NoBarrier { .. }
             | Self::PartlyRestored { .. }
             | Self::PartlyImported { .. }
             | Self::RecordsMissing { .. }

@@ -44,7 +44,7 @@ pub use answer::{
     GroupInfo, LogInfo, MetadataInfo, NodeInfo, NodeStatus, PartitionInfo, PeerInfo, RecoveryProgress,
     RemovedInfo, ReplicaRole, SettingInfo, VerifiedPart,
 };
-pub use backup::{ArchiveInfo, BackupProgress, BackupStep, CutStep, HOLD_MAX};
+pub use backup::{ArchiveInfo, BackupProgress, BackupStep, BarrierStep, HOLD_MAX};
 pub use browse::{BROWSED_RECORDS_MAX, BrowseFrom, BrowseRequest, Browsed, BrowsedRecord, Excerpt};
 pub use cluster::{ClusterInfo, MemberGroup, MemberNode, NodeState, Want, WantedReplica};
 pub use codec::{AnswerFrame, Forwarded, RequestFrame, encode_answer, encode_request};

@@ -22,7 +22,7 @@ use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset, TimestampMs};
 use super::recent::Recent;
 use crate::archive::Archive;
 use crate::error::ArchiveError;
-use crate::history::Verdict;
+use crate::history::Inclusion;
 use crate::manifest::Manifest;
 use crate::names::ArchivedSegment;
 
@@ -43,17 +43,17 @@ pub(super) struct Before {
 impl Before {
     /// Whether a segment before a gap belongs to the log. Restored records have no leader epoch. Their segments end
     /// the search, so that it does not read all manifests of the log in vain.
-    fn judge(&self, manifest: Option<&Manifest>) -> Verdict {
-        let Some(Manifest { segment, last_epoch, .. }) = manifest else { return Verdict::Skip };
+    fn judge(&self, manifest: Option<&Manifest>) -> Inclusion {
+        let Some(Manifest { segment, last_epoch, .. }) = manifest else { return Inclusion::Skip };
         match segment.end.get().checked_sub(1).and_then(|last| self.log.epoch_at(Offset(last))) {
             Some(epoch) if *last_epoch > LeaderEpoch::ZERO => {
                 if epoch == *last_epoch {
-                    Verdict::Take
+                    Inclusion::Take
                 } else {
-                    Verdict::Skip
+                    Inclusion::Skip
                 }
             }
-            Some(_) | None => Verdict::Stop,
+            Some(_) | None => Inclusion::Stop,
         }
     }
 }

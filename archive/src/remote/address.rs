@@ -9,7 +9,7 @@ use crate::objects::ObjectError;
 
 /// Where the objects are.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Location {
     Directory(PathBuf),
     S3 { bucket: String },
     Azure { container: String },
@@ -19,7 +19,7 @@ pub(super) enum Place {
 /// A parsed URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {
-    pub(super) place: Place,
+    pub(super) place: Location,
     /// The folder in the bucket. Empty, or ends with `/`.
     pub(super) folder: String,
 }
@@ -38,7 +38,7 @@ impl Address {
             if !rest.starts_with('/') {
                 return Err(invalid("the path must be absolute, with three slashes: file:///PATH"));
             }
-            return Ok(Self { place: Place::Directory(rest.into()), folder: String::new() });
+            return Ok(Self { place: Location::Directory(rest.into()), folder: String::new() });
         }
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
         let folder = folder.trim_end_matches('/');
@@ -51,9 +51,9 @@ impl Address {
         }
         let bucket = bucket.to_owned();
         let place = match scheme {
-            "s3" => Place::S3 { bucket },
-            "az" => Place::Azure { container: bucket },
-            "gs" => Place::Google { bucket },
+            "s3" => Location::S3 { bucket },
+            "az" => Location::Azure { container: bucket },
+            "gs" => Location::Google { bucket },
             _ => return Err(invalid(forms)),
         };
         let folder = if folder.is_empty() { String::new() } else { format!("{folder}/") };
@@ -76,12 +76,12 @@ mod tests {
     #[test]
     fn each_store_has_its_url() {
         let parse = |url: &str| Address::parse(url).unwrap();
-        let s3 = Place::S3 { bucket: "logs".to_owned() };
+        let s3 = Location::S3 { bucket: "logs".to_owned() };
         assert_eq!(parse("s3://logs"), Address { place: s3.clone(), folder: String::new() });
         assert_eq!(parse("s3://logs/prod/eu/"), Address { place: s3, folder: "prod/eu/".to_owned() });
-        assert_eq!(parse("az://logs").place, Place::Azure { container: "logs".to_owned() });
-        assert_eq!(parse("gs://logs").place, Place::Google { bucket: "logs".to_owned() });
-        assert_eq!(parse("file:///mnt/my archive").place, Place::Directory("/mnt/my archive".into()));
+        assert_eq!(parse("az://logs").place, Location::Azure { container: "logs".to_owned() });
+        assert_eq!(parse("gs://logs").place, Location::Google { bucket: "logs".to_owned() });
+        assert_eq!(parse("file:///mnt/my archive").place, Location::Directory("/mnt/my archive".into()));
     }
 
     #[test]

@@ -17,7 +17,9 @@ use tidelog_consensus::core::{ProposeError, Role};
 use tidelog_engine::seeded;
 use tidelog_node::runtime::{Confirmation, NodeHandle, Pace};
 use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand};
-use tidelog_state::groups::{ConsumerCommand, ConsumerGroup, ConsumerState, MembershipChange, is_home_name};
+use tidelog_state::groups::{
+    ConsumerCommand, ConsumerGroup, ConsumerState, MembershipChange, is_coordinator_name,
+};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::ids::{GroupId, Term};
@@ -331,7 +333,7 @@ impl Coordinator {
         let catalogue = self.node.catalogue();
         let found = self.read_applied(group, |state| {
             let is_gone = |(name, number): &(&str, u64)| {
-                *number <= state.claims_expired() && state.group(name).is_none() && !is_home_name(name)
+                *number <= state.claims_expired() && state.group(name).is_none() && !is_coordinator_name(name)
             };
             let gone =
                 catalogue.claims_of(group).filter(is_gone).map(|(name, number)| (name.to_owned(), number));

@@ -9,7 +9,7 @@ use tidelog_node::runtime::{ApplyHangs, NodeHandle};
 use tidelog_state::access::{ACLS_MAX, USERS_MAX};
 use tidelog_state::channels::{CHANNELS_MAX, PARTITIONS_MAX};
 use tidelog_state::groups::{CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerGroup, ConsumerState};
-use tidelog_state::machine::{Catalogue, HOME_BYTES_MAX};
+use tidelog_state::machine::{COORDINATOR_BYTES_MAX, Catalogue};
 use tidelog_state::transactions::{PARTS_MAX, TransactionState};
 use tidelog_tls::HostCredentials;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, TimestampMs};
@@ -137,12 +137,16 @@ fn consumer_use(state: &ConsumerState) -> (u64, u64) {
 /// The limits at which the fullest of the `led` groups refuses new transactions. Idle ids do not count, because they make
 /// way.
 fn of_transactions(handle: &NodeHandle, led: &[GroupId]) -> impl Iterator<Item = LimitUse> {
-    let limits = |TransactionState { home, participant }: &TransactionState| {
+    let limits = |TransactionState { coordinator: home, participant }: &TransactionState| {
         let of_principal = home
             .busiest()
             .map(|(owner, used, max)| (share("bytes of open transactions in one home", &owner), used, max));
         [
-            Some(("bytes of open transactions in one home".to_owned(), home.busy_bytes(), HOME_BYTES_MAX)),
+            Some((
+                "bytes of open transactions in one home".to_owned(),
+                home.busy_bytes(),
+                COORDINATOR_BYTES_MAX,
+            )),
             of_principal,
             Some(("open transactions in one raft group".to_owned(), participant.parts().len(), PARTS_MAX)),
         ]

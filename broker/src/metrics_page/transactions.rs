@@ -22,7 +22,7 @@ pub(super) fn publish(page: &mut Registry, own: &Broker, handle: &NodeHandle) {
     let statuses = handle.group_status();
     let homes = statuses.iter().filter(|status| status.serves).filter_map(|status| {
         let state = handle.readers().transactions(status.group)?;
-        let (ids, bytes) = state.read(|state| (state.home.ids().len(), state.home.bytes()));
+        let (ids, bytes) = state.read(|state| (state.coordinator.ids().len(), state.coordinator.bytes()));
         (ids > 0).then(|| (vec![label("group", status.group.get())], wide(ids), wide(bytes)))
     });
     let homes: Vec<_> = homes.collect();

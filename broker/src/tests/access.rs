@@ -239,7 +239,11 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
             CHANGE_CLUSTER,
             &broker.access(AccessRequest::RemoveUser { name: "nobody".to_owned() }).await,
         ),
-        denied("cut", CHANGE_CLUSTER, &broker.cut((1, GROUP), tidelog_wire::protocol::CutStep::Hold).await),
+        denied(
+            "cut",
+            CHANGE_CLUSTER,
+            &broker.cut((1, GROUP), tidelog_wire::protocol::BarrierStep::Hold).await,
+        ),
         denied("back_up", CHANGE_CLUSTER, &broker.back_up(backup_step()).await),
         denied("trim", DELETE, &broker.trim(log, Offset(0)).await),
         denied(

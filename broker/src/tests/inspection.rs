@@ -108,8 +108,14 @@ async fn a_transaction_that_a_recovery_has_cut_off_from_its_home_cannot_be_commi
     broker.transactions().add_logs(&session, ("billing", producer), &[log]).await.unwrap();
 
     let (number, opened) = (number(&broker, "billing").await, TimestampMs(0));
-    let transaction =
-        Transaction { id: String::new(), producer, home: GroupId::META, number, timeout_ms: 0, opened };
+    let transaction = Transaction {
+        id: String::new(),
+        producer,
+        coordinator: GroupId::META,
+        number,
+        timeout_ms: 0,
+        opened,
+    };
     let permit = Box::new(Permit { transaction, follows_abort: false, confirmed_at: RaftIndex::ZERO });
     let batch = transactional_batch_of(producer, "salvaged");
     let salvaged = Command::AppendInTransaction {

@@ -14,7 +14,7 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_engine::seeded;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::command::{Command, MetaCommand};
-use tidelog_state::groups::home_name;
+use tidelog_state::groups::coordinator_name;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::transactions::{
     Joined, Permit, Phase, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand, TransactionRefusal,
@@ -95,9 +95,9 @@ impl TransactionCoordinator {
         }
     }
 
-    /// The home of `id`. `None` if no producer has ever used one of the ids with its [`home_name`].
+    /// The home of `id`. `None` if no producer has ever used one of the ids with its [`coordinator_name`].
     pub(super) async fn home(&self, id: &str, deadline: Deadline) -> Result<Option<GroupId>, BrokerError> {
-        let name = home_name(id);
+        let name = coordinator_name(id);
         let claimed = || self.node.catalogue().claim(&name).map(|claim| claim.group);
         if claimed().is_none() && !self.node.confirm_catalogue(self.left(deadline)).await {
             return Err(BrokerError::NotReady { what: "the catalogue".to_owned() });
@@ -155,7 +155,7 @@ impl TransactionCoordinator {
             read_barrier(&self.node, home, self.left(deadline)).await?;
         }
         let open = self.read(home, |state| {
-            let phase = &state.home.get(id).filter(|known| known.producer == producer)?.phase;
+            let phase = &state.coordinator.get(id).filter(|known| known.producer == producer)?.phase;
             Some((phase.open()?, phase.transaction()?.1.participants()))
         });
         let Some((number, mut others)) = open.ok_or(ProposeError::NoLeader { group: home })? else {
@@ -195,7 +195,7 @@ impl TransactionCoordinator {
         (command, cause): (TransactionCommand, Cause),
         deadline: Deadline,
     ) -> Result<(ProducerEpoch, Option<u64>), BrokerError> {
-        let before = self.read(home, |state| state.home.get(id)?.phase.open()).flatten();
+        let before = self.read(home, |state| state.coordinator.get(id)?.phase.open()).flatten();
         let (producer, open) = self.change((home, id), command, deadline).await?;
         if before.is_some() && before != open {
             self.ends.count(cause);
@@ -229,7 +229,7 @@ impl TransactionCoordinator {
         id: &str,
         deadline: Deadline,
     ) -> Result<(), BrokerError> {
-        let ending = self.read(home, |state| match &state.home.get(id)?.phase {
+        let ending = self.read(home, |state| match &state.coordinator.get(id)?.phase {
             Phase::Ending { joined, decision, .. } => Some((joined.participants(), *decision)),
             Phase::Idle | Phase::Open { .. } => None,
         });
@@ -258,7 +258,7 @@ impl TransactionCoordinator {
     async fn finish_early(&self, (home, id): (GroupId, &str), command: &TransactionCommand) {
         let TransactionCommand::End { end, time, .. } = command else { return };
         let open = self.read(home, |state| {
-            let (transaction, joined) = state.home.get(id)?.phase.transaction()?;
+            let (transaction, joined) = state.coordinator.get(id)?.phase.transaction()?;
             Some((joined.participants(), Call::Finish(transaction.decision(*end, *time))))
         });
         let Some((participants, call)) = open.flatten() else { return };
@@ -328,7 +328,8 @@ impl TransactionCoordinator {
         (wanted, confirms): (&Joined, bool),
         deadline: Deadline,
     ) -> Option<Reply> {
-        let look_up = || self.read(home, |state| entered(state.home.get(writer.id), writer.producer, wanted));
+        let look_up =
+            || self.read(home, |state| entered(state.coordinator.get(writer.id), writer.producer, wanted));
         let known = look_up()?;
         let has_joined = matches!(&known, Reply::Entered { missing, .. } if missing.is_empty());
         if has_joined && !confirms {
@@ -354,7 +355,7 @@ impl TransactionCoordinator {
     async fn abandon(&self, home: GroupId, producer: ProducerId, deadline: Deadline) -> Option<Reply> {
         read_barrier(&self.node, home, self.left(deadline)).await.ok()?;
         let found = self.read(home, |state| {
-            let mut busy = state.home.busy().filter_map(|known| known.phase.transaction());
+            let mut busy = state.coordinator.busy().filter_map(|known| known.phase.transaction());
             busy.find(|(busy, _)| busy.producer.id == producer)
                 .map(|(busy, _)| (busy.id.clone(), busy.number))
         })?;
@@ -365,7 +366,7 @@ impl TransactionCoordinator {
     async fn overdue(&self, home: GroupId, id: String, number: u64, deadline: Deadline) -> Option<Reply> {
         read_barrier(&self.node, home, self.left(deadline)).await.ok()?;
         let is_open = self.read(home, |state| {
-            let phase = &state.home.get(&id)?.phase;
+            let phase = &state.coordinator.get(&id)?.phase;
             (phase.transaction()?.0.number == number).then(|| phase.open().is_some())
         })?;
         if is_open == Some(true) {

@@ -17,7 +17,7 @@ use tidelog_state::outcome::Outcome;
 use tidelog_state::transactions::{Phase, TransactionCommand};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
-use tidelog_wire::protocol::CutStep;
+use tidelog_wire::protocol::BarrierStep;
 use tidelog_wire::records::TransactionEnd;
 
 use super::coordinator::TransactionCoordinator;
@@ -25,12 +25,12 @@ use crate::effects::Deadline;
 use crate::{Broker, BrokerError, read_barrier};
 
 impl Broker {
-    /// Takes a step of the cut of the backup `token`, in a data group that this node leads. For [`CutStep::Note`],
+    /// Takes a step of the cut of the backup `token`, in a data group that this node leads. For [`BarrierStep::Note`],
     /// returns the last entry in the copy.
     pub async fn cut(
         &self,
         (token, group): (u64, GroupId),
-        step: CutStep,
+        step: BarrierStep,
     ) -> Result<Option<(Term, RaftIndex)>, BrokerError> {
         self.check_cluster(Operation::Alter)?;
         let (handle, deadline) = (self.open()?, self.deadline());
@@ -39,18 +39,18 @@ impl Broker {
         let not_ready = || BrokerError::NotReady { what: format!("the state of group {group}") };
         let coordinator = self.shared.transactions.get().ok_or_else(not_ready)?;
         match step {
-            CutStep::Probe => read_barrier(handle, group, self.shared.limits.request).await?,
-            CutStep::Hold => {
+            BarrierStep::Probe => read_barrier(handle, group, self.shared.limits.request).await?,
+            BarrierStep::Hold => {
                 coordinator.change_hold(group, TransactionCommand::Hold { token }, deadline).await?;
                 coordinator.settle_commits(group, deadline).await?;
             }
-            CutStep::Note => {
+            BarrierStep::Note => {
                 // A `Finish` may have been applied by an earlier leader.
                 read_barrier(handle, group, self.shared.limits.request).await?;
                 let at = handle.note_for_backup(token, group).await.ok_or_else(not_ready)?;
                 return Ok(Some((at.term, at.index)));
             }
-            CutStep::Release => {
+            BarrierStep::Release => {
                 coordinator.change_hold(group, TransactionCommand::Release { token }, deadline).await?;
             }
         }
@@ -77,7 +77,7 @@ impl TransactionCoordinator {
     /// Completes once all participants have finished the commits that this node has applied in `home`.
     async fn settle_commits(&self, home: GroupId, deadline: Deadline) -> Result<(), BrokerError> {
         let ids = self.read(home, |state| {
-            let committing = state.home.busy().filter_map(|known| match &known.phase {
+            let committing = state.coordinator.busy().filter_map(|known| match &known.phase {
                 Phase::Ending { transaction, decision, .. } if decision.end == TransactionEnd::Committed => {
                     Some(transaction.id.clone())
                 }

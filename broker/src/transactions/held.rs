@@ -136,7 +136,7 @@ impl Transactions<'_> {
             // It may have ended meanwhile.
             reader.transactions(|known| known.open().get(&id) == Some(&open)).then_some(())?;
             let (owner, since) = if let Some(transaction) = transaction {
-                let is_shown = transaction.home != GroupId::META
+                let is_shown = transaction.coordinator != GroupId::META
                     && self.client.may(Operation::Describe, ResourceKind::Transaction, &transaction.id);
                 let id = is_shown.then_some(transaction.id);
                 (Owner::Producer { id, timeout_ms: transaction.timeout_ms }, transaction.opened)

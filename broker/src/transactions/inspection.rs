@@ -12,7 +12,7 @@ use std::ops::Bound;
 use futures_util::future::try_join_all;
 use tidelog_consensus::core::{ProposeError, Role};
 use tidelog_state::cluster::events::quoted;
-use tidelog_state::groups::home_name;
+use tidelog_state::groups::coordinator_name;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::transactions::{Phase, TransactionCommand, TransactionRefusal, Transactional};
 use tidelog_wire::access::{Operation, ResourceKind};
@@ -115,7 +115,7 @@ impl<'a> Transactions<'a> {
         let (run, open) = coordinator.decide((home, id), (abort, Cause::Operator), deadline).await?;
         // The producer may have ended it first. An abort leaves the next run, with nothing open.
         let is_aborted = coordinator.read(home, |state| {
-            let now = state.home.get(id);
+            let now = state.coordinator.get(id);
             now.is_some_and(|now| {
                 now.previous == Some(known.producer) && now.last == Some(TransactionEnd::Aborted)
             })
@@ -130,7 +130,7 @@ impl<'a> Transactions<'a> {
     /// Answers a request of the native protocol.
     pub(crate) async fn answer(self, request: TransactionRequest) -> Result<Answer, BrokerError> {
         Ok(Answer::Transactions(match request {
-            TransactionRequest::List { home, with_idle, after } => {
+            TransactionRequest::List { coordinator: home, with_idle, after } => {
                 self.client.check_lists()?;
                 let page = self.list_home(home, (with_idle, after.as_deref()), TRANSACTIONS_PER_ANSWER_MAX);
                 TransactionAnswer::Listed(page.await?)
@@ -178,7 +178,7 @@ impl<'a> Transactions<'a> {
         while found.len() < count {
             let step: Vec<TransactionSummary> = state.read(|state| {
                 let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-                let ids = state.home.ids().range::<str, _>((from, Bound::Unbounded));
+                let ids = state.coordinator.ids().range::<str, _>((from, Bound::Unbounded));
                 let wanted = ids.filter(|(_, known)| with_idle || known.phase != Phase::Idle);
                 wanted.take(TRANSACTIONS_PER_ANSWER_MAX).map(|(id, known)| summary(home, id, known)).collect()
             });
@@ -187,7 +187,7 @@ impl<'a> Transactions<'a> {
             // A raft group that was lost for a while may have ids that have moved since.
             found.extend(step.into_iter().filter(|one| {
                 self.client.may(Operation::Describe, ResourceKind::Transaction, &one.id)
-                    && catalogue.claim(&home_name(&one.id)).is_none_or(|claim| claim.group == home)
+                    && catalogue.claim(&coordinator_name(&one.id)).is_none_or(|claim| claim.group == home)
             }));
         }
         found.truncate(count);
@@ -206,7 +206,7 @@ impl<'a> Transactions<'a> {
             located => located?,
         };
         read_barrier(&coordinator.node, home, coordinator.left(deadline)).await?;
-        let known = coordinator.read(home, |state| state.home.get(id).cloned());
+        let known = coordinator.read(home, |state| state.coordinator.get(id).cloned());
         Ok(known.ok_or(ProposeError::NoLeader { group: home })?.map(|known| (coordinator, home, known)))
     }
 }
@@ -226,7 +226,7 @@ fn summary(home: GroupId, id: &str, known: &Transactional) -> TransactionSummary
     TransactionSummary {
         id: id.to_owned(),
         producer: known.producer,
-        home,
+        coordinator: home,
         timeout_ms: known.timeout_ms,
         status,
         number: transaction.map(|transaction| transaction.number),

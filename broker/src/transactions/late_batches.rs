@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use tidelog_engine::replica::{self, ProducerVerdict};
+use tidelog_engine::replica::{self, SequenceCheck};
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_node::runtime::NodeHandle;
@@ -91,9 +91,9 @@ impl Fit {
         let first = |known: &LogTransactions| known.open().get(&id).map(|open| open.first);
         let open = node.reader(log).map(|reader| reader.transactions(first));
         match (node.readers().producers(log).map(|table| table.check(Some(owner), &batch)), open) {
-            (Some(ProducerVerdict::Append), Some(None)) => Self::Begins,
-            (Some(ProducerVerdict::Append), Some(Some(_))) => Self::Continues,
-            (Some(ProducerVerdict::Duplicate(stored)), Some(Some(first))) if stored.base_offset >= first => {
+            (Some(SequenceCheck::Append), Some(None)) => Self::Begins,
+            (Some(SequenceCheck::Append), Some(Some(_))) => Self::Continues,
+            (Some(SequenceCheck::Duplicate(stored)), Some(Some(first))) if stored.base_offset >= first => {
                 Self::Continues
             }
             _ => Self::Misfit,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tidelog_state::command::MetaCommand;
-use tidelog_state::groups::home_name;
+use tidelog_state::groups::coordinator_name;
 use tidelog_state::transactions::{
     EndRule, Joined, TRANSACTION_LOGS_MAX, TransactionCommand, TransactionRefusal,
 };
@@ -93,7 +93,7 @@ impl<'a> Transactions<'a> {
     /// The node that coordinates `id`, as far as this node knows.
     pub fn coordinator_of(self, id: &str) -> Result<NodeId, BrokerError> {
         let coordinator = self.client.check_transaction(Operation::Describe, id)?;
-        let home = coordinator.node.catalogue().coordinator_group(&home_name(id));
+        let home = coordinator.node.catalogue().coordinator_group(&coordinator_name(id));
         home.and_then(|home| coordinator.leader(home)).ok_or_else(no_home)
     }
 
@@ -113,7 +113,7 @@ impl<'a> Transactions<'a> {
         let timeout_ms = timeout_ms.ok_or(TransactionRefusal::Timeout { max_ms })?;
         let home = claim_home(coordinator, id, deadline).await?;
         self.client.check_leads(&coordinator.node, home)?;
-        let is_known = coordinator.read(home, |state| state.home.get(id).is_some()) == Some(true);
+        let is_known = coordinator.read(home, |state| state.coordinator.get(id).is_some()) == Some(true);
         let spare = if is_known { None } else { Some(coordinator.mint(deadline).await?) };
         let (owner, time) = (self.client.limited_client().cloned(), coordinator.node.stamp(home)?);
         let init = TransactionCommand::Init { id: id.to_owned(), owner, named, timeout_ms, spare, time };
@@ -229,7 +229,7 @@ async fn claim_home(
     id: &str,
     deadline: Deadline,
 ) -> Result<GroupId, BrokerError> {
-    let (node, name) = (&coordinator.node, home_name(id));
+    let (node, name) = (&coordinator.node, coordinator_name(id));
     let catalogue = node.catalogue();
     if catalogue.claim(&name).is_none() {
         let group = catalogue.coordinator_group(&name).ok_or_else(no_home)?;

@@ -96,7 +96,7 @@ fn advance(
 /// Everything that has a timer, with its limit.
 fn timed(state: &TransactionState) -> impl Iterator<Item = (Timed, Duration, Option<&Transaction>)> {
     let timeout = |transaction: &Transaction| Duration::from_millis(transaction.timeout_ms.into());
-    let busy = state.home.busy().filter_map(move |known| match &known.phase {
+    let busy = state.coordinator.busy().filter_map(move |known| match &known.phase {
         Phase::Open { transaction, .. } => {
             Some((Timed::Open(transaction.number), timeout(transaction), Some(&**transaction)))
         }
@@ -108,13 +108,14 @@ fn timed(state: &TransactionState) -> impl Iterator<Item = (Timed, Duration, Opt
     let parts = state.participant.parts().values().map(move |part| {
         let transaction = &part.transaction;
         (
-            Timed::Part(transaction.home, transaction.number),
+            Timed::Part(transaction.coordinator, transaction.number),
             timeout(transaction) + 2 * TICK,
             Some(transaction),
         )
     });
-    let holds = state.home.holds().iter().map(|token| (Timed::Hold(*token), HOLD_MAX, None));
-    let hour = (!state.home.ids().is_empty()).then(|| (Timed::Hour(state.home.hour()), HOUR, None));
+    let holds = state.coordinator.holds().iter().map(|token| (Timed::Hold(*token), HOLD_MAX, None));
+    let hour =
+        (!state.coordinator.ids().is_empty()).then(|| (Timed::Hour(state.coordinator.hour()), HOUR, None));
     busy.chain(parts).chain(holds).chain(hour)
 }
 
@@ -148,9 +149,10 @@ async fn act(
             // must abort them too, or it would acknowledge a later commit.
             let (homes, call) = match home {
                 GroupId::META if !coordinator.node.confirm_catalogue(ATTEMPT_MAX).await => return,
-                GroupId::META => {
-                    (coordinator.node.catalogue().homes(), Call::Abandon(transaction.producer.id))
-                }
+                GroupId::META => (
+                    coordinator.node.catalogue().transaction_coordinators(),
+                    Call::Abandon(transaction.producer.id),
+                ),
                 home => ([home].into(), Call::Overdue { id: transaction.id.clone(), number }),
             };
             let replies =

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
-use tidelog_wire::protocol::{Answer, ArchiveInfo, BackupProgress, BackupStep, CutStep, Request};
+use tidelog_wire::protocol::{Answer, ArchiveInfo, BackupProgress, BackupStep, BarrierStep, Request};
 
 use super::{ask, unexpected};
 use crate::client::{Client, Target};
@@ -43,15 +43,15 @@ impl Client {
         ask!(self, Target::Any, request, Answer::Backup(progress) => progress)
     }
 
-    /// Takes a step of the cut of a backup in one group. For [`CutStep::Note`], returns the last entry in the copy.
+    /// Takes a step of the barrier of a backup in one group. For [`BarrierStep::Note`], returns the last entry in the copy.
     ///
     /// # Errors
     /// [`ClientError::Refused`], for example because the hold has ended; [`ClientError::Timeout`].
-    pub async fn cut(
+    pub async fn barrier(
         &self,
         (token, group): (u64, GroupId),
-        step: CutStep,
+        step: BarrierStep,
     ) -> Result<Option<(Term, RaftIndex)>, ClientError> {
-        ask!(self, Target::Any, Request::Cut { token, group, step }, Answer::Cut { noted } => noted)
+        ask!(self, Target::Any, Request::Barrier { token, group, step }, Answer::Barrier { noted } => noted)
     }
 }

@@ -218,8 +218,8 @@ impl Task {
         if self.flights.iter().all(|flight| flight.attempt.is_some()) {
             return Ok(());
         }
-        let patience = self.shared.options.attempt_timeout;
-        let until = Instant::now() + patience;
+        let timeout = self.shared.options.attempt_timeout;
+        let until = Instant::now() + timeout;
         // On a slow network the node's window may stay full for long. A dead node ends the link.
         let deadline = self.flights.front().map_or(until, |oldest| oldest.deadline);
         let link = match &self.link {
@@ -236,7 +236,7 @@ impl Task {
             flight.sent = true;
             match tokio::time::timeout_at(deadline, sending).await {
                 Ok(Ok(awaited)) => {
-                    let until = Instant::now() + patience;
+                    let until = Instant::now() + timeout;
                     flight.attempt = Some(Attempt { link: link.clone(), awaited, until });
                 }
                 Ok(Err(error)) => {

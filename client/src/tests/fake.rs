@@ -349,7 +349,7 @@ impl Node {
             | Request::Archive
             | Request::Backup(_)
             | Request::ExpiringBackup { .. }
-            | Request::Cut { .. }
+            | Request::Barrier { .. }
             | Request::Queues(_)
             | Request::Settings { .. }
             | Request::ConfigureChannel { .. }

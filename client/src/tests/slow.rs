@@ -56,9 +56,9 @@ async fn parallel_leader_checks_do_not_disturb_each_other() {
     let client = client(&cluster);
     client.channel(CHANNEL).await.unwrap();
     let doubt =
-        async |patience| client.cluster.is_replaced(NodeId(0), CHANNEL, LOG, Instant::now() + patience).await;
-    let patience = Duration::from_secs(5);
-    assert_eq!(tokio::join!(doubt(patience), doubt(patience)), (false, false));
+        async |limit| client.cluster.is_replaced(NodeId(0), CHANNEL, LOG, Instant::now() + limit).await;
+    let limit = Duration::from_secs(5);
+    assert_eq!(tokio::join!(doubt(limit), doubt(limit)), (false, false));
     (0..3).for_each(|node| cluster.kill(node));
     assert!(!doubt(Duration::from_millis(700)).await, "no node answered");
 }

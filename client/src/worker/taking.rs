@@ -42,7 +42,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Time between two requests for metadata while all partitions have a leader.
 const METADATA_INTERVAL: Duration = Duration::from_secs(5);
 /// The worker asks another node after a take has been unanswered for this long.
-const PATIENCE: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most takes with accepts in a row at one node, while another one is ready.
 const STAY_MAX: u32 = 16;
 /// Most logs whose accepts go with one take.
@@ -50,7 +50,7 @@ const LOGS_MAX: usize = 64;
 
 /// What a node has answered to a take or a probe.
 #[derive(Debug)]
-enum Found {
+enum TakeAnswer {
     Jobs(Unclaimed),
     /// The node has locked nothing, but it has a record.
     Work,
@@ -88,7 +88,7 @@ impl Drop for Unclaimed {
 /// The result of a request that outlives one call.
 #[derive(Debug)]
 enum News {
-    Probe(NodeId, Found),
+    Probe(NodeId, TakeAnswer),
     Metadata(Result<Option<ChannelInfo>, ClientError>),
 }
 
@@ -158,7 +158,7 @@ impl Taker {
                 let (asking, sender) = (self.ask(node, records_max, Vec::new()), sender.clone());
                 tokio::spawn(async move { sender.send((node, asking.await.0)).await.is_ok() });
                 asked.insert(node);
-                next_take = now + PATIENCE;
+                next_take = now + ANSWER_TIMEOUT;
             }
             self.start_background(&asked, now);
             if asked.is_empty() && deadline.is_some_and(|deadline| now >= deadline) {
@@ -205,10 +205,10 @@ impl Taker {
         }
         self.stayed = self.stayed.saturating_add(1);
         self.start_background(&[node].into(), Instant::now());
-        // As a task, so that the records go back if the caller or the patience ends first.
+        // As a task, so that the records go back if the caller or the timeout ends first.
         let asking = tokio::spawn(self.ask(node, records_max, accepts));
-        let answered = timeout(PATIENCE, asking).await.ok().and_then(Result::ok);
-        let (found, is_accepted) = answered.unwrap_or((Found::Unknown, false));
+        let answered = timeout(ANSWER_TIMEOUT, asking).await.ok().and_then(Result::ok);
+        let (found, is_accepted) = answered.unwrap_or((TakeAnswer::Unknown, false));
         self.ready.retain(|ready| *ready != node);
         (is_accepted, self.note(node, found).map(Option::unwrap_or_default))
     }
@@ -217,7 +217,7 @@ impl Taker {
     fn follow_background(&mut self) -> Result<(), ClientError> {
         while let Some(Ok(news)) = self.background.try_join_next() {
             // This answer may be old, so the node may have records by now.
-            if let News::Probe(node, Found::Nothing) = news {
+            if let News::Probe(node, TakeAnswer::Nothing) = news {
                 self.make_ready(node);
             }
             self.learn(news)?;
@@ -232,7 +232,7 @@ impl Taker {
                 let asking = self.ask(node, 0, Vec::new());
                 self.background.spawn(async move {
                     let (found, _) = asking.await;
-                    if !matches!(found, Found::Work) {
+                    if !matches!(found, TakeAnswer::Work) {
                         sleep_until(now + PAUSE).await;
                     }
                     News::Probe(node, found)
@@ -255,7 +255,7 @@ impl Taker {
         node: NodeId,
         records_max: u32,
         acknowledgements: Vec<Acknowledgements>,
-    ) -> impl Future<Output = (Found, bool)> + use<> {
+    ) -> impl Future<Output = (TakeAnswer, bool)> + use<> {
         let records_max = records_max.min(u32::try_from(QUEUE_RECORDS_PER_REQUEST_MAX).unwrap_or(u32::MAX));
         let (subscription, generation) = (self.subscription.clone(), self.generation);
         let wait = if records_max == 0 { PROBE_WAIT } else { Duration::ZERO };
@@ -270,28 +270,32 @@ impl Taker {
                 (Request::Queues(QueueRequest::Take(take.clone())), client.deadline() + wait);
             let frame = match client.cluster.call(node, Lane::Fetch, &request, Bytes::new(), deadline).await {
                 Ok(frame) => frame,
-                Err(CallError::Fatal(error)) => return (Found::Error(*error), false),
-                Err(_) => return (Found::Unknown, false),
+                Err(CallError::Fatal(error)) => return (TakeAnswer::Error(*error), false),
+                Err(_) => return (TakeAnswer::Unknown, false),
             };
             let is_confirmed = matches!(&frame.answer, Ok(Answer::Queues(QueueAnswer::Taken(taken))) if taken.is_acknowledged);
             let found = match frame.answer {
                 Ok(Answer::Queues(QueueAnswer::Taken(taken))) => {
                     match jobs_of(node, &take, &taken, frame.payload) {
                         Ok(jobs) if !jobs.is_empty() => {
-                            Found::Jobs(Unclaimed { subscription, jobs, take: pending })
+                            TakeAnswer::Jobs(Unclaimed { subscription, jobs, take: pending })
                         }
-                        Ok(_) if taken.has_work => Found::Work,
-                        Ok(_) => Found::Nothing,
-                        Err(error) => Found::Error(error),
+                        Ok(_) if taken.has_work => TakeAnswer::Work,
+                        Ok(_) => TakeAnswer::Nothing,
+                        Err(error) => TakeAnswer::Error(error),
                     }
                 }
-                Ok(_) => Found::Error(unexpected(node, &request)),
+                Ok(_) => TakeAnswer::Error(unexpected(node, &request)),
                 Err(reply) => match (&reply.code, reply.retry) {
-                    (ErrorCode::UnknownChannel | ErrorCode::GenerationMismatch { .. }, _) => Found::Unknown,
-                    (_, Retry::Never) => {
-                        Found::Error(ClientError::Refused { node, what: request.name().to_owned(), reply })
+                    (ErrorCode::UnknownChannel | ErrorCode::GenerationMismatch { .. }, _) => {
+                        TakeAnswer::Unknown
                     }
-                    (_, _) => Found::Unknown,
+                    (_, Retry::Never) => TakeAnswer::Error(ClientError::Refused {
+                        node,
+                        what: request.name().to_owned(),
+                        reply,
+                    }),
+                    (_, _) => TakeAnswer::Unknown,
                 },
             };
             (found, is_confirmed)
@@ -299,20 +303,20 @@ impl Taker {
     }
 
     /// Notes the answer of a node. Returns its jobs, if it has any.
-    fn note(&mut self, node: NodeId, found: Found) -> Result<Option<Vec<Job>>, ClientError> {
+    fn note(&mut self, node: NodeId, found: TakeAnswer) -> Result<Option<Vec<Job>>, ClientError> {
         match found {
-            Found::Jobs(mut unclaimed) => {
+            TakeAnswer::Jobs(mut unclaimed) => {
                 self.make_ready(node);
                 self.leaderless_since = None;
                 self.sources.extend(unclaimed.jobs.iter().map(|job| (job.log, node)));
                 return Ok(Some(std::mem::take(&mut unclaimed.jobs)));
             }
-            Found::Work => self.make_ready(node),
-            Found::Unknown if self.leaders.contains(&node) => {
+            TakeAnswer::Work => self.make_ready(node),
+            TakeAnswer::Unknown if self.leaders.contains(&node) => {
                 self.metadata_due = self.metadata_due.map(|due| due.min(Instant::now() + PAUSE));
             }
-            Found::Nothing | Found::Unknown => {}
-            Found::Error(error) => return Err(error),
+            TakeAnswer::Nothing | TakeAnswer::Unknown => {}
+            TakeAnswer::Error(error) => return Err(error),
         }
         Ok(None)
     }

@@ -26,7 +26,7 @@ use crate::raft_log::{RaftLog, Span};
 
 pub(super) mod table;
 
-use table::{Join, State, Verdict, Voted, decide};
+use table::{Join, StartAction, State, Voted, decide};
 
 /// A replica that is ready to run.
 pub(super) struct Started {
@@ -209,25 +209,25 @@ fn check(start: &ReplicaStart, terms: &Terms) -> Result<(), HaltReason> {
     let last = terms.last();
     let (join, state) = (join(start, last), state(start, last));
     let row = decide(join, state, voted(start));
-    if seeded!(RunLostReplica) && row.verdict != Verdict::FinishInstall {
+    if seeded!(RunLostReplica) && row.verdict != StartAction::FinishInstall {
         return Ok(());
     }
     let reason = match row.verdict {
-        Verdict::Run => return Ok(()),
-        Verdict::KeepApart => {
+        StartAction::Run => return Ok(()),
+        StartAction::KeepApart => {
             HaltReason::OthersLog { group, expected: start.replica, found: log.replica.unwrap_or_default() }
         }
-        Verdict::FinishInstall => {
+        StartAction::FinishInstall => {
             let index = log.install.map_or(RaftIndex::ZERO, |mark| mark.index);
             HaltReason::InstallUnfinished { group, index }
         }
-        Verdict::EntryDamaged => HaltReason::LogUnreadable { group, low: damaged, message },
-        Verdict::GapBefore => {
+        StartAction::EntryDamaged => HaltReason::LogUnreadable { group, low: damaged, message },
+        StartAction::GapBefore => {
             let after_commit = RaftIndex(log.hard_state.commit.saturating_add(1));
             let first = log.span.map_or(after_commit, |span| span.first);
             HaltReason::LogBeginsLate { group, applied: applied.index, first }
         }
-        Verdict::EntryMissing => {
+        StartAction::EntryMissing => {
             let (expected, found) = match join {
                 Join::EndsEarly => (applied, format!("ends at entry {}", span.last)),
                 Join::OtherTerm => {
@@ -245,7 +245,7 @@ fn check(start: &ReplicaStart, terms: &Terms) -> Result<(), HaltReason> {
             };
             HaltReason::DurableEntryMissing { group, expected, found }
         }
-        Verdict::StateMismatch => {
+        StartAction::StateMismatch => {
             let written = &log.hard_state;
             let (field, found, expected) = match state {
                 State::CommitBeyond => ("commit", written.commit, last.index.get()),
@@ -253,7 +253,7 @@ fn check(start: &ReplicaStart, terms: &Terms) -> Result<(), HaltReason> {
             };
             HaltReason::HardStateMismatch { group, field, found, expected }
         }
-        Verdict::VoteLost => {
+        StartAction::VoteLost => {
             let vote_term = start.vote.map_or(Term::ZERO, |vote| vote.term);
             HaltReason::VotesAhead { group, vote_term, log_term: Term(log.hard_state.term) }
         }

@@ -36,7 +36,7 @@ use tidelog_wire::ids::{GroupId, RaftIndex};
 use super::error::{HaltReason, Remedy};
 use crate::invariants::{GroupInvariant, check};
 use crate::raft_log::{RaftLog, RaftLogError};
-use backlog::{Backlog, Found};
+use backlog::{Backlog, ReadResult};
 use tail::{Tail, entry_bytes};
 use terms::Terms;
 
@@ -160,7 +160,7 @@ impl ReplicaStore {
     }
 
     /// Checks that the result has at least one entry and matches the known terms from `low` on.
-    fn check(&self, found: Found, low: u64) -> Result<Vec<Entry>, HaltReason> {
+    fn check(&self, found: ReadResult, low: u64) -> Result<Vec<Entry>, HaltReason> {
         let unreadable =
             |message| HaltReason::LogUnreadable { group: self.group, low: RaftIndex(low), message };
         let entries = found.map_err(|error| match *error {

@@ -31,7 +31,7 @@ use tidelog_wire::lengths::wide;
 use super::error::{SnapshotError, io};
 use super::manifest::{Manifest, ManifestFault, SegmentFile, digest};
 use super::request::{SnapshotPart, SnapshotRequest};
-use super::reuse::{Found, Part, complete, cut_back, find_local};
+use super::reuse::{LocalFile, Part, complete, cut_back, find_local};
 use super::sources::Sources;
 use super::staging::{Kind, Staging};
 use super::verify::{Owner, is_same_sealed};
@@ -346,9 +346,9 @@ impl Fetcher {
             // Once a first part is valid, it is better than the local file, which may be longer.
             let trust_own = !damaged && !files.distrusted && files.valid_bytes == 0;
             match find_local(&self.staging, owner, &wanted, trust_own, self.committed.get(&log))? {
-                Found::Part(part) => files.current = Some(part),
-                found @ (Found::Staged | Found::InPlace) => {
-                    if matches!(found, Found::InPlace) {
+                LocalFile::Part(part) => files.current = Some(part),
+                found @ (LocalFile::Staged | LocalFile::InPlace) => {
+                    if matches!(found, LocalFile::InPlace) {
                         files.reused.push((log, wanted.base));
                     }
                     files.next_file();

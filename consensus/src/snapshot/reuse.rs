@@ -30,7 +30,7 @@ use super::verify::{Owner, begins_as, is_same_sealed, verified_prefix, verify};
 const COPY_BYTES: usize = 256 * 1024;
 
 /// The local part of a file.
-pub(super) enum Found {
+pub(super) enum LocalFile {
     /// The complete file, in staging.
     Staged,
     /// The complete file, in its log.
@@ -54,12 +54,12 @@ pub(super) fn find_local(
     wanted: &SegmentFile,
     trust_own: bool,
     committed: Option<&LogState>,
-) -> Result<Found, SnapshotError> {
+) -> Result<LocalFile, SnapshotError> {
     let whole = staging.path(owner.log, wanted.base, Kind::Whole);
     let part = staging.path(owner.log, wanted.base, Kind::Part);
     if let Some(file) = staging.open(&whole, OpenMode::Read)? {
         if verify(&*file, &whole, owner, wanted).is_ok() {
-            return Ok(Found::Staged);
+            return Ok(LocalFile::Staged);
         }
         // It may belong to an older manifest and be shorter. Continue it, and verify it at the end.
         drop(file);
@@ -73,7 +73,7 @@ pub(super) fn find_local(
         // Only checkpoints sync segments, and this replica may have no checkpoint that covers this
         // one.
         staging.sync_in_place(owner.log, wanted.base)?;
-        return Ok(Found::InPlace);
+        return Ok(LocalFile::InPlace);
     }
     let own = in_place.filter(|held| trust_own && begins_as(&**held, owner, wanted));
     let committed_bytes = match committed {
@@ -87,7 +87,7 @@ pub(super) fn find_local(
     if let Some(file) = staging.open(&part, OpenMode::ReadWrite)? {
         let length = file.len().map_err(io(&part, "get the file length"))?;
         if length <= wanted.length && length >= own_length {
-            return Ok(Found::Part(Part { file, length }));
+            return Ok(LocalFile::Part(Part { file, length }));
         }
         drop(file);
         staging.remove(&part)?;
@@ -97,7 +97,7 @@ pub(super) fn find_local(
         Some(held) => copy(&*held, &*file, own_length).map_err(io(&part, "copy the first part"))?,
         None => 0,
     };
-    Ok(Found::Part(Part { file, length }))
+    Ok(LocalFile::Part(Part { file, length }))
 }
 
 /// Truncates an invalid file to its valid first part, so that only the rest is fetched again. Returns the

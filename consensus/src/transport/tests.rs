@@ -152,7 +152,7 @@ fn config(credentials: Credentials, hello: Identity, listen: SocketAddr) -> Tran
         peers: BTreeMap::new(),
         resolver: Arc::new(SystemResolver),
         directory: Directory::default(),
-        tuning: patient(),
+        tuning: long_timeouts(),
     }
 }
 
@@ -178,12 +178,12 @@ fn start_with(
 
 fn start(authority: &Authority, hello: Identity, addresses: &[SocketAddr]) -> TestNode {
     let credentials = credentials(authority, hello.node.get());
-    start_with(credentials, hello, addresses, Arc::new(NoBulk), patient())
+    start_with(credentials, hello, addresses, Arc::new(NoBulk), long_timeouts())
 }
 
 /// On a busy machine a test may pause for many seconds. Only tests about silent peers use a server's
 /// timeouts.
-fn patient() -> TransportTuning {
+fn long_timeouts() -> TransportTuning {
     TransportTuning { idle: TIMEOUT, handshake: TIMEOUT, bulk_stall: TIMEOUT, ..TransportTuning::default() }
 }
 
@@ -341,14 +341,14 @@ async fn the_connection_of_a_killed_process_is_reset_by_the_next_process() {
     let authority = Authority::create(CLUSTER).unwrap();
     let addresses = free_addresses::<2>();
     let [nowhere] = free_addresses::<1>();
-    let patient = patient();
-    let mut zero = start_with(credentials(&authority, 0), hello(0, 1), &addresses, Arc::new(NoBulk), patient);
+    let tuning = long_timeouts();
+    let mut zero = start_with(credentials(&authority, 0), hello(0, 1), &addresses, Arc::new(NoBulk), tuning);
     let credentials = credentials(&authority, 1);
     let process = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let doomed = {
         let entered = process.enter();
         let addresses = [nowhere, addresses[1]];
-        let one = start_with(credentials.clone(), hello(1, 1), &addresses, Arc::new(NoBulk), patient);
+        let one = start_with(credentials.clone(), hello(1, 1), &addresses, Arc::new(NoBulk), tuning);
         drop(entered);
         one
     };

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 use tidelog_wire::lengths::wide;
 
-use super::table::{self, Row, Seen, Verdict};
+use super::table::{self, CheckpointAction, Row, Seen};
 use super::{CHECKPOINT_BYTES_MAX, Checkpoint, CheckpointFault, EntryId};
 use crate::invariants::BrokenLog;
 use crate::storage::{EntryKind, OpenMode, Storage, create_dir_durably, read_whole, replace_file};
@@ -292,21 +292,23 @@ pub(crate) fn load(
         let row = table::decide(valid.len(), seen);
         rows.push(row.name);
         match (row.verdict, read, fault) {
-            (Verdict::Newest | Verdict::Older, Some(Ok(checkpoint)), _) => valid.push(checkpoint),
-            (Verdict::PassOver, _, Some(fault)) => bad.push((*entry, fault)),
-            (Verdict::Refuse, _, Some(fault)) => {
+            (CheckpointAction::Newest | CheckpointAction::Older, Some(Ok(checkpoint)), _) => {
+                valid.push(checkpoint)
+            }
+            (CheckpointAction::PassOver, _, Some(fault)) => bad.push((*entry, fault)),
+            (CheckpointAction::Refuse, _, Some(fault)) => {
                 return Err(CheckpointError::Newer { path: dir.join(file_name(*entry)), group, fault });
             }
             (
-                Verdict::Newest
-                | Verdict::Older
-                | Verdict::Surplus
-                | Verdict::PassOver
-                | Verdict::Quarantine
-                | Verdict::Remove
-                | Verdict::Done
-                | Verdict::FromFiles
-                | Verdict::Refuse,
+                CheckpointAction::Newest
+                | CheckpointAction::Older
+                | CheckpointAction::Surplus
+                | CheckpointAction::PassOver
+                | CheckpointAction::Quarantine
+                | CheckpointAction::Remove
+                | CheckpointAction::Done
+                | CheckpointAction::FromFiles
+                | CheckpointAction::Refuse,
                 _,
                 _,
             ) => {}
@@ -314,7 +316,7 @@ pub(crate) fn load(
     }
     let end = table::decide(valid.len(), if bad.is_empty() { Seen::NoMore } else { Seen::NoMoreGood });
     rows.push(end.name);
-    if let (Verdict::Refuse, Some((newest, fault))) = (end.verdict, bad.first()) {
+    if let (CheckpointAction::Refuse, Some((newest, fault))) = (end.verdict, bad.first()) {
         let (count, newest, fault) = (entries.len(), *newest, Box::new(*fault));
         let refused = bad.iter().any(|(_, fault)| matches!(fault, CheckpointFault::Unreadable { .. }));
         return Err(CheckpointError::AllBad { dir, group, count, newest, fault, refused });

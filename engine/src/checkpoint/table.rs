@@ -65,7 +65,7 @@ impl Seen {
 
 /// The action that follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
+pub enum CheckpointAction {
     /// Start from this checkpoint.
     Newest,
     /// Keep this checkpoint as a fallback. The raft log is not compacted beyond it.
@@ -98,7 +98,7 @@ pub struct Row {
     /// The observations that it matches.
     pub seen: &'static [Seen],
     /// The resulting action.
-    pub verdict: Verdict,
+    pub verdict: CheckpointAction,
 }
 
 const NONE: &[usize] = &[0];
@@ -111,33 +111,33 @@ const fn row(
     name: &'static str,
     valid_before: &'static [usize],
     seen: &'static [Seen],
-    verdict: Verdict,
+    verdict: CheckpointAction,
 ) -> Row {
     Row { name, valid_before, seen, verdict }
 }
 
 /// The decision table.
 pub const TABLE: &[Row] = &[
-    row("checkpoint_newest", NONE, &[Seen::Valid], Verdict::Newest),
-    row("checkpoint_older", &[1], &[Seen::Valid], Verdict::Older),
-    row("checkpoint_bad", FEW, &[Seen::Bad], Verdict::PassOver),
-    row("checkpoint_unreadable", FEW, &[Seen::Unreadable], Verdict::PassOver),
-    row("checkpoint_misplaced", FEW, &[Seen::Misplaced], Verdict::PassOver),
-    row("checkpoint_newer_format", FEW, &[Seen::NewerFormat], Verdict::Refuse),
+    row("checkpoint_newest", NONE, &[Seen::Valid], CheckpointAction::Newest),
+    row("checkpoint_older", &[1], &[Seen::Valid], CheckpointAction::Older),
+    row("checkpoint_bad", FEW, &[Seen::Bad], CheckpointAction::PassOver),
+    row("checkpoint_unreadable", FEW, &[Seen::Unreadable], CheckpointAction::PassOver),
+    row("checkpoint_misplaced", FEW, &[Seen::Misplaced], CheckpointAction::PassOver),
+    row("checkpoint_newer_format", FEW, &[Seen::NewerFormat], CheckpointAction::Refuse),
     row(
         "checkpoint_surplus",
         TWO,
         &[Seen::Valid, Seen::Bad, Seen::Unreadable, Seen::Misplaced, Seen::NewerFormat],
-        Verdict::Surplus,
+        CheckpointAction::Surplus,
     ),
-    row("checkpoint_unfinished", ANY, &[Seen::Unfinished], Verdict::Remove),
-    row("checkpoint_unknown_name", ANY, &[Seen::UnknownName], Verdict::Quarantine),
-    row("checkpoint_done", SOME, &[Seen::NoMore, Seen::NoMoreGood, Seen::StartsLost], Verdict::Done),
-    row("checkpoint_none", NONE, &[Seen::NoMore], Verdict::Done),
-    row("checkpoint_none_valid", NONE, &[Seen::NoMoreGood], Verdict::Refuse),
+    row("checkpoint_unfinished", ANY, &[Seen::Unfinished], CheckpointAction::Remove),
+    row("checkpoint_unknown_name", ANY, &[Seen::UnknownName], CheckpointAction::Quarantine),
+    row("checkpoint_done", SOME, &[Seen::NoMore, Seen::NoMoreGood, Seen::StartsLost], CheckpointAction::Done),
+    row("checkpoint_none", NONE, &[Seen::NoMore], CheckpointAction::Done),
+    row("checkpoint_none_valid", NONE, &[Seen::NoMoreGood], CheckpointAction::Refuse),
     // The only case in which a start succeeds without a valid checkpoint: the segment files contain
     // the information that must not be lost.
-    row("checkpoint_starts_lost", NONE, &[Seen::StartsLost], Verdict::FromFiles),
+    row("checkpoint_starts_lost", NONE, &[Seen::StartsLost], CheckpointAction::FromFiles),
 ];
 
 impl Row {
@@ -163,7 +163,7 @@ pub(crate) fn of_fault(fault: CheckpointFault) -> &'static Row {
 }
 
 /// Stands in for a missing row.
-const HOLE: Row = row("none", &[], &[], Verdict::Refuse);
+const HOLE: Row = row("none", &[], &[], CheckpointAction::Refuse);
 
 #[cfg(test)]
 mod tests {

@@ -12,7 +12,7 @@ use tidelog_wire::lengths::{narrow, wide};
 use super::header::{HeaderSeen, examine};
 use super::label::{Label, Part, SegmentMap, Why};
 use super::scan::{Gap, Piece, Scan};
-use super::table::{Place, Seen, Verdict};
+use super::table::{MarkSide, RecoveryAction, Seen};
 use super::{Context, Detail, DurableMark, evidence};
 use crate::segment::LogTag;
 use crate::segment::footer::{FOOTER_BYTES, Footer, FooterFault};
@@ -154,7 +154,8 @@ impl Mapping<'_> {
         let Gap { bytes, offsets, place, row, fault, .. } = gap;
         // Index and footer that are damaged, or only begun, are a gap too.
         let is_rest = bytes.start == before.end_position.get() && bytes.end == self.len;
-        let may_be_seal = (is_rest && row.verdict != Verdict::Intact) || row.seen == Seen::FooterContradicts;
+        let may_be_seal =
+            (is_rest && row.verdict != RecoveryAction::Intact) || row.seen == Seen::FooterContradicts;
         if may_be_seal && self.seal(before, place)? != SealFound::No {
             return Ok(());
         }
@@ -166,16 +167,16 @@ impl Mapping<'_> {
         };
         let inside = bytes.start.min(self.len)..bytes.end.min(self.len);
         match row.verdict {
-            Verdict::Intact => self.push(inside, Label::Padding),
-            Verdict::TornTail => self.push(inside.start..self.len, Label::TornTail { why }),
-            Verdict::FramesOnly => self.push(inside.start..self.len, Label::damage(why)),
-            Verdict::SealAgain
-            | Verdict::Corrupt
-            | Verdict::Unread
-            | Verdict::Quarantine
-            | Verdict::Unlink
-            | Verdict::ReadOnly
-            | Verdict::Refuse => {
+            RecoveryAction::Intact => self.push(inside, Label::Padding),
+            RecoveryAction::TornTail => self.push(inside.start..self.len, Label::TornTail { why }),
+            RecoveryAction::FramesOnly => self.push(inside.start..self.len, Label::damage(why)),
+            RecoveryAction::SealAgain
+            | RecoveryAction::Corrupt
+            | RecoveryAction::Unread
+            | RecoveryAction::Quarantine
+            | RecoveryAction::Unlink
+            | RecoveryAction::ReadOnly
+            | RecoveryAction::Refuse => {
                 if inside.is_empty() || bytes.end > self.len {
                     let offsets = offsets.clone().filter(|_| inside.is_empty());
                     let label = Label::Damage { why: Why::CutShort, offsets };
@@ -195,7 +196,7 @@ impl Mapping<'_> {
         let from = self.parts.last().map_or(0, |part| part.bytes.end);
         let frames_end = summary.end_position.get();
         let follows_frames = from == frames_end;
-        let found = if follows_frames { self.seal(summary, Place::BelowMark)? } else { SealFound::No };
+        let found = if follows_frames { self.seal(summary, MarkSide::BelowMark)? } else { SealFound::No };
         let lacks_from = match (found, self.footer) {
             (SealFound::Yes, _) => return Ok(()),
             (SealFound::Begun, _) => self.len,
@@ -227,7 +228,7 @@ impl Mapping<'_> {
 
     /// Labels everything after the frames as index and footer, if it is that. Bytes that differ are
     /// damage, or a torn tail above the durable mark.
-    fn seal(&mut self, summary: &Summary, place: Place) -> io::Result<SealFound> {
+    fn seal(&mut self, summary: &Summary, place: MarkSide) -> io::Result<SealFound> {
         if !summary.verified || summary.end == summary.base {
             return Ok(SealFound::No);
         }
@@ -249,7 +250,7 @@ impl Mapping<'_> {
             .zip(tail.iter().zip(&seal))
             .filter_map(|(place, (one, other))| (one != other).then_some(place))
             .collect();
-        let is_torn = place == Place::AboveMark;
+        let is_torn = place == MarkSide::AboveMark;
         let bad = match (differs.first(), differs.last()) {
             (Some(first), _) if is_torn => *first..self.len,
             (Some(first), Some(last)) => *first..last + 1,

@@ -14,7 +14,7 @@ use std::ops::Range;
 
 use tidelog_wire::ids::Offset;
 
-use super::table::{Place, Row, Seen, Verdict, decide};
+use super::table::{MarkSide, RecoveryAction, Row, Seen, decide};
 use super::{Context, DurableMark};
 use crate::segment::LogTag;
 use crate::segment::footer::Footer;
@@ -40,7 +40,7 @@ pub(crate) struct Gap {
     /// Offsets of the durable records that were there, if any.
     pub(crate) offsets: Option<Range<Offset>>,
     /// The side of the durable mark.
-    pub(crate) place: Place,
+    pub(crate) place: MarkSide,
     /// The row of the table that decided.
     pub(crate) row: &'static Row,
     /// Why the first bytes are not a frame. `None`: they are zeros, or there are none.
@@ -149,7 +149,7 @@ impl<'a> Scan<'a> {
         }
         if let Some(from) = self.above.take() {
             let seen = self.seen_in(from..self.limit)?;
-            return Ok(Some(self.gap(from..self.limit, Place::AboveMark, seen, None, None)));
+            return Ok(Some(self.gap(from..self.limit, MarkSide::AboveMark, seen, None, None)));
         }
         if self.is_done {
             return Ok(None);
@@ -192,7 +192,7 @@ impl<'a> Scan<'a> {
         let lost = Some(self.summary.end..next.begins()).filter(|lost| lost.start < lost.end);
         let (to, place) = (next.position.get(), self.mark.place_of(from));
         let mut gap = self.judge(from..to, place, Seen::Broken, fault, lost);
-        if matches!(gap.row.verdict, Verdict::Corrupt | Verdict::Unread) {
+        if matches!(gap.row.verdict, RecoveryAction::Corrupt | RecoveryAction::Unread) {
             self.summary.verified = false;
             self.behind = Some(next);
         } else {
@@ -255,14 +255,14 @@ impl<'a> Scan<'a> {
             }
         };
         let Some(durable_to) = durable_to else {
-            return Ok(Some(self.gap(from..limit, Place::AboveMark, seen, fault, None)));
+            return Ok(Some(self.gap(from..limit, MarkSide::AboveMark, seen, fault, None)));
         };
         if durable_to < limit {
             self.above = Some(durable_to);
         }
         // A file that is too short has lost its end.
         let seen = if durable_to > limit { Seen::End } else { self.seen_in(from..durable_to)? };
-        Ok(Some(self.gap(from.min(durable_to)..durable_to, Place::BelowMark, seen, fault, lost)))
+        Ok(Some(self.gap(from.min(durable_to)..durable_to, MarkSide::BelowMark, seen, fault, lost)))
     }
 
     fn seen_in(&self, bytes: Range<u64>) -> io::Result<Seen> {
@@ -273,7 +273,7 @@ impl<'a> Scan<'a> {
     fn gap(
         &self,
         bytes: Range<u64>,
-        place: Place,
+        place: MarkSide,
         seen: Seen,
         fault: Option<FrameFault>,
         offsets: Option<Range<Offset>>,
@@ -285,7 +285,7 @@ impl<'a> Scan<'a> {
     fn judge(
         &self,
         bytes: Range<u64>,
-        place: Place,
+        place: MarkSide,
         seen: Seen,
         fault: Option<FrameFault>,
         offsets: Option<Range<Offset>>,

@@ -25,14 +25,14 @@ pub enum Mode {
 /// any valid frame of the file, or the position in a checkpoint. A segment that has a successor is
 /// below the mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum MarkSide {
     /// The data was synced once, so it may have been acknowledged.
     BelowMark,
     /// The data was never acknowledged.
     AboveMark,
 }
 
-impl Place {
+impl MarkSide {
     /// Both sides.
     pub const ALL: [Self; 2] = [Self::BelowMark, Self::AboveMark];
 }
@@ -118,7 +118,7 @@ impl Seen {
 
 /// The action that follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
+pub enum RecoveryAction {
     /// Use it.
     Intact,
     /// Never acknowledged: copy it to quarantine, cut it and continue.
@@ -151,74 +151,74 @@ pub struct Row {
     /// The modes that it matches.
     pub modes: &'static [Mode],
     /// The sides of the durable mark that it matches.
-    pub places: &'static [Place],
+    pub places: &'static [MarkSide],
     /// The observation that it matches.
     pub seen: Seen,
     /// The resulting action.
-    pub verdict: Verdict,
+    pub verdict: RecoveryAction,
 }
 
 const ANY_MODE: &[Mode] = &[Mode::Consensus, Mode::Embedded];
 const CONSENSUS: &[Mode] = &[Mode::Consensus];
 const EMBEDDED: &[Mode] = &[Mode::Embedded];
-const ANYWHERE: &[Place] = &[Place::BelowMark, Place::AboveMark];
-const BELOW: &[Place] = &[Place::BelowMark];
-const ABOVE: &[Place] = &[Place::AboveMark];
+const ANYWHERE: &[MarkSide] = &[MarkSide::BelowMark, MarkSide::AboveMark];
+const BELOW: &[MarkSide] = &[MarkSide::BelowMark];
+const ABOVE: &[MarkSide] = &[MarkSide::AboveMark];
 
 const fn row(
     name: &'static str,
     modes: &'static [Mode],
-    places: &'static [Place],
+    places: &'static [MarkSide],
     seen: Seen,
-    verdict: Verdict,
+    verdict: RecoveryAction,
 ) -> Row {
     Row { name, modes, places, seen, verdict }
 }
 
 /// The decision table.
 pub const TABLE: &[Row] = &[
-    row("valid", ANY_MODE, ANYWHERE, Seen::Valid, Verdict::Intact),
-    row("end_above", ANY_MODE, ABOVE, Seen::End, Verdict::Intact),
-    row("end_below", ANY_MODE, BELOW, Seen::End, Verdict::Corrupt),
-    row("broken_above", ANY_MODE, ABOVE, Seen::Broken, Verdict::TornTail),
-    row("broken_below", ANY_MODE, BELOW, Seen::Broken, Verdict::Corrupt),
+    row("valid", ANY_MODE, ANYWHERE, Seen::Valid, RecoveryAction::Intact),
+    row("end_above", ANY_MODE, ABOVE, Seen::End, RecoveryAction::Intact),
+    row("end_below", ANY_MODE, BELOW, Seen::End, RecoveryAction::Corrupt),
+    row("broken_above", ANY_MODE, ABOVE, Seen::Broken, RecoveryAction::TornTail),
+    row("broken_below", ANY_MODE, BELOW, Seen::Broken, RecoveryAction::Corrupt),
     // Under consensus the raft log restores it. Embedded there is no other copy, and a crash never
     // causes read errors. The data may have been acknowledged, so its offsets must not be assigned
     // again.
-    row("unreadable_above_consensus", CONSENSUS, ABOVE, Seen::Unreadable, Verdict::TornTail),
-    row("unreadable_above_embedded", EMBEDDED, ABOVE, Seen::Unreadable, Verdict::ReadOnly),
-    row("unreadable_below", ANY_MODE, BELOW, Seen::Unreadable, Verdict::Unread),
-    row("empty_above", ANY_MODE, ABOVE, Seen::Empty, Verdict::Quarantine),
-    row("empty_below", ANY_MODE, BELOW, Seen::Empty, Verdict::Corrupt),
+    row("unreadable_above_consensus", CONSENSUS, ABOVE, Seen::Unreadable, RecoveryAction::TornTail),
+    row("unreadable_above_embedded", EMBEDDED, ABOVE, Seen::Unreadable, RecoveryAction::ReadOnly),
+    row("unreadable_below", ANY_MODE, BELOW, Seen::Unreadable, RecoveryAction::Unread),
+    row("empty_above", ANY_MODE, ABOVE, Seen::Empty, RecoveryAction::Quarantine),
+    row("empty_below", ANY_MODE, BELOW, Seen::Empty, RecoveryAction::Corrupt),
     // Above a checkpoint the frames are verified whatever the footer states, and replay seals the
     // segment again. The last segment of an embedded log continues to take appends.
-    row("no_footer_above", ANY_MODE, ABOVE, Seen::NoFooter, Verdict::Intact),
-    row("no_footer_below", ANY_MODE, BELOW, Seen::NoFooter, Verdict::SealAgain),
-    row("footer_contradicts_above", ANY_MODE, ABOVE, Seen::FooterContradicts, Verdict::TornTail),
-    row("footer_contradicts_below", ANY_MODE, BELOW, Seen::FooterContradicts, Verdict::FramesOnly),
-    row("footer_short", ANY_MODE, ANYWHERE, Seen::FooterShort, Verdict::Corrupt),
-    row("broken_header_above", ANY_MODE, ABOVE, Seen::BrokenHeader, Verdict::Quarantine),
-    row("broken_header_below", ANY_MODE, BELOW, Seen::BrokenHeader, Verdict::FramesOnly),
-    row("other_history_above_consensus", CONSENSUS, ABOVE, Seen::OtherHistory, Verdict::Quarantine),
-    row("other_history_above_embedded", EMBEDDED, ABOVE, Seen::OtherHistory, Verdict::ReadOnly),
-    row("other_history_below", ANY_MODE, BELOW, Seen::OtherHistory, Verdict::Corrupt),
-    row("missing", ANY_MODE, ANYWHERE, Seen::Missing, Verdict::Corrupt),
-    row("beyond_cut", ANY_MODE, ANYWHERE, Seen::BeyondCut, Verdict::Quarantine),
-    row("covered", ANY_MODE, ANYWHERE, Seen::Covered, Verdict::Quarantine),
-    row("trimmed", ANY_MODE, ANYWHERE, Seen::Trimmed, Verdict::Unlink),
-    row("unfinished", ANY_MODE, ANYWHERE, Seen::Unfinished, Verdict::Unlink),
-    row("unknown_name", ANY_MODE, ANYWHERE, Seen::UnknownName, Verdict::Quarantine),
-    row("misplaced", ANY_MODE, ANYWHERE, Seen::Misplaced, Verdict::Quarantine),
+    row("no_footer_above", ANY_MODE, ABOVE, Seen::NoFooter, RecoveryAction::Intact),
+    row("no_footer_below", ANY_MODE, BELOW, Seen::NoFooter, RecoveryAction::SealAgain),
+    row("footer_contradicts_above", ANY_MODE, ABOVE, Seen::FooterContradicts, RecoveryAction::TornTail),
+    row("footer_contradicts_below", ANY_MODE, BELOW, Seen::FooterContradicts, RecoveryAction::FramesOnly),
+    row("footer_short", ANY_MODE, ANYWHERE, Seen::FooterShort, RecoveryAction::Corrupt),
+    row("broken_header_above", ANY_MODE, ABOVE, Seen::BrokenHeader, RecoveryAction::Quarantine),
+    row("broken_header_below", ANY_MODE, BELOW, Seen::BrokenHeader, RecoveryAction::FramesOnly),
+    row("other_history_above_consensus", CONSENSUS, ABOVE, Seen::OtherHistory, RecoveryAction::Quarantine),
+    row("other_history_above_embedded", EMBEDDED, ABOVE, Seen::OtherHistory, RecoveryAction::ReadOnly),
+    row("other_history_below", ANY_MODE, BELOW, Seen::OtherHistory, RecoveryAction::Corrupt),
+    row("missing", ANY_MODE, ANYWHERE, Seen::Missing, RecoveryAction::Corrupt),
+    row("beyond_cut", ANY_MODE, ANYWHERE, Seen::BeyondCut, RecoveryAction::Quarantine),
+    row("covered", ANY_MODE, ANYWHERE, Seen::Covered, RecoveryAction::Quarantine),
+    row("trimmed", ANY_MODE, ANYWHERE, Seen::Trimmed, RecoveryAction::Unlink),
+    row("unfinished", ANY_MODE, ANYWHERE, Seen::Unfinished, RecoveryAction::Unlink),
+    row("unknown_name", ANY_MODE, ANYWHERE, Seen::UnknownName, RecoveryAction::Quarantine),
+    row("misplaced", ANY_MODE, ANYWHERE, Seen::Misplaced, RecoveryAction::Quarantine),
     // The end of the log is unknown, and its offsets must not be assigned again. Occurs only in
     // embedded logs.
-    row("replaced", ANY_MODE, ANYWHERE, Seen::Replaced, Verdict::ReadOnly),
-    row("newer_format", ANY_MODE, ANYWHERE, Seen::NewerFormat, Verdict::Refuse),
-    row("foreign_cluster", ANY_MODE, ANYWHERE, Seen::ForeignCluster, Verdict::Refuse),
-    row("unlisted", ANY_MODE, ANYWHERE, Seen::Unlisted, Verdict::Refuse),
+    row("replaced", ANY_MODE, ANYWHERE, Seen::Replaced, RecoveryAction::ReadOnly),
+    row("newer_format", ANY_MODE, ANYWHERE, Seen::NewerFormat, RecoveryAction::Refuse),
+    row("foreign_cluster", ANY_MODE, ANYWHERE, Seen::ForeignCluster, RecoveryAction::Refuse),
+    row("unlisted", ANY_MODE, ANYWHERE, Seen::Unlisted, RecoveryAction::Refuse),
 ];
 
 impl Row {
-    fn holds(&self, mode: Mode, place: Place, seen: Seen) -> bool {
+    fn holds(&self, mode: Mode, place: MarkSide, seen: Seen) -> bool {
         self.seen == seen && self.modes.contains(&mode) && self.places.contains(&place)
     }
 }
@@ -228,14 +228,14 @@ impl Row {
 /// # Panics
 /// If the table has no matching row. A test rules that out.
 #[must_use]
-pub fn decide(mode: Mode, place: Place, seen: Seen) -> &'static Row {
+pub fn decide(mode: Mode, place: MarkSide, seen: Seen) -> &'static Row {
     let found = TABLE.iter().find(|row| row.holds(mode, place, seen));
     assert!(found.is_some(), "no row for {mode:?}, {place:?}, {seen:?}");
     found.unwrap_or(&REFUSE)
 }
 
 /// Stands in for a missing row.
-const REFUSE: Row = row("none", &[], &[], Seen::Unlisted, Verdict::Refuse);
+const REFUSE: Row = row("none", &[], &[], Seen::Unlisted, RecoveryAction::Refuse);
 
 #[cfg(test)]
 mod tests {
@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn every_observation_meets_exactly_one_row() {
         for mode in [Mode::Consensus, Mode::Embedded] {
-            for place in Place::ALL {
+            for place in MarkSide::ALL {
                 for seen in Seen::ALL {
                     let rows = TABLE.iter().filter(|row| row.holds(mode, place, seen)).count();
                     assert_eq!(rows, 1, "{mode:?}, {place:?}, {seen:?}");
@@ -266,10 +266,10 @@ mod tests {
     /// Synced data is never cut, and data that was never acknowledged is never called damaged.
     #[test]
     fn only_unpromised_bytes_are_cut() {
-        for row in TABLE.iter().filter(|row| row.verdict == Verdict::TornTail) {
+        for row in TABLE.iter().filter(|row| row.verdict == RecoveryAction::TornTail) {
             assert_eq!(row.places, ABOVE, "{}", row.name);
         }
-        for row in TABLE.iter().filter(|row| row.verdict == Verdict::Unread) {
+        for row in TABLE.iter().filter(|row| row.verdict == RecoveryAction::Unread) {
             assert_eq!(row.places, BELOW, "{}", row.name);
         }
     }

@@ -27,7 +27,7 @@ use tidelog_wire::ids::{BootEpoch, ClusterId, Incarnation, NodeId};
 
 use crate::storage::io_errors::is_refusal;
 use crate::storage::{Storage, create_dir_durably, read_whole, replace_file};
-use table::{Seen, Verdict};
+use table::{IdentityAction, Seen};
 
 /// The identity format that this version reads and writes.
 pub const FORMAT: u16 = 1;
@@ -268,17 +268,17 @@ impl Identity {
         let row = table::decide(seen(&a), seen(&b));
         let dir = data_dir.to_path_buf();
         match (row.verdict, a, b) {
-            (Verdict::Use, Ok(a), Ok(b)) => {
+            (IdentityAction::Use, Ok(a), Ok(b)) => {
                 let identity = if a.boot_epoch >= b.boot_epoch { a } else { b };
                 Ok(OpenedIdentity { identity, healed: None, row: row.name })
             }
-            (Verdict::Heal, Ok(identity), Err(_)) => {
+            (IdentityAction::Heal, Ok(identity), Err(_)) => {
                 Ok(OpenedIdentity { identity, healed: Some(path_b), row: row.name })
             }
-            (Verdict::Heal, Err(_), Ok(identity)) => {
+            (IdentityAction::Heal, Err(_), Ok(identity)) => {
                 Ok(OpenedIdentity { identity, healed: Some(path_a), row: row.name })
             }
-            (Verdict::NotFormatted, _, _) => Err(IdentityError::Missing { dir }),
+            (IdentityAction::NotFormatted, _, _) => Err(IdentityError::Missing { dir }),
             (_, Err(BadCopy::Format(found)), _) => Err(IdentityError::UnknownFormat { path: path_a, found }),
             (_, _, Err(BadCopy::Format(found))) => Err(IdentityError::UnknownFormat { path: path_b, found }),
             (_, Err(a), Err(b)) => Err(IdentityError::BothBad { dir, a: Box::new(a), b: Box::new(b) }),

@@ -20,8 +20,8 @@ use super::identity::{Identity, IdentityError, OpenedIdentity};
 use super::quarantine::{Quarantine, UNREAD};
 use crate::checkpoint::CheckpointError;
 use crate::checkpoint::store::{self, KEPT};
-use crate::checkpoint::table::{self, Verdict as CheckpointVerdict};
-use crate::classifier::table::{Mode, Place, Seen, Verdict, decide};
+use crate::checkpoint::table::{self, CheckpointAction};
+use crate::classifier::table::{MarkSide, Mode, RecoveryAction, Seen, decide};
 use crate::core::Core;
 use crate::report::DirectoryFinding;
 use crate::seeded;
@@ -104,7 +104,7 @@ impl Core {
         };
         for (path, row) in strays {
             match row.verdict {
-                CheckpointVerdict::Remove => {
+                CheckpointAction::Remove => {
                     let bytes = self.remove_counted(&path);
                     self.reporter.note(
                         row.name,
@@ -115,16 +115,16 @@ impl Core {
                         ),
                     );
                 }
-                CheckpointVerdict::Quarantine => {
+                CheckpointAction::Quarantine => {
                     self.displace(row.name, &path, "its name is not that of a checkpoint");
                 }
-                CheckpointVerdict::Newest
-                | CheckpointVerdict::Older
-                | CheckpointVerdict::Surplus
-                | CheckpointVerdict::PassOver
-                | CheckpointVerdict::Done
-                | CheckpointVerdict::FromFiles
-                | CheckpointVerdict::Refuse => {}
+                CheckpointAction::Newest
+                | CheckpointAction::Older
+                | CheckpointAction::Surplus
+                | CheckpointAction::PassOver
+                | CheckpointAction::Done
+                | CheckpointAction::FromFiles
+                | CheckpointAction::Refuse => {}
             }
         }
     }
@@ -176,8 +176,8 @@ impl Core {
                 (EntryKind::Directory, Some(number)) => found.push((number, path)),
                 (EntryKind::Directory, None) if entry.name == UNREAD => {}
                 (EntryKind::File | EntryKind::Directory | EntryKind::Other, _) => {
-                    let row = decide(self.mode, Place::AboveMark, Seen::UnknownName);
-                    if displacing && row.verdict == Verdict::Quarantine {
+                    let row = decide(self.mode, MarkSide::AboveMark, Seen::UnknownName);
+                    if displacing && row.verdict == RecoveryAction::Quarantine {
                         self.displace(row.name, &path, "its name is not that of a log's directory");
                     }
                 }

@@ -32,7 +32,7 @@ use tidelog_wire::ids::{Chain, GroupId, LogId, Offset, RaftIndex, Term, Timestam
 
 use super::error::EmbeddedError;
 use crate::checkpoint::store::{self, KEPT};
-use crate::checkpoint::table::{self, Seen, Verdict};
+use crate::checkpoint::table::{self, CheckpointAction, Seen};
 use crate::checkpoint::{
     Checkpoint, CheckpointError, CheckpointFault, EntryId, LogCheckpoint, LogConfig, LogState, Members,
 };
@@ -158,8 +158,9 @@ impl LogStarts {
         let entries = store::list(storage, &dir)?;
         let read = |entry: &EntryId| Some((*entry, store::read(storage, &dir, GroupId::META, *entry).err()?));
         let bad: Vec<_> = entries.iter().filter_map(read).collect();
-        let is_lost =
-            |(_, fault): &(EntryId, CheckpointFault)| table::of_fault(*fault).verdict == Verdict::PassOver;
+        let is_lost = |(_, fault): &(EntryId, CheckpointFault)| {
+            table::of_fault(*fault).verdict == CheckpointAction::PassOver
+        };
         if bad.iter().filter(|bad| is_lost(bad)).count() < entries.len() {
             // The disk gives a checkpoint now that it refused before.
             return self.load_recorded(starts);

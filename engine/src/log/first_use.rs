@@ -34,7 +34,7 @@ use super::recovery::files::Listed;
 use super::segments::{Inspection, Segment, SegmentFacts};
 use super::sessions::{Ended, Session};
 use super::shared::LogShared;
-use crate::classifier::table::{Place, Seen, Verdict};
+use crate::classifier::table::{MarkSide, RecoveryAction, Seen};
 use crate::invariants::{BrokenLog, Contradiction};
 use crate::locks::Arc;
 use crate::segment;
@@ -156,7 +156,7 @@ impl LogShared {
         let before = near.before.and_then(|base| self.footer_of(base));
         let chain = before.filter(|own| own.last_offset.plus(1) == segment.base).map(|own| own.chain_end);
         let mut recovery = Recovery::new(&self.core, self.id);
-        let listed = Listed { base: segment.base, path: segment.path(), place: Place::BelowMark };
+        let listed = Listed { base: segment.base, path: segment.path(), place: MarkSide::BelowMark };
         let mut taken = recovery.take_sealed(&listed, near.next, chain).map(|_| ());
         if let Err(LogError::Io { source, .. }) = &taken
             && source.kind() == ErrorKind::NotFound
@@ -243,7 +243,9 @@ impl LogShared {
     fn displace(&self, base: Offset) -> Result<(), ReadError> {
         let mut recovery = Recovery::new(&self.core, self.id);
         let path = self.path.join(segment::file_name(base));
-        if recovery.judge(&path, Position::ZERO, Place::BelowMark, Seen::Covered) == Verdict::Quarantine {
+        if recovery.judge(&path, Position::ZERO, MarkSide::BelowMark, Seen::Covered)
+            == RecoveryAction::Quarantine
+        {
             self.core.open_files.close((self.id, base));
             self.view().segments.remove(base);
             recovery.quarantine(&path, "its name is an offset inside another segment").map_err(unusable)?;

@@ -36,14 +36,14 @@ pub enum Limit {
 /// What is known about the segment files of one log. Starts empty, and always belongs to the same log.
 #[derive(Debug, Default)]
 pub struct OldSegments {
-    known: BTreeMap<Offset, Known>,
+    known: BTreeMap<Offset, CachedFacts>,
     /// Number of segments that compaction had replaced at the last look.
     replaced: u64,
 }
 
 /// What does not change any more about a segment file.
 #[derive(Clone, Copy, Debug, Default)]
-struct Known {
+struct CachedFacts {
     /// Bytes of its frames, index and footer.
     bytes: Option<u64>,
     /// Append time of its first record.

@@ -65,7 +65,7 @@ enum Taken {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct SessionState {
     taken: Taken,
     /// Number of removals in progress. The log cannot be opened before they end.
     removers: u32,
@@ -76,12 +76,12 @@ struct Known {
 /// The logs that are open or still have readers.
 #[derive(Debug, Default)]
 pub(crate) struct LogSessions {
-    logs: Mutex<BTreeMap<LogId, Known>>,
+    logs: Mutex<BTreeMap<LogId, SessionState>>,
     openings: AtomicU64,
 }
 
 impl LogSessions {
-    fn logs(&self) -> MutexGuard<'_, BTreeMap<LogId, Known>> {
+    fn logs(&self) -> MutexGuard<'_, BTreeMap<LogId, SessionState>> {
         self.logs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -117,7 +117,7 @@ impl LogSessions {
     /// Registers the writer of a log that the caller has reserved. Ends the previous session.
     pub(crate) fn opened(&self, log: LogId, number: u64, session: &Arc<dyn Session>) {
         let latest = Some((number, Arc::downgrade(session)));
-        let before = self.logs().insert(log, Known { taken: Taken::Open, removers: 0, latest });
+        let before = self.logs().insert(log, SessionState { taken: Taken::Open, removers: 0, latest });
         debug_assert!(
             before.as_ref().is_none_or(|known| known.removers == 0),
             "no removal begins while log {log} is reserved"
@@ -145,7 +145,7 @@ impl LogSessions {
 
     /// The latest session of a log, if it has any handle.
     pub(crate) fn latest(&self, log: LogId) -> Option<Arc<dyn Session>> {
-        self.logs().get(&log).and_then(Known::session)
+        self.logs().get(&log).and_then(SessionState::session)
     }
 
     /// Runs `work` if the session `number` has a writer, and prevents the log from being closed or removed
@@ -174,7 +174,7 @@ impl LogSessions {
     }
 }
 
-impl Known {
+impl SessionState {
     fn session(&self) -> Option<Arc<dyn Session>> {
         self.latest.as_ref()?.1.upgrade()
     }
@@ -220,8 +220,8 @@ impl Drop for Removal<'_> {
 }
 
 /// Removes the entry of a log that is not in use.
-fn forget_unused(logs: &mut BTreeMap<LogId, Known>, log: LogId) {
-    let unused = |known: &Known| {
+fn forget_unused(logs: &mut BTreeMap<LogId, SessionState>, log: LogId) {
+    let unused = |known: &SessionState| {
         // Not upgraded: the lock is held, and dropping the last handle takes it.
         let has_handles = known.latest.as_ref().is_some_and(|(_, session)| session.strong_count() > 0);
         known.taken == Taken::No && known.removers == 0 && !has_handles

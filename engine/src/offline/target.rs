@@ -50,7 +50,7 @@ pub struct Target {
 
 /// What other files state about how far a log was durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Known {
+pub enum Durability {
     /// Nothing: there is no checkpoint.
     Nothing,
     /// All checkpoints are valid, at least one is of a data group, and none contains the log.
@@ -76,7 +76,7 @@ pub struct LogFiles {
     /// Whether the data directory states log and cluster, and not only the files.
     pub is_identified: bool,
     /// What the checkpoints state.
-    pub known: Known,
+    pub known: Durability,
     /// Whether its frames came from a raft log.
     pub consensus: bool,
     /// The segments, sorted by base offset.
@@ -277,14 +277,14 @@ impl Target {
     }
 
     /// What the checkpoints state about a log.
-    fn known(&self, log: LogId) -> Known {
+    fn known(&self, log: LogId) -> Durability {
         for checkpoint in &self.checkpoints {
             if let Some(found) = checkpoint.logs.iter().find(|found| found.log == log) {
                 let consensus = checkpoint.group != GroupId::META;
-                return Known::Checkpoint { state: found.state.clone(), consensus };
+                return Durability::Checkpoint { state: found.state.clone(), consensus };
             }
         }
-        if self.is_complete { Known::Unnamed } else { Known::Nothing }
+        if self.is_complete { Durability::Unnamed } else { Durability::Nothing }
     }
 
     fn log_files(
@@ -333,12 +333,12 @@ impl Target {
         let (cluster, log, consensus) = whose(storage, &dir, &segments, &headers);
         let here = self.data_dir.as_ref().and_then(|_| log_of(&dir));
         let log = here.or(log);
-        let known = log.map_or(Known::Nothing, |log| self.known(log));
+        let known = log.map_or(Durability::Nothing, |log| self.known(log));
         let consensus = match &known {
-            Known::Checkpoint { consensus, .. } => *consensus,
+            Durability::Checkpoint { consensus, .. } => *consensus,
             // There is a checkpoint of a data group, and embedded engines write none.
-            Known::Unnamed => true,
-            Known::Nothing => consensus,
+            Durability::Unnamed => true,
+            Durability::Nothing => consensus,
         };
         let is_identified = here.is_some() && self.identity.is_some();
         let cluster = self.identity.map(|identity| identity.cluster).or(cluster);
@@ -366,7 +366,7 @@ impl Target {
                     log: Some(log),
                     cluster: self.identity.map(|identity| identity.cluster),
                     is_identified: self.identity.is_some(),
-                    known: Known::Checkpoint { state: state.clone(), consensus },
+                    known: Durability::Checkpoint { state: state.clone(), consensus },
                     consensus,
                     segments: Vec::new(),
                     foreign: Vec::new(),

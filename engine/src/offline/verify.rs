@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use tidelog_wire::ids::{Chain, LogId, Offset};
 
 use super::finding::{Finding, NOWHERE, finding};
-use super::target::{Known, LogFiles, SegmentPath, Target, active_position};
+use super::target::{Durability, LogFiles, SegmentPath, Target, active_position};
 use crate::checkpoint::LogState;
 use crate::classifier::label::{Label, SegmentMap, Why};
 use crate::classifier::map::map;
@@ -135,7 +135,7 @@ pub fn verify_log(
 /// Returns what only a missing checkpoint could state about these files. An embedded log does not
 /// need one for its end, and before its first trim not for its start either.
 fn not_judged(files: &LogFiles, verdict: &LogVerdict) -> Option<Unjudged> {
-    if files.known != Known::Nothing {
+    if files.known != Durability::Nothing {
         return None;
     }
     let of = |path: &Path, what| Some(Unjudged { path: path.to_path_buf(), log: files.log, what });
@@ -163,8 +163,8 @@ pub(super) fn is_asked(files: &LogFiles, path: &Path) -> bool {
 /// State of the log in the checkpoint, if one contains the log.
 fn state_of(files: &LogFiles) -> Option<(&LogState, bool)> {
     match &files.known {
-        Known::Checkpoint { state, consensus } => Some((state, *consensus)),
-        Known::Nothing | Known::Unnamed => None,
+        Durability::Checkpoint { state, consensus } => Some((state, *consensus)),
+        Durability::Nothing | Durability::Unnamed => None,
     }
 }
 
@@ -228,7 +228,7 @@ impl Look<'_> {
                 }
                 Some(_) | None => (DurableMark::Exactly(Position::ZERO), next),
             },
-            None if self.files.consensus && self.files.known == Known::Unnamed => {
+            None if self.files.consensus && self.files.known == Durability::Unnamed => {
                 (DurableMark::Exactly(Position::ZERO), next)
             }
             Some((_, false)) | None if next.is_some() => (DurableMark::WholeFile, next),

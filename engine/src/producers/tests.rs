@@ -11,9 +11,9 @@ fn stamp(epoch: i16, first_sequence: i32, count: u32) -> ProducerStamp {
 }
 
 /// Checks a batch and records it if it is new, as apply does.
-fn offer(table: &mut ProducerTable, stamp: ProducerStamp, end: &mut u64) -> Verdict {
+fn offer(table: &mut ProducerTable, stamp: ProducerStamp, end: &mut u64) -> SequenceCheck {
     let verdict = table.check(&stamp);
-    if verdict == Verdict::Append {
+    if verdict == SequenceCheck::Append {
         table.record(&stamp, Offset(*end), Chain(*end), TimestampMs(1));
         *end += u64::from(stamp.count);
     }
@@ -27,19 +27,19 @@ fn retries_within_the_window_are_duplicates() {
     let mut table = ProducerTable::new();
     let mut end = 0;
     for batch in 0..6 {
-        assert_eq!(offer(&mut table, stamp(0, batch * 10, 10), &mut end), Verdict::Append);
+        assert_eq!(offer(&mut table, stamp(0, batch * 10, 10), &mut end), SequenceCheck::Append);
     }
     for batch in 1..6 {
-        let Verdict::Duplicate(kept) = table.check(&stamp(0, batch * 10, 10)) else {
+        let SequenceCheck::Duplicate(kept) = table.check(&stamp(0, batch * 10, 10)) else {
             panic!("not a duplicate")
         };
         assert_eq!(kept.base_offset, Offset(u64::try_from(batch).unwrap() * 10));
         assert_eq!(kept.last_offset, Offset(u64::try_from(batch).unwrap() * 10 + 9));
     }
-    assert_eq!(table.check(&stamp(0, 0, 10)), Verdict::OutOfOrder { expected: 60 });
+    assert_eq!(table.check(&stamp(0, 0, 10)), SequenceCheck::OutOfOrder { expected: 60 });
     assert_eq!(
         table.check(&stamp(0, 10, 9)),
-        Verdict::OutOfOrder { expected: 60 },
+        SequenceCheck::OutOfOrder { expected: 60 },
         "another batch, same start"
     );
 }
@@ -50,8 +50,8 @@ fn a_gap_is_out_of_order() {
     let mut table = ProducerTable::new();
     let mut end = 0;
     offer(&mut table, stamp(0, 0, 1), &mut end);
-    assert_eq!(offer(&mut table, stamp(0, 2, 1), &mut end), Verdict::OutOfOrder { expected: 1 });
-    assert_eq!(offer(&mut table, stamp(0, 1, 1), &mut end), Verdict::Append);
+    assert_eq!(offer(&mut table, stamp(0, 2, 1), &mut end), SequenceCheck::OutOfOrder { expected: 1 });
+    assert_eq!(offer(&mut table, stamp(0, 1, 1), &mut end), SequenceCheck::Append);
 }
 
 #[test]
@@ -59,12 +59,12 @@ fn an_old_epoch_is_fenced_and_a_new_one_begins_at_zero() {
     let mut table = ProducerTable::new();
     let mut end = 0;
     offer(&mut table, stamp(3, 0, 101), &mut end);
-    assert_eq!(offer(&mut table, stamp(2, 101, 1), &mut end), Verdict::Fenced { current: 3 });
-    assert_eq!(offer(&mut table, stamp(4, 101, 1), &mut end), Verdict::OutOfOrder { expected: 0 });
-    assert_eq!(offer(&mut table, stamp(4, 0, 1), &mut end), Verdict::Append);
+    assert_eq!(offer(&mut table, stamp(2, 101, 1), &mut end), SequenceCheck::Fenced { current: 3 });
+    assert_eq!(offer(&mut table, stamp(4, 101, 1), &mut end), SequenceCheck::OutOfOrder { expected: 0 });
+    assert_eq!(offer(&mut table, stamp(4, 0, 1), &mut end), SequenceCheck::Append);
     assert_eq!(
         offer(&mut table, stamp(4, 100, 1), &mut end),
-        Verdict::OutOfOrder { expected: 1 },
+        SequenceCheck::OutOfOrder { expected: 1 },
         "window reset"
     );
 }
@@ -74,19 +74,19 @@ fn sequences_go_round() {
     let mut table = ProducerTable::new();
     let mut end = 0;
     offer(&mut table, stamp(0, 0, (1 << 31) - 2), &mut end);
-    assert_eq!(offer(&mut table, stamp(0, i32::MAX - 1, 4), &mut end), Verdict::Append);
+    assert_eq!(offer(&mut table, stamp(0, i32::MAX - 1, 4), &mut end), SequenceCheck::Append);
     assert_eq!(stamp(0, i32::MAX - 1, 4).last_sequence(), 1);
-    assert_eq!(offer(&mut table, stamp(0, 2, 1), &mut end), Verdict::Append);
+    assert_eq!(offer(&mut table, stamp(0, 2, 1), &mut end), SequenceCheck::Append);
 }
 
 /// Story: a node refused the first batch of a producer, and the log accepted its second one.
 #[test]
 fn an_unknown_producer_begins_at_zero() {
     let (mut table, mut end) = (ProducerTable::new(), 0);
-    assert_eq!(offer(&mut table, stamp(0, 1, 1), &mut end), Verdict::Unknown);
+    assert_eq!(offer(&mut table, stamp(0, 1, 1), &mut end), SequenceCheck::Unknown);
     assert!(!table.may_have_forgotten(ProducerId(7)));
-    assert_eq!(offer(&mut table, stamp(0, 0, 1), &mut end), Verdict::Append);
-    assert_eq!(offer(&mut table, stamp(0, 1, 1), &mut end), Verdict::Append);
+    assert_eq!(offer(&mut table, stamp(0, 0, 1), &mut end), SequenceCheck::Append);
+    assert_eq!(offer(&mut table, stamp(0, 1, 1), &mut end), SequenceCheck::Append);
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn a_silent_producer_expires_and_counts_as_forgotten() {
     table.record(&stamp(0, 0, 1), Offset(0), Chain(1), TimestampMs(10));
     assert_eq!(table.expire(TimestampMs(10)), 0);
     assert_eq!(table.expire(TimestampMs(11)), 1);
-    assert_eq!(table.check(&stamp(0, 55, 1)), Verdict::Unknown);
+    assert_eq!(table.check(&stamp(0, 55, 1)), SequenceCheck::Unknown);
     assert!(table.may_have_forgotten(ProducerId(7)) && !table.may_have_forgotten(ProducerId(8)));
 }
 
@@ -109,7 +109,7 @@ fn the_producer_silent_longest_is_evicted() {
     assert_eq!(table.len(), PRODUCERS_MAX);
     assert_eq!(
         table.check(&ProducerStamp { id: ProducerId(6), epoch: 0, first_sequence: 9, count: 1 }),
-        Verdict::Unknown
+        SequenceCheck::Unknown
     );
     assert!(table.may_have_forgotten(ProducerId(6)) && !table.may_have_forgotten(ProducerId(7)));
 }
@@ -143,15 +143,15 @@ proptest! {
                 counts.push(count);
                 let sent = stamp(0, first_sequences[number], count);
                 let base = Offset(end);
-                prop_assert_eq!(offer(&mut table, sent, &mut end), Verdict::Append);
+                prop_assert_eq!(offer(&mut table, sent, &mut end), SequenceCheck::Append);
                 answers.push(base);
                 first_sequences.push(first_sequences[number] + i32::try_from(count).unwrap());
             } else {
                 let before = end;
                 match offer(&mut table, stamp(0, first_sequences[number], counts[number]), &mut end) {
-                    Verdict::Duplicate(kept) => prop_assert_eq!(kept.base_offset, answers[number]),
-                    Verdict::OutOfOrder { .. } => prop_assert!(answers.len() - number > BATCHES_KEPT),
-                    other @ (Verdict::Append | Verdict::Unknown | Verdict::Fenced { .. }) => prop_assert!(false, "{other:?}"),
+                    SequenceCheck::Duplicate(kept) => prop_assert_eq!(kept.base_offset, answers[number]),
+                    SequenceCheck::OutOfOrder { .. } => prop_assert!(answers.len() - number > BATCHES_KEPT),
+                    other @ (SequenceCheck::Append | SequenceCheck::Unknown | SequenceCheck::Fenced { .. }) => prop_assert!(false, "{other:?}"),
                 }
                 prop_assert_eq!(end, before);
             }

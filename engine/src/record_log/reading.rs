@@ -79,7 +79,7 @@ pub struct Records {
 }
 
 /// What a reader finds.
-enum Found {
+enum NextItem {
     Item(Result<Record, Error>),
     /// No further record yet.
     Nothing,
@@ -111,10 +111,10 @@ impl Records {
     /// As the items of the iterator. [`Error::Closed`] if a follower has ended.
     pub fn try_next(&mut self) -> Result<Option<Record>, Error> {
         match self.find() {
-            Found::Item(item) => item.map(Some),
-            Found::Nothing => Ok(None),
-            Found::End if self.end.is_some() => Ok(None),
-            Found::End => Err(Error::Closed),
+            NextItem::Item(item) => item.map(Some),
+            NextItem::Nothing => Ok(None),
+            NextItem::End if self.end.is_some() => Ok(None),
+            NextItem::End => Err(Error::Closed),
         }
     }
 
@@ -139,31 +139,31 @@ impl Records {
         RecordStream(self)
     }
 
-    fn find(&mut self) -> Found {
+    fn find(&mut self) -> NextItem {
         loop {
             // Checked before each record: the batches that were read together may reach beyond the end.
             if self.has_ended || self.end.is_some_and(|end| self.next >= end) {
-                return Found::End;
+                return NextItem::End;
             }
             if let Some(item) = self.next_of_batch() {
-                return Found::Item(item);
+                return NextItem::Item(item);
             }
             if let Some(bytes) = self.batches.next() {
                 if let Err(error) = self.open_batch(bytes) {
-                    return Found::Item(Err(error));
+                    return NextItem::Item(Err(error));
                 }
                 continue;
             }
             let next = self.next;
             match self.log.with(|reader| (reader.read(next, READ_BYTES), reader.end())) {
-                Ok((Ok(read), _)) if read.batches.is_empty() => return Found::Nothing,
+                Ok((Ok(read), _)) if read.batches.is_empty() => return NextItem::Nothing,
                 Ok((Ok(read), _)) => self.batches = read.batches.into_iter(),
-                Ok((Err(error), end)) => return Found::Item(Err(self.pass(error, end))),
+                Ok((Err(error), end)) => return NextItem::Item(Err(self.pass(error, end))),
                 Err(end) => {
                     self.has_ended = true;
                     // Nothing is missing if a follower has read everything.
                     let is_done = self.end.is_none() && next >= end;
-                    return if is_done { Found::End } else { Found::Item(Err(Error::Closed)) };
+                    return if is_done { NextItem::End } else { NextItem::Item(Err(Error::Closed)) };
                 }
             }
         }
@@ -247,10 +247,10 @@ impl Iterator for Records {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             match self.find() {
-                Found::Item(item) => return Some(item),
-                Found::End => return None,
-                Found::Nothing if self.end.is_some() => return None,
-                Found::Nothing => {
+                NextItem::Item(item) => return Some(item),
+                NextItem::End => return None,
+                NextItem::Nothing if self.end.is_some() => return None,
+                NextItem::Nothing => {
                     self.subscribe(None);
                     self.wake.sleep(None);
                 }
@@ -273,10 +273,10 @@ impl futures_core::Stream for RecordStream {
         context: &mut std::task::Context<'_>,
     ) -> std::task::Poll<Option<Self::Item>> {
         match self.0.find() {
-            Found::Item(item) => std::task::Poll::Ready(Some(item)),
-            Found::End => std::task::Poll::Ready(None),
-            Found::Nothing if self.0.end.is_some() => std::task::Poll::Ready(None),
-            Found::Nothing => {
+            NextItem::Item(item) => std::task::Poll::Ready(Some(item)),
+            NextItem::End => std::task::Poll::Ready(None),
+            NextItem::Nothing if self.0.end.is_some() => std::task::Poll::Ready(None),
+            NextItem::Nothing => {
                 self.0.subscribe(Some(context.waker().clone()));
                 std::task::Poll::Pending
             }

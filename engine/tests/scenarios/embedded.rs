@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidelog_engine::embedded::EmbeddedError;
-use tidelog_engine::log::recovery::table::{Seen, Verdict};
+use tidelog_engine::log::recovery::table::{RecoveryAction, Seen};
 use tidelog_engine::log::{AppendError, ReadError, Visible};
 use tidelog_engine::replica::LogConfig;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation};
@@ -89,7 +89,12 @@ fn damage_below_the_synced_mark_is_corruption() {
     disk.flip_bit(&segment_path(0), Position(80 + 48 + 70), 2).unwrap();
     let (log, recovery) = shared(&disk);
     assert_eq!(recovery.damage, [Offset(0)..Offset(2)]);
-    assert!(recovery.findings.iter().any(|one| one.seen == Seen::Broken && one.verdict == Verdict::Corrupt));
+    assert!(
+        recovery
+            .findings
+            .iter()
+            .any(|one| one.seen == Seen::Broken && one.verdict == RecoveryAction::Corrupt)
+    );
     assert!(
         matches!(log.reader().read(Offset(0), 10), Err(ReadError::Damaged { range, .. }) if range == (Offset(0)..Offset(2)))
     );

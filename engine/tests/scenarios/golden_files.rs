@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use tidelog_engine::log::recovery::table::Verdict;
+use tidelog_engine::log::recovery::table::RecoveryAction;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position, Storage};
 use tidelog_wire::ids::{Offset, TimestampMs};
@@ -56,7 +56,10 @@ fn format_1_segment_files_are_read_and_go_on() {
         file.write_at(Position::ZERO, &[bytes]).unwrap();
     }
     let (log, recovery) = shared(&disk);
-    assert!(recovery.findings.iter().all(|finding| finding.verdict == Verdict::Intact), "{recovery:?}");
+    assert!(
+        recovery.findings.iter().all(|finding| finding.verdict == RecoveryAction::Intact),
+        "{recovery:?}"
+    );
     assert_eq!(read_all(&log.reader(), Offset(0)).unwrap(), expected);
     assert_eq!(log.append_durable(&batch(6, 1, 10), TimestampMs(60)).unwrap().base_offset, Offset(9));
     assert!(disk.files().iter().all(|path| !path.starts_with(data().join("quarantine"))));

@@ -1,6 +1,6 @@
-use tidelog_engine::log::recovery::table::{Seen, Verdict};
+use tidelog_engine::log::recovery::table::{RecoveryAction, Seen};
 use tidelog_engine::log::{Limit, LogError, OldSegments, ReadError};
-use tidelog_engine::replica::{LogState, ProducerStamp, ProducerVerdict};
+use tidelog_engine::replica::{LogState, ProducerStamp, SequenceCheck};
 use tidelog_engine::segment::parse_file_name;
 use tidelog_engine::storage::sim_disk::{Crash, Operation, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
@@ -119,7 +119,12 @@ fn broken_bytes_above_the_checkpoint_are_cut_with_a_copy() {
     let (mut writer, recovery) = open(&engine, Some(&state));
     assert_eq!(recovery.kept_frames, 1);
     assert!(recovery.cut_bytes > 0);
-    assert!(recovery.findings.iter().any(|one| one.seen == Seen::Broken && one.verdict == Verdict::TornTail));
+    assert!(
+        recovery
+            .findings
+            .iter()
+            .any(|one| one.seen == Seen::Broken && one.verdict == RecoveryAction::TornTail)
+    );
     append(&mut writer, 4..=8);
     assert_eq!(log_files(&disk), undisturbed(8));
 }
@@ -172,7 +177,10 @@ fn a_missing_footer_below_the_checkpoint_is_sealed_again() {
     assert_eq!(writer.reader().read(Offset(0), 10).unwrap().batches.len(), 1);
     let recovery = found_late(&engine);
     assert!(
-        recovery.findings.iter().any(|one| one.seen == Seen::NoFooter && one.verdict == Verdict::SealAgain)
+        recovery
+            .findings
+            .iter()
+            .any(|one| one.seen == Seen::NoFooter && one.verdict == RecoveryAction::SealAgain)
     );
     assert_eq!(recovery.damage, []);
     assert_eq!(log_files(&disk), before);
@@ -227,7 +235,7 @@ fn files_that_do_not_belong_here_are_quarantined() {
     copy.write_at(Position(0), &[&log_files(&disk)[0].1.0]).unwrap();
     let engine = engine(&disk);
     let (writer, recovery) = open(&engine, Some(&state));
-    let misplaced = recovery.findings.iter().filter(|one| one.verdict == Verdict::Quarantine).count();
+    let misplaced = recovery.findings.iter().filter(|one| one.verdict == RecoveryAction::Quarantine).count();
     assert_eq!(misplaced, 2);
     assert_eq!(log_files(&disk).len(), 1);
     assert_eq!(read_all(&writer.reader(), Offset(0)).unwrap().len(), 5);
@@ -328,7 +336,7 @@ fn a_broken_header_below_the_checkpoint_costs_nothing() {
     let recovery = found_late(&engine);
     assert_eq!(recovery.damage, []);
     assert_eq!(recovery.findings.len(), log_files(&disk).len());
-    assert!(recovery.findings.iter().all(|one| one.verdict == Verdict::FramesOnly));
+    assert!(recovery.findings.iter().all(|one| one.verdict == RecoveryAction::FramesOnly));
 }
 
 /// A damaged segment header above the checkpoint is a torn tail, like everything after it.
@@ -390,7 +398,7 @@ fn what_a_lost_checkpoint_said_of_a_log_its_files_say_too() {
         assert_eq!(LogState { epochs: state.epochs.clone(), ..known.state.clone() }, state, "entry {at}");
         assert_eq!(known.state.epochs.last().unwrap().0, LeaderEpoch(5));
         let again = known.producers.check(&ProducerStamp::of(&once).unwrap());
-        let ProducerVerdict::Duplicate(first) = again else { panic!("{again:?}") };
+        let SequenceCheck::Duplicate(first) = again else { panic!("{again:?}") };
         assert_eq!((first.base_offset, first.chain), (appended.base_offset, appended.chain));
         let (mut writer, _) = open(&engine, Some(&known.state));
         append(&mut writer, at + 1..=61);

@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 const REQUESTS_MAX: usize = 64;
 /// The least time that a segment may take from its end into the archive.
 const UPLOAD_TIME: Duration = Duration::from_secs(120);
-/// Copies of one group's state that wait for their backups, and for how long. A backup needs two, or cuts again.
+/// Copies of one group's state that wait for their backups, and for how long. A backup needs two, or makes a new barrier.
 const NOTED_MAX: usize = 8;
 const NOTED_KEPT: Duration = Duration::from_secs(3600);
 
@@ -112,7 +112,7 @@ impl Leases {
     }
 
     /// Whether a backup may have copied the positions of the group's readers, but not its logs yet.
-    pub(super) fn is_cutting(&self, group: GroupId, now: Duration) -> bool {
+    pub(super) fn is_in_barrier(&self, group: GroupId, now: Duration) -> bool {
         self.of(group).any(|lease| lease.ends.is_none() && now.saturating_sub(lease.begun_at) < HOLD_MAX)
     }
 
@@ -129,12 +129,12 @@ impl Leases {
     }
 }
 
-/// The states that the cuts of backups have copied: for each group the oldest first, with token and time.
+/// The states that the barriers of backups have copied: for each group the oldest first, with token and time.
 #[derive(Debug, Default)]
 pub(crate) struct Noted(BTreeMap<GroupId, VecDeque<(u64, Duration, Checkpoint)>>);
 
 impl Noted {
-    /// Keeps `state`, unless the backup has one already: a repeated request may arrive after the cut has ended.
+    /// Keeps `state`, unless the backup has one already: a repeated request may arrive after the barrier has ended.
     pub(super) fn keep(&mut self, token: u64, now: Duration, state: Checkpoint) -> EntryId {
         let (kept, at) = (self.0.entry(state.group).or_default(), state.applied);
         if let Some((.., first)) = kept.iter().find(|(of, ..)| *of == token) {

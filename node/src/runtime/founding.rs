@@ -36,7 +36,7 @@ pub use record::FoundingError;
 pub(super) use record::decodes;
 pub(super) use record::{Stage, forget, read, take, write};
 pub use rule::Waiting;
-pub(super) use rule::{Genesis, Standing, Verdict, judge, other_zones};
+pub(super) use rule::{FoundingAction, Genesis, Standing, judge, other_zones};
 
 /// After this many refusals in a row, at least 30 s, the other machine is no process that has just ended.
 const REFUSALS_MAX: u32 = 80;

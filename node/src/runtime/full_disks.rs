@@ -53,13 +53,13 @@ pub(super) struct FullDisks {
     clock: Arc<dyn Clock>,
     /// Whether any disk is full. Read for every append, without the lock.
     any_full: AtomicBool,
-    known: Mutex<Known>,
+    known: Mutex<DiskStates>,
     /// The bytes of letters that the measurements may not show yet, and until when. Locked before `known`.
     recent_letters: Mutex<(u64, Duration)>,
 }
 
 #[derive(Default)]
-struct Known {
+struct DiskStates {
     /// `None` unless the disk of this node is full.
     this_node: Option<Fullness>,
     /// When this node sent its last notice.
@@ -86,7 +86,7 @@ impl FullDisks {
     }
 
     /// Locks the state, without expired notices.
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, DiskStates> {
         let now = self.clock.now();
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.others.retain(|_, (_, notified_at)| now.saturating_sub(*notified_at) < NOTICE_VALID);

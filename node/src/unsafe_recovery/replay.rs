@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use tidelog_engine::log::LogError;
-use tidelog_engine::replica::{Checkpoint, Engine, LogCheckpoint, ProducerStamp, ProducerVerdict};
+use tidelog_engine::replica::{Checkpoint, Engine, LogCheckpoint, ProducerStamp, SequenceCheck};
 use tidelog_state::command::Command;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Chain, LogId, Offset, ProducerId, RaftIndex, TimestampMs};
@@ -60,7 +60,7 @@ impl DryRun {
             let stamp = ProducerStamp { id, epoch, first_sequence: header.base_sequence, count };
             let verdict = known.producers.check(&stamp);
             let continues =
-                verdict == ProducerVerdict::Append || resumes && verdict == ProducerVerdict::Unknown;
+                verdict == SequenceCheck::Append || resumes && verdict == SequenceCheck::Unknown;
             if continues {
                 known.producers.add(&stamp, (known.state.end, Chain(0), TimestampMs(0)));
             }

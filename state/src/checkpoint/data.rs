@@ -39,7 +39,7 @@ pub struct Positions {
     pub in_logs: BTreeMap<LogId, LogTransactions>,
     /// The tokens of the backups that hold commits back.
     pub holds: BTreeSet<u64>,
-    /// Whether the group is the home of a transactional id, or has taken part in a transaction.
+    /// Whether the group is the coordinator of a transactional id, or has taken part in a transaction.
     pub has_transactions: bool,
     /// The work queues.
     pub queues: BTreeMap<QueueKey, Queue>,
@@ -54,12 +54,12 @@ impl Positions {
         DataState::decode(state).map(|state| {
             let DataState { marks, consumers, ends, transactions, in_logs, queues, .. } = state;
             let queues = queues.all().clone();
-            let TransactionState { home, participant } = transactions;
-            let has_transactions = !home.ids().is_empty() || participant != Participant::default();
+            let TransactionState { coordinator, participant } = transactions;
+            let has_transactions = !coordinator.ids().is_empty() || participant != Participant::default();
             let closed_ends = ends.iter().flat_map(|(&generation, ends)| {
                 ends.iter().map(move |(&partition, end)| (LogId { generation, partition }, end.offset))
             });
-            let (closed_ends, holds) = (closed_ends.collect(), home.holds().clone());
+            let (closed_ends, holds) = (closed_ends.collect(), coordinator.holds().clone());
             Self { marks, consumers, closed_ends, in_logs, holds, has_transactions, queues }
         })
     }

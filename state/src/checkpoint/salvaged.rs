@@ -1,11 +1,11 @@
 //! The producers, transactions and work queues in a checkpoint that an unsafe recovery writes.
 //!
-//! **Frames** name the producer of a transaction, but neither its id nor its home. So nobody can decide a transaction
-//! that only they show. It gets a part whose home is the meta group and whose timeout is 0, and the group's next leader
-//! aborts it. A transaction that the checkpoint knows keeps its part, and its home decides.
+//! **Frames** name the producer of a transaction, but neither its id nor its coordinator. So nobody can decide a transaction
+//! that only they show. It gets a part whose coordinator is the meta group and whose timeout is 0, and the group's next
+//! leader aborts it. A transaction that the checkpoint knows keeps its part, and its coordinator decides.
 //!
-//! **A home** may have lost epochs that logs of other groups have seen. So each of its ids is fenced, and continues with
-//! a new producer id. Its open transactions can then only be aborted. Decisions stay.
+//! **A coordinator** may have lost epochs that logs of other groups have seen. So each of its ids is fenced, and
+//! continues with a new producer id. Its open transactions can then only be aborted. Decisions stay.
 //!
 //! Not here: which records a recovery keeps (`tidelog_node::unsafe_recovery`).
 
@@ -38,10 +38,10 @@ pub fn follow_transactions<E: From<ApplyError> + From<LogError>>(
         engine.follow_transactions(log.log, from..log.state.end, known)?;
         for (&id, open) in known.open().iter().filter(|(_, open)| open.first >= from) {
             let (producer, opened) = (ProducerEpoch { id, epoch: open.epoch }, log.state.append_time);
-            let home = GroupId::META;
+            let coordinator = GroupId::META;
             unknown.insert(
                 id,
-                Transaction { id: String::new(), producer, home, number: 0, timeout_ms: 0, opened },
+                Transaction { id: String::new(), producer, coordinator, number: 0, timeout_ms: 0, opened },
             );
         }
     }
@@ -88,13 +88,13 @@ pub fn follow_producers<E: From<ApplyError> + From<LogError>>(
     Ok(())
 }
 
-/// Fences all transactional ids whose home is the group of the checkpoint.
+/// Fences all transactional ids whose coordinator is the group of the checkpoint.
 ///
 /// # Errors
 /// [`ApplyError::BadState`]. The checkpoint is unchanged.
 pub fn fence_transactional_ids(checkpoint: &mut Checkpoint) -> Result<(), ApplyError> {
     let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
-    state.transactions.home.fence_all();
+    state.transactions.coordinator.fence_all();
     checkpoint.state = state.encode().into();
     Ok(())
 }

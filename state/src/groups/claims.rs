@@ -19,21 +19,24 @@ use crate::versions::TRANSACTIONS_VERSION;
 pub const CLAIMS_MAX: u32 = 65_536;
 
 /// Number of the names over which transactional ids are spread.
-const HOME_NAMES: u64 = 64;
-const HOME_NAME_PREFIX: &str = "__transaction_state-";
+const COORDINATOR_NAMES: u64 = 64;
+const COORDINATOR_NAME_PREFIX: &str = "__transaction_state-";
 
-/// The name whose [`Claim`] says which raft group is the home of a transactional id. Many ids share one name, so an id
-/// costs the catalogue nothing. Such a claim is never forgotten.
+/// The name whose [`Claim`] says which raft group is the coordinator of a transactional id. Many ids share one name, so
+/// an id costs the catalogue nothing. Such a claim is never forgotten.
 #[must_use]
-pub fn home_name(transactional_id: &str) -> String {
-    format!("{HOME_NAME_PREFIX}{}", xxhash_rust::xxh3::xxh3_64(transactional_id.as_bytes()) % HOME_NAMES)
+pub fn coordinator_name(transactional_id: &str) -> String {
+    format!(
+        "{COORDINATOR_NAME_PREFIX}{}",
+        xxhash_rust::xxh3::xxh3_64(transactional_id.as_bytes()) % COORDINATOR_NAMES
+    )
 }
 
-/// Whether [`home_name`] returns this name for some id.
+/// Whether [`coordinator_name`] returns this name for some id.
 #[must_use]
-pub fn is_home_name(name: &str) -> bool {
-    let number = name.strip_prefix(HOME_NAME_PREFIX).filter(|digits| digits.len() <= 2);
-    number.and_then(|digits| digits.parse::<u64>().ok()).is_some_and(|number| number < HOME_NAMES)
+pub fn is_coordinator_name(name: &str) -> bool {
+    let number = name.strip_prefix(COORDINATOR_NAME_PREFIX).filter(|digits| digits.len() <= 2);
+    number.and_then(|digits| digits.parse::<u64>().ok()).is_some_and(|number| number < COORDINATOR_NAMES)
 }
 
 /// The right of a raft group to store a consumer group.
@@ -67,10 +70,11 @@ pub enum CommittedLog {
 }
 
 impl Catalogue {
-    /// The raft groups that are the home of transactional ids.
+    /// The raft groups that are the coordinator of transactional ids.
     #[must_use]
-    pub fn homes(&self) -> BTreeSet<GroupId> {
-        let claims = (0..HOME_NAMES).filter_map(|number| self.claim(&format!("{HOME_NAME_PREFIX}{number}")));
+    pub fn transaction_coordinators(&self) -> BTreeSet<GroupId> {
+        let claims = (0..COORDINATOR_NAMES)
+            .filter_map(|number| self.claim(&format!("{COORDINATOR_NAME_PREFIX}{number}")));
         claims.map(|claim| claim.group).collect()
     }
 

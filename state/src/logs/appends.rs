@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tidelog_consensus::invariants::{Contradiction, GroupInvariant, at_most, check};
 use tidelog_engine::log::{AppendManyError, AppendStamp, Appended};
-use tidelog_engine::replica::{EntryId, LogConfig, LogState, ProducerStamp, ProducerVerdict, RecordedBatch};
+use tidelog_engine::replica::{EntryId, LogConfig, LogState, ProducerStamp, SequenceCheck, RecordedBatch};
 use tidelog_engine::seeded;
 use tidelog_engine::segment::frame::chain_after;
 use tidelog_engine::transactions::{LogTransactions, OPEN_TRANSACTIONS_MAX, TransactionStep};
@@ -300,7 +300,7 @@ impl OpenedLog {
         let is_new = match earlier.clone().rfind(|(_, before)| before.id == producer.id) {
             Some((owner, before)) => owner == next.owner && producer.follows(&before),
             None => {
-                self.verdict(next.owner, &producer) == ProducerVerdict::Append
+                self.verdict(next.owner, &producer) == SequenceCheck::Append
                     && self.inside_transaction(next).is_none()
             }
         };
@@ -316,10 +316,10 @@ impl OpenedLog {
         is_new && is_certain && together < TOGETHER_MAX
     }
 
-    fn verdict(&self, owner: Option<Owner>, producer: &ProducerStamp) -> ProducerVerdict {
+    fn verdict(&self, owner: Option<Owner>, producer: &ProducerStamp) -> SequenceCheck {
         let verdict = self.producers.read().check(owner, producer);
-        if seeded!(AcceptAnyFirstSequence) && verdict == ProducerVerdict::Unknown {
-            return ProducerVerdict::Append;
+        if seeded!(AcceptAnyFirstSequence) && verdict == SequenceCheck::Unknown {
+            return SequenceCheck::Append;
         }
         verdict
     }
@@ -359,7 +359,7 @@ impl OpenedLog {
             return Some(Outcome::Refused(Refusal::OwnerMissing { producer }));
         }
         Some(Outcome::Refused(match (verdict, resumes) {
-            (ProducerVerdict::Duplicate(batch), _)
+            (SequenceCheck::Duplicate(batch), _)
                 if producers.has_salvaged_other(producer, batch.base_offset, &next.batch) =>
             {
                 Refusal::OutOfOrderSequence {
@@ -368,7 +368,7 @@ impl OpenedLog {
                     found,
                 }
             }
-            (ProducerVerdict::Duplicate(batch), _) => {
+            (SequenceCheck::Duplicate(batch), _) => {
                 let RecordedBatch { base_offset, last_offset, chain, append_time, .. } = batch;
                 return Some(Outcome::Appended {
                     base_offset,
@@ -378,17 +378,17 @@ impl OpenedLog {
                     duplicate: true,
                 });
             }
-            (ProducerVerdict::OutOfOrder { expected }, _) => {
+            (SequenceCheck::OutOfOrder { expected }, _) => {
                 Refusal::OutOfOrderSequence { producer, expected, found }
             }
-            (ProducerVerdict::Fenced { current }, _) => {
+            (SequenceCheck::Fenced { current }, _) => {
                 Refusal::ProducerFenced { producer, current, found: stamp.epoch }
             }
-            (ProducerVerdict::Unknown, None) => Refusal::UnknownProducer { producer, found },
-            (ProducerVerdict::Unknown, Some(false)) if !producers.may_have_written(producer) => {
+            (SequenceCheck::Unknown, None) => Refusal::UnknownProducer { producer, found },
+            (SequenceCheck::Unknown, Some(false)) if !producers.may_have_written(producer) => {
                 Refusal::OutOfOrderSequence { producer, expected: 0, found }
             }
-            (ProducerVerdict::Append | ProducerVerdict::Unknown, _) => {
+            (SequenceCheck::Append | SequenceCheck::Unknown, _) => {
                 let active = producers.at_share(in_group, (next.owner?, producer), 0)?;
                 Refusal::TooManyProducers { log, active: wide(active) }
             }
@@ -400,11 +400,11 @@ impl OpenedLog {
         at_most(GroupInvariant::AppendTimesRise, self.append_time.get(), append_time.get())?;
         let Some(producer) = &batch.producer else { return Ok(()) };
         let (next, is_new) = match self.verdict(batch.owner, producer) {
-            ProducerVerdict::Unknown => (0, batch.resumes),
-            ProducerVerdict::Append => (producer.first_sequence, true),
-            ProducerVerdict::OutOfOrder { expected } => (expected, false),
-            ProducerVerdict::Duplicate(known) => (known.last_sequence, false),
-            ProducerVerdict::Fenced { current } => (current.into(), false),
+            SequenceCheck::Unknown => (0, batch.resumes),
+            SequenceCheck::Append => (producer.first_sequence, true),
+            SequenceCheck::OutOfOrder { expected } => (expected, false),
+            SequenceCheck::Duplicate(known) => (known.last_sequence, false),
+            SequenceCheck::Fenced { current } => (current.into(), false),
         };
         check(is_new, GroupInvariant::ProducerContinues, producer.first_sequence, next)
     }

@@ -24,7 +24,7 @@ use std::iter::once;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use tidelog_engine::replica::{
-    BATCHES_KEPT, PRODUCERS_MAX, ProducerStamp, ProducerTable, ProducerVerdict, RecordedBatch,
+    BATCHES_KEPT, PRODUCERS_MAX, ProducerStamp, ProducerTable, SequenceCheck, RecordedBatch,
 };
 use tidelog_engine::seeded;
 use tidelog_wire::batch::Batch;
@@ -106,7 +106,7 @@ pub struct Producers {
 impl Producers {
     /// Decides about a batch of `owner`, without a change.
     #[must_use]
-    pub fn check(&self, owner: Option<Owner>, stamp: &ProducerStamp) -> ProducerVerdict {
+    pub fn check(&self, owner: Option<Owner>, stamp: &ProducerStamp) -> SequenceCheck {
         let own = owner.and_then(|owner| self.owned.owners.get(&owner)?.table_of(stamp.id));
         own.unwrap_or(&self.unowned).check(stamp)
     }

@@ -13,8 +13,8 @@ pub const OWNED_PRODUCERS_MAX: usize = 65_536;
 const GROUP_PRODUCERS_MAX: usize = 2_097_152;
 /// Maximum size of the transactional ids of one raft group, and that of their transactions. An id counts its name twice,
 /// 256 bytes, and its logs.
-pub const HOME_BYTES_MAX: usize = 16 << 20;
-/// Number of removed ids whose last run a home remembers.
+pub const COORDINATOR_BYTES_MAX: usize = 16 << 20;
+/// Number of removed ids whose last run a coordinator remembers.
 pub(crate) const FORMER_IDS_KEPT: usize = 32_768;
 /// Number of producers whose last finished transaction a raft group remembers.
 pub(crate) const FINISHED_KEPT: usize = 4096;
@@ -28,9 +28,9 @@ pub struct TableSizes {
     pub producers_max: usize,
     /// The principals share this number of producers in a raft group. Above a quarter of it, its logs evict idle ones.
     pub group_producers_max: usize,
-    /// The principals share these bytes of transactional ids in a home.
+    /// The principals share these bytes of transactional ids in a coordinator.
     pub id_bytes_max: usize,
-    /// Number of removed transactional ids whose last run a home remembers.
+    /// Number of removed transactional ids whose last run a coordinator remembers.
     pub former_ids_kept: usize,
     /// Number of producers whose last finished transaction a participant remembers.
     pub finished_kept: usize,
@@ -46,7 +46,7 @@ impl TableSizes {
         producers_kept: PRODUCERS_MAX,
         producers_max: OWNED_PRODUCERS_MAX,
         group_producers_max: GROUP_PRODUCERS_MAX,
-        id_bytes_max: HOME_BYTES_MAX,
+        id_bytes_max: COORDINATOR_BYTES_MAX,
         former_ids_kept: FORMER_IDS_KEPT,
         finished_kept: FINISHED_KEPT,
     };

@@ -1,10 +1,10 @@
-//! Applies the commands of transactions, as their home and as a participant.
+//! Applies the commands of transactions, as their coordinator and as a participant.
 //!
 //! A `Finish` writes to several logs, and the disk may be full after some of them. The entry is then applied again, also
 //! from a checkpoint that was taken in between. That is safe, because each log has either ended the transaction or not,
 //! and all other state changes only after the last write.
 //!
-//! Not here: the rules of the home ([`super::home`]) and of permits ([`super::participant`]).
+//! Not here: the rules of the coordinator ([`super::coordinator`]) and of permits ([`super::participant`]).
 
 use tidelog_engine::log::AppendStamp;
 use tidelog_engine::replica::EntryId;
@@ -14,7 +14,7 @@ use tidelog_wire::ids::{LeaderEpoch, LogId, ProducerId, TimestampMs};
 use tidelog_wire::records::TransactionEnd;
 
 use super::command::{Decision, Permit, TRANSACTION_LOGS_MAX, TransactionCommand};
-use super::home::{Next, Phase, opening};
+use super::coordinator::{Next, Phase, opening};
 use super::refusal::TransactionRefusal;
 use crate::groups::ConsumerOffset;
 use crate::logs::{Append, Candidate, GroupProducers, Judged, Source, judge};
@@ -30,7 +30,7 @@ impl DataMachine {
     ) -> Result<Outcome, ApplyError> {
         let shared = self.transactions.clone();
         let known = |id: &str| {
-            shared.read(|state| state.home.get(id).cloned()).ok_or(TransactionRefusal::UnknownProducer)
+            shared.read(|state| state.coordinator.get(id).cloned()).ok_or(TransactionRefusal::UnknownProducer)
         };
         let changed =
             |result: Result<(), _>| result.map_or_else(Outcome::from, |()| Outcome::TransactionsChanged);
@@ -38,8 +38,9 @@ impl DataMachine {
             TransactionCommand::Init { id, owner, named, timeout_ms, spare, time } => {
                 let next = match known(&id) {
                     Ok(known) => known.init(named, timeout_ms, (spare, time)),
-                    Err(_) => shared
-                        .change(|state| state.home.create((&id, owner.as_ref()), named, (spare, timeout_ms))),
+                    Err(_) => shared.change(|state| {
+                        state.coordinator.create((&id, owner.as_ref()), named, (spare, timeout_ms))
+                    }),
                 };
                 (next.map(|next| next.owned_by(owner)), id)
             }
@@ -48,7 +49,8 @@ impl DataMachine {
                 (known(&id).and_then(|known| known.join(opening, joined)), id)
             }
             TransactionCommand::End { id, producer, end, rule, spare, time } => {
-                let repeated = shared.read(|state| state.home.former.repeated_commit(&id, producer, rule));
+                let repeated =
+                    shared.read(|state| state.coordinator.former.repeated_commit(&id, producer, rule));
                 if let Some(producer) = repeated.filter(|_| end == TransactionEnd::Committed) {
                     return Ok(Outcome::Transactional { producer, open: None });
                 }
@@ -68,14 +70,14 @@ impl DataMachine {
                 return self.end_copied(at, (log, producer), (end, time));
             }
             TransactionCommand::Age { hour, hours_kept } => {
-                shared.change(|state| state.home.age(hour, hours_kept));
+                shared.change(|state| state.coordinator.age(hour, hours_kept));
                 return Ok(Outcome::TransactionsChanged);
             }
             TransactionCommand::Hold { token } => {
-                return Ok(changed(shared.change(|state| state.home.hold(token))));
+                return Ok(changed(shared.change(|state| state.coordinator.hold(token))));
             }
             TransactionCommand::Release { token } => {
-                return Ok(changed(shared.change(|state| state.home.release(token))));
+                return Ok(changed(shared.change(|state| state.coordinator.release(token))));
             }
         };
         self.change_id(at, id, next)
@@ -83,11 +85,11 @@ impl DataMachine {
 
     /// Stores the next state of a transactional id. Finishes this group's own part of a decided transaction first.
     fn change_id(&mut self, at: EntryId, id: String, next: Next) -> Result<Outcome, ApplyError> {
-        let mut next = match next.and_then(|next| self.transactions.read(|state| state.home.admit(&id, next)))
-        {
-            Ok(next) => next,
-            Err(refusal) => return Ok(refusal.into()),
-        };
+        let mut next =
+            match next.and_then(|next| self.transactions.read(|state| state.coordinator.admit(&id, next))) {
+                Ok(next) => next,
+                Err(refusal) => return Ok(refusal.into()),
+            };
         if let Phase::Ending { joined, decision, .. } = &next.phase {
             let (mut participants, decision) = (joined.participants(), *decision);
             if participants.remove(&self.group) {
@@ -98,7 +100,7 @@ impl DataMachine {
             }
         }
         let outcome = Outcome::Transactional { producer: next.producer, open: next.phase.open() };
-        self.transactions.change(|state| state.home.put(at.index, id, next));
+        self.transactions.change(|state| state.coordinator.put(at.index, id, next));
         Ok(outcome)
     }
 

@@ -16,8 +16,9 @@ pub const TRANSACTION_LOGS_MAX: usize = 4096;
 encode_enum! {
     /// Changes the transactions of a data group.
     ///
-    /// `id` is a transactional id of 1 to 255 bytes. `spare` is a producer id that was never used. The home takes it for
-    /// a new transactional id, and if the epochs are used up. `time` is the clock of the leader, and decides nothing.
+    /// `id` is a transactional id of 1 to 255 bytes. `spare` is a producer id that was never used. The coordinator
+    /// takes it for a new transactional id, and if the epochs are used up. `time` is the clock of the leader, and
+    /// decides nothing.
     #[derive(Clone, Debug, PartialEq, Eq)]
     #[expect(missing_docs, reason = "the comments of the commands explain the fields")]
     pub enum TransactionCommand {
@@ -34,7 +35,7 @@ encode_enum! {
         } since 2,
         /// Adds logs and consumer groups to the open transaction of `id`. Opens one if there is none.
         2 = Join { id: String, producer: ProducerEpoch, joined: Joined, time: TimestampMs } since 2,
-        /// The decision of the producer. The home finishes its own part in the same entry.
+        /// The decision of the producer. The coordinator finishes its own part in the same entry.
         3 = End {
             id: String,
             producer: ProducerEpoch,
@@ -49,11 +50,11 @@ encode_enum! {
         5 = Done { id: String, number: u64 } since 2,
         /// Carries out a decision in the logs and offsets of this group. Never refused.
         6 = Finish(decision: Decision) since 2,
-        /// Ends a transaction that a restore has copied into `log`. It has no home here.
+        /// Ends a transaction that a restore has copied into `log`. It has no coordinator here.
         7 = EndCopied { log: LogId, producer: ProducerId, end: TransactionEnd, time: TimestampMs } since 2,
         /// Counts hours, and removes the ids that were idle for `hours_kept`. The number `hour` never decreases.
         8 = Age { hour: u64, hours_kept: u32 } since 2,
-        /// Refuses commits until the `Release` with the same token. A backup takes its cut meanwhile.
+        /// Refuses commits until the `Release` with the same token. A backup copies the state of all groups meanwhile.
         9 = Hold { token: u64 } since 2,
         /// Ends a `Hold`. Refused if that has ended before.
         10 = Release { token: u64 } since 2,
@@ -61,7 +62,7 @@ encode_enum! {
 }
 
 encode_enum! {
-    /// How the home knows which transaction an `End` means.
+    /// How the coordinator knows which transaction an `End` means.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum EndRule {
         /// The old protocol. The number is the one that the client's connection has seen last.
@@ -88,8 +89,9 @@ pub struct Transaction {
     /// The producer that has opened it.
     pub producer: ProducerEpoch,
     /// The raft group that decides it.
-    pub home: GroupId,
-    /// The index of the home's entry that has opened it. So a later transaction of the home has a higher number.
+    pub coordinator: GroupId,
+    /// The index of the coordinator's entry that has opened it. So a later transaction of the coordinator has a higher
+    /// number.
     pub number: u64,
     /// It is aborted after this time.
     pub timeout_ms: u32,
@@ -97,14 +99,14 @@ pub struct Transaction {
     pub opened: TimestampMs,
 }
 
-/// The answer of a home that a transaction is open, and includes a log or a consumer group.
+/// The answer of a coordinator that a transaction is open, and includes a log or a consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permit {
     /// The transaction.
     pub transaction: Transaction,
     /// Whether an earlier transaction of the same epoch was aborted in this log. Its batches may still arrive.
     pub follows_abort: bool,
-    /// The participant had applied this entry before it asked, and the home has answered after a read barrier.
+    /// The participant had applied this entry before it asked, and the coordinator has answered after a read barrier.
     /// Otherwise 0.
     pub confirmed_at: RaftIndex,
 }
@@ -112,23 +114,23 @@ pub struct Permit {
 /// The outcome of a transaction, for its participants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// The home of the transaction.
-    pub home: GroupId,
+    /// The coordinator of the transaction.
+    pub coordinator: GroupId,
     /// Its number.
     pub number: u64,
     /// Its producer.
     pub producer: ProducerId,
     /// The outcome.
     pub end: TransactionEnd,
-    /// When the home decided. It becomes the timestamp of the control batches.
+    /// When the coordinator decided. It becomes the timestamp of the control batches.
     pub time: TimestampMs,
 }
 
 encode_struct! {
     Joined { logs: map TRANSACTION_LOGS_MAX, consumers: map TRANSACTION_LOGS_MAX }
-    Transaction { id, producer, home, number, timeout_ms, opened }
+    Transaction { id, producer, coordinator, number, timeout_ms, opened }
     Permit { transaction, follows_abort, confirmed_at }
-    Decision { home, number, producer, end, time }
+    Decision { coordinator, number, producer, end, time }
 }
 
 impl Joined {
@@ -149,7 +151,7 @@ impl Transaction {
     /// The decision that ends this transaction at `time`.
     #[must_use]
     pub const fn decision(&self, end: TransactionEnd, time: TimestampMs) -> Decision {
-        Decision { home: self.home, number: self.number, producer: self.producer.id, end, time }
+        Decision { coordinator: self.coordinator, number: self.number, producer: self.producer.id, end, time }
     }
 }
 

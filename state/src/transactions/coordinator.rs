@@ -1,4 +1,4 @@
-//! The transactional ids whose home is this raft group. The home decides their transactions.
+//! The transactional ids whose coordinator is this raft group. The coordinator decides their transactions.
 //!
 //! ```text
 //!        Join            End, Abort, Init              Done
@@ -8,7 +8,7 @@
 //! participant has finished this one. So a participant that asks about an older number may abort what it has left.
 //!
 //! A command first computes the next state of its id, and the machine stores that afterwards. In between, it writes
-//! control batches. If that fails, the home has not changed, and the entry can be applied again.
+//! control batches. If that fails, the coordinator has not changed, and the entry can be applied again.
 //!
 //! **Ids are cheap.** An idle id expires by counted hours, as a consumer group does. The ids of a principal get three
 //! quarters of the space that the others leave. Beyond that, each new id evicts older ones: those of a larger principal
@@ -32,7 +32,7 @@ use tidelog_wire::{encode_enum, encode_struct};
 use super::command::{Decision, EndRule, Joined, TRANSACTION_LOGS_MAX, Transaction};
 use super::former_ids::{FormerIds, LastRun};
 use super::refusal::TransactionRefusal;
-use crate::machine::table_sizes::{HOME_BYTES_MAX, TableSizes, share};
+use crate::machine::table_sizes::{COORDINATOR_BYTES_MAX, TableSizes, share};
 
 /// The size that an id counts besides its name. It covers the name of its owner.
 const ID_BYTES: usize = 256;
@@ -294,7 +294,7 @@ struct Owned {
 
 /// The transactional ids of one raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Home {
+pub struct Coordinator {
     hour: u64,
     holds: BTreeSet<u64>,
     ids: BTreeMap<String, Transactional>,
@@ -307,7 +307,7 @@ pub struct Home {
     busy_bytes: usize,
 }
 
-impl Home {
+impl Coordinator {
     /// One transactional id.
     #[must_use]
     pub fn get(&self, id: &str) -> Option<&Transactional> {
@@ -337,19 +337,19 @@ impl Home {
         &self.holds
     }
 
-    /// The size of all ids, as counted for [`HOME_BYTES_MAX`].
+    /// The size of all ids, as counted for [`COORDINATOR_BYTES_MAX`].
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The size of the ids whose transaction is open or ending. The home cannot evict those.
+    /// The size of the ids whose transaction is open or ending. The coordinator cannot evict those.
     #[must_use]
     pub const fn busy_bytes(&self) -> usize {
         self.busy_bytes
     }
 
-    /// The principal with the largest part of [`Home::busy_bytes`], that part, and its share.
+    /// The principal with the largest part of [`Coordinator::busy_bytes`], that part, and its share.
     #[must_use]
     pub fn busiest(&self) -> Option<(&Principal, usize, usize)> {
         let used = self.owners.iter().filter_map(|(owner, owned)| Some((owner.as_ref()?, owned.busy_bytes)));
@@ -359,7 +359,7 @@ impl Home {
 
     /// The limit for a principal that has `own` of the busy bytes.
     const fn share_beside(&self, own: usize) -> usize {
-        share(HOME_BYTES_MAX, self.busy_bytes - own)
+        share(COORDINATOR_BYTES_MAX, self.busy_bytes - own)
     }
 
     /// The size of the ids of `owner`.
@@ -373,7 +373,7 @@ impl Home {
         own + more <= share(TableSizes::current().id_bytes_max, self.bytes - own)
     }
 
-    /// The first state of an id that the home does not have. Makes space for it.
+    /// The first state of an id that the coordinator does not have. Makes space for it.
     pub(super) fn create(
         &mut self,
         (id, owner): (&str, Option<&Principal>),
@@ -413,7 +413,8 @@ impl Home {
         offers.max_by_key(|(size, _)| *size).map(|(_, ids)| ids)
     }
 
-    /// Checks that the transaction of `next` fits the home and the share of its owner, and that no backup holds it back.
+    /// Checks that the transaction of `next` fits the coordinator and the share of its owner, and that no backup holds
+    /// it back.
     pub(super) fn admit(&self, id: &str, next: Transactional) -> Next {
         let known = self.ids.get(id);
         let (before, after) = (known.map_or(0, |known| known.busy_bytes(id)), next.busy_bytes(id));
@@ -421,7 +422,7 @@ impl Home {
         let exceeds_share = next.owner.is_some()
             && next.phase.open().is_some()
             && own.saturating_sub(before) + after > self.share_beside(own);
-        if after > before && (exceeds_share || self.busy_bytes - before + after > HOME_BYTES_MAX) {
+        if after > before && (exceeds_share || self.busy_bytes - before + after > COORDINATOR_BYTES_MAX) {
             return Err(TransactionRefusal::Full);
         }
         let commits =
@@ -510,30 +511,30 @@ impl Home {
     }
 }
 
-/// The transaction that a `Join` at the entry `at` of `home` would open.
+/// The transaction that a `Join` at the entry `at` of `coordinator` would open.
 pub(super) fn opening(
-    (home, at): (GroupId, RaftIndex),
+    (coordinator, at): (GroupId, RaftIndex),
     id: &str,
     producer: ProducerEpoch,
     opened: TimestampMs,
 ) -> Transaction {
-    Transaction { id: id.to_owned(), producer, home, number: at.get(), timeout_ms: 0, opened }
+    Transaction { id: id.to_owned(), producer, coordinator, number: at.get(), timeout_ms: 0, opened }
 }
 
 /// The hour, the holds, the ids by name, and the former ids.
-impl Field for Home {
+impl Field for Coordinator {
     fn write(&self, out: &mut FieldWriter) {
-        out.put(&self.hour).set(&self.holds, HOLDS_MAX).map(&self.ids, HOME_BYTES_MAX / ID_BYTES);
+        out.put(&self.hour).set(&self.holds, HOLDS_MAX).map(&self.ids, COORDINATOR_BYTES_MAX / ID_BYTES);
         out.put(&self.former);
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        let mut home =
+        let mut coordinator =
             Self { hour: from.get("hour")?, holds: from.set("holds", HOLDS_MAX)?, ..Self::default() };
-        for (id, state) in from.map(field, HOME_BYTES_MAX / ID_BYTES)? {
-            home.insert(id, state);
+        for (id, state) in from.map(field, COORDINATOR_BYTES_MAX / ID_BYTES)? {
+            coordinator.insert(id, state);
         }
-        home.former = from.get("former")?;
-        Ok(home)
+        coordinator.former = from.get("former")?;
+        Ok(coordinator)
     }
 }

@@ -1,8 +1,8 @@
-//! The last runs of the transactional ids that a home has evicted or expired.
+//! The last runs of the transactional ids that a coordinator has evicted or expired.
 //!
 //! A producer that finds its id gone names its run, and asks for the next one. The last producer of the id does that, and
 //! so does one that it has fenced. Only an entry here proves that the producer is the last one. Without that proof, the
-//! home refuses. So dropping an entry can stop a producer, but never revives one.
+//! coordinator refuses. So dropping an entry can stop a producer, but never revives one.
 //!
 //! An entry also confirms the repetition of the last commit. After a refusal, librdkafka would take the next run, report
 //! an abort, and have its application send the committed records again.

@@ -1,13 +1,13 @@
 //! The parts of open transactions that this raft group stores: records in its logs, and staged offsets.
 //!
-//! The leader asks the home before it proposes the first batch of a log, but a `Finish` may overtake the answer. So apply
-//! checks the [`Permit`] again, against the last finished transaction of the producer.
+//! The leader asks the coordinator before it proposes the first batch of a log, but a `Finish` may overtake the answer.
+//! So apply checks the [`Permit`] again, against the last finished transaction of the producer.
 //!
-//! That list is bounded. If the group may have dropped the transaction from it, a permit must be confirmed: the home gave
-//! it after a read barrier, and after this group had applied all `Finish` entries that it has dropped. An open
-//! transaction is none of those.
+//! That list is bounded. If the group may have dropped the transaction from it, a permit must be confirmed: the
+//! coordinator gave it after a read barrier, and after this group had applied all `Finish` entries that it has dropped.
+//! An open transaction is none of those.
 //!
-//! Not here: the decision ([`super::home`]), and the open transactions of each log (the engine).
+//! Not here: the decision ([`super::coordinator`]), and the open transactions of each log (the engine).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,8 +22,8 @@ use crate::machine::table_sizes::{FINISHED_KEPT, TableSizes};
 
 /// Most open transactions in which one raft group takes part.
 pub const PARTS_MAX: usize = 16_384;
-/// More homes than a cluster can have.
-const HOMES_MAX: usize = 1 << 20;
+/// More coordinators than a cluster can have.
+const COORDINATORS_MAX: usize = 1 << 20;
 
 /// What a raft group stores of one open transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub struct Part {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Finished {
-    home: GroupId,
+    coordinator: GroupId,
     number: u64,
     /// The entry that has finished it here.
     at: RaftIndex,
@@ -46,7 +46,7 @@ struct Finished {
 
 encode_struct! {
     Part { transaction, logs: map TRANSACTION_LOGS_MAX, consumers: set TRANSACTION_LOGS_MAX }
-    Finished { home, number, at }
+    Finished { coordinator, number, at }
 }
 
 /// The transactions in which one raft group takes part.
@@ -56,7 +56,7 @@ pub struct Participant {
     finished: BTreeMap<ProducerId, Finished>,
     /// `finished`, oldest first.
     order: BTreeSet<(RaftIndex, ProducerId)>,
-    /// The highest number of each home that was dropped from `finished`.
+    /// The highest number of each coordinator that was dropped from `finished`.
     dropped: BTreeMap<GroupId, u64>,
     /// The newest entry that was dropped from it.
     dropped_at: RaftIndex,
@@ -72,7 +72,8 @@ impl Participant {
     /// Whether this group may have finished and forgotten the transaction. Then its permit must be confirmed.
     #[must_use]
     pub fn may_have_forgotten(&self, transaction: &Transaction) -> bool {
-        self.part(transaction).is_none() && Some(&transaction.number) <= self.dropped.get(&transaction.home)
+        self.part(transaction).is_none()
+            && Some(&transaction.number) <= self.dropped.get(&transaction.coordinator)
     }
 
     /// The number of the last transaction of `producer` that this group has finished, if it remembers one.
@@ -98,8 +99,8 @@ impl Participant {
         let finished = self.finished.get(&transaction.producer.id).map(|finished| finished.number);
         let finished = finished.filter(|_| !seeded!(AppendAfterFinish));
         let is_unconfirmed = self.may_have_forgotten(transaction) && permit.confirmed_at < self.dropped_at;
-        // What a recovery has salvaged may belong to this very transaction. Its timer has the home abort that.
-        let is_salvaged = other.is_some_and(|other| other.home == GroupId::META);
+        // What a recovery has salvaged may belong to this very transaction. Its timer has the coordinator abort that.
+        let is_salvaged = other.is_some_and(|other| other.coordinator == GroupId::META);
         let newest = finished.max(other.map(|other| other.number));
         if newest >= Some(transaction.number) || is_unconfirmed || is_salvaged {
             return Err(TransactionRefusal::Finished);
@@ -129,14 +130,14 @@ impl Participant {
     }
 
     /// Notes that the entry `at` has finished a transaction. Removes its part, and that of an older one.
-    pub(super) fn finish(&mut self, at: RaftIndex, Decision { home, number, producer, .. }: Decision) {
+    pub(super) fn finish(&mut self, at: RaftIndex, Decision { coordinator, number, producer, .. }: Decision) {
         if self.parts.get(&producer).is_some_and(|part| part.transaction.number <= number) {
             self.parts.remove(&producer);
         }
         if self.finished.get(&producer).is_some_and(|known| known.number >= number) {
             return;
         }
-        if let Some(known) = self.finished.insert(producer, Finished { home, number, at }) {
+        if let Some(known) = self.finished.insert(producer, Finished { coordinator, number, at }) {
             self.order.remove(&(known.at, producer));
         }
         self.order.insert((at, producer));
@@ -144,7 +145,7 @@ impl Participant {
             && let Some((_, oldest)) = self.order.pop_first()
             && let Some(oldest) = self.finished.remove(&oldest)
         {
-            let highest = self.dropped.entry(oldest.home).or_default();
+            let highest = self.dropped.entry(oldest.coordinator).or_default();
             (*highest, self.dropped_at) = (oldest.number.max(*highest), oldest.at);
         }
     }
@@ -154,7 +155,7 @@ impl Participant {
 impl Field for Participant {
     fn write(&self, out: &mut FieldWriter) {
         out.map(&self.parts, PARTS_MAX).map(&self.finished, FINISHED_KEPT);
-        out.map(&self.dropped, HOMES_MAX).put(&self.dropped_at);
+        out.map(&self.dropped, COORDINATORS_MAX).put(&self.dropped_at);
     }
 
     fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
@@ -165,7 +166,7 @@ impl Field for Participant {
             parts,
             finished,
             order,
-            dropped: from.map("dropped", HOMES_MAX)?,
+            dropped: from.map("dropped", COORDINATORS_MAX)?,
             dropped_at: from.get("dropped_at")?,
         })
     }

@@ -4,19 +4,19 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use tidelog_wire::encode_struct;
 
-use super::home::Home;
+use super::coordinator::Coordinator;
 use super::participant::Participant;
 
 /// The two roles of a raft group in transactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TransactionState {
     /// The transactional ids whose transactions it decides.
-    pub home: Home,
+    pub coordinator: Coordinator,
     /// The open transactions with records or offsets in it.
     pub participant: Participant,
 }
 
-encode_struct!(TransactionState { home, participant });
+encode_struct!(TransactionState { coordinator, participant });
 
 /// The transactions of one raft group. Clones share them. Only apply changes them.
 #[derive(Clone, Debug, Default)]

@@ -41,7 +41,7 @@ use tokio::task::{JoinSet, LocalSet};
 use tokio::time::Instant;
 
 use crate::error::{ChaosError, Result};
-use crate::run::Place;
+use crate::run::RunFlags;
 use plan::Feature;
 use world::{History, World};
 
@@ -119,7 +119,7 @@ impl Summary {
     }
 
     /// Adds the result of a seed, and deletes its files if it has passed.
-    fn add(&mut self, place: Place, history: History, outcome: Result<()>) -> Result<()> {
+    fn add(&mut self, place: RunFlags, history: History, outcome: Result<()>) -> Result<()> {
         self.seeds += 1;
         let (seed, seconds) = (place.seed, history.seconds());
         self.pairs.add(history.features.iter().map(|feature| feature.name()));
@@ -146,7 +146,7 @@ impl Summary {
 ///
 /// # Errors
 /// This machine cannot run the test. Violations are no errors, but part of the summary.
-pub(crate) async fn run(options: &Options, place: &Place) -> Result<Summary> {
+pub(crate) async fn run(options: &Options, place: &RunFlags) -> Result<Summary> {
     let path = options.programs.as_ref().map_or_else(|| place.server.clone(), |dir| dir.join("tidelogd"));
     let server = std::path::absolute(&path).map_err(|source| ChaosError::Start { path, source })?;
     let pairs = Pairs::new(Feature::ALL.iter().map(|(feature, _)| feature.name()));
@@ -156,7 +156,8 @@ pub(crate) async fn run(options: &Options, place: &Place) -> Result<Summary> {
     loop {
         while let Some((job, seed)) = idle.pop().and_then(|job| Some((job, seeds.next()?))) {
             let first = options.first_port + job * PORTS_PER_JOB;
-            let place = Place { seed, dir: place.dir.join(format!("seed-{seed}")), server: server.clone() };
+            let place =
+                RunFlags { seed, dir: place.dir.join(format!("seed-{seed}")), server: server.clone() };
             let task = async move {
                 let mut history = History::new();
                 let run = World::run(&place, first..first + PORTS_PER_JOB, &mut history);

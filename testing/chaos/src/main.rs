@@ -47,7 +47,7 @@ use tidelog_tools::signals::interrupted;
 
 use error::ChaosError;
 use returns::{after_kill, catch_up};
-use run::{Place, Plan};
+use run::{Plan, RunFlags};
 
 /// Message after an interrupt.
 const INTERRUPTED: &str = "interrupted; killed the nodes and unmounted the disks";
@@ -126,7 +126,7 @@ fn begin(arguments: &Arguments) -> Result<(String, bool), Box<dyn std::error::Er
     if !is_disaster {
         eprintln!("seed {seed}, below {}", dir.display());
     }
-    let place = Place { seed, server, dir };
+    let place = RunFlags { seed, server, dir };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let progress =
         if arguments.json || is_disaster { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
@@ -147,7 +147,7 @@ fn begin(arguments: &Arguments) -> Result<(String, bool), Box<dyn std::error::Er
 
 async fn execute(
     arguments: &Arguments,
-    place: &Place,
+    place: &RunFlags,
     progress: &ProgressBar,
 ) -> Result<(String, bool), ChaosError> {
     let json = arguments.json;

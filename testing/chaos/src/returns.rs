@@ -24,7 +24,7 @@ use walkdir::WalkDir;
 
 use crate::cluster::{Cluster, Setup, StartMode, new_authority};
 use crate::error::Result;
-use crate::run::Place;
+use crate::run::RunFlags;
 
 /// Size of a record that fills a log.
 const RECORD_BYTES: usize = 16 << 10;
@@ -36,7 +36,7 @@ const ROUND: u64 = 1024;
 const FILLED_WITHIN: Duration = Duration::from_secs(600);
 
 /// Starts a new cluster of `nodes`, and waits until it is ready.
-async fn start(place: &Place, nodes: &[u64], flags: &[&str]) -> Result<Cluster> {
+async fn start(place: &RunFlags, nodes: &[u64], flags: &[&str]) -> Result<Cluster> {
     let setup = Setup::new(nodes.len().try_into().unwrap_or(1), flags);
     let authority = new_authority(&mut Rng::with_seed(place.seed))?;
     let mut cluster = Cluster::create(&place.dir, &place.server, &authority, setup)?;

@@ -40,7 +40,7 @@ const ALL_DEMANDED: Duration = Duration::from_secs(600);
 
 /// What every run and measurement needs.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct RunFlags {
     /// Seed for all random decisions.
     pub(crate) seed: u64,
     pub(crate) server: PathBuf,
@@ -134,7 +134,7 @@ impl Phase {
 /// A run in progress.
 struct Run<'a> {
     plan: &'a Plan,
-    place: &'a Place,
+    place: &'a RunFlags,
     progress: &'a ProgressBar,
     is_silent: bool,
     report: Report,
@@ -147,7 +147,7 @@ struct Run<'a> {
 /// [`ChaosError`] if this machine cannot run the test.
 pub(crate) async fn run(
     plan: &Plan,
-    place: &Place,
+    place: &RunFlags,
     progress: &ProgressBar,
     is_silent: bool,
 ) -> Result<Report> {
@@ -175,7 +175,7 @@ pub(crate) async fn run(
 }
 
 /// Checks that disks can be mounted, before the first phase starts.
-fn probe(place: &Place) -> Result<()> {
+fn probe(place: &RunFlags) -> Result<()> {
     let mounted = Disk::mount(&place.dir.join("probe"), place.seed).map(drop);
     if mounted.is_err() {
         remove_folder(&place.dir)?;

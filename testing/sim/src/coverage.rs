@@ -177,7 +177,7 @@ counted! {
     TransactionAborted "transaction.aborted" "A client aborted its transaction.",
     TransactionTimedOut "transaction.timed_out" "A timer aborted a transaction.",
     TransactionFenced "transaction.fenced" "A new epoch aborted a transaction.",
-    FinishedElsewhere "transaction.finished_elsewhere" "A group other than the home finished its part.",
+    FinishedElsewhere "transaction.finished_elsewhere" "A group other than the coordinator finished its part.",
     WriteOvertaken "transaction.write_overtaken" "A write was refused, because its transaction had just ended.",
     Forged "fault.forged_batch" "A log stored a batch with a producer id that its principal had not got.",
     ProducersFull "full.producers" "A principal had its share of the producers of a log.",

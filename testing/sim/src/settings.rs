@@ -422,7 +422,7 @@ impl Settings {
                 stall_one_in: 15,
                 clocks_race: false,
             };
-            // The home may delay a batch, and its log must still know the producer then.
+            // The coordinator may delay a batch, and its log must still know the producer then.
             self.expiry_micros = 3_600_000_000;
         }
         self

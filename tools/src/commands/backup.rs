@@ -2,7 +2,7 @@
 //!
 //! The nodes do the work of a backup, so this command needs no access to the store for it:
 //! 1. It asks which data groups are in use. Their leaders copy the positions of all readers, and then the ends of all
-//!    logs ([`cut`]).
+//!    logs ([`barrier`]).
 //! 2. It asks each leader to save the first copy, and then the second one with its segments. A new leader has no copy,
 //!    and saves a later state. Then the command begins again, and finds most segments in the store.
 //! 3. It gives their results to the leader of the meta group, which completes the backup.
@@ -14,7 +14,7 @@
 //!
 //! Not here: what the nodes check (`tidelog_node::runtime`).
 
-mod cut;
+mod barrier;
 mod list;
 mod place;
 
@@ -34,16 +34,16 @@ use tokio::time::{Duration, Instant};
 
 use crate::concurrently::each;
 use crate::error::{CliError, Result};
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::output::{Output, row, table};
 use crate::values::{channel_name, positive_duration};
 use crate::{progress, times};
-pub(super) use place::Place;
+pub(super) use place::ArchiveFlags;
 
 /// Groups that are saved at the same time.
 const GROUPS_AT_ONCE: usize = 64;
-/// Attempts to save a cut. Each may delay commits.
-const CUTS_MAX: u32 = 8;
+/// Attempts to save the state of a barrier. Each may delay commits.
+const BARRIERS_MAX: u32 = 8;
 /// Pause after a request without an answer.
 const PAUSE: Duration = Duration::from_millis(250);
 /// No channel has this name. So a step that names only this one saves a checkpoint, and no segment.
@@ -52,9 +52,9 @@ const NO_CHANNEL: &str = "";
 /// The last entry in the state of each data group.
 type Entries = Vec<(GroupId, Term, RaftIndex)>;
 
-/// A value for each of the two copies of a cut.
+/// A value for each of the two copies of a barrier.
 #[derive(Debug, PartialEq, Eq)]
-struct Cut<T> {
+struct Barrier<T> {
     positions: T,
     ends: T,
 }
@@ -72,13 +72,13 @@ pub(crate) struct Backup {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// Lists the backups, the bytes that they hold in the archive, and which of their records are missing.
-    List(Place),
+    List(ArchiveFlags),
     /// Deletes a backup. The nodes then remove the archived records that no channel and no other backup keeps.
     Delete {
         /// Name of the backup.
         name: BackupName,
         #[command(flatten)]
-        place: Place,
+        place: ArchiveFlags,
     },
 }
 
@@ -118,7 +118,7 @@ pub(crate) async fn run(
     output: &Output,
 ) -> Result<()> {
     match backup.action {
-        None => take(backup.take, &online::reach(profile, Patience::Work).await?, output).await?,
+        None => take(backup.take, &online::reach(profile, Timeouts::Work).await?, output).await?,
         Some(Action::List(place)) => output.print(&list::list(&place.open_alone(profile).await?).await?),
         Some(Action::Delete { name, place }) => {
             let archive = place.open_alone(profile).await?;
@@ -143,7 +143,7 @@ async fn take(
     output: &Output,
 ) -> Result<()> {
     let info = client.archive().await?;
-    if keep.is_some() && !cut::is_needed(client).await? {
+    if keep.is_some() && !barrier::is_needed(client).await? {
         let why = "--keep works only after all nodes are upgraded from release 0.1".to_owned();
         return Err(CliError::NotBackedUp { why });
     }
@@ -190,7 +190,7 @@ async fn with_dead_letters(
     limit: Duration,
 ) -> Result<Vec<String>> {
     // Nodes of release 0.1 know no share groups.
-    if channels.is_empty() || !cut::is_needed(client).await? {
+    if channels.is_empty() || !barrier::is_needed(client).await? {
         return Ok(channels);
     }
     let (mut groups, mut existing) = (client.share_groups().await?, client.metadata(None).await?.channels);
@@ -227,16 +227,16 @@ async fn with_all_queues(client: &Client, group: &str, limit: Duration) -> Resul
     Err(CliError::NotBackedUp { why })
 }
 
-/// Saves all data groups in the state of one cut. Returns the step that completes the backup.
+/// Saves all data groups in the state of one barrier. Returns the step that completes the backup.
 async fn save_data_groups(asking: &Arc<Asking>, mut step: BackupStep) -> Result<BackupStep> {
     let (client, mut why) = (&asking.client, String::new());
-    for _ in 0..CUTS_MAX {
-        let tokens = Cut { positions: fastrand::u64(..), ends: fastrand::u64(..) };
+    for _ in 0..BARRIERS_MAX {
+        let tokens = Barrier { positions: fastrand::u64(..), ends: fastrand::u64(..) };
         let (groups, mut noted) = (client.archive().await?.groups, None);
-        if cut::is_needed(client).await? {
-            cut::probe(client, &groups, asking.limit).await?;
+        if barrier::is_needed(client).await? {
+            barrier::probe(client, &groups, asking.limit).await?;
             let began = Instant::now();
-            match cut::make(client, &tokens, &groups).await {
+            match barrier::make(client, &tokens, &groups).await {
                 Ok(entries) => noted = Some(entries),
                 Err(reason) => {
                     why = reason;
@@ -255,10 +255,10 @@ async fn save_data_groups(asking: &Arc<Asking>, mut step: BackupStep) -> Result<
             continue;
         }
         step.token = tokens.ends;
-        let saved = Cut { positions, ends: asking.save(&groups, &step).await? };
+        let saved = Barrier { positions, ends: asking.save(&groups, &step).await? };
         let is_whole = match noted {
             Some(noted) => noted == saved,
-            None => !cut::is_needed(client).await?,
+            None => !barrier::is_needed(client).await?,
         };
         if is_whole {
             let mut saved = [saved.positions, saved.ends].concat();
@@ -271,7 +271,7 @@ async fn save_data_groups(asking: &Arc<Asking>, mut step: BackupStep) -> Result<
         // This round has checked the older segments, and each upload reads its segment back.
         step.reads_back = false;
     }
-    Err(CliError::NoCut { attempts: CUTS_MAX, why })
+    Err(CliError::NoBarrier { attempts: BARRIERS_MAX, why })
 }
 
 /// For example `20261226-013000-9f3a`. The random end keeps two backups in one second apart.

@@ -54,7 +54,7 @@ pub(crate) enum Bench {
 
 /// Where a benchmark writes its files.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Place {
+pub(crate) struct DirFlags {
     /// Directory on the disk to measure. The benchmark creates a directory in it and removes it at
     /// the end. Default: the temporary directory.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
@@ -64,7 +64,7 @@ pub(crate) struct Place {
     keep: bool,
 }
 
-impl Place {
+impl DirFlags {
     /// The folder of this run. It does not exist yet.
     ///
     /// # Errors
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn a_folder_in_memory_is_refused() {
         // /dev is in memory on every system.
-        let place = |dir: &Path| Place { dir: Some(dir.to_owned()), keep: false };
+        let place = |dir: &Path| DirFlags { dir: Some(dir.to_owned()), keep: false };
         let refused = place(Path::new("/dev")).folder().unwrap_err();
         assert!(refused.to_string().starts_with("E3243 /dev:"), "{refused}");
         let here = Path::new(env!("CARGO_MANIFEST_DIR"));

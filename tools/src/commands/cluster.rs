@@ -39,12 +39,12 @@ use std::path::Path;
 use arguments::Cluster;
 
 use crate::error::Result;
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::output::Output;
 use crate::times;
 
 pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Output) -> Result<()> {
-    let online = |patience| online::reach(profile, patience);
+    let online = |timeouts| online::reach(profile, timeouts);
     match cluster {
         Cluster::Init(asked) => init::run(asked, output),
         Cluster::Install(asked) => install::run(&asked, output),
@@ -52,15 +52,15 @@ pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Outpu
         Cluster::AddNode(add) => Box::pin(members::add(add, profile, output)).await,
         Cluster::RemoveNode(remove) => Box::pin(members::remove(remove, profile, output)).await,
         Cluster::ReplaceNode(replace) => Box::pin(members::replace(replace, profile, output)).await,
-        Cluster::Zone(zone) => zones::run(zone, &online(Patience::Work).await?, output).await,
+        Cluster::Zone(zone) => zones::run(zone, &online(Timeouts::Work).await?, output).await,
         Cluster::TransferLeader(transfer) => {
-            balance::transfer(&transfer, &online(Patience::Work).await?, output).await
+            balance::transfer(&transfer, &online(Timeouts::Work).await?, output).await
         }
         Cluster::Rebalance { dry_run } => {
-            balance::rebalance(dry_run, &online(Patience::Work).await?, output).await
+            balance::rebalance(dry_run, &online(Timeouts::Work).await?, output).await
         }
         Cluster::ConfirmTime => {
-            let (client, time) = (online(Patience::Work).await?, times::now());
+            let (client, time) = (online(Timeouts::Work).await?, times::now());
             client.confirm_time(time).await?;
             let text = format!("the time is confirmed: {}", times::to_the_second(time));
             output.show(&text, &serde_json::json!({ "time": time }));

@@ -18,7 +18,7 @@ pub(crate) enum Cursor {
     /// Sets a cursor. When the command returns, the cursor is on the disks of a majority.
     Set {
         #[command(flatten)]
-        place: Place,
+        place: PartitionFlags,
         /// Name of the cursor.
         name: String,
         /// The offset, such as the next record to read.
@@ -27,19 +27,19 @@ pub(crate) enum Cursor {
     /// Shows the offset of a cursor. Exits with 1 if the cursor does not exist.
     Get {
         #[command(flatten)]
-        place: Place,
+        place: PartitionFlags,
         /// Name of the cursor.
         name: String,
     },
     /// Lists the cursors of a partition.
     List {
         #[command(flatten)]
-        place: Place,
+        place: PartitionFlags,
     },
     /// Deletes a cursor. Succeeds also if the cursor does not exist.
     Delete {
         #[command(flatten)]
-        place: Place,
+        place: PartitionFlags,
         /// Name of the cursor.
         name: String,
     },
@@ -47,7 +47,7 @@ pub(crate) enum Cursor {
 
 /// The partition that has the cursors.
 #[derive(Debug, Args)]
-pub(crate) struct Place {
+pub(crate) struct PartitionFlags {
     /// Name of the channel.
     #[arg(value_parser = channel_name)]
     channel: String,
@@ -76,7 +76,7 @@ pub(crate) async fn run(cursor: Cursor, client: &Client, output: &Output) -> Res
             let rows = cursors.iter().map(|CursorInfo { name, offset }| row(&[name, offset]));
             let listed = |CursorInfo { name, offset }: &CursorInfo| json!({ "name": name, "offset": offset });
             let listed: Vec<_> = cursors.iter().map(listed).collect();
-            let Place { channel, partition } = place;
+            let PartitionFlags { channel, partition } = place;
             let json = json!({ "channel": channel, "partition": partition, "cursors": listed });
             output.show(&table(&["cursor", "offset"], rows), &json);
         }
@@ -89,7 +89,7 @@ pub(crate) async fn run(cursor: Cursor, client: &Client, output: &Output) -> Res
     Ok(())
 }
 
-impl Place {
+impl PartitionFlags {
     async fn log(&self, client: &Client) -> Result<LogId> {
         Ok(client.log(&self.channel, self.partition).await?)
     }

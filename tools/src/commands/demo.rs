@@ -36,7 +36,7 @@ use crate::commands::status;
 use crate::error::{CliError, Result};
 use crate::files;
 use crate::local::{self, Ending, Layout, Shape};
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::output::{Answer, Output};
 use crate::progress::{self, interrupted_or};
 use comparison::Comparison;
@@ -53,7 +53,7 @@ const BATCHES_MIN: u64 = 100;
 /// The column with the airline, which is the key of a flight.
 const KEY: KeyColumn = KeyColumn { column: 10, delimiter: b',' };
 /// Time limit for an election and for replicas to catch up.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two checks.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
@@ -115,7 +115,7 @@ impl Run {
         ));
         let layout = self.up().await?;
         let profile = layout.profile();
-        let client = online::connect(Some(&profile), Patience::Work)?;
+        let client = online::connect(Some(&profile), Timeouts::Work)?;
         let channel =
             NewChannel { name: CHANNEL.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
         client.create_channel(channel).await?;
@@ -216,7 +216,7 @@ impl Run {
         let process = layout.process(node.get());
         process.signal(Ending::Kill)?;
         let kill = Kill { node, at: started.elapsed(), acknowledged: *acknowledged.borrow() };
-        process.end(PATIENCE.as_secs()).await?;
+        process.end(TIMEOUT.as_secs()).await?;
         bar.suspend(|| {
             say(&format!("killed the leader, node {node}, after {} acknowledged records", kill.acknowledged));
         });
@@ -241,7 +241,7 @@ impl Run {
     }
 
     /// Compares the replica on `node` with the input.
-    async fn read_back(&self, client: &Client, node: NodeId) -> Result<comparison::Verdict> {
+    async fn read_back(&self, client: &Client, node: NodeId) -> Result<comparison::Differences> {
         let options =
             ConsumerOptions { node: Some(node.get()), uncommitted: true, ..ConsumerOptions::default() };
         // The log starts at 0, because nothing is trimmed here. Followers accept only offsets.
@@ -293,12 +293,12 @@ async fn next_leader(client: &Client, former: Option<NodeId>) -> Result<NodeId> 
         let leader = channel.partitions.first().and_then(|partition| partition.leader);
         Ok(leader.filter(|leader| Some(*leader) != former))
     };
-    wait_for(elected, CliError::NoLeader { seconds: PATIENCE.as_secs() }).await
+    wait_for(elected, CliError::NoLeader { seconds: TIMEOUT.as_secs() }).await
 }
 
 /// Waits until all replicas have `records` records. Returns their chains at that offset.
 async fn agreed(profile: &Path, records: u64) -> Result<Vec<(NodeId, Option<tidelog_wire::ids::Chain>)>> {
-    let client = online::connect(Some(profile), Patience::Work)?;
+    let client = online::connect(Some(profile), Timeouts::Work)?;
     let caught_up = async || {
         let channel = status::channel(&client, CHANNEL).await?;
         let replicas = channel.partitions.first().map(|partition| partition.replicas.as_slice());
@@ -306,10 +306,10 @@ async fn agreed(profile: &Path, records: u64) -> Result<Vec<(NodeId, Option<tide
         let have_all = replicas.len() == 3 && replicas.iter().all(|replica| replica.offset.get() >= records);
         Ok(have_all.then(|| replicas.iter().map(|replica| (replica.node, replica.chain)).collect()))
     };
-    wait_for(caught_up, CliError::NotCaughtUp { seconds: PATIENCE.as_secs(), records }).await
+    wait_for(caught_up, CliError::NotCaughtUp { seconds: TIMEOUT.as_secs(), records }).await
 }
 
-/// Repeats `check` until it finds a result or fails. Returns `late` after [`PATIENCE`].
+/// Repeats `check` until it finds a result or fails. Returns `late` after [`TIMEOUT`].
 pub(crate) async fn wait_for<T>(
     mut check: impl AsyncFnMut() -> Result<Option<T>>,
     late: CliError,
@@ -322,7 +322,7 @@ pub(crate) async fn wait_for<T>(
             tokio::time::sleep(LOOK_EVERY).await;
         }
     };
-    tokio::time::timeout(PATIENCE, found).await.unwrap_or(Err(late))
+    tokio::time::timeout(TIMEOUT, found).await.unwrap_or(Err(late))
 }
 
 /// Reports a step. Ignores a closed terminal, because the nodes must still be stopped.

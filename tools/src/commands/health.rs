@@ -18,7 +18,7 @@ use tidelog_client::{Client, ClientError, ErrorCode, Health, Level};
 use tokio::time::Instant;
 
 use crate::error::{CliError, Result};
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::output::{Answer, Output, printable};
 use crate::progress;
 
@@ -121,9 +121,9 @@ pub(crate) async fn run(flags: HealthFlags, profile: Option<&Path>, output: &Out
     let HealthFlags { acknowledge, wait, for_restart } = flags;
     let is_good: fn(&Health) -> bool = if for_restart { restart::is_safe } else { is_healthy };
     if let Some(loss) = acknowledge {
-        online::reach(profile, Patience::Work).await?.acknowledge_loss(loss).await?;
+        online::reach(profile, Timeouts::Work).await?.acknowledge_loss(loss).await?;
     }
-    let verdict = match online::connect(profile, Patience::Look) {
+    let verdict = match online::connect(profile, Timeouts::Look) {
         Ok(client) => {
             let wait = Duration::from_secs(wait.unwrap_or(0));
             progress::during("asking for the verdict", awaited(&client, acknowledge, wait, is_good)).await
@@ -154,7 +154,7 @@ async fn awaited(
     let started = Instant::now();
     loop {
         let verdict = Verdict::of(client).await;
-        let patience = match &verdict {
+        let timeout = match &verdict {
             Verdict::Known(health) if is_good(health) => return verdict,
             Verdict::Denied(_) => return verdict,
             Verdict::Known(health)
@@ -164,7 +164,7 @@ async fn awaited(
             }
             Verdict::Known(_) | Verdict::Unknown(_) => wait,
         };
-        if started.elapsed() >= patience {
+        if started.elapsed() >= timeout {
             return verdict;
         }
         tokio::time::sleep(LOOK_EVERY).await;

@@ -13,7 +13,7 @@ use crate::commands::cluster::copies::Change;
 use crate::error::{CliError, Result};
 use crate::files;
 use crate::local::{self, Ending, Layout, Shape, Stopped, Until};
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::output::{Output, or_dash, row, table, with};
 use crate::progress;
 use crate::values::Server;
@@ -129,7 +129,7 @@ async fn check_others_suffice(dir: &Path, node: u64) -> Result<()> {
         // The node is down, so the start takes nothing away from the cluster.
         return Ok(());
     }
-    let client = online::connect(Some(&layout.profile()), Patience::Look)?;
+    let client = online::connect(Some(&layout.profile()), Timeouts::Look)?;
     match copies::suffice(&client, Some(&layout), NodeId(node), Change::Restart).await {
         Err(CliError::Client(ClientError::Unreachable { .. } | ClientError::Timeout { .. })) => Ok(()),
         answered => answered,

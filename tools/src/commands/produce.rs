@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use crate::arguments::Produce;
 use crate::error::{CliError, Result};
 use crate::files;
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::output::{Failure, Output};
 use crate::progress::{self, interrupted_or};
 use input::{InputError, KeyColumn, Line, Lines, read_ahead};
@@ -58,7 +58,7 @@ pub(crate) struct Sent {
 
 /// Sends the records and prints how many were acknowledged, also after a failure.
 pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Output) -> Result<()> {
-    let client = &online::connect(profile, Patience::Work)?;
+    let client = &online::connect(profile, Timeouts::Work)?;
     let key = produce.key_column.map(|column| KeyColumn { column, delimiter: produce.delimiter });
     let records_max = usize::try_from(produce.batch_records).unwrap_or(usize::MAX);
     let Produce { batch_records, partition, tombstones, delay, .. } = produce;

@@ -31,7 +31,7 @@ use tidelog_archive::BackupName;
 use tidelog_client::{Client, ClientError};
 use tidelog_wire::ids::Generation;
 
-use crate::commands::backup::Place;
+use crate::commands::backup::ArchiveFlags;
 use crate::commands::copying::{self, Copies, Removals, Scope};
 use crate::concurrently::each;
 use crate::error::{CliError, Result};
@@ -52,7 +52,7 @@ const AT_ONCE: usize = 4;
 #[command(group = ArgGroup::new("chosen").args(["channels", "generation"]).multiple(true))]
 pub(crate) struct Restore {
     #[command(flatten)]
-    place: Place,
+    place: ArchiveFlags,
     /// Restores this backup. Default: the newest state in the archive.
     #[arg(long, value_name = "NAME")]
     backup: Option<BackupName>,

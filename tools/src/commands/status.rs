@@ -21,7 +21,7 @@ use crate::commands::health;
 use crate::commands::local::TWO_NODES;
 use crate::concurrently::each;
 use crate::error::Result;
-use crate::online::{self, Answers, Patience, ask};
+use crate::online::{self, Answers, Timeouts, ask};
 use crate::output::Output;
 use view::{ChannelView, GroupReplica, GroupView, LogReplica, NodeView, PartitionView, Status};
 
@@ -33,7 +33,7 @@ const ASKED_MAX: usize = 64;
 /// # Errors
 /// After the status was printed, if something is unavailable or the health is unknown.
 pub(crate) async fn run(with_groups: bool, profile: Option<&Path>, output: &Output) -> Result<()> {
-    let client = &online::connect(profile, Patience::Look)?;
+    let client = &online::connect(profile, Timeouts::Look)?;
     let collecting = async {
         online::wait_for_answer(client, profile).await?;
         let metadata = client.metadata(None).await?;

@@ -1,6 +1,6 @@
 //! `tidelog transaction`: transactions of Kafka clients.
 //!
-//! The state of a transactional id comes from its home, and that of a partition from its leader. A transaction that a
+//! The state of a transactional id comes from its coordinator, and that of a partition from its leader. A transaction that a
 //! restore has copied has no id, so the commands name it by channel, partition and producer.
 
 use std::collections::BTreeMap;
@@ -113,9 +113,9 @@ async fn describe(client: &Client, id: &str, output: &Output) -> Result<()> {
     let names = if logs.is_empty() { BTreeMap::new() } else { channel_names(client).await? };
     let partitions: Vec<_> =
         logs.iter().filter_map(|log| Some((names.get(&log.generation)?, log.partition))).collect();
-    let TransactionSummary { producer, home, status, .. } = &summary;
+    let TransactionSummary { producer, coordinator, status, .. } = &summary;
     let mut parts = vec![printable(&format!(
-        "id {id}: {}, producer {}, epoch {}, timeout {}, home in group {home}",
+        "id {id}: {}, producer {}, epoch {}, timeout {}, home in group {coordinator}",
         status.name(),
         producer.id,
         producer.epoch,
@@ -210,7 +210,7 @@ fn timeout(one: &TransactionSummary) -> String {
 fn view(one: &TransactionSummary) -> Value {
     json!({
         "id": one.id, "state": one.status, "number": one.number, "opened": one.opened, "timeout_ms": one.timeout_ms,
-        "producer": one.producer.id.0, "epoch": one.producer.epoch, "home": one.home,
+        "producer": one.producer.id.0, "epoch": one.producer.epoch, "home": one.coordinator,
     })
 }
 

@@ -18,7 +18,7 @@ use super::{certificates, queues, shell};
 use crate::commands::cluster::compare;
 use crate::error::CliError;
 use crate::local::Layout;
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::progress;
 
 /// Longest wait for the verdict.
@@ -79,7 +79,7 @@ pub(super) async fn examine(path: &Path) -> Seen {
 }
 
 async fn verdict(profile: &Path) -> Result<(Client, Health), String> {
-    let client = online::connect(Some(profile), Patience::Work).map_err(|error| error.to_string())?;
+    let client = online::connect(Some(profile), Timeouts::Work).map_err(|error| error.to_string())?;
     match tokio::time::timeout(ANSWER_MAX, Box::pin(client.health())).await {
         Ok(answer) => answer.map(|health| (client, health)).map_err(|error| error.to_string()),
         Err(_) => Err(format!("no verdict within {} s", ANSWER_MAX.as_secs())),

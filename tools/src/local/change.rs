@@ -123,8 +123,8 @@ pub(crate) async fn make_node(new: &NewNode, server: &Path, seconds: u64) -> Res
     let folder = files::absolute(&new.folder)?;
     let number = new.node.get();
     let config = folder.join("config.toml");
-    let base_port = match (Known::read(&config)?, new.base_port) {
-        (Some(Known { base_port, .. }), _) | (None, Some(base_port)) => base_port,
+    let base_port = match (NodeSettings::read(&config)?, new.base_port) {
+        (Some(NodeSettings { base_port, .. }), _) | (None, Some(base_port)) => base_port,
         (None, None) => ports::free_block_in(ports::PORTS, number + 1, std::process::id().wrapping_mul(7))?,
     };
     let wrong = || CliError::NoPorts { count: 4, first: base_port, last: u16::MAX };
@@ -149,12 +149,12 @@ pub(crate) async fn make_node(new: &NewNode, server: &Path, seconds: u64) -> Res
 
 /// The settings of an existing configuration.
 #[derive(Clone, Copy, Debug, serde::Deserialize)]
-struct Known {
+struct NodeSettings {
     node: u64,
     base_port: u16,
 }
 
-impl Known {
+impl NodeSettings {
     fn read(config: &Path) -> Result<Option<Self>> {
         let Some(text) = files::read_if_there(config)? else { return Ok(None) };
         let known = toml::from_str(&text).map_err(|error| CliError::Layout {
@@ -167,5 +167,5 @@ impl Known {
 
 /// The id of the node that was created in a folder, if any.
 pub(crate) fn begun_node(folder: &Path) -> Result<Option<NodeId>> {
-    Ok(Known::read(&folder.join("config.toml"))?.map(|known| NodeId(known.node)))
+    Ok(NodeSettings::read(&folder.join("config.toml"))?.map(|known| NodeId(known.node)))
 }

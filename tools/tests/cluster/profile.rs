@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use super::{Follower, PATIENCE, Producer, leader_of, output, tidelog};
+use super::{Follower, Producer, TIMEOUT, leader_of, output, tidelog};
 
 /// Runs commands for the cluster of this profile.
 pub(crate) struct Profile(pub(crate) PathBuf);
@@ -54,7 +54,7 @@ impl Profile {
         what: &str,
         condition: impl Fn(&Value) -> bool,
     ) -> Value {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let output = output(self.command(arguments).arg("--json"));
             match serde_json::from_slice(&output.stdout).ok() {

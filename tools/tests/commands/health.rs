@@ -9,7 +9,7 @@ use std::time::Instant;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, PATIENCE, number, output, replicas_agree};
+use crate::cluster::{Cluster, TIMEOUT, number, output, replicas_agree};
 
 /// Waits until the verdict has this level.
 #[track_caller]
@@ -35,7 +35,7 @@ fn the_exit_codes_follow_the_verdict_while_one_node_after_the_other_fails() {
         health["level"] == "degraded" && health["groups"].as_array().unwrap().iter().all(has_leader)
     });
     // No node is spare. So on a busy machine, the cluster is unavailable whenever one of the two gets no processor.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     for (line, degraded, unavailable) in commands {
         let runs = std::iter::repeat_with(|| cluster.printed(line));
         for (text, exit_code) in runs.take_while(|(_, exit_code)| *exit_code != Some(degraded)) {

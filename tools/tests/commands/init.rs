@@ -8,9 +8,9 @@ use std::process::Command;
 use crate::cluster::{output, tidelog};
 
 /// The administrator's home, and the root of a machine with the package.
-struct Place(tempfile::TempDir);
+struct Machine(tempfile::TempDir);
 
-impl Place {
+impl Machine {
     fn new() -> Self {
         let place = Self(tempfile::tempdir().unwrap());
         fs::create_dir_all(place.0.path().join("root/var/lib/tidelog")).unwrap();
@@ -33,7 +33,7 @@ impl Place {
 
 #[test]
 fn a_bundle_is_installed_only_on_its_machine_and_never_over_another_node() {
-    let place = Place::new();
+    let place = Machine::new();
     let path = |name: &str| place.0.path().join(name);
     place.refuses("cluster init --hosts a,b,A --dir one", "E3340");
     place.refuses("cluster init --hosts a@east,b --dir one", "E3340");
@@ -67,7 +67,7 @@ fn a_bundle_is_installed_only_on_its_machine_and_never_over_another_node() {
 
 #[test]
 fn commands_use_the_selected_profile_unless_another_one_is_named() {
-    let place = Place::new();
+    let place = Machine::new();
     place.run("cluster init --hosts a --dir one").unwrap();
     place.run("profile create other --hosts b --ca one/ca/ca.pem --cert one/ca/admin.pem --key one/ca/admin.key").unwrap();
     place.refuses("cluster init --hosts a --dir other", "E3347");
@@ -89,7 +89,7 @@ fn commands_use_the_selected_profile_unless_another_one_is_named() {
 /// by one of a cluster on this machine.
 #[test]
 fn up_leaves_the_directory_of_another_cluster_alone() {
-    let place = Place::new();
+    let place = Machine::new();
     place.run("cluster init --hosts a --dir one").unwrap();
     assert!(!place.run("doctor --dir one").unwrap_err().contains("tidelog up"));
     place.refuses("up --dir one --nodes 1 --tidelogd /bin/false", "E3357");
@@ -99,7 +99,7 @@ fn up_leaves_the_directory_of_another_cluster_alone() {
 /// Regression: these commands replaced files of others. A certificate for the host `ca` destroyed the authority.
 #[test]
 fn no_command_replaces_a_file_that_it_did_not_write() {
-    let place = Place::new();
+    let place = Machine::new();
     place.run("cluster init --hosts 127.0.0.1 --dir one").unwrap();
     place.run("certs issue --dir one/ca --client admin").unwrap();
     place.refuses("certs kafka --dir one/kafka-ca --host ca", "E3357");
@@ -125,7 +125,7 @@ fn no_command_replaces_a_file_that_it_did_not_write() {
 /// Regression: `cluster init` said that it had selected production. The next command changed the cluster of the variable.
 #[test]
 fn a_selection_that_the_variable_overrides_is_a_warning() {
-    let place = Place::new();
+    let place = Machine::new();
     let warns = |variable: &str, line: &str| {
         let (dir, mut command) = (place.0.path(), tidelog());
         command.current_dir(dir).env("XDG_CONFIG_HOME", dir).env("TIDELOG_PROFILE", variable);
@@ -142,7 +142,7 @@ fn a_selection_that_the_variable_overrides_is_a_warning() {
 /// Regression: these commands ignored `--profile`, and acted on another cluster.
 #[test]
 fn a_command_that_names_two_clusters_is_refused() {
-    let place = Place::new();
+    let place = Machine::new();
     place.run("cluster init --hosts a --dir one --name production").unwrap();
     place.run("up --dir trial --nodes 1 --tidelogd /bin/false").unwrap_err();
     for line in

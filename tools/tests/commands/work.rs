@@ -151,7 +151,7 @@ fn wait_for_end(cluster: &Cluster, pids: &[Pid]) {
 /// result after a later record of its key.
 #[test]
 fn a_job_and_its_children_end_with_their_killed_worker() {
-    // Neither the lock nor the grace time ends within the patience of the test.
+    // Neither the lock nor the grace time ends within the timeout of the test.
     let cluster = cluster_with(b"a\n", &["share.record.lock.duration.ms=600000"]);
     let worker = Service::start(&cluster, &["--grace", "10m"], FAMILY);
     let pids = started(&cluster, 3);
@@ -432,13 +432,13 @@ fn value_in<'a>(example: &'a str, key: &str) -> &'a str {
     example.lines().find_map(|line| line.trim().strip_prefix(key)).unwrap()
 }
 
-/// The flags in the `arguments` of an example. Checks that the manager's `patience` lets the worker end by itself.
-fn flags_in<'a>(arguments: &[&'a str], patience: &str) -> Vec<&'a str> {
+/// The flags in the `arguments` of an example. Checks that the manager's `timeout` lets the worker end by itself.
+fn flags_in<'a>(arguments: &[&'a str], timeout: &str) -> Vec<&'a str> {
     assert_eq!(arguments[0], "work");
     let flags: Vec<_> = arguments[2..].iter().copied().take_while(|flag| *flag != "--").collect();
     let seconds = |text: &str| text.trim_end_matches('s').parse::<u64>().unwrap();
     let grace = flags.iter().skip_while(|flag| **flag != "--grace").nth(1).unwrap();
-    assert!(seconds(grace) + 15 <= seconds(patience));
+    assert!(seconds(grace) + 15 <= seconds(timeout));
     flags
 }
 

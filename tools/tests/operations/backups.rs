@@ -1,6 +1,6 @@
 //! docs/operations/archive.md: a backup is a point to return to, and a restore says what it lacks.
 
-mod cut;
+mod barrier;
 mod queues;
 mod transactions;
 

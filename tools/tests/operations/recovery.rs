@@ -9,7 +9,7 @@ use std::time::Instant;
 use serde_json::Value;
 
 use super::failed_with;
-use crate::cluster::{Cluster, PATIENCE, flights, number, output, replicas_agree, split_lines, tidelog};
+use crate::cluster::{Cluster, TIMEOUT, flights, number, output, replicas_agree, split_lines, tidelog};
 
 /// The channel's generation.
 fn generation(cluster: &Cluster) -> u64 {
@@ -157,7 +157,7 @@ fn the_command_refuses_if_halted_replicas_have_more_and_continues_with_their_rec
     cluster.kill(0);
     input.split_inclusive(|byte| *byte == b'\n').for_each(|line| drop(cluster.send("flights", line)));
     for node in [1, 2] {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while cluster.consume_from(node) != input {
             assert!(Instant::now() < deadline, "node {node} applies all records");
         }

@@ -22,7 +22,7 @@ use tidelog_wire::kafka::{
     Response, TopicProduceData,
 };
 
-use crate::cluster::{Cluster, Kafka, PATIENCE, number, output};
+use crate::cluster::{Cluster, Kafka, TIMEOUT, number, output};
 use crate::operations::restored_clients::{logs_in, require_logins};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -101,7 +101,7 @@ fn agrees(found: &Value, expected: &Value) -> bool {
 /// Runs the command of each check, and compares what it prints. On a busy machine a node may answer late, so it
 /// repeats a command that differs.
 fn compare<'a>(cluster: &Cluster, checks: impl Iterator<Item = &'a Check>) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     for Check { command, prints } in checks {
         loop {
             let ended = output(cluster.command(&["--json"]).args(command));

@@ -114,8 +114,8 @@ pub enum Answer {
     Revocations { revoked: Vec<(CertificateId, Revocation)>, current: bool },
     /// To `AccessRequest::Certificates`.
     Certificates(Box<CertificateStatus>),
-    /// To `Cut`. For the step `Note`, it has the last entry in the copy.
-    Cut { noted: Option<(Term, RaftIndex)> },
+    /// To `Barrier`. For the step `Note`, it has the last entry in the copy.
+    Barrier { noted: Option<(Term, RaftIndex)> },
     /// To `FetchCommitted`, as `Fetched`. Replaced batches leave gaps, so `compacted_to` covers those too.
     FetchedCommitted {
         /// First offset of the oldest open transaction, or else the high watermark.

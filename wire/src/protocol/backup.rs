@@ -4,8 +4,8 @@
 //! each data group, and repeats it until the group is saved. Then it does the same with the meta group, whose
 //! leader completes the backup. A new leader begins its step again.
 //!
-//! Before that, the tool makes a *cut* with one [`CutStep`] after the other: a state of each data group, such that
-//! each transaction is committed in all of them or in none.
+//! Before that, the tool makes a *barrier* with one [`BarrierStep`] after the other. It copies a state of each data
+//! group, such that each transaction is committed in all of them or in none.
 
 use std::time::Duration;
 
@@ -46,9 +46,9 @@ pub struct BackupStep {
     pub saved: Vec<(GroupId, Term, RaftIndex)>,
 }
 
-/// The steps of a cut. Every data group must have done one before any begins the next.
+/// The steps of a barrier. Every data group must have done one before any begins the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum CutStep {
+pub enum BarrierStep {
     /// Shows that the group answers. So a group without a leader delays no commit in the others.
     Probe,
     /// Lets new commits wait, for at most [`HOLD_MAX`]. Ends when all participants have finished the earlier ones.

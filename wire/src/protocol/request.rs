@@ -3,7 +3,7 @@
 use bincode::{Decode, Encode};
 
 use super::access::AccessRequest;
-use super::backup::{BackupStep, CutStep};
+use super::backup::{BackupStep, BarrierStep};
 use super::browse::BrowseRequest;
 use super::consumers::ConsumerRequest;
 use super::events::EventsRequest;
@@ -110,8 +110,8 @@ pub enum Request {
     AddZone { zone: String },
     /// Removes a zone that no node is in. A missing one is not an error.
     RemoveZone { zone: String },
-    /// Takes a step of the cut of the backup with this token. The leader of the group answers.
-    Cut { token: u64, group: GroupId, step: CutStep },
+    /// Takes a step of the barrier of the backup with this token. The leader of the group answers.
+    Barrier { token: u64, group: GroupId, step: BarrierStep },
     /// As `Fetch`, up to the last stable offset. A control batch at its last offset replaces each aborted batch.
     FetchCommitted(FetchRequest),
     /// As `Browse`, without open and aborted transactions. The page has the last stable offset as its high watermark.
@@ -233,7 +233,8 @@ impl Request {
             Self::Import { .. } => "Import",
             Self::Archive => "Archive",
             Self::Backup(_) | Self::ExpiringBackup { .. } => "Backup",
-            Self::Cut { .. } => "Cut",
+            // Errors and logs have always had this name.
+            Self::Barrier { .. } => "Cut",
             Self::Health(_) => "Health",
             Self::Events(_) => "Events",
             Self::Usage(_) => "Usage",
@@ -265,7 +266,7 @@ impl Request {
             | Self::SetCursor { .. }
             | Self::Copy { .. }
             | Self::Import { .. }
-            | Self::Cut { .. }
+            | Self::Barrier { .. }
             | Self::ExpiringBackup { .. }
             | Self::Backup(_) => true,
             Self::Rebalance { dry_run } => !*dry_run,

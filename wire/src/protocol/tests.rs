@@ -1,8 +1,8 @@
 //! Tests of the protocol: every message survives encoding, and malformed bytes only cause errors.
 
+mod barrier;
 mod certificates;
 mod copies;
-mod cut;
 mod monitoring;
 mod queues;
 mod quotas;

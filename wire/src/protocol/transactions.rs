@@ -14,13 +14,13 @@ pub const TRANSACTIONS_PER_ANSWER_MAX: usize = 1000;
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[expect(missing_docs, reason = "the comments of the requests explain the fields")]
 pub enum TransactionRequest {
-    /// Returns a page of the transactional ids of one home, by name. Its leader answers. Without `with_idle`, the page
-    /// has only ids whose transaction is open or ending.
-    List { home: GroupId, with_idle: bool, after: Option<String> },
-    /// Describes one transactional id. The leader of its home answers.
+    /// Returns a page of the transactional ids of one coordinator, by name. Its leader answers. Without `with_idle`,
+    /// the page has only ids whose transaction is open or ending.
+    List { coordinator: GroupId, with_idle: bool, after: Option<String> },
+    /// Describes one transactional id. The leader of its coordinator answers.
     Describe { id: String },
     /// Aborts the transaction with this [number](TransactionSummary::number) if it is open, and fences its producer. The
-    /// leader of the home answers when all partitions have the outcome. Fails if the transaction may have committed.
+    /// leader of the coordinator answers when all partitions have the outcome. Fails if the transaction may have committed.
     Abort { id: String, number: u64 },
     /// Returns a page of the open transactions in the logs of one raft group, by log and first offset. Its leader answers.
     Open { group: GroupId, selection: OpenSelection, after: Option<(LogId, Offset)> },
@@ -109,14 +109,14 @@ pub struct TransactionSummary {
     /// The current run of its producer.
     pub producer: ProducerEpoch,
     /// The raft group that decides its transactions.
-    pub home: GroupId,
+    pub coordinator: GroupId,
     /// The timeout of its transactions.
     pub timeout_ms: u32,
     /// Where its transaction is.
     pub status: TransactionStatus,
     /// The number of the transaction that is open or ending. A later one has a higher number.
     pub number: Option<u64>,
-    /// When that transaction was opened, by the clock of the home's leader.
+    /// When that transaction was opened, by the clock of the coordinator's leader.
     pub opened: Option<TimestampMs>,
 }
 
@@ -157,7 +157,7 @@ pub enum Owner {
     /// The producer of a transactional id, or its timeout. `id` is `None` if the client may not see it, or if a recovery
     /// has lost it.
     Producer { id: Option<String>, timeout_ms: u32 },
-    /// The restore that has copied it. It has no home and no timeout.
+    /// The restore that has copied it. It has no coordinator and no timeout.
     Copied,
 }
 

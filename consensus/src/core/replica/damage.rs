@@ -15,7 +15,7 @@ use tidelog_wire::ids::RaftIndex;
 use super::raft_node::RaftNode;
 use crate::core::config::ReplicaStart;
 use crate::core::io::{Compaction, Effects, LogRead};
-use crate::core::store::backlog::Found;
+use crate::core::store::backlog::ReadResult;
 use crate::raft_log::{GroupWrite, RaftLogError};
 
 /// Entries that the raft log must still drop.
@@ -56,7 +56,7 @@ impl Damage {
     }
 
     /// The same, if a read for a follower has failed because of damage, and began with an applied entry.
-    pub(super) fn check_read(&mut self, raft: &mut RaftNode, read: &LogRead, found: &Found) {
+    pub(super) fn check_read(&mut self, raft: &mut RaftNode, read: &LogRead, found: &ReadResult) {
         let Err(error) = found else { return };
         let log = &raft.state().raft_log;
         if matches!(**error, RaftLogError::Damaged { .. })

@@ -23,7 +23,7 @@ use crate::core::memory::Memory;
 use crate::core::propose_error::ProposeError;
 use crate::core::status::Role;
 use crate::core::store::ReplicaStore;
-use crate::core::store::backlog::Found;
+use crate::core::store::backlog::ReadResult;
 
 /// raft of one replica.
 pub(super) struct RaftNode {
@@ -140,7 +140,7 @@ impl RaftNode {
     }
 
     /// Takes the result of a [`LogRead`].
-    pub(super) fn log_read(&mut self, read: &LogRead, found: Found) {
+    pub(super) fn log_read(&mut self, read: &LogRead, found: ReadResult) {
         if let Some(context) = self.raw.mut_store().backlog().arrived(read, found) {
             self.raw.on_entries_fetched(context);
             self.raw.mut_store().backlog().forget_found();

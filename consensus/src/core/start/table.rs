@@ -89,7 +89,7 @@ impl Voted {
 
 /// The decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::core) enum Verdict {
+pub(in crate::core) enum StartAction {
     /// The replica runs.
     Run,
     /// The log belongs to another replica: do not start.
@@ -120,7 +120,7 @@ pub(in crate::core) struct Row {
     /// Whether the votes file matches the hard state.
     pub(in crate::core) voted: &'static [Voted],
     /// The decision.
-    pub(in crate::core) verdict: Verdict,
+    pub(in crate::core) verdict: StartAction,
 }
 
 const JOINED: &[Join] = &[Join::Empty, Join::Whole];
@@ -134,31 +134,31 @@ const fn row(
     join: &'static [Join],
     state: &'static [State],
     voted: &'static [Voted],
-    verdict: Verdict,
+    verdict: StartAction,
 ) -> Row {
     Row { name, join, state, voted, verdict }
 }
 
 /// The decision table.
 pub(in crate::core) const TABLE: &[Row] = &[
-    row("log_whole", &[Join::Whole], FITS, KNOWN, Verdict::Run),
-    row("log_empty", &[Join::Empty], FITS, KNOWN, Verdict::Run),
+    row("log_whole", &[Join::Whole], FITS, KNOWN, StartAction::Run),
+    row("log_empty", &[Join::Empty], FITS, KNOWN, StartAction::Run),
     // It neither votes, campaigns nor acknowledges before it has installed a snapshot.
-    row("blank", &[Join::Blank], ANY_STATE, KNOWN, Verdict::Run),
-    row("blank_vote_lost", &[Join::Blank], ANY_STATE, &[Voted::Later, Voted::Other], Verdict::VoteLost),
-    row("log_of_other_replica", &[Join::Others], ANY_STATE, ANY_VOTE, Verdict::KeepApart),
+    row("blank", &[Join::Blank], ANY_STATE, KNOWN, StartAction::Run),
+    row("blank_vote_lost", &[Join::Blank], ANY_STATE, &[Voted::Later, Voted::Other], StartAction::VoteLost),
+    row("log_of_other_replica", &[Join::Others], ANY_STATE, ANY_VOTE, StartAction::KeepApart),
     // Until the installation is finished, the entries need not continue the checkpoint.
-    row("log_marked", &[Join::Marked], ANY_STATE, ANY_VOTE, Verdict::FinishInstall),
-    row("log_damaged", &[Join::Damaged], ANY_STATE, ANY_VOTE, Verdict::EntryDamaged),
-    row("log_emptied", &[Join::Emptied], ANY_STATE, ANY_VOTE, Verdict::EntryMissing),
-    row("log_begins_late", &[Join::BeginsLate], ANY_STATE, ANY_VOTE, Verdict::GapBefore),
-    row("log_ends_early", &[Join::EndsEarly], ANY_STATE, ANY_VOTE, Verdict::EntryMissing),
-    row("log_of_other_term", &[Join::OtherTerm], ANY_STATE, ANY_VOTE, Verdict::EntryMissing),
-    row("log_lost_durable", &[Join::LostDurable], ANY_STATE, ANY_VOTE, Verdict::EntryMissing),
-    row("state_commit_beyond", JOINED, &[State::CommitBeyond], ANY_VOTE, Verdict::StateMismatch),
-    row("state_term_behind", JOINED, &[State::TermBehind], ANY_VOTE, Verdict::StateMismatch),
-    row("vote_later", JOINED, FITS, &[Voted::Later], Verdict::VoteLost),
-    row("vote_other", JOINED, FITS, &[Voted::Other], Verdict::VoteLost),
+    row("log_marked", &[Join::Marked], ANY_STATE, ANY_VOTE, StartAction::FinishInstall),
+    row("log_damaged", &[Join::Damaged], ANY_STATE, ANY_VOTE, StartAction::EntryDamaged),
+    row("log_emptied", &[Join::Emptied], ANY_STATE, ANY_VOTE, StartAction::EntryMissing),
+    row("log_begins_late", &[Join::BeginsLate], ANY_STATE, ANY_VOTE, StartAction::GapBefore),
+    row("log_ends_early", &[Join::EndsEarly], ANY_STATE, ANY_VOTE, StartAction::EntryMissing),
+    row("log_of_other_term", &[Join::OtherTerm], ANY_STATE, ANY_VOTE, StartAction::EntryMissing),
+    row("log_lost_durable", &[Join::LostDurable], ANY_STATE, ANY_VOTE, StartAction::EntryMissing),
+    row("state_commit_beyond", JOINED, &[State::CommitBeyond], ANY_VOTE, StartAction::StateMismatch),
+    row("state_term_behind", JOINED, &[State::TermBehind], ANY_VOTE, StartAction::StateMismatch),
+    row("vote_later", JOINED, FITS, &[Voted::Later], StartAction::VoteLost),
+    row("vote_other", JOINED, FITS, &[Voted::Other], StartAction::VoteLost),
 ];
 
 impl Row {
@@ -168,7 +168,7 @@ impl Row {
 }
 
 /// Stands in for a missing row.
-const HOLE: Row = row("none", &[], &[], &[], Verdict::EntryMissing);
+const HOLE: Row = row("none", &[], &[], &[], StartAction::EntryMissing);
 
 /// The row that matches the observations.
 ///
@@ -213,7 +213,7 @@ mod tests {
     /// A replica runs only without any evidence of lost state.
     #[test]
     fn only_a_replica_without_evidence_against_it_runs() {
-        for row in TABLE.iter().filter(|row| row.verdict == Verdict::Run) {
+        for row in TABLE.iter().filter(|row| row.verdict == StartAction::Run) {
             let blank = row.join == [Join::Blank];
             assert!(blank || row.join.iter().all(|join| JOINED.contains(join)), "{}", row.name);
             assert!(blank || row.state == FITS, "{}", row.name);

@@ -31,7 +31,7 @@ use crate::raft_log::RaftLogError;
 const PLACES_MAX: usize = 64;
 
 /// Result of a read: the entries, or the error.
-pub(in crate::core) type Found = Result<Vec<Entry>, Arc<RaftLogError>>;
+pub(in crate::core) type ReadResult = Result<Vec<Entry>, Arc<RaftLogError>>;
 
 /// Open requests of lagging followers.
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ pub(in crate::core) struct Backlog {
     /// Open requests by their first index.
     open: BTreeMap<u64, Question>,
     /// Start index and result of a read, while raft is notified.
-    found: Option<(u64, Found)>,
+    found: Option<(u64, ReadResult)>,
     /// Bytes that may still be read in this tick.
     budget: u64,
 }
@@ -89,7 +89,11 @@ impl Backlog {
     }
 
     /// Stores a result until [`Backlog::forget_found`]. Returns raft's token if raft still waits.
-    pub(in crate::core) fn arrived(&mut self, read: &LogRead, found: Found) -> Option<GetEntriesContext> {
+    pub(in crate::core) fn arrived(
+        &mut self,
+        read: &LogRead,
+        found: ReadResult,
+    ) -> Option<GetEntriesContext> {
         let low = read.low.get();
         if self.open.get(&low)?.asked != Some(read.term) {
             return None;
@@ -101,7 +105,7 @@ impl Backlog {
     }
 
     /// Takes the result that starts at `low`.
-    pub(super) fn take_found(&mut self, low: u64) -> Option<Found> {
+    pub(super) fn take_found(&mut self, low: u64) -> Option<ReadResult> {
         self.found.take_if(|(at, _)| *at == low).map(|(_, found)| found)
     }
 

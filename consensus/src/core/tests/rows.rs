@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use raft::eraftpb::{Entry, HardState};
 use tidelog_wire::ids::{NodeId, RaftIndex, ReplicaId, Term};
 
-use super::super::start::table::{TABLE, Verdict};
+use super::super::start::table::{StartAction, TABLE};
 use super::super::*;
 use super::cluster::{Cluster, GROUP, entry};
 use super::starts::{halted, stopped};
@@ -44,7 +44,7 @@ fn decided_by(name: &str, mut cluster: Cluster) {
     let found = cluster.machines[0].found(0).unwrap();
     let row = start::row_of(&found);
     assert_eq!(row.name, name);
-    if row.verdict == Verdict::Run {
+    if row.verdict == StartAction::Run {
         cluster.start(0);
         assert!(cluster.halts.is_empty());
         let leader = cluster.elect();
@@ -55,13 +55,13 @@ fn decided_by(name: &str, mut cluster: Cluster) {
         return;
     }
     let verdict = match halted(cluster) {
-        HaltReason::InstallUnfinished { .. } => Verdict::FinishInstall,
-        HaltReason::DurableEntryMissing { .. } => Verdict::EntryMissing,
-        HaltReason::LogBeginsLate { .. } => Verdict::GapBefore,
-        HaltReason::HardStateMismatch { .. } => Verdict::StateMismatch,
-        HaltReason::VotesAhead { .. } => Verdict::VoteLost,
-        HaltReason::LogUnreadable { .. } => Verdict::EntryDamaged,
-        HaltReason::OthersLog { .. } => Verdict::KeepApart,
+        HaltReason::InstallUnfinished { .. } => StartAction::FinishInstall,
+        HaltReason::DurableEntryMissing { .. } => StartAction::EntryMissing,
+        HaltReason::LogBeginsLate { .. } => StartAction::GapBefore,
+        HaltReason::HardStateMismatch { .. } => StartAction::StateMismatch,
+        HaltReason::VotesAhead { .. } => StartAction::VoteLost,
+        HaltReason::LogUnreadable { .. } => StartAction::EntryDamaged,
+        HaltReason::OthersLog { .. } => StartAction::KeepApart,
         other @ (HaltReason::LeaderKnowsMore { .. }
         | HaltReason::CommittedConflict { .. }
         | HaltReason::Retired

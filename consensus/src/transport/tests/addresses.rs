@@ -127,7 +127,7 @@ async fn a_late_dial_leaves_the_connection_in_use_and_does_not_delay_the_next_di
     let slow = TransportConfig {
         resolver: name.clone(),
         peers: BTreeMap::from([(NodeId(1), "node-1.tidelog:7411".parse().unwrap())]),
-        tuning: TransportTuning { redial: (TIMEOUT * 2, TIMEOUT * 2), ..patient() },
+        tuning: TransportTuning { redial: (TIMEOUT * 2, TIMEOUT * 2), ..long_timeouts() },
         ..config(credentials(&authority, 0), hello(0, 1), zero_at)
     };
     let mut zero = start_config(slow, Arc::new(NoBulk));

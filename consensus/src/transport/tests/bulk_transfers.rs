@@ -90,7 +90,7 @@ async fn read_all(reader: &mut BulkReader) -> Result<(), TransportError> {
 async fn control_messages_overtake_a_64_mib_transfer() {
     let (release, held) = std::sync::mpsc::channel();
     let source = Source { hold: Mutex::new(Some((48 * MIB, held))), fail: Arc::default() };
-    let (mut zero, mut one) = serving_pair(source, patient()).await;
+    let (mut zero, mut one) = serving_pair(source, long_timeouts()).await;
     let request = Bytes::from((64 * MIB).to_string());
     let mut reader = one.transport.shared.fetch(NodeId(0), request, 0).await.unwrap();
     assert_eq!(reader.total, 64 * MIB);
@@ -115,7 +115,7 @@ async fn control_messages_overtake_a_64_mib_transfer() {
 /// lanes must still get through, including the largest that a stream's window allows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transfers_that_nobody_reads_do_not_delay_messages() {
-    let tuning = TransportTuning { stream_window_bytes: 1 << 20, ..patient() };
+    let tuning = TransportTuning { stream_window_bytes: 1 << 20, ..long_timeouts() };
     let authority = Authority::create(CLUSTER).unwrap();
     let addresses = free_addresses::<2>();
     let [nowhere] = free_addresses::<1>();
@@ -164,7 +164,7 @@ async fn transfers_that_nobody_reads_do_not_delay_messages() {
 async fn an_interrupted_transfer_continues_where_it_stopped() {
     let fail = Arc::new(Mutex::new(Some(MIB)));
     let source = Source { hold: Mutex::new(None), fail: Arc::clone(&fail) };
-    let (_zero, one) = serving_pair(source, patient()).await;
+    let (_zero, one) = serving_pair(source, long_timeouts()).await;
     let request = Bytes::from((3 * MIB).to_string());
     let mut reader = one.transport.shared.fetch(NodeId(0), request.clone(), 0).await.unwrap();
     let error = read_all(&mut reader).await.unwrap_err();
@@ -178,7 +178,7 @@ async fn an_interrupted_transfer_continues_where_it_stopped() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refusals_come_with_their_reason() {
-    let (_zero, one) = serving_pair(plain(), patient()).await;
+    let (_zero, one) = serving_pair(plain(), long_timeouts()).await;
     let fetch =
         |request: &'static str, position| one.transport.shared.fetch(NodeId(0), request.into(), position);
     let text = fetch("gold", 0).await.unwrap_err().to_string();
@@ -199,7 +199,7 @@ async fn refusals_come_with_their_reason() {
 async fn one_transfer_too_many_is_refused_not_queued() {
     let (release, held) = std::sync::mpsc::channel();
     let source = Source { hold: Mutex::new(Some((0, held))), fail: Arc::default() };
-    let tuning = TransportTuning { bulk_served_max: 1, ..patient() };
+    let tuning = TransportTuning { bulk_served_max: 1, ..long_timeouts() };
     let (_zero, one) = serving_pair(source, tuning).await;
     let mut first = one.transport.shared.fetch(NodeId(0), "1000".into(), 0).await.unwrap();
     let second = one.transport.shared.fetch(NodeId(0), "1000".into(), 0).await.unwrap_err().to_string();
@@ -212,7 +212,7 @@ async fn one_transfer_too_many_is_refused_not_queued() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rate_limit_spreads_a_transfer_over_time() {
-    let tuning = TransportTuning { bulk_bytes_per_second: Some(4 * MIB), ..patient() };
+    let tuning = TransportTuning { bulk_bytes_per_second: Some(4 * MIB), ..long_timeouts() };
     let (_zero, one) = serving_pair(plain(), tuning).await;
     let started = Instant::now();
     let mut reader = one.transport.shared.fetch(NodeId(0), MIB.to_string().into(), 0).await.unwrap();

@@ -66,7 +66,7 @@ async fn connected(authority: &Authority, address: SocketAddr, hello: Identity) 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_cluster_is_refused_with_both_ids_on_either_side() {
     let (ours, theirs) = (Authority::create(CLUSTER).unwrap(), Authority::create(ClusterId(0xbad)).unwrap());
-    let (node, address) = lonely(&ours, patient());
+    let (node, address) = lonely(&ours, long_timeouts());
     let refusal = HostilePeer::dial(&credentials(&theirs, 1), address).await.err().unwrap().to_string();
     assert!(refusal.contains(&CLUSTER.to_string()), "{refusal}");
     assert!(refusal.contains(&ClusterId(0xbad).to_string()), "{refusal}");
@@ -96,7 +96,7 @@ async fn a_node_that_dials_another_cluster_reports_both_clusters() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_must_be_who_its_certificate_says() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let (node, address) = lonely(&authority, patient());
+    let (node, address) = lonely(&authority, long_timeouts());
     let impostor = HostilePeer::dial(&credentials(&authority, 2), address).await.unwrap();
     let refusal = impostor.hello(hello(1, 1)).await.unwrap_err().to_string();
     assert!(refusal.contains("E1407") && refusal.contains("node 1"), "{refusal}");
@@ -111,7 +111,7 @@ async fn a_node_must_be_who_its_certificate_says() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hello_of_no_common_version_or_of_garbage_is_refused() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let (_node, address) = lonely(&authority, patient());
+    let (_node, address) = lonely(&authority, long_timeouts());
     let newer = HostilePeer::dial(&credentials(&authority, 1), address).await.unwrap();
     let frame = HelloFrame { versions: (7, 9), ..introduction(hello(1, 1)) };
     let refusal = newer.say(&frame.encode()).await.unwrap_err().to_string();
@@ -124,7 +124,7 @@ async fn a_hello_of_no_common_version_or_of_garbage_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newer_boot_epoch_replaces_the_connection_and_an_older_one_is_refused() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let (mut node, address) = lonely(&authority, patient());
+    let (mut node, address) = lonely(&authority, long_timeouts());
     let first = connected(&authority, address, hello(1, 5)).await;
     assert_eq!(node.up().await, hello(1, 5));
     let second = connected(&authority, address, hello(1, 6)).await;
@@ -150,7 +150,7 @@ async fn a_newer_boot_epoch_replaces_the_connection_and_an_older_one_is_refused(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_connection_is_closed_after_the_handshake_timeout() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let tuning = TransportTuning { handshake: Duration::from_millis(300), ..patient() };
+    let tuning = TransportTuning { handshake: Duration::from_millis(300), ..long_timeouts() };
     let (node, address) = lonely(&authority, tuning);
     let mute = loop {
         // On a busy machine TLS alone may take longer than the timeout.
@@ -168,7 +168,7 @@ async fn a_silent_connection_is_closed_after_the_handshake_timeout() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_and_oversized_frames_close_that_connection_and_nothing_else() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let (mut node, address) = lonely(&authority, patient());
+    let (mut node, address) = lonely(&authority, long_timeouts());
     let good = connected(&authority, address, hello(2, 1)).await;
     assert_eq!(node.up().await, hello(2, 1));
     let mut lane = good.connection.open_uni().await.unwrap();
@@ -204,7 +204,7 @@ async fn damaged_and_oversized_frames_close_that_connection_and_nothing_else() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_stream_of_a_lane_and_an_oversized_bulk_request_are_violations() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let (mut node, address) = lonely(&authority, patient());
+    let (mut node, address) = lonely(&authority, long_timeouts());
     let twice = connected(&authority, address, hello(1, 1)).await;
     let mut streams = Vec::new();
     for _ in 0..2 {
@@ -228,7 +228,7 @@ async fn a_second_stream_of_a_lane_and_an_oversized_bulk_request_are_violations(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_does_not_read_costs_a_bounded_queue() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let tuning = TransportTuning { queue_frames_max: 8, queue_bytes_max: 4 << 20, ..patient() };
+    let tuning = TransportTuning { queue_frames_max: 8, queue_bytes_max: 4 << 20, ..long_timeouts() };
     let (mut node, address) = lonely(&authority, tuning);
     let deaf = connected(&authority, address, hello(1, 1)).await;
     node.up_with(1).await;
@@ -249,8 +249,8 @@ async fn a_peer_that_does_not_read_costs_a_bounded_queue() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_peer_is_disconnected_after_the_idle_timeout() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let impatient = TransportTuning { idle: TransportTuning::default().idle, ..patient() };
-    let (mut node, address) = lonely(&authority, impatient);
+    let short_idle = TransportTuning { idle: TransportTuning::default().idle, ..long_timeouts() };
+    let (mut node, address) = lonely(&authority, short_idle);
     let (sender, receiver) = std::sync::mpsc::sync_channel::<()>(0);
     let credentials = credentials(&authority, 1);
     // A separate runtime that stops polling. To the node this looks like a machine without power.

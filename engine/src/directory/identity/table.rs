@@ -29,7 +29,7 @@ impl Seen {
 
 /// The action that follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
+pub enum IdentityAction {
     /// Take the copy with the higher boot epoch, increment it and write both.
     Use,
     /// Take the valid copy and write both. First move the damaged file to quarantine.
@@ -51,37 +51,42 @@ pub struct Row {
     /// States of the other copy.
     pub other: &'static [Seen],
     /// The resulting action.
-    pub verdict: Verdict,
+    pub verdict: IdentityAction,
 }
 
 /// The decision table.
 pub const TABLE: &[Row] = &[
-    Row { name: "identity_whole", one: &[Seen::Valid], other: &[Seen::Valid], verdict: Verdict::Use },
+    Row { name: "identity_whole", one: &[Seen::Valid], other: &[Seen::Valid], verdict: IdentityAction::Use },
     Row {
         name: "identity_one_bad",
         one: &[Seen::Valid, Seen::OtherOwner],
         other: &[Seen::Missing, Seen::Bad, Seen::Unreadable],
-        verdict: Verdict::Heal,
+        verdict: IdentityAction::Heal,
     },
     Row {
         name: "identity_owners_differ",
         one: &[Seen::OtherOwner],
         other: &[Seen::Valid, Seen::OtherOwner],
-        verdict: Verdict::Refuse,
+        verdict: IdentityAction::Refuse,
     },
     Row {
         name: "identity_absent",
         one: &[Seen::Missing],
         other: &[Seen::Missing],
-        verdict: Verdict::NotFormatted,
+        verdict: IdentityAction::NotFormatted,
     },
     Row {
         name: "identity_both_bad",
         one: &[Seen::Bad, Seen::Unreadable],
         other: &[Seen::Missing, Seen::Bad, Seen::Unreadable],
-        verdict: Verdict::Refuse,
+        verdict: IdentityAction::Refuse,
     },
-    Row { name: "identity_newer", one: &[Seen::NewerFormat], other: &Seen::ALL, verdict: Verdict::Refuse },
+    Row {
+        name: "identity_newer",
+        one: &[Seen::NewerFormat],
+        other: &Seen::ALL,
+        verdict: IdentityAction::Refuse,
+    },
 ];
 
 impl Row {
@@ -103,7 +108,7 @@ pub fn decide(a: Seen, b: Seen) -> &'static Row {
 }
 
 /// Stands in for a missing row.
-const HOLE: Row = Row { name: "none", one: &[], other: &[], verdict: Verdict::Refuse };
+const HOLE: Row = Row { name: "none", one: &[], other: &[], verdict: IdentityAction::Refuse };
 
 #[cfg(test)]
 mod tests {

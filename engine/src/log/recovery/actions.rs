@@ -8,7 +8,7 @@ use tidelog_wire::lengths::{narrow, wide};
 
 use super::report::{LogRecovery, Phase, Stopwatch};
 use crate::classifier::scan::{Gap, Piece, Scan};
-use crate::classifier::table::{Place, Row, Seen, Verdict, decide};
+use crate::classifier::table::{MarkSide, RecoveryAction, Row, Seen, decide};
 use crate::core::Core;
 use crate::locks::Arc;
 use crate::log::damage::Damage;
@@ -54,7 +54,7 @@ pub(crate) struct Standing {
 
 /// A segment file that belongs to this log by its name, and by its header if that is valid.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct OwnSegment {
     pub(crate) base: Offset,
     pub(crate) path: PathBuf,
     pub(crate) file: Arc<Salvage>,
@@ -101,7 +101,13 @@ impl<'a> Recovery<'a> {
     }
 
     /// Looks up the verdict. Reports everything that is not simply intact.
-    pub(crate) fn judge(&mut self, path: &Path, position: Position, place: Place, seen: Seen) -> Verdict {
+    pub(crate) fn judge(
+        &mut self,
+        path: &Path,
+        position: Position,
+        place: MarkSide,
+        seen: Seen,
+    ) -> RecoveryAction {
         self.judge_with(path, position, place, seen, None)
     }
 
@@ -110,10 +116,10 @@ impl<'a> Recovery<'a> {
         &mut self,
         path: &Path,
         position: Position,
-        place: Place,
+        place: MarkSide,
         seen: Seen,
         error: Option<String>,
-    ) -> Verdict {
+    ) -> RecoveryAction {
         self.decided(decide(self.core.mode, place, seen), path, position, place, error)
     }
 
@@ -122,10 +128,10 @@ impl<'a> Recovery<'a> {
         row: &'static Row,
         path: &Path,
         position: Position,
-        place: Place,
+        place: MarkSide,
         error: Option<String>,
-    ) -> Verdict {
-        if !matches!(row.verdict, Verdict::Intact | Verdict::Unlink) {
+    ) -> RecoveryAction {
+        if !matches!(row.verdict, RecoveryAction::Intact | RecoveryAction::Unlink) {
             tracing::warn!(log = %self.id, path = %path.display(), %position, row = row.name, ?place, seen = ?row.seen, verdict = ?row.verdict, error, "recovery");
         }
         self.report.decided(row, path, position, place, error);
@@ -136,7 +142,7 @@ impl<'a> Recovery<'a> {
     /// marks them as damaged or unreadable. Returns the gaps after the last frame.
     pub(crate) fn read_frames(
         &mut self,
-        found: &Found,
+        found: &OwnSegment,
         scan: &mut Scan<'_>,
         mut take: impl FnMut(&mut Self, &Walked),
     ) -> Result<Vec<Gap>, LogError> {
@@ -160,8 +166,8 @@ impl<'a> Recovery<'a> {
                         found: format,
                     });
                 }
-                (Verdict::Corrupt, Some(lost), _) => self.mark(lost.start, lost.end),
-                (Verdict::Unread, Some(lost), _) => self.mark_unread(lost.start, lost.end),
+                (RecoveryAction::Corrupt, Some(lost), _) => self.mark(lost.start, lost.end),
+                (RecoveryAction::Unread, Some(lost), _) => self.mark_unread(lost.start, lost.end),
                 (_, _, _) => {}
             }
             last.push(gap);
@@ -180,8 +186,8 @@ impl<'a> Recovery<'a> {
     /// format is an error.
     pub(crate) fn sealed(
         &mut self,
-        found: &Found,
-        place: Place,
+        found: &OwnSegment,
+        place: MarkSide,
     ) -> Result<Option<(Footer, Vec<IndexEntry>)>, LogError> {
         let path = &found.path;
         let sealed = load_sealed(found.file.as_ref(), self.tag);
@@ -215,14 +221,14 @@ impl<'a> Recovery<'a> {
 
     /// Reports a missing segment and marks its range as damaged.
     pub(crate) fn lost(&mut self, path: &Path, from: Offset, to: Offset) {
-        if self.judge(path, Position::ZERO, Place::BelowMark, Seen::Missing) == Verdict::Corrupt {
+        if self.judge(path, Position::ZERO, MarkSide::BelowMark, Seen::Missing) == RecoveryAction::Corrupt {
             self.mark(from, to);
         }
     }
 
     /// Copies everything from `position` on to quarantine and cuts it, durably. Zeros are cut
     /// without a copy.
-    pub(crate) fn cut(&mut self, found: &Found, position: Position) -> Result<(), LogError> {
+    pub(crate) fn cut(&mut self, found: &OwnSegment, position: Position) -> Result<(), LogError> {
         let path = &found.path;
         let before = self.stopwatch.enter(Phase::Quarantine);
         let len = found.file.len().map_err(|source| failed(path, "size", source))?;
@@ -244,7 +250,7 @@ impl<'a> Recovery<'a> {
     /// quarantine, or only counts them if they are all zero. Returns whether there is a copy.
     pub(crate) fn keep_copy(
         &mut self,
-        found: &Found,
+        found: &OwnSegment,
         position: Position,
         len: u64,
         why: &str,
@@ -274,7 +280,12 @@ impl<'a> Recovery<'a> {
     /// The bytes are first written again. After a failed sync in an earlier process they may be
     /// only in the cache, in pages that are marked clean. A sync alone would then succeed without
     /// writing them.
-    pub(crate) fn sync_kept(&mut self, found: &Found, from: Position, to: Position) -> Result<(), LogError> {
+    pub(crate) fn sync_kept(
+        &mut self,
+        found: &OwnSegment,
+        from: Position,
+        to: Position,
+    ) -> Result<(), LogError> {
         // An empty range contains nothing new.
         if from >= to || seeded!(SkipKeptDataSync) {
             return Ok(());

@@ -3,12 +3,12 @@
 
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
 
-use super::actions::{Found, Recovered, Recovery, Standing, failed};
+use super::actions::{OwnSegment, Recovered, Recovery, Standing, failed};
 use super::files::{Examined, Listed, missing_path, next_of};
 use super::report::Phase;
 use crate::checkpoint::LogState;
 use crate::classifier::scan::Scan;
-use crate::classifier::table::{Place, Seen, Verdict};
+use crate::classifier::table::{MarkSide, RecoveryAction, Seen};
 use crate::classifier::{Context, DurableMark};
 use crate::core::Core;
 use crate::locks::Arc;
@@ -123,12 +123,12 @@ impl Recovery<'_> {
     /// was cut.
     fn take_active(
         &mut self,
-        found: &Found,
+        found: &OwnSegment,
         state: &LogState,
     ) -> Result<(Option<Active>, Option<Expected>), LogError> {
         let at_mark = Expected { offset: state.end, chain: state.chain };
         if found.header.is_none() && found.len > 0 {
-            self.judge(&found.path, Position::ZERO, Place::BelowMark, Seen::BrokenHeader);
+            self.judge(&found.path, Position::ZERO, MarkSide::BelowMark, Seen::BrokenHeader);
         }
         if found.len < state.active_position.get() {
             let context = Context {
@@ -177,7 +177,7 @@ impl Recovery<'_> {
             Some(header) if header.chain_start != expected.chain => Seen::OtherHistory,
             Some(_) => Seen::Valid,
         };
-        if self.judge(&found.path, Position::ZERO, Place::AboveMark, seen) != Verdict::Intact {
+        if self.judge(&found.path, Position::ZERO, MarkSide::AboveMark, seen) != RecoveryAction::Intact {
             self.quarantine(
                 &found.path,
                 "its header is torn or of another history; the raft log restores it",
@@ -197,11 +197,11 @@ impl Recovery<'_> {
     /// verify. Returns the state after the segment if it is complete and sealed.
     fn walk_above(
         &mut self,
-        found: &Found,
+        found: &OwnSegment,
         from: Position,
         expected: Expected,
     ) -> Result<Option<Expected>, LogError> {
-        let footer = self.sealed(found, Place::AboveMark)?.map(|(footer, _)| footer);
+        let footer = self.sealed(found, MarkSide::AboveMark)?.map(|(footer, _)| footer);
         let footer = footer.filter(|footer| footer.index_position >= from);
         let mut scan = Scan::behind_checkpoint(found.file.as_ref(), self.tag, from, expected, footer)
             .map_err(|source| failed(&found.path, "walk", source))?;
@@ -231,7 +231,7 @@ impl Recovery<'_> {
     /// Moves a segment after a cut to quarantine. The raft log restores it.
     fn beyond(&mut self, listed: &Listed) -> Result<(), LogError> {
         let seen = Seen::BeyondCut;
-        if self.judge(&listed.path, Position::ZERO, Place::AboveMark, seen) == Verdict::Quarantine {
+        if self.judge(&listed.path, Position::ZERO, MarkSide::AboveMark, seen) == RecoveryAction::Quarantine {
             self.quarantine(&listed.path, "it follows bytes that were cut; the raft log restores it")?;
         }
         Ok(())

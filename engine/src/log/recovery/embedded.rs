@@ -21,12 +21,12 @@ use std::path::Path;
 
 use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset, TimestampMs};
 
-use super::actions::{Found, Recovered, Recovery, Standing, failed};
+use super::actions::{OwnSegment, Recovered, Recovery, Standing, failed};
 use super::files::{Examined, Listed, missing_path};
 use super::report::Phase;
 use crate::checkpoint::LogState;
 use crate::classifier::scan::Scan;
-use crate::classifier::table::{Place, Seen, Verdict};
+use crate::classifier::table::{MarkSide, RecoveryAction, Seen};
 use crate::classifier::{Context, DurableMark};
 use crate::core::Core;
 use crate::locks::Arc;
@@ -50,7 +50,7 @@ pub(crate) fn recover_embedded(core: &Arc<Core>, id: LogId, known: &LogState) ->
 
 /// The last segment of a log.
 enum Last {
-    Found(Found),
+    Found(OwnSegment),
     /// The file cannot be read.
     Unread(Listed),
 }
@@ -140,7 +140,7 @@ impl Recovery<'_> {
         let mut foreign = Vec::new();
         while let Some(mut listed) = files.pop() {
             // Without a successor there is no proof that this segment was synced.
-            listed.place = Place::AboveMark;
+            listed.place = MarkSide::AboveMark;
             match self.identify(&listed)? {
                 Some(Examined::Found(found)) if self.says_nothing(&found)? => self.drop_empty(&found)?,
                 Some(Examined::Found(found)) => return Ok((Some(Last::Found(found)), foreign)),
@@ -169,7 +169,8 @@ impl Recovery<'_> {
             }
             let instead = alone || (!active && listed.base == standing.end);
             if instead
-                && self.judge(&listed.path, Position::ZERO, listed.place, Seen::Replaced) == Verdict::ReadOnly
+                && self.judge(&listed.path, Position::ZERO, listed.place, Seen::Replaced)
+                    == RecoveryAction::ReadOnly
             {
                 self.gap(listed.base, &listed.path, standing);
                 self.report.read_only = Some(listed.path.clone());
@@ -182,7 +183,7 @@ impl Recovery<'_> {
 
     /// Whether nothing in the file verifies at its base offset or above. In that case the name does
     /// not prove that the log ever reached that offset.
-    fn says_nothing(&self, found: &Found) -> Result<bool, LogError> {
+    fn says_nothing(&self, found: &OwnSegment) -> Result<bool, LogError> {
         let io = |source| failed(&found.path, "look into", source);
         let file = found.file.as_ref();
         if found.header.is_some()
@@ -212,20 +213,20 @@ impl Recovery<'_> {
     /// Takes the last segment, which is either sealed or takes appends.
     fn take_last(
         &mut self,
-        found: &Found,
+        found: &OwnSegment,
         known: &LogState,
         chain: Option<Chain>,
         standing: &mut Standing,
     ) -> Result<Option<Active>, LogError> {
         if let (Some(header), Some(chain)) = (&found.header, chain)
             && header.chain_start != chain
-            && self.judge(&found.path, Position::ZERO, Place::AboveMark, Seen::OtherHistory)
-                == Verdict::ReadOnly
+            && self.judge(&found.path, Position::ZERO, MarkSide::AboveMark, Seen::OtherHistory)
+                == RecoveryAction::ReadOnly
         {
             self.report.read_only = Some(found.path.clone());
             return Ok(None);
         }
-        if let Some((footer, index)) = self.sealed(found, Place::AboveMark)? {
+        if let Some((footer, index)) = self.sealed(found, MarkSide::AboveMark)? {
             self.take_last_sealed(found, &footer, &index, standing)?;
             return Ok(None);
         }
@@ -246,7 +247,7 @@ impl Recovery<'_> {
     /// Takes the frames of the last segment, which takes appends afterwards.
     fn take_unsealed(
         &mut self,
-        found: &Found,
+        found: &OwnSegment,
         known: &LogState,
         context: &Context,
         standing: &mut Standing,
@@ -267,7 +268,8 @@ impl Recovery<'_> {
         }
         // Unreadable bytes may contain acknowledged records. To continue here would cut them, or
         // treat the file as empty.
-        if gaps.iter().any(|gap| matches!(gap.row.verdict, Verdict::Unread | Verdict::ReadOnly)) {
+        if gaps.iter().any(|gap| matches!(gap.row.verdict, RecoveryAction::Unread | RecoveryAction::ReadOnly))
+        {
             self.report.read_only = Some(found.path.clone());
             let time = Some(summary.max_timestamp);
             self.segments.add(found.base, SegmentFacts::known(SegmentState::Sealed, standing.end, end, time));
@@ -281,10 +283,10 @@ impl Recovery<'_> {
             return Ok(None);
         }
         if found.header.is_none() {
-            self.judge(&found.path, Position::ZERO, Place::BelowMark, Seen::BrokenHeader);
+            self.judge(&found.path, Position::ZERO, MarkSide::BelowMark, Seen::BrokenHeader);
         }
         // Damage at the end that was durable once stays in the file.
-        if let Some(tail) = gaps.iter().find(|gap| gap.place == Place::AboveMark) {
+        if let Some(tail) = gaps.iter().find(|gap| gap.place == MarkSide::AboveMark) {
             self.cut(found, Position(tail.bytes.start))?;
         }
         // Data that a later frame records as synced needs no second sync.
@@ -302,7 +304,7 @@ impl Recovery<'_> {
     /// Takes a sealed last segment. The next append begins a new one.
     fn take_last_sealed(
         &mut self,
-        found: &Found,
+        found: &OwnSegment,
         footer: &Footer,
         index: &[IndexEntry],
         standing: &mut Standing,
@@ -328,9 +330,9 @@ impl Recovery<'_> {
 
     /// Removes a last segment without frames that has no header, or that is known to have had
     /// frames. The caller marks the lost range from the known end of the log.
-    fn drop_empty(&mut self, found: &Found) -> Result<(), LogError> {
+    fn drop_empty(&mut self, found: &OwnSegment) -> Result<(), LogError> {
         if found.header.is_none() {
-            self.judge(&found.path, Position::ZERO, Place::AboveMark, Seen::BrokenHeader);
+            self.judge(&found.path, Position::ZERO, MarkSide::AboveMark, Seen::BrokenHeader);
         }
         self.quarantine(&found.path, "segment without a valid frame")
     }

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use tidelog_wire::ids::{Chain, Offset};
 use tidelog_wire::lengths::wide;
 
-use super::actions::{Found, Recovery, failed};
+use super::actions::{OwnSegment, Recovery, failed};
 use super::report::Phase;
 use crate::classifier::header::{HeaderSeen, examine};
 use crate::classifier::scan::Scan;
-use crate::classifier::table::{Place, Seen, Verdict};
+use crate::classifier::table::{MarkSide, RecoveryAction, Seen};
 use crate::classifier::{Context, DurableMark};
 use crate::locks::Arc;
 use crate::log::error::LogError;
@@ -29,14 +29,14 @@ use crate::storage::{EntryKind, File, OpenMode, Position};
 pub(crate) struct Listed {
     pub(crate) base: Offset,
     pub(crate) path: PathBuf,
-    pub(crate) place: Place,
+    pub(crate) place: MarkSide,
 }
 
 /// Result of examining the header of a file.
 #[derive(Debug)]
 pub(crate) enum Examined {
     /// The file belongs here.
-    Found(Found),
+    Found(OwnSegment),
     /// The file cannot be read. This was judged by the table, and nothing was changed.
     Unread,
     /// The file did not belong here and was moved to quarantine.
@@ -53,7 +53,7 @@ impl Recovery<'_> {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             Err(source) => {
                 let said = Some(source.to_string());
-                self.judge_with(&dir, Position::ZERO, Place::BelowMark, Seen::Unlisted, said);
+                self.judge_with(&dir, Position::ZERO, MarkSide::BelowMark, Seen::Unlisted, said);
                 return Err(failed(&dir, "list", source));
             }
         };
@@ -62,12 +62,12 @@ impl Recovery<'_> {
             let path = dir.join(&entry.name);
             match (entry.kind, segment::parse_file_name(&entry.name)) {
                 (EntryKind::File, Some(base)) => {
-                    let place = if base < mark { Place::BelowMark } else { Place::AboveMark };
+                    let place = if base < mark { MarkSide::BelowMark } else { MarkSide::AboveMark };
                     listed.push(Listed { base, path, place });
                 }
                 (EntryKind::File, None) if segment::is_temporary(&entry.name) => {
                     let seen = Seen::Unfinished;
-                    if self.judge(&path, Position::ZERO, Place::AboveMark, seen) == Verdict::Unlink
+                    if self.judge(&path, Position::ZERO, MarkSide::AboveMark, seen) == RecoveryAction::Unlink
                         && let Err(error) = self.core.storage.remove(&path)
                     {
                         tracing::warn!(path = %path.display(), %error, "cannot remove what an interrupted compaction has left");
@@ -75,7 +75,9 @@ impl Recovery<'_> {
                 }
                 (EntryKind::File | EntryKind::Directory | EntryKind::Other, _) => {
                     let seen = Seen::UnknownName;
-                    if self.judge(&path, Position::ZERO, Place::AboveMark, seen) == Verdict::Quarantine {
+                    if self.judge(&path, Position::ZERO, MarkSide::AboveMark, seen)
+                        == RecoveryAction::Quarantine
+                    {
                         // A foreign file does not affect the log, so it must not prevent the log
                         // from opening.
                         if let Err(error) = self.quarantine(&path, "its name is not a segment name") {
@@ -108,7 +110,7 @@ impl Recovery<'_> {
     /// Moves a file to quarantine that contains nothing of this log.
     pub(crate) fn quarantine_misplaced(&mut self, listed: &Listed) -> Result<(), LogError> {
         let (path, place) = (&listed.path, listed.place);
-        if self.judge(path, Position::ZERO, place, Seen::Misplaced) == Verdict::Quarantine {
+        if self.judge(path, Position::ZERO, place, Seen::Misplaced) == RecoveryAction::Quarantine {
             self.core.open_files.close((self.id, listed.base));
             self.quarantine(path, "its header belongs to another log or base offset")?;
         }
@@ -129,7 +131,7 @@ impl Recovery<'_> {
             }
             Err(source) => return Err(failed(path, "open", source)),
         };
-        if len == 0 && self.judge(path, Position::ZERO, place, Seen::Empty) == Verdict::Quarantine {
+        if len == 0 && self.judge(path, Position::ZERO, place, Seen::Empty) == RecoveryAction::Quarantine {
             self.quarantine(path, "empty file of a segment that was just created")?;
             return Ok(Some(Examined::Gone));
         }
@@ -153,7 +155,7 @@ impl Recovery<'_> {
             }
         };
         let path = path.clone();
-        Ok(Some(Examined::Found(Found { base, path, file, len, header, overwritten_to })))
+        Ok(Some(Examined::Found(OwnSegment { base, path, file, len, header, overwritten_to })))
     }
 
     /// Releases a segment that ends below the log start. Returns whether it did. Verifies the end
@@ -162,7 +164,7 @@ impl Recovery<'_> {
         if self.reaches_beyond(listed, start) {
             return false;
         }
-        if self.judge(&listed.path, Position::ZERO, listed.place, Seen::Trimmed) == Verdict::Unlink {
+        if self.judge(&listed.path, Position::ZERO, listed.place, Seen::Trimmed) == RecoveryAction::Unlink {
             self.report.trimmed += 1;
             self.trimmed.push((listed.base, end));
         }
@@ -205,20 +207,20 @@ impl Recovery<'_> {
 
     fn take_examined(
         &mut self,
-        found: &Found,
+        found: &OwnSegment,
         next: Offset,
         chain_start: Option<Chain>,
     ) -> Result<Option<Chain>, LogError> {
-        let (path, place) = (&found.path, Place::BelowMark);
+        let (path, place) = (&found.path, MarkSide::BelowMark);
         let is_other = |header: &SegmentHeader| chain_start.is_some_and(|chain| chain != header.chain_start);
         let verdict = match &found.header {
             // An empty file was already judged.
-            None if found.len == 0 => Verdict::Corrupt,
+            None if found.len == 0 => RecoveryAction::Corrupt,
             None => self.judge(path, Position::ZERO, place, Seen::BrokenHeader),
             Some(header) if is_other(header) => self.judge(path, Position::ZERO, place, Seen::OtherHistory),
-            Some(_) => Verdict::Intact,
+            Some(_) => RecoveryAction::Intact,
         };
-        if verdict == Verdict::Corrupt {
+        if verdict == RecoveryAction::Corrupt {
             self.mark(found.base, next);
             self.segments.add(found.base, sealed(next, Position(found.len)));
             return Ok(None);
@@ -234,7 +236,7 @@ impl Recovery<'_> {
         let mut facts = sealed(end.min(next), position);
         facts.max_timestamp = Some(footer.max_timestamp);
         self.segments.add(found.base, facts);
-        if end < next && self.judge(path, position, place, Seen::FooterShort) == Verdict::Corrupt {
+        if end < next && self.judge(path, position, place, Seen::FooterShort) == RecoveryAction::Corrupt {
             self.mark(end, next);
         }
         if end > next {
@@ -247,7 +249,7 @@ impl Recovery<'_> {
     /// marks what is missing.
     fn seal_again(
         &mut self,
-        found: &Found,
+        found: &OwnSegment,
         next: Offset,
         chain_start: Option<Chain>,
     ) -> Result<Option<Chain>, LogError> {
@@ -269,14 +271,14 @@ impl Recovery<'_> {
         }
         self.segments.add(found.base, sealed(next, Position(found.len)));
         if summary.end > next {
-            self.judge(path, summary.end_position, Place::BelowMark, Seen::FooterContradicts);
+            self.judge(path, summary.end_position, MarkSide::BelowMark, Seen::FooterContradicts);
         }
         Ok(None)
     }
 
     /// Writes index and footer after the frames. First moves other bytes there to quarantine,
     /// unless they are zeros.
-    fn write_seal(&mut self, found: &Found, summary: &Summary) -> Result<(), LogError> {
+    fn write_seal(&mut self, found: &OwnSegment, summary: &Summary) -> Result<(), LogError> {
         let position = summary.end_position;
         self.keep_copy(found, position, found.len, "an index or footer that does not verify")?;
         let bytes = summary.seal_bytes(self.tag);

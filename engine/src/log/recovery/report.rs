@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use tidelog_wire::ids::{LogId, Offset, RaftIndex};
 
-use crate::classifier::table::{Place, Row, Seen, Verdict};
+use crate::classifier::table::{MarkSide, RecoveryAction, Row, Seen};
 use crate::clock::{Clock, micros};
 use crate::storage::Position;
 
@@ -27,11 +27,11 @@ pub struct Finding {
     /// Position in the file.
     pub position: Position,
     /// The side of the durable mark.
-    pub place: Place,
+    pub place: MarkSide,
     /// What was observed.
     pub seen: Seen,
     /// The action taken.
-    pub verdict: Verdict,
+    pub verdict: RecoveryAction,
     /// Name of the row in the decision table.
     pub row: &'static str,
     /// The operating system's error, if bytes were unreadable.
@@ -152,11 +152,11 @@ impl LogRecovery {
         row: &Row,
         path: &Path,
         position: Position,
-        place: Place,
+        place: MarkSide,
         error: Option<String>,
     ) {
         *self.rows.entry(row.name).or_default() += 1;
-        if !matches!(row.verdict, Verdict::Intact | Verdict::Unlink) {
+        if !matches!(row.verdict, RecoveryAction::Intact | RecoveryAction::Unlink) {
             let (path, seen, verdict, row) = (path.to_path_buf(), row.seen, row.verdict, row.name);
             self.name(Finding { path, position, place, seen, verdict, row, error });
         }

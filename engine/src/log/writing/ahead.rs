@@ -21,7 +21,7 @@ use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, RaftIndex};
 use tidelog_wire::lengths::{narrow, wide};
 
-use super::plan::{self, HEAD_BYTES, Place, Planned};
+use super::plan::{self, HEAD_BYTES, Planned, WritePoint};
 use super::writer::LogWriter;
 use crate::invariants::{LogInvariant, check};
 use crate::locks::Arc;
@@ -83,7 +83,7 @@ pub struct FrameAhead {
     pub place: BatchPlace,
     header: [u8; FRAME_HEADER_BYTES],
     /// The state of the log behind it.
-    after: Place,
+    after: WritePoint,
 }
 
 /// How many bytes of frames a log can write ahead.
@@ -205,7 +205,7 @@ impl LogWriter {
         Ok(())
     }
 
-    fn place_ahead(&self) -> Place {
+    fn place_ahead(&self) -> WritePoint {
         self.ahead.back().map_or_else(|| self.place(), |last| last.after)
     }
 

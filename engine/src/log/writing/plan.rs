@@ -39,7 +39,7 @@ impl Planned {
 
 /// The state of a log before a batch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct WritePoint {
     pub(crate) position: Position,
     pub(crate) end: Offset,
     pub(crate) chain: Chain,
@@ -48,7 +48,7 @@ pub(crate) struct Place {
     pub(crate) tag: LogTag,
 }
 
-impl Place {
+impl WritePoint {
     /// Moves behind `frame`.
     pub(crate) fn advance(&mut self, frame: &Planned) {
         self.position = frame.end();
@@ -64,7 +64,7 @@ pub(crate) fn frame_bytes(batch: &Batch) -> u64 {
 }
 
 /// Builds the frame of `batch` at `place`.
-pub(crate) fn frame(place: &Place, batch: &Batch, stamp: &AppendStamp) -> Planned {
+pub(crate) fn frame(place: &WritePoint, batch: &Batch, stamp: &AppendStamp) -> Planned {
     let append_time = stamp.append_time.max(place.append_time);
     let (prefix, rest) = batch.stamped(place.end, stamp.leader_epoch);
     let computed = || chain_after(place.chain, place.end, &[batch.chain_input()]);
@@ -96,7 +96,7 @@ pub(crate) fn frame(place: &Place, batch: &Batch, stamp: &AppendStamp) -> Planne
 }
 
 /// Builds a marker at `place`. It has no batch and records that everything before it is durable.
-pub(crate) fn mark(place: &Place) -> FrameHeader {
+pub(crate) fn mark(place: &WritePoint) -> FrameHeader {
     FrameHeader {
         crc32c: 0,
         frame_len: 48,

@@ -16,7 +16,7 @@ use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 
 use super::ahead::FrameAhead;
-use super::plan::{self, Place, Planned};
+use super::plan::{self, Planned, WritePoint};
 use super::replay::Replay;
 use super::sync::SyncJob;
 use crate::checkpoint::{LogConfig, LogState};
@@ -281,7 +281,7 @@ impl LogWriter {
     }
 
     /// Position and state for the next frame. Position 0 if there is no active segment.
-    pub(crate) fn place(&self) -> Place {
+    pub(crate) fn place(&self) -> WritePoint {
         let view = self.shared.view();
         let position = self.active.as_ref().map_or(Position::ZERO, |active| active.position);
         let synced_to = match (self.shared.core.mode, &self.active) {
@@ -289,7 +289,7 @@ impl LogWriter {
             // Replicas have equal bytes, whenever each of them syncs.
             (Mode::Consensus, _) | (Mode::Embedded, None) => Position::ZERO,
         };
-        Place {
+        WritePoint {
             position,
             end: view.end,
             chain: view.chain,
@@ -300,7 +300,7 @@ impl LogWriter {
     }
 
     /// Creates the segment whose first offset is the end of the log.
-    pub(super) fn begin(&mut self, place: &Place, append_time: TimestampMs) -> Result<(), AppendError> {
+    pub(super) fn begin(&mut self, place: &WritePoint, append_time: TimestampMs) -> Result<(), AppendError> {
         let base = place.end;
         let follows = self.shared.view().check_new_segment(base);
         self.shared.holds(follows)?;

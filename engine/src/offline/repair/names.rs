@@ -17,7 +17,7 @@ use tidelog_wire::ids::Offset;
 use super::{Action, Step};
 use crate::classifier::Detail;
 use crate::classifier::label::Why;
-use crate::offline::target::{Known, LogFiles, SegmentPath};
+use crate::offline::target::{Durability, LogFiles, SegmentPath};
 use crate::offline::verify::{LogVerdict, verify_log};
 use crate::segment::{self, header_of};
 use crate::storage::{EntryKind, OpenMode, Storage};
@@ -117,8 +117,8 @@ fn misnamed(storage: &dyn Storage, files: &LogFiles, verdict: &LogVerdict) -> Ve
 /// Start and end of the log in the checkpoint.
 fn known_start(files: &LogFiles) -> Option<(Offset, Offset)> {
     match &files.known {
-        Known::Checkpoint { state, .. } => Some((state.start, state.end)),
-        Known::Nothing | Known::Unnamed => None,
+        Durability::Checkpoint { state, .. } => Some((state.start, state.end)),
+        Durability::Nothing | Durability::Unnamed => None,
     }
 }
 

@@ -18,7 +18,7 @@ use crate::classifier::label::{Label, Part, SegmentMap, Why};
 use crate::classifier::map::map;
 use crate::classifier::{Context, Detail, DurableMark};
 use crate::offline::finding::{Finding, finding};
-use crate::offline::target::{Known, LogFiles, SegmentPath, Target, active_position};
+use crate::offline::target::{Durability, LogFiles, SegmentPath, Target, active_position};
 use crate::offline::verify::{LogVerdict, verify_log};
 use crate::segment::{self, LogTag};
 use crate::storage::salvage::Salvage;
@@ -451,7 +451,7 @@ fn is_worthless(map: &SegmentMap) -> bool {
 
 fn state_of(files: &LogFiles) -> Option<&LogState> {
     match &files.known {
-        Known::Checkpoint { state, .. } => Some(state),
-        Known::Nothing | Known::Unnamed => None,
+        Durability::Checkpoint { state, .. } => Some(state),
+        Durability::Nothing | Durability::Unnamed => None,
     }
 }

@@ -20,7 +20,7 @@ const ROOT: Ino = Ino(0);
 
 /// A name in a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct EntryName {
     dir: Ino,
     name: String,
 }
@@ -40,9 +40,9 @@ struct Directory {
 /// A change of names that no sync has covered yet.
 #[derive(Clone, Debug)]
 enum Change {
-    Made { at: Place, ino: Ino },
-    Removed { at: Place, ino: Ino },
-    Moved { from: Place, to: Place, ino: Ino },
+    Made { at: EntryName, ino: Ino },
+    Removed { at: EntryName, ino: Ino },
+    Moved { from: EntryName, to: EntryName, ino: Ino },
 }
 
 impl Change {
@@ -138,7 +138,7 @@ impl Names {
     }
 
     /// The directory and the name of `path`. The name itself need not exist.
-    fn place(&self, path: &Path) -> io::Result<Place> {
+    fn place(&self, path: &Path) -> io::Result<EntryName> {
         let names = names(path)?;
         let (last, above) = names.split_last().ok_or(ErrorKind::InvalidInput)?;
         let mut dir = ROOT;
@@ -146,10 +146,10 @@ impl Names {
             dir = *self.dir(dir)?.cached.get(*name).ok_or(ErrorKind::NotFound)?;
         }
         self.dir(dir)?;
-        Ok(Place { dir, name: (*last).to_owned() })
+        Ok(EntryName { dir, name: (*last).to_owned() })
     }
 
-    fn make(&mut self, at: Place, node: Node) -> io::Result<Ino> {
+    fn make(&mut self, at: EntryName, node: Node) -> io::Result<Ino> {
         let ino = Ino(self.next);
         let dir = self.dir_mut(at.dir)?;
         if dir.cached.contains_key(&at.name) {
@@ -172,7 +172,9 @@ impl Names {
         for name in names(path)? {
             dir = match self.dir(dir)?.cached.get(name) {
                 Some(ino) => *ino,
-                None => self.make(Place { dir, name: name.to_owned() }, Node::Dir(Directory::default()))?,
+                None => {
+                    self.make(EntryName { dir, name: name.to_owned() }, Node::Dir(Directory::default()))?
+                }
             };
         }
         self.dir(dir).map(|_| ())
@@ -283,13 +285,13 @@ impl Names {
         }
     }
 
-    fn name(&mut self, at: Place, ino: Ino) {
+    fn name(&mut self, at: EntryName, ino: Ino) {
         if let Ok(dir) = self.dir_mut(at.dir) {
             dir.durable.insert(at.name, ino);
         }
     }
 
-    fn unname(&mut self, at: &Place, ino: Ino) {
+    fn unname(&mut self, at: &EntryName, ino: Ino) {
         if let Ok(dir) = self.dir_mut(at.dir)
             && dir.durable.get(&at.name) == Some(&ino)
         {

@@ -24,7 +24,7 @@ use crate::runtime::{ArchiveContents, InBackup};
 /// records.
 #[derive(Debug, Default)]
 pub(in crate::maintenance) struct ArchivedLogs {
-    logs: Mutex<BTreeMap<LogId, Known>>,
+    logs: Mutex<BTreeMap<LogId, LogCopies>>,
     /// `None` before the first listing.
     backups: Mutex<Option<Arc<KeptBackups>>>,
     asked: Notify,
@@ -48,7 +48,7 @@ pub(super) struct Details {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct LogCopies {
     /// The term in which the archive was listed, and the time of the last listing. `None`: not yet.
     listed: Option<(Term, Duration)>,
     /// By first offset.
@@ -62,7 +62,7 @@ struct Known {
 }
 
 impl ArchivedLogs {
-    fn logs(&self) -> MutexGuard<'_, BTreeMap<LogId, Known>> {
+    fn logs(&self) -> MutexGuard<'_, BTreeMap<LogId, LogCopies>> {
         self.logs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -100,7 +100,7 @@ impl ArchivedLogs {
         StoredLog { segments, starts }: StoredLog,
     ) {
         let found = segments.into_iter().collect();
-        self.logs().insert(log, Known { listed: Some(listed), found, starts, ..Known::default() });
+        self.logs().insert(log, LogCopies { listed: Some(listed), found, starts, ..LogCopies::default() });
     }
 
     /// Up to `count` logs whose listings are the oldest, and at least `age` old. They count as listed `now`.

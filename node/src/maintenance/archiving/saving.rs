@@ -1,13 +1,14 @@
 //! One step of a backup, on the leader of a group.
 //!
 //! A data group:
-//! 1. takes the state that the cut of the backup has copied, or else a checkpoint with every entry that was committed
+//! 1. takes the state that the barrier of the backup has copied, or else a checkpoint with every entry that was committed
 //!    before the step began,
 //! 2. ends the segments that are active in it,
 //! 3. checks each segment from the log start to the end in the checkpoint against the store, and uploads those
 //!    that are missing or damaged,
 //! 4. stores the checkpoint in the backup,
-//! 5. begins again with a later state if a removal has cost it records (`super::overtaking`). The tool then cuts again.
+//! 5. begins again with a later state if a removal has cost it records (`super::overtaking`). The tool then makes a new
+//!    barrier.
 //!
 //! The meta group comes last. So a channel that is deleted meanwhile is not in the backup, and one that is
 //! created meanwhile has no record that was acknowledged before. It:

@@ -47,7 +47,7 @@ pub(super) enum Outcome {
 
 /// What is known about a part. Times are milliseconds of the node's clock, and negative before it began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Known {
+struct PartSchedule {
     verified_at: i64,
     again_at: i64,
     bytes: u64,
@@ -59,7 +59,7 @@ struct Known {
 #[derive(Debug)]
 pub(super) struct Schedule {
     interval: Duration,
-    parts: BTreeMap<Part, Known>,
+    parts: BTreeMap<Part, PartSchedule>,
 }
 
 impl Schedule {
@@ -71,7 +71,7 @@ impl Schedule {
     /// Adds a part of an earlier run, which was verified `age` ago.
     pub(super) fn restore(&mut self, part: Part, age: Duration, now: Duration) {
         let verified_at = millis(now).saturating_sub(millis(age));
-        self.parts.insert(part, Known { verified_at, again_at: 0, bytes: 0, was_refused: false });
+        self.parts.insert(part, PartSchedule { verified_at, again_at: 0, bytes: 0, was_refused: false });
     }
 
     /// The parts, and how long ago each was verified.
@@ -88,7 +88,7 @@ impl Schedule {
     ) {
         self.parts.retain(|part, _| found.contains_key(part) || stays(*part));
         for (part, bytes) in found {
-            let new = Known { verified_at: millis(now), again_at: 0, bytes: 0, was_refused: false };
+            let new = PartSchedule { verified_at: millis(now), again_at: 0, bytes: 0, was_refused: false };
             let known = self.parts.entry(*part).or_insert(new);
             known.bytes = known.bytes.max(*bytes);
         }
@@ -108,7 +108,7 @@ impl Schedule {
     /// Records the attempt to verify a part that began at `begun`. Returns when the next part is due.
     pub(super) fn ended(&mut self, part: Part, outcome: Outcome, bytes: u64, begun: Duration) -> Duration {
         let (oldest, interval) = (self.oldest(begun), self.interval);
-        let all: u64 = self.parts.values().map(Known::cost).fold(0, u64::saturating_add);
+        let all: u64 = self.parts.values().map(PartSchedule::cost).fold(0, u64::saturating_add);
         let Some(known) = self.parts.get_mut(&part) else { return begun };
         known.bytes = known.bytes.max(bytes);
         known.was_refused = outcome == Outcome::Refused;
@@ -130,7 +130,7 @@ impl Schedule {
     }
 }
 
-impl Known {
+impl PartSchedule {
     fn age(&self, now: Duration) -> Duration {
         let age = millis(now).saturating_sub(self.verified_at);
         Duration::from_millis(u64::try_from(age).unwrap_or(0))

@@ -13,8 +13,8 @@ use tokio::sync::Mutex;
 
 use super::question::Question;
 use crate::runtime::founding::{
-    FoundingError, Genesis, Phase, Round, Stage, Standing, Verdict, Waiting, forget, judge, other_zones,
-    take, write,
+    FoundingAction, FoundingError, Genesis, Phase, Round, Stage, Standing, Waiting, forget, judge,
+    other_zones, take, write,
 };
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::replicas::Replicas;
@@ -46,18 +46,18 @@ pub(super) async fn advance(node: &NodeHandle, replicas: &Mutex<Replicas>) -> Re
         Phase::Joining | Phase::Founder(_) | Phase::Member => return Ok(Next::Register),
     };
     let genesis = match ask_all(node, false).await {
-        Verdict::Wait(waiting) => {
+        FoundingAction::Wait(waiting) => {
             count_refusal(node, replicas, round, false).await?;
             return Err(waiting);
         }
-        Verdict::Join(member) => return Ok(Next::Join { round, member }),
-        Verdict::Take(genesis) => genesis,
-        Verdict::Found(founders) => {
+        FoundingAction::Join(member) => return Ok(Next::Join { round, member }),
+        FoundingAction::Take(genesis) => genesis,
+        FoundingAction::Found(founders) => {
             let genesis = founding.genesis(&founders)?;
             if founders.len() == 1 {
                 node.shared.executor.sleep(LISTENING).await;
             }
-            if ask_all(node, true).await != Verdict::Found(founders) {
+            if ask_all(node, true).await != FoundingAction::Found(founders) {
                 return Err(Waiting::Changed);
             }
             tracing::info!("all nodes in `peers` are empty: founding a new cluster");
@@ -100,7 +100,7 @@ pub(super) async fn count_refusal(
 }
 
 /// One round: asks every connected node at once. Guests count too, because nobody is a member yet.
-async fn ask_all(node: &NodeHandle, confirms: bool) -> Verdict {
+async fn ask_all(node: &NodeHandle, confirms: bool) -> FoundingAction {
     let peers = node.transport().map(|transport| transport.reachable()).unwrap_or_default();
     let ask = |peer: NodeId| {
         let asking = node.clone();

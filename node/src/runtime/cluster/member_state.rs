@@ -55,10 +55,10 @@ encode_struct!(View { serving: set LISTED_MAX, leaders: map LISTED_MAX });
 
 /// What a node knows about the others.
 #[derive(Debug, Default)]
-pub(in crate::runtime) struct PeerViews(Mutex<Known>);
+pub(in crate::runtime) struct PeerViews(Mutex<LastViews>);
 
 #[derive(Debug, Default)]
-pub(super) struct Known {
+pub(super) struct LastViews {
     /// The answers to the last question.
     pub(super) views: BTreeMap<NodeId, View>,
     /// Which start of each node is absent, and since when.
@@ -66,7 +66,7 @@ pub(super) struct Known {
 }
 
 impl PeerViews {
-    pub(super) fn known(&self) -> MutexGuard<'_, Known> {
+    pub(super) fn known(&self) -> MutexGuard<'_, LastViews> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -81,11 +81,11 @@ pub enum StallCause {
 #[derive(Debug)]
 pub struct Watchdog {
     clock: Arc<dyn Clock>,
-    known: Mutex<Known>,
+    known: Mutex<WatchedTasks>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct WatchedTasks {
     last_number: u64,
     running: BTreeMap<u64, Arc<Mutex<Progress>>>,
     panicked: BTreeSet<&'static str>,

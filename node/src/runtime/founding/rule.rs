@@ -61,7 +61,7 @@ encode_enum! {
 
 /// What an empty node does.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::runtime) enum Verdict {
+pub(in crate::runtime) enum FoundingAction {
     /// It founds a cluster of these directories.
     Found(BTreeMap<NodeId, Incarnation>),
     /// It starts its replicas of this genesis.
@@ -131,12 +131,12 @@ pub(in crate::runtime) fn judge(
     (here, own): (NodeId, Incarnation),
     hosts: &BTreeSet<NodeId>,
     answers: &BTreeMap<NodeId, Standing>,
-) -> Verdict {
+) -> FoundingAction {
     let (mut founders, mut member, mut differs) = (BTreeMap::from([(here, own)]), None, None);
     for (node, answer) in answers {
         match answer {
             Standing::Founder(genesis) if genesis.founders.get(&here) == Some(&own) => {
-                return Verdict::Take(genesis.clone());
+                return FoundingAction::Take(genesis.clone());
             }
             Standing::Founder(_) | Standing::Member => member = member.or(Some(*node)),
             // A node that was added later joins once there is a cluster.
@@ -146,29 +146,33 @@ pub(in crate::runtime) fn judge(
         }
     }
     if let Some(member) = member {
-        return Verdict::Join(member);
+        return FoundingAction::Join(member);
     }
     if let Some((host, theirs)) = differs {
-        return Verdict::Wait(Waiting::OtherHosts { host, theirs: theirs.clone(), ours: hosts.clone() });
+        return FoundingAction::Wait(Waiting::OtherHosts {
+            host,
+            theirs: theirs.clone(),
+            ours: hosts.clone(),
+        });
     }
     let silent: BTreeSet<NodeId> =
         hosts.iter().copied().filter(|host| !founders.contains_key(host)).collect();
     if !silent.is_empty() && !seeded!(FoundWithoutSilentHosts) {
-        return Verdict::Wait(Waiting::Silent { hosts: silent });
+        return FoundingAction::Wait(Waiting::Silent { hosts: silent });
     }
     match hosts.first() {
-        Some(decider) if *decider != here => Verdict::Wait(Waiting::Decider { decider: *decider }),
-        Some(_) | None => Verdict::Found(founders),
+        Some(decider) if *decider != here => FoundingAction::Wait(Waiting::Decider { decider: *decider }),
+        Some(_) | None => FoundingAction::Found(founders),
     }
 }
 
 /// Replaces a `verdict` that leads to a founding, if a host lists other zones than `ours`. Otherwise a misspelled list
 /// could become that of the cluster.
 pub(in crate::runtime) fn other_zones(
-    verdict: Verdict,
+    verdict: FoundingAction,
     (hosts, ours): (&BTreeSet<NodeId>, &BTreeSet<String>),
     answers: &BTreeMap<NodeId, Standing>,
-) -> Verdict {
+) -> FoundingAction {
     let differs = answers.iter().filter(|(host, _)| hosts.contains(host)).find_map(|(host, answer)| {
         let Standing::Empty { zones, .. } = answer else { return None };
         (zones != ours).then(|| Waiting::OtherZones {
@@ -177,8 +181,8 @@ pub(in crate::runtime) fn other_zones(
             ours: ours.clone(),
         })
     });
-    let founds = matches!(verdict, Verdict::Found(_) | Verdict::Wait(Waiting::Decider { .. }));
-    differs.filter(|_| founds).map_or(verdict, Verdict::Wait)
+    let founds = matches!(verdict, FoundingAction::Found(_) | FoundingAction::Wait(Waiting::Decider { .. }));
+    differs.filter(|_| founds).map_or(verdict, FoundingAction::Wait)
 }
 
 #[cfg(test)]
@@ -201,8 +205,8 @@ mod tests {
         let with = |ours: BTreeSet<String>| {
             other_zones(judge((NodeId(0), Incarnation(10)), &hosts, &answers), (&hosts, &ours), &answers)
         };
-        assert!(matches!(with(BTreeSet::new()), Verdict::Found(_)));
-        assert!(matches!(with(["wset".to_owned()].into()), Verdict::Wait(Waiting::OtherZones { .. })));
+        assert!(matches!(with(BTreeSet::new()), FoundingAction::Found(_)));
+        assert!(matches!(with(["wset".to_owned()].into()), FoundingAction::Wait(Waiting::OtherZones { .. })));
     }
 
     #[test]
@@ -219,16 +223,22 @@ mod tests {
         assert_eq!(Standing::from_bytes(&founder.to_bytes()), Ok(founder.clone()));
         let (one, two) = ((1, empty(11, &all)), (2, empty(12, &all)));
 
-        assert_eq!(verdict(2, 12, &[(0, Standing::Member), (1, founder.clone())]), Verdict::Take(genesis));
-        assert_eq!(verdict(2, 99, &[(1, founder)]), Verdict::Join(NodeId(1)), "a wiped founder");
+        assert_eq!(
+            verdict(2, 12, &[(0, Standing::Member), (1, founder.clone())]),
+            FoundingAction::Take(genesis)
+        );
+        assert_eq!(verdict(2, 99, &[(1, founder)]), FoundingAction::Join(NodeId(1)), "a wiped founder");
         let grown = [one.clone(), two.clone(), (3, Standing::Member)];
-        assert_eq!(verdict(0, 10, &grown), Verdict::Join(NodeId(3)), "all first hosts are wiped");
+        assert_eq!(verdict(0, 10, &grown), FoundingAction::Join(NodeId(3)), "all first hosts are wiped");
         let differs = verdict(0, 10, &[one.clone(), (2, empty(12, &[1, 2]))]);
-        assert!(matches!(differs, Verdict::Wait(Waiting::OtherHosts { host: NodeId(2), .. })));
+        assert!(matches!(differs, FoundingAction::Wait(Waiting::OtherHosts { host: NodeId(2), .. })));
         let silent = verdict(0, 10, std::slice::from_ref(&one));
-        assert_eq!(silent, Verdict::Wait(Waiting::Silent { hosts: nodes(&[2]) }));
+        assert_eq!(silent, FoundingAction::Wait(Waiting::Silent { hosts: nodes(&[2]) }));
         let follows = verdict(1, 11, &[(0, empty(10, &all)), two.clone()]);
-        assert_eq!(follows, Verdict::Wait(Waiting::Decider { decider: NodeId(0) }));
-        assert_eq!(verdict(0, 10, &[one, two, (3, empty(13, &[0, 1, 2, 3]))]), Verdict::Found(founders));
+        assert_eq!(follows, FoundingAction::Wait(Waiting::Decider { decider: NodeId(0) }));
+        assert_eq!(
+            verdict(0, 10, &[one, two, (3, empty(13, &[0, 1, 2, 3]))]),
+            FoundingAction::Found(founders)
+        );
     }
 }

@@ -13,7 +13,7 @@
 //!
 //! A queue holds its unfinished records, its dead letters that lack their copy, and all of its dead-letter channel.
 //!
-//! On the nodes, a running backup holds the log start during its cut, for at most 5 s. After that it holds only records
+//! On the nodes, a running backup holds the log start during its barrier, for at most 5 s. After that it holds only records
 //! that it has yet to upload, and none while the store fails or the disks are full. It notices if it has lost a record
 //! in this way, and begins again.
 //!
@@ -145,7 +145,7 @@ impl NodeHandle {
             holds.add(Holder::Queue, group, unfinished..ENDLESS);
         }
         let Some(group) = self.group_of(log) else { return holds };
-        if self.is_cutting(group) {
+        if self.is_in_barrier(group) {
             holds.add(Holder::RunningBackup, None, Offset::ZERO..ENDLESS);
         } else if let Some((archived, needed)) = archived.zip(self.needed_by_running_backups(log))
             && self.archive_state(|state| state.failing.is_none()) == Some(true)
@@ -186,13 +186,13 @@ impl NodeHandle {
     }
 
     /// Waits until nothing holds the records of a log below `to` against a trim, but for at most 2 s. It always outlasts
-    /// a cut that has begun before: no backup notices a trim between its positions and its logs.
+    /// a barrier that has begun before: no backup notices a trim between its positions and its logs.
     pub async fn wait_for_trim(&self, log: LogId, to: Offset) {
         let begun = self.clock().now();
         while let (Some(reader), Some(start), Some(group)) =
             (self.reader(log), self.log_start(log), self.group_of(log))
         {
-            let limit = if self.is_cutting(group) { HOLD_MAX } else { TRIM_WAIT };
+            let limit = if self.is_in_barrier(group) { HOLD_MAX } else { TRIM_WAIT };
             let is_held = self.holds(&reader).removable(Remover::Trim, start..to).hold.is_some();
             if !is_held || self.clock().now().saturating_sub(begun) >= limit {
                 return;
@@ -201,8 +201,8 @@ impl NodeHandle {
         }
     }
 
-    fn is_cutting(&self, group: GroupId) -> bool {
-        self.leases(|leases, now| leases.is_cutting(group, now)) == Some(true)
+    fn is_in_barrier(&self, group: GroupId) -> bool {
+        self.leases(|leases, now| leases.is_in_barrier(group, now)) == Some(true)
     }
 
     fn needed_by_running_backups(&self, log: LogId) -> Option<Offset> {

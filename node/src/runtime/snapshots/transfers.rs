@@ -27,10 +27,10 @@ pub(in crate::runtime) struct Finished {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::runtime) struct Transfers(Mutex<Known>);
+pub(in crate::runtime) struct Transfers(Mutex<TransferTable>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct TransferTable {
     running: BTreeMap<GroupId, Transfer>,
     /// The sources and bytes of each group since its last installation.
     received: BTreeMap<GroupId, (BTreeSet<NodeId>, u64)>,
@@ -41,7 +41,7 @@ struct Known {
 pub(super) struct Shown<'a>(&'a Transfers, GroupId);
 
 impl Transfers {
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, TransferTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -61,7 +61,7 @@ impl Seen {
 
 /// What the start does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum RaftLogAction {
     /// Continue with the data.
     Use,
     /// Move the raft log to quarantine: up to the damage if a summary follows it, otherwise as a whole.
@@ -82,7 +82,7 @@ pub(super) struct Row {
     /// The results that it matches.
     pub(super) seen: &'static [Seen],
     /// What the start does.
-    pub(super) verdict: Verdict,
+    pub(super) verdict: RaftLogAction,
 }
 
 /// The decision table.
@@ -91,20 +91,25 @@ pub(super) const TABLE: &[Row] = &[
         name: "raft_log_read",
         parts: &[Part::Whole, Part::OneGroup],
         seen: &[Seen::Read],
-        verdict: Verdict::Use,
+        verdict: RaftLogAction::Use,
     },
     Row {
         name: "raft_log_damaged",
         parts: &[Part::Whole],
         seen: &[Seen::Damaged],
-        verdict: Verdict::Quarantine,
+        verdict: RaftLogAction::Quarantine,
     },
-    Row { name: "raft_log_refused", parts: &[Part::Whole], seen: &[Seen::Refused], verdict: Verdict::Refuse },
+    Row {
+        name: "raft_log_refused",
+        parts: &[Part::Whole],
+        seen: &[Seen::Refused],
+        verdict: RaftLogAction::Refuse,
+    },
     Row {
         name: "raft_log_of_a_group_lost",
         parts: &[Part::OneGroup],
         seen: &[Seen::Damaged, Seen::Refused],
-        verdict: Verdict::Halt,
+        verdict: RaftLogAction::Halt,
     },
 ];
 
@@ -115,7 +120,7 @@ impl Row {
 }
 
 /// The result if no row matches, which a test excludes.
-const HOLE: Row = Row { name: "none", parts: &[], seen: &[], verdict: Verdict::Refuse };
+const HOLE: Row = Row { name: "none", parts: &[], seen: &[], verdict: RaftLogAction::Refuse };
 
 /// The row for this combination.
 ///
@@ -152,7 +157,7 @@ pub(super) fn open(
     };
     let row = decide(Part::Whole, Seen::of(&error));
     tracing::warn!(row = row.name, "cannot read the raft log: {error}");
-    if row.verdict != Verdict::Quarantine {
+    if row.verdict != RaftLogAction::Quarantine {
         return Err(error.into());
     }
     let why = error.to_string();

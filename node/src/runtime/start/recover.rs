@@ -89,7 +89,7 @@ pub(super) struct Recovered {
 
 /// What a start finds of one group.
 #[derive(Debug)]
-pub enum Found {
+pub enum GroupStart {
     /// A replica that may run.
     Replica(Box<ReplicaStart>),
     /// A replica that must not run, and the reason. The cluster can replace it.
@@ -119,13 +119,13 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
     let disk = Disk { engine: &engine, raft_log: raft_log.as_ref(), votes: &found.votes, identity };
     for group in &groups {
         match disk.find(&mut machines, *group) {
-            Found::Replica(start) => starts.push(*start),
-            Found::Lost(replica, reason) => absent.push(GroupStatus::halted(*group, replica, reason)),
-            Found::Forgotten(replica, message) => {
+            GroupStart::Replica(start) => starts.push(*start),
+            GroupStart::Lost(replica, reason) => absent.push(GroupStatus::halted(*group, replica, reason)),
+            GroupStart::Forgotten(replica, message) => {
                 loss.get_or_insert_with(|| message.clone());
                 absent.push(lost_status(*group, replica, message));
             }
-            Found::Nothing => {}
+            GroupStart::Nothing => {}
         }
         config.metrics.recovered_groups.inc();
     }
@@ -280,7 +280,7 @@ impl Disk<'_> {
     /// Finds this node's replica of `group`, and restores its machine. Call this for the meta group
     /// first.
     #[must_use]
-    pub fn find(&self, machines: &mut Machines, group: GroupId) -> Found {
+    pub fn find(&self, machines: &mut Machines, group: GroupId) -> GroupStart {
         let node = self.identity.node;
         let loaded = self.engine.load_checkpoint(group).map(|loaded| loaded.map(|loaded| loaded.newest));
         let log = match raft_log::load(self.raft_log, group) {
@@ -297,13 +297,16 @@ impl Disk<'_> {
                 let meta = machines.checkpoint_facts(GroupId::META).map(|meta| meta.members);
                 let alone = meta.is_some_and(|members| members.count_only_on(node))
                     && only_voter(&machines.catalogue(), group, node).is_some();
-                return Found::Lost(replica, halted(group, &error.into(), if alone { BY_FILES } else { "" }));
+                return GroupStart::Lost(
+                    replica,
+                    halted(group, &error.into(), if alone { BY_FILES } else { "" }),
+                );
             }
             (Err(error), None) if self.may_have(&machines.catalogue(), group) => {
-                return Found::Forgotten(ReplicaId::ZERO, error.to_string());
+                return GroupStart::Forgotten(ReplicaId::ZERO, error.to_string());
             }
             // The files are from an older incarnation.
-            (Err(_), None) => return Found::Nothing,
+            (Err(_), None) => return GroupStart::Nothing,
         };
         match (log.replica, loaded) {
             (Some(replica), loaded) => {
@@ -327,20 +330,20 @@ impl Disk<'_> {
             }
             (None, Some(checkpoint)) => match checkpoint.members.replica_on(node) {
                 Some(replica) => self.unnamed(machines, replica, checkpoint),
-                None => Found::Nothing,
+                None => GroupStart::Nothing,
             },
-            (None, None) => Found::Nothing,
+            (None, None) => GroupStart::Nothing,
         }
     }
 
-    fn named(&self, machines: &mut Machines, group: GroupId, replica: ReplicaId, held: Held) -> Found {
+    fn named(&self, machines: &mut Machines, group: GroupId, replica: ReplicaId, held: Held) -> GroupStart {
         let catalogue = machines.catalogue();
         let placement = catalogue.group(group);
         let is_new = |known: &&GroupPlacement| known.genesis.contains(&(replica, self.identity.node));
         let Beginning { first, start, .. } = held.begin(group, replica, placement.filter(is_new));
         if let Some(first) = first {
             if let Err(error) = self.engine.write_checkpoint(&first) {
-                return Found::Lost(replica, halted(group, &error.into(), ""));
+                return GroupStart::Lost(replica, halted(group, &error.into(), ""));
             }
         } else if start.is_blank()
             && start.log.span.is_none()
@@ -352,18 +355,18 @@ impl Disk<'_> {
             // Only the id and the votes of a removed replica are left. It does not start, so it
             // cannot break a promise. If the catalogue lists the replica later, the node starts it
             // then.
-            return Found::Nothing;
+            return GroupStart::Nothing;
         }
         if let Err(error) = store_batches(self.raft_log, (group, &start.log), start.checkpoint.applied.index)
         {
-            return Found::Lost(replica, halted(group, &error.into(), ""));
+            return GroupStart::Lost(replica, halted(group, &error.into(), ""));
         }
         if !start.is_blank()
             && let Err(error) = machines.reopen(group)
         {
-            return Found::Lost(replica, halted(group, &error.into(), ""));
+            return GroupStart::Lost(replica, halted(group, &error.into(), ""));
         }
-        Found::Replica(Box::new(start))
+        GroupStart::Replica(Box::new(start))
     }
 
     /// Whether the node may have a replica of the group, according to the catalogue known so far.
@@ -381,23 +384,23 @@ impl Disk<'_> {
         group: GroupId,
         members: &Members,
         error: &ReplicaError,
-    ) -> Found {
+    ) -> GroupStart {
         if seeded!(GiveUpAllReplicas) {
             let replica = members.replica_on(self.identity.node).unwrap_or_default();
-            return Found::Forgotten(replica, error.to_string());
+            return GroupStart::Forgotten(replica, error.to_string());
         }
         let Ok(Some(replica)) = self.raft_log.replica(group) else {
             let replica = members.replica_on(self.identity.node).unwrap_or_default();
-            return Found::Forgotten(replica, error.to_string());
+            return GroupStart::Forgotten(replica, error.to_string());
         };
         if !members.contains(replica) {
-            return Found::Lost(replica, halted(group, error, ""));
+            return GroupStart::Lost(replica, halted(group, error, ""));
         }
         // The group stays readable up to its checkpoint.
         let opened = machines.reopen(group).map_or_else(|error| format!("; {error}"), |()| String::new());
         let others = members.can_do_without(self.identity.node);
         let next = if others { REPLACED } else { ALONE };
-        Found::Lost(replica, halted(group, error, &format!("; {next}{opened}")))
+        GroupStart::Lost(replica, halted(group, error, &format!("; {next}{opened}")))
     }
 
     /// Whether the catalogue of this directory was read. A directory with a new incarnation has none yet.
@@ -410,7 +413,7 @@ impl Disk<'_> {
     }
 
     /// Decides about a replica that the checkpoint has and the raft log does not name.
-    fn unnamed(&self, machines: &mut Machines, replica: ReplicaId, checkpoint: Checkpoint) -> Found {
+    fn unnamed(&self, machines: &mut Machines, replica: ReplicaId, checkpoint: Checkpoint) -> GroupStart {
         let group = checkpoint.group;
         // The group stays readable up to its checkpoint, unless that is from an older incarnation.
         let opened = machines.reopen(group);
@@ -420,7 +423,7 @@ impl Disk<'_> {
         if is_older {
             machines.forget(group);
             self.clear_members(checkpoint);
-            return Found::Nothing;
+            return GroupStart::Nothing;
         }
         // The members of the meta group matter for every group, because only the meta group can let
         // the node join again.
@@ -432,7 +435,7 @@ impl Disk<'_> {
              majority without it; if one never has, see `tidelog cluster recover`"
         };
         let opened = opened.map_or_else(|error| format!("; {error}"), |()| String::new());
-        Found::Forgotten(
+        GroupStart::Forgotten(
             replica,
             format!(
                 "E1125 group {group}: the raft log no longer names replica {replica}, so votes and \

@@ -16,7 +16,7 @@ use tidelog_state::checkpoint::genesis_checkpoint;
 use tidelog_state::machine::Machines;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, RaftIndex, ReplicaId, Term, TimestampMs};
 
-use super::recover::{Disk, Found, votes_behind};
+use super::recover::{Disk, GroupStart, votes_behind};
 use crate::runtime::one_log::{GROUP, machines_with_a_batch};
 
 /// Regression test. After a crash between the two syncs of a vote, the votes file had the term but
@@ -55,7 +55,7 @@ fn the_id_and_votes_of_a_removed_replica_are_no_evidence_of_a_loss() {
     raft_log.write(&[ended], true).unwrap();
     let votes = BTreeMap::from([(group, Vote { group, replica, term: Term(4), vote: None })]);
     let disk = Disk { engine: &engine, raft_log: &raft_log, votes: &votes, identity: engine.identity() };
-    assert!(matches!(disk.find(&mut machines, group), Found::Nothing));
+    assert!(matches!(disk.find(&mut machines, group), GroupStart::Nothing));
 }
 
 /// Regression test. A node had joined again with a new incarnation. It did not get back one of its
@@ -83,7 +83,7 @@ fn files_of_an_older_incarnation_are_no_evidence_against_the_new_one() {
     };
     let options = || Options { reserve_bytes: 0, ..Options::new(TimestampMs(0)) };
     let engine = Engine::open(sim.storage(), data, options()).unwrap();
-    assert!(matches!(find(&engine), Found::Nothing), "the node has no catalogue yet");
+    assert!(matches!(find(&engine), GroupStart::Nothing), "the node has no catalogue yet");
 
     // The catalogue now lists the node, and no replica of the group on it.
     let named = GroupWrite { clear: true, replica: Some(ReplicaId(1)), ..GroupWrite::new(GroupId::META) };
@@ -91,7 +91,7 @@ fn files_of_an_older_incarnation_are_no_evidence_against_the_new_one() {
     engine.write_checkpoint(&genesis_checkpoint(GroupId::META, &[NodeId(0)], &[GROUP])).unwrap();
     drop(engine);
     let engine = Engine::open(sim.storage(), data, options()).unwrap();
-    assert!(matches!(find(&engine), Found::Nothing), "the new incarnation has lost nothing");
+    assert!(matches!(find(&engine), GroupStart::Nothing), "the new incarnation has lost nothing");
 }
 
 /// Regression test. The raft log was lost, and this release could not open the catalogue. An empty
@@ -107,6 +107,6 @@ fn a_catalogue_that_cannot_be_opened_hides_no_loss() {
     let disk = Disk { engine: &engine, raft_log: &raft_log, votes: &votes, identity: engine.identity() };
     let mut machines = Machines::open(Arc::clone(&engine), &[]).unwrap().knowing(0);
     for group in [GroupId::META, GROUP] {
-        assert!(matches!(disk.find(&mut machines, group), Found::Forgotten(ReplicaId(1), _)), "{group}");
+        assert!(matches!(disk.find(&mut machines, group), GroupStart::Forgotten(ReplicaId(1), _)), "{group}");
     }
 }

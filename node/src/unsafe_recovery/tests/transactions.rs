@@ -2,7 +2,7 @@
 
 use raft::eraftpb::{Entry, HardState};
 use tidelog_consensus::raft_log::{GroupWrite, RaftLog as _};
-use tidelog_engine::replica::{Checkpoint, ProducerStamp, ProducerVerdict};
+use tidelog_engine::replica::{Checkpoint, ProducerStamp, SequenceCheck};
 use tidelog_engine::storage::Position;
 use tidelog_state::command::Owner;
 use tidelog_state::transactions::Permit;
@@ -88,8 +88,8 @@ fn write_history(engine: &Arc<Engine>) -> Vec<Entry> {
     apply(&mut machines, [ends, [append(LOG, &permit(1, 11), 1), append(LOG, &permit(4, 10), 0)]].concat())
 }
 
-/// Aborts the parts without a home, as the timer does, and lets a home commit the transaction of producer 3. Returns the
-/// outcomes of the five records.
+/// Aborts the parts without a coordinator, as the timer does, and lets a coordinator commit the transaction of producer
+/// 3. Returns the outcomes of the five records.
 fn outcomes_after_start(storage: &Arc<dyn Storage>, data: &Path) -> Vec<Option<TransactionEnd>> {
     let engine = Engine::open(Arc::clone(storage), data, Options::new(NOW)).unwrap();
     let mut machines = Machines::open(engine, &[GROUP]).unwrap();
@@ -99,16 +99,17 @@ fn outcomes_after_start(storage: &Arc<dyn Storage>, data: &Path) -> Vec<Option<T
     let verdict = machines.readers().producers(LOG).unwrap().check(Some(Owner::NODES), &next);
     assert_eq!(
         verdict,
-        ProducerVerdict::Append,
+        SequenceCheck::Append,
         "the producer continues behind the batch that only a frame has"
     );
     let parts =
         machines.readers().transactions(GROUP).unwrap().read(|state| state.participant.parts().clone());
-    let homeless = parts.into_values().map(|part| part.transaction).filter(|of| of.home == GroupId::META);
+    let orphans =
+        parts.into_values().map(|part| part.transaction).filter(|of| of.coordinator == GroupId::META);
     let abort = |transaction| finish(&Permit { transaction, ..permit(0, 0) }, Aborted);
-    // A home repeats its decision, which must not count for the next transaction of the producer.
+    // A coordinator repeats its decision, which must not count for the next transaction of the producer.
     let repeated = finish(&permit(1, 10), Commit);
-    apply(&mut machines, [repeated].into_iter().chain(homeless.map(abort)).collect());
+    apply(&mut machines, [repeated].into_iter().chain(orphans.map(abort)).collect());
     apply(&mut machines, vec![finish(&permit(3, 10), Commit)]);
     assert_eq!(reader.stable_end(), reader.end());
     let records = [(1, 0), (2, 1), (3, 2), (1, 5), (4, 6)];

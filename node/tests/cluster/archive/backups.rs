@@ -121,7 +121,7 @@ async fn an_unfinished_backup_keeps_its_segments_for_a_week() {
     assert!(archived.segments_without(0).await.is_empty());
 }
 
-/// Regression: retention removed records between the cut and their upload, and the backup succeeded without them.
+/// Regression: retention removed records between the barrier and their upload, and the backup succeeded without them.
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_waits_until_a_running_backup_has_uploaded_its_records() {
     let archived = Archived::start(|_| {}).await;
@@ -142,7 +142,7 @@ async fn retention_waits_until_a_running_backup_has_uploaded_its_records() {
     assert_eq!(archived.oldest_archived().await, Some(Offset(0)));
 }
 
-/// Regression: the backup had the positions of its cut, but not the records that a trim had removed since.
+/// Regression: the backup had the positions of its barrier, but not the records that a trim had removed since.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_gives_up_its_cut_only_if_a_trim_has_removed_records_that_the_archive_lacks() {
     let archived = Archived::start(|_| {}).await;
@@ -159,7 +159,8 @@ async fn a_backup_gives_up_its_cut_only_if_a_trim_has_removed_records_that_the_a
     assert!(archived.complete_backup("third", None).await > noted.index);
 }
 
-/// Regression: a trim of records that only the archive had did not wait. So it could pass between the two copies of a cut.
+/// Regression: a trim of records that only the archive had did not wait. So it could pass between the two copies of a
+/// barrier.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trim_waits_for_the_cut_of_a_backup() {
     let archived = Archived::start(|_| {}).await;

@@ -53,8 +53,13 @@ pub(super) fn golden() -> Vec<Golden> {
         ),
     ];
     let archive = Command::Meta(MetaCommand::UseArchive { url: "file:///a".to_owned() });
-    [of_participants, golden_of_homes(), golden_of_quotas(), vec![case!("format-2", "use-archive", archive)]]
-        .concat()
+    [
+        of_participants,
+        golden_of_coordinators(),
+        golden_of_quotas(),
+        vec![case!("format-2", "use-archive", archive)],
+    ]
+    .concat()
 }
 
 fn golden_of_quotas() -> Vec<Golden> {
@@ -66,7 +71,7 @@ fn golden_of_quotas() -> Vec<Golden> {
     vec![case!("format-2", "change-quota", command), case!("format-2", "restore-access", restore)]
 }
 
-fn golden_of_homes() -> Vec<Golden> {
+fn golden_of_coordinators() -> Vec<Golden> {
     let (id, producer, spare, time) = (|| "billing-1".to_owned(), run(7, 3), Some(ProducerId(99)), TIME);
     let joined =
         Joined { logs: [(log(), GroupId(2))].into(), consumers: [("billing".to_owned(), GroupId(3))].into() };

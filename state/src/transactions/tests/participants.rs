@@ -110,7 +110,7 @@ fn a_newer_transaction_aborts_what_is_left_of_an_older_one() {
 #[test]
 fn no_batch_follows_the_salvaged_records_of_its_producer_until_they_are_aborted() {
     let (mut world, mut salvaged) = (World::with_logs(1), permit(7, 0));
-    salvaged.transaction.home = GroupId::META;
+    salvaged.transaction.coordinator = GroupId::META;
     world.apply(append(log(1), &salvaged, 0));
     assert_eq!(world.apply(append(log(1), &permit(7, 10), 1)), TransactionRefusal::Finished.into());
     world.apply(finish(&salvaged, Aborted));

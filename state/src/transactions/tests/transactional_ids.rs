@@ -1,4 +1,4 @@
-//! A group as the home of transactional ids: epochs, decisions, limits, and their bytes in a checkpoint.
+//! A group as the coordinator of transactional ids: epochs, decisions, limits, and their bytes in a checkpoint.
 
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_wire::access::Principal;
@@ -11,12 +11,12 @@ use crate::command::Command;
 use crate::groups::ConsumerCommand;
 use crate::groups::tests::offset;
 use crate::logs::tests::owners;
-use crate::machine::table_sizes::{HOME_BYTES_MAX, TableSizes};
+use crate::machine::table_sizes::{COORDINATOR_BYTES_MAX, TableSizes};
 use crate::machine::tests::world::{DATA_GROUP, World, log};
 use crate::outcome::Outcome;
 use crate::test_transactions::{ELSEWHERE, TIME, append, finish, permit, run};
 use crate::transactions::command::{EndRule, Joined, Permit, TransactionCommand};
-use crate::transactions::home::Phase;
+use crate::transactions::coordinator::Phase;
 use crate::transactions::refusal::TransactionRefusal::{self, Ending, Fenced, Held, OtherEnd, OtherOpen};
 
 const ID: &str = "billing-1";
@@ -65,7 +65,7 @@ impl World {
     }
 
     fn phase(&self) -> Phase {
-        self.transactions().home.get(ID).unwrap().phase.clone()
+        self.transactions().coordinator.get(ID).unwrap().phase.clone()
     }
 
     /// Has a principal take `count` new ids of 22 bytes.
@@ -77,7 +77,7 @@ impl World {
     }
 
     fn count_ids(&self, prefix: &str) -> usize {
-        self.transactions().home.ids().keys().filter(|id| id.starts_with(prefix)).count()
+        self.transactions().coordinator.ids().keys().filter(|id| id.starts_with(prefix)).count()
     }
 
     fn transact(&mut self, command: TransactionCommand) -> Outcome {
@@ -183,7 +183,7 @@ pub(crate) fn a_fenced_producer_stays_fenced_when_its_id_is_evicted() {
         assert_eq!(
             world.apply(init(ID, Some(former), 12)),
             Fenced.into(),
-            "the home knows nothing of the id"
+            "the coordinator knows nothing of the id"
         );
     }
     assert_eq!(world.apply(init(ID, None, 12)), idle(run(12, 0)));
@@ -234,17 +234,17 @@ fn idle_ids_are_evicted_and_expire_and_an_open_one_stays() {
     let name = |number: i64| format!("{number:0255}");
     let inits = (100..22_100).map(|number| init(&name(number), None, number)).collect();
     assert!(world.try_task(world.task_of(DATA_GROUP, inits)).stopped.is_none());
-    let home = world.transactions().home;
-    assert!(home.bytes() <= HOME_BYTES_MAX);
+    let coordinator = world.transactions().coordinator;
+    assert!(coordinator.bytes() <= COORDINATOR_BYTES_MAX);
     assert_eq!(
-        [ID.to_owned(), name(100), name(22_099)].map(|id| home.get(&id).is_some()),
+        [ID.to_owned(), name(100), name(22_099)].map(|id| coordinator.get(&id).is_some()),
         [true, false, true]
     );
 
     world.transact(TransactionCommand::Age { hour: 168, hours_kept: 168 });
-    assert_eq!(world.transactions().home.ids().len(), home.ids().len());
+    assert_eq!(world.transactions().coordinator.ids().len(), coordinator.ids().len());
     world.transact(TransactionCommand::Age { hour: 169, hours_kept: 168 });
-    assert_eq!(world.transactions().home.ids().keys().collect::<Vec<_>>(), [ID]);
+    assert_eq!(world.transactions().coordinator.ids().keys().collect::<Vec<_>>(), [ID]);
 }
 
 /// Regression: a user with ever new ids evicted ids that others had just used, whose producers then had to start again.
@@ -260,11 +260,12 @@ fn a_user_evicts_only_its_own_ids_and_those_that_a_larger_one_has_not_used_for_a
     }
 
     world.transact(TransactionCommand::Age { hour: 171, hours_kept: 168 });
-    let home = world.transactions().home;
-    assert_eq!((home.ids().len(), home.bytes(), home.busiest()), (0, 0, None));
+    let coordinator = world.transactions().coordinator;
+    assert_eq!((coordinator.ids().len(), coordinator.bytes(), coordinator.busiest()), (0, 0, None));
 }
 
-/// Regression: only nodes with a replica of the home checked this share. Through any other node, a user filled the home.
+/// Regression: only nodes with a replica of the coordinator checked this share. Through any other node, a user filled
+/// the coordinator.
 #[test]
 fn the_open_transactions_of_a_user_get_three_quarters_of_what_the_others_leave() {
     let mut world = World::with_logs(1);
@@ -282,7 +283,7 @@ fn the_open_transactions_of_a_user_get_three_quarters_of_what_the_others_leave()
     assert_eq!(opened, [32, 8, 3], "an administrator gets the rest");
 }
 
-/// Logs of other groups may have seen epochs that the recovered home has lost.
+/// Logs of other groups may have seen epochs that the recovered coordinator has lost.
 #[test]
 fn after_an_unsafe_recovery_an_id_continues_with_a_new_producer_id() {
     let (mut world, _) = World::with_open(DATA_GROUP);

@@ -21,7 +21,7 @@ use crate::error::{ChaosError, Result};
 use crate::wait;
 
 /// How long the test repeats a request to a healthy cluster.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before the next attempt.
 const PAUSE: Duration = Duration::from_millis(100);
 const ANSWER_MAX: Duration = Duration::from_secs(20);
@@ -40,11 +40,11 @@ const PRODUCER_REFUSED: [ErrorCode; 4] = [
 ///
 /// # Errors
 /// [`ChaosError::Late`] with the last error.
-pub(super) async fn patiently<T, E: std::fmt::Display>(
+pub(super) async fn retry<T, E: std::fmt::Display>(
     what: &str,
     attempt: impl AsyncFnMut() -> Result<T, E>,
 ) -> Result<T> {
-    wait::until(&format!("the cluster {what}"), PATIENCE, PAUSE, attempt).await
+    wait::until(&format!("the cluster {what}"), TIMEOUT, PAUSE, attempt).await
 }
 
 /// An idempotent producer. As a real one, it knows channels by name, and notices no restore.
@@ -248,7 +248,7 @@ impl Kafka {
         let handshake = Request::SaslHandshake(wire::SaslHandshakeRequest { mechanism: "PLAIN".to_owned() });
         let auth_bytes = wire::Secret(format!("\0{user}\0{password}").into());
         let login = Request::SaslAuthenticate(wire::SaslAuthenticateRequest { auth_bytes });
-        patiently("answers a login", async || {
+        retry("answers a login", async || {
             let mut stream = TcpStream::connect(self.login.as_slice()).await?;
             call(&mut stream, 1, &handshake).await?;
             let answer = call(&mut stream, 1, &login).await?;
@@ -267,7 +267,7 @@ impl Kafka {
         request: &Request,
         read: impl Fn(&Response) -> Option<T>,
     ) -> Result<T> {
-        patiently(what, async || {
+        retry(what, async || {
             let mut answers = Vec::new();
             for node in &self.open {
                 // A log accepts a producer that it does not know only if the batch is repeated on one connection.

@@ -20,7 +20,7 @@ use fastrand::Rng;
 use serde::Deserialize;
 use tidelog_wire::ids::{LogId, Partition};
 
-use super::kafka::{Kafka, Transactional, patiently};
+use super::kafka::{Kafka, Transactional, retry};
 use super::model::Content;
 use super::plan::Feature;
 use super::steps::Step;
@@ -65,7 +65,7 @@ struct Shared {
 
 /// What a restored ledger has of one worker.
 #[derive(Debug)]
-struct Found {
+struct WorkerResults {
     /// The numbers in each output.
     outputs: Vec<Vec<i64>>,
     commit: Option<(u64, String)>,
@@ -119,7 +119,7 @@ impl Shared {
         let is_new =
             |entries: &Vec<Entry>| entries.last().is_some_and(|it| it.backups_before == self.backups.get());
         let has_progress = async || self.entries.borrow().iter().all(is_new).then_some(()).ok_or("no commit");
-        patiently("commits transactions", has_progress).await
+        retry("commits transactions", has_progress).await
     }
 }
 
@@ -211,7 +211,7 @@ impl World<'_> {
         lost: &Lost,
         backup: Option<usize>,
         is_all: bool,
-    ) -> Result<(Report, Vec<Found>)> {
+    ) -> Result<(Report, Vec<WorkerResults>)> {
         let channel = if is_all { CHANNEL.to_owned() } else { format!("copy-{}", self.unique()) };
         let (url, backup) = (lost.store.url(), backup.map(|number| format!("ledger-{number}")));
         let mut arguments = vec!["restore", "--from", &url, "--cluster", &lost.name];
@@ -228,8 +228,8 @@ impl World<'_> {
     }
 
     /// Also returns the records of the transaction that stayed open. Fails if one is still open.
-    async fn read_ledger(&self, channel: &str) -> Result<Vec<Found>> {
-        let info = patiently("knows the ledger", async || self.site.client.channel(channel).await).await?;
+    async fn read_ledger(&self, channel: &str) -> Result<Vec<WorkerResults>> {
+        let info = retry("knows the ledger", async || self.site.client.channel(channel).await).await?;
         let (mut outputs, mut found) = (Vec::new(), Vec::new());
         for partition in info.partitions.iter().take(index(OUTPUTS)) {
             outputs.push(self.site.read_log(channel, partition.log).await?.1);
@@ -241,7 +241,7 @@ impl World<'_> {
             });
             let mut commits = self.site.kafka.commits(&name_of(worker)).await?;
             let commit = commits.remove(&(channel.to_owned(), Partition(OUTPUTS + worker)));
-            found.push(Found { outputs: outputs.collect(), commit });
+            found.push(WorkerResults { outputs: outputs.collect(), commit });
         }
         Ok(found)
     }
@@ -249,9 +249,9 @@ impl World<'_> {
 
 impl Ledger {
     /// The violations of a restore. `backup` is the number of a backup that must be whole.
-    fn check(&self, found: &[Found], backup: Option<usize>) -> Vec<String> {
+    fn check(&self, found: &[WorkerResults], backup: Option<usize>) -> Vec<String> {
         let mut violations = Vec::new();
-        for (worker, Found { outputs, commit }) in found.iter().enumerate() {
+        for (worker, WorkerResults { outputs, commit }) in found.iter().enumerate() {
             let entries = self.entries.get(worker).map_or(&[][..], Vec::as_slice);
             let is_committed = |number: &&i64| entries.iter().any(|entry| entry.number == **number);
             if let Some(number) = outputs.iter().flatten().find(|number| !is_committed(number)) {

@@ -9,7 +9,7 @@ use tidelog_wire::ids::{Incarnation, LogId};
 use tokio::time::sleep;
 
 use super::backups::During;
-use super::kafka::patiently;
+use super::kafka::retry;
 use super::model::RETENTION_MS;
 use super::plan::Feature;
 use super::steps::Step;
@@ -46,7 +46,7 @@ impl World<'_> {
     }
 
     pub(super) async fn leader_of(&self, channel: &str, partition: usize) -> Result<u64> {
-        patiently("has a leader", async || {
+        retry("has a leader", async || {
             let info = self.site.client.channel(channel).await.map_err(|error| error.to_string())?;
             info.partitions
                 .get(partition)
@@ -137,7 +137,7 @@ impl World<'_> {
     }
 
     async fn incarnations(&self) -> Result<BTreeMap<u64, Incarnation>> {
-        patiently("lists its nodes", async || {
+        retry("lists its nodes", async || {
             let info = self.site.client.cluster().await.map_err(|error| error.to_string())?;
             let all = info.nodes.iter().map(|node| (node.info.node.get(), node.incarnation));
             info.current.then(|| all.collect()).ok_or_else(|| "no majority".to_owned())
@@ -176,7 +176,7 @@ impl World<'_> {
         self.append_to(&channel, log).await?;
         let node = self.leader_of(&channel, 0).await?;
         for info in
-            patiently("lists its channels", async || self.site.client.metadata(None).await).await?.channels
+            retry("lists its channels", async || self.site.client.metadata(None).await).await?.channels
         {
             if info.partitions.iter().any(|one| one.replicas.iter().all(|on| on.get() == node)) {
                 self.delete(&info.name).await?;

@@ -8,7 +8,7 @@ use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::OffsetSpec;
 
-use super::kafka::patiently;
+use super::kafka::retry;
 use super::model::{Channel, Content, Fact, GROUPS, Log, Observed, PREFIXES, Reader, Records};
 use super::plan::SETTINGS;
 use super::site::Site;
@@ -18,8 +18,7 @@ impl Site {
     /// Reads everything. It tries `passwords` for each user, in this order.
     pub(super) async fn observe(&self, passwords: &[(String, String)]) -> Result<Observed> {
         let mut observed = Observed::default();
-        for info in patiently("lists its channels", async || self.client.metadata(None).await).await?.channels
-        {
+        for info in retry("lists its channels", async || self.client.metadata(None).await).await?.channels {
             let ChannelInfo { name, generation, partitions, .. } = info;
             let mut logs = BTreeMap::new();
             for id in partitions.iter().map(|partition| partition.log) {
@@ -35,11 +34,11 @@ impl Site {
             let defaults = self.settings(&format!("{prefix}*")).await?;
             facts.extend(defaults.into_iter().map(|(name, value)| (Fact::Default(prefix, name), value)));
         }
-        for acl in patiently("lists its permissions", async || self.client.acls().await).await? {
+        for acl in retry("lists its permissions", async || self.client.acls().await).await? {
             let fact = Fact::Permission(acl.principal.to_string(), acl.resource.to_string());
             facts.insert(fact, Operation::list_text(&acl.operations));
         }
-        for user in patiently("lists its users", async || self.client.users().await).await? {
+        for user in retry("lists its users", async || self.client.users().await).await? {
             let mut accepted = "no known password";
             for (_, password) in passwords.iter().filter(|(of, _)| *of == user) {
                 if self.kafka.accepts(&user, password).await? {
@@ -54,7 +53,7 @@ impl Site {
 
     /// The settings of the test that a channel has.
     async fn settings(&self, channel: &str) -> Result<BTreeMap<String, String>> {
-        let all = patiently("returns settings", async || self.client.settings(channel).await).await?;
+        let all = retry("returns settings", async || self.client.settings(channel).await).await?;
         let own = all
             .into_iter()
             .filter(|setting| setting.is_set && SETTINGS.iter().any(|(_, name, _)| *name == setting.name));
@@ -65,7 +64,7 @@ impl Site {
     pub(super) async fn read_log(&self, channel: &str, id: LogId) -> Result<(Log, Records)> {
         // Retention may overtake the reader. Then it begins again.
         let what = format!("serves all records of {channel}/{}", id.partition);
-        let (mut log, records) = patiently(&what, async || self.read_records(channel, id).await).await?;
+        let (mut log, records) = retry(&what, async || self.read_records(channel, id).await).await?;
         for group in GROUPS {
             let commit = self.kafka.commits(group).await?.remove(&(channel.to_owned(), id.partition));
             log.positions.extend(commit.map(|commit| (Reader::Group(group.to_owned()), commit)));

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use tidelog_client::{Client, NewRecord, Producer, ProducerOptions, WorkerOptions};
 use tidelog_wire::ids::{LogId, Offset, Partition};
 
-use super::kafka::{Kafka, patiently};
+use super::kafka::{Kafka, retry};
 use super::model::{Content, Reader, SEGMENT_BYTES};
 use super::plan::{Feature, TINY_BYTES};
 use super::queues::queues_of;
@@ -101,7 +101,7 @@ impl Pipeline {
                 self.work(reader, log, next - 1).await?;
                 if reader == CURSOR {
                     let set = async || self.client.set_cursor(TASKS, log, CURSOR, Offset(next)).await;
-                    patiently("sets a cursor", set).await?;
+                    retry("sets a cursor", set).await?;
                 } else {
                     self.kafka.commit(GROUP, (TASKS, log.partition), (next, String::new())).await?;
                 }
@@ -127,7 +127,7 @@ impl Pipeline {
         let counts =
             || [CURSOR, GROUP, QUEUE].map(|reader| self.done.borrow().get(reader).copied().unwrap_or(0));
         let before = counts();
-        patiently("lets all readers advance", async || {
+        retry("lets all readers advance", async || {
             let has_moved = counts().into_iter().zip(before).all(|(now, before)| now > before + 1);
             has_moved.then_some(()).ok_or_else(|| format!("{:?}", self.done))
         })
@@ -143,7 +143,7 @@ impl World<'_> {
             .await?;
         self.create(RESULTS, PARTITIONS, &[]).await?;
         let (client, kafka) = (self.site.client.clone(), self.site.kafka.clone());
-        patiently("subscribes", async || client.subscribe(QUEUE, TASKS, &[]).await).await?;
+        retry("subscribes", async || client.subscribe(QUEUE, TASKS, &[]).await).await?;
         let (logs, (end, done, is_over)) = (self.logs_of(TASKS).await?, Default::default());
         let results = client.producer(RESULTS, ProducerOptions::default()).await?;
         let pipeline = Pipeline { client, kafka, results, logs, end, done, is_over };
@@ -210,7 +210,7 @@ impl World<'_> {
     }
 
     async fn logs_of(&self, channel: &str) -> Result<Vec<LogId>> {
-        let info = patiently("knows a channel", async || self.site.client.channel(channel).await).await?;
+        let info = retry("knows a channel", async || self.site.client.channel(channel).await).await?;
         Ok(info.partitions.iter().map(|partition| partition.log).collect())
     }
 }

@@ -20,7 +20,7 @@ use tidelog_client::{
 };
 use tidelog_wire::ids::TimestampMs;
 
-use super::kafka::patiently;
+use super::kafka::retry;
 use super::world::World;
 use crate::error::Result;
 
@@ -47,7 +47,7 @@ const LAST_DELAYS_MS: [u32; 4] = [4_000, 8_000, 12_000, NEVER_MS];
 const WAIT: Duration = Duration::from_millis(100);
 
 /// The partition and the offset of a job.
-type Place = (u32, u64);
+type JobId = (u32, u64);
 
 /// What has become of a job. Times are phases: `2n - 1` while backup `n` runs, and `2n` after it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -70,7 +70,7 @@ struct Fate {
 /// What has happened in the lost cluster.
 #[derive(Debug)]
 pub(super) struct Jobs {
-    fates: BTreeMap<Place, Fate>,
+    fates: BTreeMap<JobId, Fate>,
     /// The first unfinished offset of [`BUSY`] in each partition: before each backup, and at the end.
     starts: Vec<Vec<u64>>,
     /// The same for [`IDLE`].
@@ -81,7 +81,7 @@ pub(super) struct Jobs {
 struct Shop {
     client: Client,
     producer: Producer,
-    fates: RefCell<BTreeMap<Place, Fate>>,
+    fates: RefCell<BTreeMap<JobId, Fate>>,
     phase: Cell<usize>,
     is_over: Cell<bool>,
 }
@@ -98,7 +98,7 @@ fn settings() -> Vec<(String, String)> {
 
 /// The queues of a group in one channel, by partition.
 pub(super) async fn queues_of(client: &Client, group: &str, channel: &str) -> Result<Vec<QueueInfo>> {
-    patiently("describes a share group", async || {
+    retry("describes a share group", async || {
         let info = client.channel(channel).await.map_err(|error| error.to_string())?;
         let found = client.share_group(group).await.map_err(|error| error.to_string())?;
         let mut queues = found.map(|found| found.queues).unwrap_or_default();
@@ -180,7 +180,7 @@ impl Shop {
 
     /// Waits until the partitions without delays have finished more than `before`.
     async fn progress(&self, before: &[u64]) -> Result<Vec<u64>> {
-        patiently("finishes jobs", async || {
+        retry("finishes jobs", async || {
             let starts = self.starts(BUSY).await.map_err(|error| error.to_string())?;
             let has_grown = starts.iter().zip(before).skip(1).all(|(now, before)| now > before);
             if has_grown { Ok(starts) } else { Err(format!("the queues stay at {starts:?}")) }
@@ -197,7 +197,7 @@ impl Shop {
                 let jobs = worker.take_within(1, WAIT).await.map_err(|error| error.to_string())?;
                 if jobs.is_empty() { Err("no job".to_owned()) } else { Ok(jobs) }
             };
-            self.acknowledge(&worker, &patiently("delivers a job", take).await?, kind).await?;
+            self.acknowledge(&worker, &retry("delivers a job", take).await?, kind).await?;
         }
         for delay in LAST_DELAYS_MS {
             self.append(rng.u32(..PARTITIONS), Some(delay)).await?;
@@ -218,12 +218,12 @@ impl World<'_> {
         let (fates, phase, is_over) = Default::default();
         let mut shop = Shop { client: client.clone(), producer, fates, phase, is_over };
         let configure = async || client.configure_share_group(BUSY, settings(), Vec::new()).await;
-        patiently("configures a share group", configure).await?;
-        patiently("subscribes", async || client.subscribe(BUSY, CHANNEL, &[]).await).await?;
+        retry("configures a share group", configure).await?;
+        retry("subscribes", async || client.subscribe(BUSY, CHANNEL, &[]).await).await?;
         for partition in [0, 1, 1] {
             shop.append(partition, None).await?;
         }
-        patiently("subscribes", async || client.subscribe(IDLE, CHANNEL, &[]).await).await?;
+        retry("subscribes", async || client.subscribe(IDLE, CHANNEL, &[]).await).await?;
         let add = async || match client
             .configure_channel(CHANNEL, Some(PARTITIONS), Vec::new(), Vec::new())
             .await
@@ -231,12 +231,12 @@ impl World<'_> {
             Err(_) if client.channel(CHANNEL).await.is_ok_and(|it| it.partitions.len() > 2) => Ok(()),
             done => done,
         };
-        patiently("adds a partition", add).await?;
+        retry("adds a partition", add).await?;
         let has_all = async || match client.active_channel(CHANNEL).await {
             Ok(info) if info.partitions.len() > 2 => Ok(()),
             other => Err(format!("{other:?}")),
         };
-        patiently("opens new logs", has_all).await?;
+        retry("opens new logs", has_all).await?;
         shop.producer = client.producer(CHANNEL, ProducerOptions::default()).await?;
         let idle_starts = shop.starts(IDLE).await?;
         let [a, b] = [(); 2].map(|()| Box::pin(shop.work(self.rng.fork())));

@@ -15,12 +15,12 @@ use tidelog_tools::files::failed;
 use tidelog_tools::local::Layout;
 use tokio::process::{Child, Command};
 
-use super::kafka::{Kafka, patiently};
+use super::kafka::{Kafka, retry};
 use super::plan::{Feature, Plan};
 use super::store::Store;
 use crate::cluster::{Cluster, ProcessSignal, Setup, StartMode};
 use crate::error::{ChaosError, Result};
-use crate::run::Place;
+use crate::run::RunFlags;
 
 /// Longest run of a command.
 const COMMAND_MAX: Duration = Duration::from_secs(180);
@@ -84,13 +84,13 @@ pub(super) struct Site {
 impl Site {
     /// Bootstraps a cluster, and waits until it is ready.
     pub(super) async fn start(
-        place: Place,
+        place: RunFlags,
         (nodes, groups, plan): (u64, u64, &Plan),
         ports: Range<u16>,
         authority: &Authority,
         store: Store,
     ) -> Result<Self> {
-        let Place { dir, server, .. } = place;
+        let RunFlags { dir, server, .. } = place;
         let mut setup = Setup { ports, ..Setup::new(nodes, &SETTINGS) };
         setup.flags.push(format!("--archive-url={}", store.url()));
         setup.flags.push(format!("--raft-data-groups={groups}"));
@@ -123,7 +123,7 @@ impl Site {
 
     /// Waits until the cluster has no change of members in progress.
     pub(super) async fn settle(&self) -> Result<()> {
-        patiently("finishes its changes of members", async || {
+        retry("finishes its changes of members", async || {
             let status: serde_json::Value =
                 self.ask(&["cluster", "status"]).await.map_err(|error| error.to_string())?;
             let changes = status.get("in_progress").and_then(serde_json::Value::as_array);
@@ -173,7 +173,7 @@ impl Site {
 
     /// Repeats a command until it succeeds, and returns its result.
     pub(super) async fn ask<T: DeserializeOwned>(&self, arguments: &[&str]) -> Result<T> {
-        patiently(&format!("answers `tidelog {}`", arguments.join(" ")), async || {
+        retry(&format!("answers `tidelog {}`", arguments.join(" ")), async || {
             let ran = self.run(arguments).await.map_err(|error| error.to_string())?;
             ran.json().filter(|_| ran.code == Some(0)).ok_or_else(|| ran.text())
         })

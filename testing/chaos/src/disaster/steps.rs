@@ -13,7 +13,7 @@ use tidelog_wire::access::{Acl, Operation, Principal, Resource, ResourceKind};
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::check::check_running;
-use super::kafka::patiently;
+use super::kafka::retry;
 use super::model::{BATCH_BYTES, Channel, Content, DIRTY_RATIO, Fact, GROUPS, PREFIXES, Reader};
 use super::plan::{Feature, Plan, SETTINGS};
 use super::world::{World, ensure_none};
@@ -274,7 +274,7 @@ impl World<'_> {
         let settings: Vec<(String, String)> =
             settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let (client, known) = (&self.site.client, self.model.logs.keys().map(|log| log.generation).max());
-        let generation = patiently("creates a channel", async || {
+        let generation = retry("creates a channel", async || {
             let new = NewChannel { name: name.to_owned(), partitions, replicas, segment_bytes: None };
             let options = ChannelOptions { settings: settings.clone(), ..ChannelOptions::default() };
             match client.create_channel_with(new, options).await {
@@ -299,7 +299,7 @@ impl World<'_> {
     /// earlier channel with this name.
     async fn learn_logs(&mut self, name: &str, partitions: u32) -> Result<()> {
         let Some(channel) = self.model.now.channels.get_mut(name) else { return Ok(()) };
-        let info = patiently("opens new logs", async || {
+        let info = retry("opens new logs", async || {
             let info = self.site.client.channel(name).await.map_err(|error| error.to_string())?;
             let is_new =
                 info.generation == channel.generation && info.partitions.len().try_into() == Ok(partitions);
@@ -322,7 +322,7 @@ impl World<'_> {
         self.history.used(Feature::Deletions);
         self.history.note(&format!("delete {name}"));
         let client = &self.site.client;
-        patiently("deletes a channel", async || {
+        retry("deletes a channel", async || {
             match client.delete_channel(name, Some(channel.generation)).await {
                 Ok(_) => Ok(()),
                 // An earlier attempt may have deleted it.
@@ -342,7 +342,7 @@ impl World<'_> {
         let Some(count) = count.filter(|count| *count <= PARTITIONS_MAX) else { return Ok(()) };
         self.history.note(&format!("give {name} {count} partitions"));
         let (client, partitions) = (&self.site.client, u32::try_from(count).unwrap_or_default());
-        patiently("adds a partition", async || {
+        retry("adds a partition", async || {
             match client.configure_channel(name, Some(partitions), Vec::new(), Vec::new()).await {
                 Err(_) if client.channel(name).await.is_ok_and(|it| it.partitions.len() == count) => Ok(()),
                 done => done,
@@ -378,7 +378,7 @@ impl World<'_> {
         let reset = Vec::from_iter(value.is_none().then(|| setting.to_owned()));
         let set = Vec::from_iter(value.map(|value| (setting.to_owned(), value)));
         let client = &self.site.client;
-        patiently("changes a setting", async || {
+        retry("changes a setting", async || {
             client.configure_channel(name, None, set.clone(), reset.clone()).await
         })
         .await
@@ -398,7 +398,7 @@ impl World<'_> {
         let to = self.random_offset(log).min(self.random_offset(log));
         self.history.used(Feature::Trims);
         self.history.note(&format!("trim {channel} ({log}) to {to}"));
-        patiently("trims a log", async || self.site.client.trim(channel, log, Offset(to)).await).await?;
+        retry("trims a log", async || self.site.client.trim(channel, log, Offset(to)).await).await?;
         if let Some(log) = self.model.log_mut(log) {
             log.start = to;
         }
@@ -411,7 +411,7 @@ impl World<'_> {
         self.history.used(Feature::Cursors);
         self.history.note(&format!("set the cursor {name} of {channel} ({log}) to {offset:?}"));
         let client = &self.site.client;
-        patiently("sets a cursor", async || match offset {
+        retry("sets a cursor", async || match offset {
             Some(offset) => client.set_cursor(channel, log, name, Offset(offset)).await,
             None => client.delete_cursor(channel, log, name).await,
         })
@@ -445,7 +445,7 @@ impl World<'_> {
             let is_of_user =
                 |it: &Fact| *it == fact || matches!(it, Fact::Permission(of, _) if *of == principal);
             self.model.now.facts.retain(|fact, _| !is_of_user(fact));
-            return patiently("removes a user", async || self.site.client.remove_user(user).await).await;
+            return retry("removes a user", async || self.site.client.remove_user(user).await).await;
         }
         let password = format!("password-{}", self.unique());
         self.history.used(Feature::Access);
@@ -466,7 +466,7 @@ impl World<'_> {
         self.history.note(&format!("{} {fact:?}", if is_new { "add" } else { "withdraw" }));
         self.model.now.facts.extend(is_new.then(|| (fact, Operation::list_text(&acl.operations))));
         let client = &self.site.client;
-        patiently("changes a permission", async || {
+        retry("changes a permission", async || {
             if is_new { client.allow(acl.clone()).await } else { client.withdraw(acl.clone()).await }
         })
         .await

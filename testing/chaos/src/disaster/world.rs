@@ -17,7 +17,7 @@ use super::steps::Step;
 use super::store::Store;
 use crate::cluster::new_authority;
 use crate::error::{ChaosError, Result};
-use crate::run::Place;
+use crate::run::RunFlags;
 
 /// Clusters that one seed loses.
 const LOSSES: u64 = 2;
@@ -58,7 +58,7 @@ impl History {
 
 /// What a new cluster needs.
 struct Ground {
-    place: Place,
+    place: RunFlags,
     ports: Range<u16>,
     authority: Authority,
     plan: Plan,
@@ -78,7 +78,7 @@ impl Ground {
         history.note(&format!(
             "start cluster-{number} with {nodes} nodes, {groups} groups and the archive {url}"
         ));
-        let place = Place { dir: self.place.dir.join(format!("cluster-{number}")), ..self.place.clone() };
+        let place = RunFlags { dir: self.place.dir.join(format!("cluster-{number}")), ..self.place.clone() };
         Site::start(place, (nodes, groups, &self.plan), self.ports.clone(), &self.authority, store).await
     }
 
@@ -113,7 +113,7 @@ pub(super) struct World<'a> {
 
 impl<'a> World<'a> {
     /// Runs one seed up to its first violation. No process is left on return.
-    pub(super) async fn run(place: &Place, ports: Range<u16>, history: &'a mut History) -> Result<()> {
+    pub(super) async fn run(place: &RunFlags, ports: Range<u16>, history: &'a mut History) -> Result<()> {
         let mut rng = Rng::with_seed(place.seed);
         let plan = Plan::draw(&mut rng);
         history.note(&format!("{plan:?}"));

@@ -133,7 +133,7 @@ mod tests {
     use super::super::rules::Rule;
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     /// Two sockets as nodes, and the proxy between them. Another program may take a free port before
     /// the proxy does. Then other ports are tried.
@@ -158,7 +158,7 @@ mod tests {
     async fn receive(node: &UdpSocket) -> (Vec<u8>, SocketAddr) {
         let mut buffer = [0; 100];
         let (len, source) =
-            tokio::time::timeout(PATIENCE, node.recv_from(&mut buffer)).await.expect("a datagram").unwrap();
+            tokio::time::timeout(TIMEOUT, node.recv_from(&mut buffer)).await.expect("a datagram").unwrap();
         (buffer[..len].to_vec(), source)
     }
 
@@ -181,7 +181,7 @@ mod tests {
         proxy.rules().set(0, 1, Rule::CUT);
         first.send_to(b"lost", second_addresses.advertised).await.unwrap();
         // The proxy handles datagrams in order, so when the count is reached, it has handled both.
-        tokio::time::timeout(PATIENCE, async {
+        tokio::time::timeout(TIMEOUT, async {
             while proxy.counts() != (0, 1) {
                 tokio::task::yield_now().await;
             }

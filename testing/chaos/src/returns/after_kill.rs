@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{create, fill, mib, resident_mib, segments, start};
 use crate::cluster::{ProcessSignal, StartMode};
 use crate::error::Result;
-use crate::run::Place;
+use crate::run::RunFlags;
 
 /// Number of channels that share the data.
 const CHANNELS: u64 = 10;
@@ -18,7 +18,7 @@ const READY_MS_MAX: f64 = 2_000.0;
 /// Measures a node with `bytes` bytes of data and the default settings, which is killed `rounds` times.
 /// Also returns whether every restart was within the limit.
 pub(crate) async fn run(
-    place: &Place,
+    place: &RunFlags,
     bytes: u64,
     rounds: u64,
     progress: &ProgressBar,

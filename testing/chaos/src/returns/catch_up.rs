@@ -23,7 +23,7 @@ use super::{create, fill, lacking, mib, resident_mib, segments, start};
 use crate::check::Checked;
 use crate::cluster::{Cluster, ProcessSignal, StartMode};
 use crate::error::Result;
-use crate::run::Place;
+use crate::run::RunFlags;
 use crate::wait;
 
 const NODES: [u64; 3] = [0, 1, 2];
@@ -43,7 +43,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Measures a follower that misses `bytes` bytes, and `channels` channels that are created again. Also
 /// returns whether the run passed: the follower needed a snapshot, and no segments differ.
 pub(crate) async fn run(
-    place: &Place,
+    place: &RunFlags,
     bytes: u64,
     channels: u64,
     bar: &ProgressBar,

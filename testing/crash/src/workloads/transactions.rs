@@ -54,9 +54,15 @@ fn command(index: u64) -> Result<Command> {
     let (round, step) = (step / ROUND, step % ROUND);
     let (id, end) =
         if step.is_multiple_of(2) { (1, TransactionEnd::Committed) } else { (2, TransactionEnd::Aborted) };
-    let (producer, home) = (ProducerEpoch { id: ProducerId(id), epoch: 0 }, GroupId(2));
-    let transaction =
-        Transaction { id: id.to_string(), producer, home, number: round + 1, timeout_ms: 1, opened: TIME };
+    let (producer, coordinator) = (ProducerEpoch { id: ProducerId(id), epoch: 0 }, GroupId(2));
+    let transaction = Transaction {
+        id: id.to_string(),
+        producer,
+        coordinator,
+        number: round + 1,
+        timeout_ms: 1,
+        opened: TIME,
+    };
     let Some(&log) = usize::try_from(step / 2).ok().and_then(|place| LOGS.get(place)) else {
         return Ok(Command::Transactions(TransactionCommand::Finish(transaction.decision(end, TIME))));
     };

@@ -90,7 +90,7 @@ enum Step {
 /// Where a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Target {
-    Home,
+    Coordinator,
     ConsumerGroup,
     Log(LogId),
 }
@@ -540,7 +540,7 @@ fn writer_id(chance: &mut Chance) -> String {
 /// `None` if any node can answer.
 fn target(step: &Step) -> Option<Target> {
     match step {
-        Step::Init | Step::AddLogs(_) | Step::AddGroup | Step::End(_) => Some(Target::Home),
+        Step::Init | Step::AddLogs(_) | Step::AddGroup | Step::End(_) => Some(Target::Coordinator),
         Step::ReadOffset | Step::Stage(_) => Some(Target::ConsumerGroup),
         Step::Write(writes) => writes.first().map(|write| Target::Log(write.log)),
         Step::Find(_) | Step::ReadInput(_) | Step::Begin | Step::Make(_) | Step::Pause(_) => None,

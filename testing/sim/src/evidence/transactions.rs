@@ -46,7 +46,7 @@ impl World {
             ) => {
                 let of = &permit.transaction;
                 let (first, last, content) = (*first, *last, content(batch));
-                let batch = Stored { first, last, content, transaction: (of.home, of.number) };
+                let batch = Stored { first, last, content, transaction: (of.coordinator, of.number) };
                 self.trace.explain(self.schedule.now(), || format!("log {log}: {batch:?} of {}", of.id));
                 self.oracles.transactions.logs.appended(*log, of.producer, batch);
                 self.record_write((group, Some(*log)), of, content)
@@ -100,7 +100,7 @@ impl World {
         content: u64,
     ) -> Result<()> {
         let (Transactions { attempts, ledger, .. }, key) =
-            (&mut self.oracles.transactions, (of.home, of.number));
+            (&mut self.oracles.transactions, (of.coordinator, of.number));
         ledger.stored(group, of, log)?;
         attempts.stored(key, content, log.is_some())?;
         if ledger.outcome(key) == Some(TransactionEnd::Committed) { attempts.committed(key) } else { Ok(()) }
@@ -111,7 +111,7 @@ impl World {
         let (id, end, seen) = match command {
             TransactionCommand::Finish(decision) if *outcome == Outcome::TransactionsChanged => {
                 ledger.carries_out(group, decision)?;
-                self.record_finish((decision.home, decision.number), group, decision.end);
+                self.record_finish((decision.coordinator, decision.number), group, decision.end);
                 return Ok(());
             }
             TransactionCommand::Finish(decision) => {
@@ -239,7 +239,8 @@ impl World {
             let handle = self.handle(node)?;
             handle.groups().into_iter().find_map(|group| {
                 handle.readers().transactions(group)?.read(|state| {
-                    let (busy, part) = (state.home.busy().next(), state.participant.parts().values().next());
+                    let (busy, part) =
+                        (state.coordinator.busy().next(), state.participant.parts().values().next());
                     (busy.is_some() || part.is_some())
                         .then(|| format!("node {node}, group {group} still has {busy:?} and {part:?}"))
                 })

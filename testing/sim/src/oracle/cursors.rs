@@ -17,23 +17,23 @@ use super::{Result, Violation};
 const PROPERTY: &str = "cursors keep their position";
 
 /// The position of a cursor. `None` if it does not exist.
-pub(crate) type Place = Option<Offset>;
+pub(crate) type CursorPosition = Option<Offset>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Cursors {
-    logs: BTreeMap<LogId, BTreeMap<String, Known>>,
+    logs: BTreeMap<LogId, BTreeMap<String, CursorHistory>>,
     /// The logs with those that they continue.
     continued: BTreeSet<(LogId, LogId)>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct CursorHistory {
     /// The last confirmed position.
-    last: Place,
+    last: CursorPosition,
     /// Positions of requests without a response.
-    open: Vec<Place>,
+    open: Vec<CursorPosition>,
     /// All requested positions.
-    ever: BTreeSet<Place>,
+    ever: BTreeSet<CursorPosition>,
     /// The cursor may be at the first offset of the log, because an earlier generation may have had
     /// it.
     inherited: bool,
@@ -43,7 +43,7 @@ struct Known {
 
 impl Cursors {
     /// Records a request to set or delete a cursor, before the client sends it.
-    pub(crate) fn tried(&mut self, log: LogId, name: &str, place: Place) {
+    pub(crate) fn tried(&mut self, log: LogId, name: &str, place: CursorPosition) {
         let known = self.logs.entry(log).or_default().entry(name.to_owned()).or_default();
         known.open.push(place);
         known.ever.insert(place);
@@ -67,7 +67,7 @@ impl Cursors {
     }
 
     /// Records that a client received the confirmation of its request.
-    pub(crate) fn confirmed(&mut self, log: LogId, name: &str, place: Place) {
+    pub(crate) fn confirmed(&mut self, log: LogId, name: &str, place: CursorPosition) {
         let known = self.logs.entry(log).or_default().entry(name.to_owned()).or_default();
         known.last = place;
         known.is_confirmed = true;
@@ -96,7 +96,7 @@ impl Cursors {
             return broken(format!("cursor {name} is at {at}, but was never set in this generation"));
         }
         for (name, known) in known {
-            let shown = |place: &Place| place.map(|offset| offset.max(start));
+            let shown = |place: &CursorPosition| place.map(|offset| offset.max(start));
             let here = found.get(name).copied();
             let possible = match all {
                 true => {

@@ -97,7 +97,7 @@ impl Cluster {
     /// Fills the raft log until node 2, which must be cut off, can catch up only with a snapshot.
     async fn leave_behind(&self, group: GroupId, log: LogId) {
         let status = |number| self.node(number).status(group).unwrap();
-        let deadline = self.now() + PATIENCE;
+        let deadline = self.now() + TIMEOUT;
         while status(0).first.min(status(1).first).get() <= status(2).last.get() + 1 {
             assert!(self.now() < deadline, "the raft logs are not compacted");
             let command = LogCommand::SetCursor { name: "filler".to_owned(), offset: Offset(3) };
@@ -447,10 +447,10 @@ fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
         let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
         let rests = |node: &NodeHandle| {
             node.leader(GroupId(2)) == Some(NodeId(2))
-                && node.status(GroupId(2)).is_some_and(|home| home.hibernated)
+                && node.status(GroupId(2)).is_some_and(|coordinator| coordinator.hibernated)
         };
         cluster
-            .wait("the home of the transactions rests", |cluster| cluster.handles().iter().all(rests))
+            .wait("the coordinator of the transactions rests", |cluster| cluster.handles().iter().all(rests))
             .await;
         commit_and_abort(&broker, cluster.broker(1)).await;
         cluster.leave_to_archive(log).await;
@@ -541,7 +541,7 @@ fn a_follower_forwards_a_corrupt_batch_only_once() {
         let is_forwarded = async |records: Bytes| {
             let channel = ChannelRef::Name("orders");
             let sent = PartitionBatch { channel, partition: 0, records: records.clone(), refusal: None };
-            let mut produced = pipeline.produce(vec![sent], PATIENCE).await.await.remove(0);
+            let mut produced = pipeline.produce(vec![sent], TIMEOUT).await.await.remove(0);
             pipeline.forward(&mut produced, records).await
         };
         let (mut corrupt, begun) = (batch(3).to_vec(), cluster.now());

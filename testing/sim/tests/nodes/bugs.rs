@@ -11,7 +11,7 @@ const CURSOR: &str = "audit";
 
 impl Cluster {
     pub(crate) async fn wait(&self, what: &str, holds: impl Fn(&Self) -> bool) {
-        let deadline = self.now() + PATIENCE;
+        let deadline = self.now() + TIMEOUT;
         while !holds(self) {
             assert!(self.now() < deadline, "never true: {what}");
             self.pause(Duration::from_millis(10)).await;
@@ -26,7 +26,7 @@ impl Cluster {
 
     /// Repeats the command until a leader answers as expected.
     pub(crate) async fn done(&self, group: GroupId, command: Command, expected: impl Fn(&Outcome) -> bool) {
-        let deadline = self.now() + PATIENCE;
+        let deadline = self.now() + TIMEOUT;
         while !self.submit(group, command.clone()).await.as_ref().is_some_and(&expected) {
             assert!(self.now() < deadline, "never done: {command:?}");
             self.pause(Duration::from_millis(50)).await;
@@ -71,7 +71,7 @@ async fn every_node_has_the_bug(cluster: &mut Cluster) {
     let (group, log) = cluster.begin().await;
     play(Some(Defect::PanicInApply));
     let halted = |cluster: &Cluster| (0..NODES).filter(|number| cluster.has_halted(*number, group)).count();
-    let deadline = cluster.now() + PATIENCE;
+    let deadline = cluster.now() + TIMEOUT;
     // The third replica may never learn that the entry is committed.
     while halted(cluster) < 2 {
         assert!(cluster.now() < deadline, "the bug halts no majority");

@@ -40,7 +40,7 @@ impl Cluster {
 
     /// Appends a record through node 1 as soon as it can. Returns how far the stamp is ahead of the true time.
     async fn stamp_error_ms(&self, log: LogId) -> i64 {
-        let deadline = self.now() + PATIENCE;
+        let deadline = self.now() + TIMEOUT;
         loop {
             match self.broker(1).produce(log, batch(1)).await {
                 Ok(done) => return done.append_time.get() - self.processes.wall().get(),

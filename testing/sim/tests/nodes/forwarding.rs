@@ -19,12 +19,12 @@ fn a_creation_whose_answer_is_lost_is_not_sent_again() {
             let follower = cluster.handles().into_iter().find(follows).unwrap();
             let (name, uuid) = (format!("channel-{number}"), ChannelUuid(number));
             let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 1 << 20 };
-            match follower.change_catalogue(MetaCommand::create(vec![new]), PATIENCE).await {
+            match follower.change_catalogue(MetaCommand::create(vec![new]), TIMEOUT).await {
                 Ok(Outcome::ChannelsCreated(results)) if results[0].is_ok() => created += 1,
                 Err(ProposeError::MayHaveCommitted { .. }) => unknown += 1,
                 other => panic!("channel {number}: {other:?}"),
             }
-            let minted = follower.change_catalogue(MetaCommand::MintProducer, PATIENCE).await;
+            let minted = follower.change_catalogue(MetaCommand::MintProducer, TIMEOUT).await;
             assert!(
                 matches!(minted, Ok(Outcome::ProducerMinted(_))),
                 "other commands are repeated: {minted:?}"

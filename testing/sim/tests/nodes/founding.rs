@@ -6,7 +6,7 @@ use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_node::runtime::{FoundingPlan, NodeHandle, Start};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
-use super::{Cluster, NODES, PATIENCE};
+use super::{Cluster, NODES, TIMEOUT};
 
 /// Many times longer than a founding takes.
 const LONG: Duration = Duration::from_secs(8);
@@ -20,7 +20,7 @@ fn cluster(seed: u64) -> Cluster {
 
 impl Cluster {
     async fn until(&self, what: &str, holds: impl Fn() -> bool) {
-        let deadline = self.now() + PATIENCE;
+        let deadline = self.now() + TIMEOUT;
         while !holds() {
             assert!(self.now() < deadline, "{what}");
             self.pause(Duration::from_millis(1)).await;

@@ -30,7 +30,7 @@ impl Cluster {
             self.append(group, log, value).await;
         }
         let sealed = self.handles().iter().map(|node| node.status(group).unwrap().last).max().unwrap();
-        let deadline = self.now() + PATIENCE * 10;
+        let deadline = self.now() + TIMEOUT * 10;
         while self.handles().iter().any(|node| node.status(group).unwrap().first <= sealed) {
             assert!(self.now() < deadline, "the raft logs keep their entries");
             self.append(group, log, 5).await;

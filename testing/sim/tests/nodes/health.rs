@@ -23,7 +23,7 @@ impl Cluster {
 
     /// Waits until the verdict of a node has exactly these findings.
     pub(crate) async fn verdict(&self, number: usize, expected: &[FindingKind]) -> Arc<Health> {
-        let deadline = self.now() + PATIENCE;
+        let deadline = self.now() + TIMEOUT;
         loop {
             let health = self.broker(number).health().await.unwrap();
             if health.findings.iter().map(|finding| finding.kind).eq(expected.iter().copied()) {
@@ -75,7 +75,7 @@ fn a_leader_whose_apply_hangs_is_named_and_replaced() {
             let process = cluster.nodes[1].running.as_ref().unwrap().process.number;
             cluster.processes.hang(process, "apply", 40_000_000);
             if is_elected_later {
-                cluster.node(1).transfer(group, Some(NodeId(2)), PATIENCE).await.unwrap();
+                cluster.node(1).transfer(group, Some(NodeId(2)), TIMEOUT).await.unwrap();
                 cluster
                     .wait("it leads again, but does not serve", |cluster| {
                         let status = cluster.node(1).status(group).unwrap();
@@ -146,7 +146,7 @@ fn the_verdict_stays_healthy_during_planned_changes_of_leaders() {
                 cluster.pause(Duration::from_micros(round * 600)).await;
                 cluster.broker(0).health().await.unwrap()
             };
-            let (_, health) = tokio::join!(from.transfer(group, Some(to), PATIENCE), verdict);
+            let (_, health) = tokio::join!(from.transfer(group, Some(to), TIMEOUT), verdict);
             assert_eq!(health.findings, [], "round {round}");
         }
     });
@@ -160,7 +160,7 @@ fn a_consumer_that_names_the_epoch_of_a_new_leader_reads_the_backlog() {
         let group = cluster.begin_settled().await;
         let (log, _) = cluster.node(0).catalogue().channel("orders").unwrap().logs().next().unwrap();
         cluster.append(group, log, 3).await;
-        cluster.node(1).transfer(group, Some(NodeId(2)), PATIENCE).await.unwrap();
+        cluster.node(1).transfer(group, Some(NodeId(2)), TIMEOUT).await.unwrap();
         cluster.wait("node 2 serves", |cluster| cluster.node(2).status(group).unwrap().serves).await;
         let (leader, end) = (cluster.broker(2), cluster.node(2).reader(log).unwrap().end());
         let epoch = leader.leader_epoch(log).unwrap();

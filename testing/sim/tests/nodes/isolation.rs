@@ -37,7 +37,7 @@ impl Cluster {
 
     /// Waits until the meta group has had no entry for a while. Each move of a leader adds an event a little later.
     async fn wait_for_idle_catalogue(&self) {
-        let (deadline, mut known) = (self.now() + PATIENCE, None);
+        let (deadline, mut known) = (self.now() + TIMEOUT, None);
         let applied = || self.node(0).applied(GroupId::META);
         while known.replace(applied()) != Some(applied()) {
             assert!(self.now() < deadline, "the catalogue keeps changing");
@@ -200,7 +200,7 @@ fn a_leader_behind_a_dead_link_compacts_nothing_with_its_old_settings() {
         cluster.cut(0, 1);
         set_policy(DELETE).await;
         let append = Command::Append { log, append_time: TimestampMs(1), batch: batch(3) };
-        cluster.node(1).submit(group, append, PATIENCE).await.unwrap();
+        cluster.node(1).submit(group, append, TIMEOUT).await.unwrap();
         cluster.throughout(LIMIT, "nothing is compacted", |cluster| goal(cluster) == Offset(0)).await;
 
         set_policy(COMPACT).await;

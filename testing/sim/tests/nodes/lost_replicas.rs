@@ -32,7 +32,7 @@ impl Cluster {
 
     /// Returns in the step in which `holds` becomes true, before the nodes go on.
     async fn stop_at(&self, what: &str, holds: impl Fn(&Self) -> bool) {
-        let deadline = self.now() + PATIENCE;
+        let deadline = self.now() + TIMEOUT;
         poll_fn(|_| {
             assert!(self.now() < deadline, "never true: {what}");
             if holds(self) { Poll::Ready(()) } else { Poll::Pending }

@@ -48,7 +48,7 @@ use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 const NODES: u64 = 3;
 /// Longest wait for a condition in virtual time.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the test looks at the nodes.
 const STEP_MICROS: u64 = 5_000;
 
@@ -155,7 +155,7 @@ impl Cluster {
             let channel = catalogue.channel("orders").filter(|known| known.state == ChannelState::Active)?;
             Some((channel.groups[0], LogId { generation: channel.generation, partition: Partition(0) }))
         };
-        let deadline = self.now() + PATIENCE;
+        let deadline = self.now() + TIMEOUT;
         loop {
             if let Some(found) = self.handles().iter().find_map(known) {
                 return found;

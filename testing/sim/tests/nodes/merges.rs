@@ -101,7 +101,7 @@ impl Cluster {
                 reader.is_some_and(|reader| reader.file_damage().is_empty())
             })
         };
-        self.pause(PATIENCE).await;
+        self.pause(TIMEOUT).await;
         self.wait("both replicas are repaired and compacted", is_healed).await;
         self.start(2).await;
         // It compacts only after two checkpoints, and an idle group takes none.
@@ -160,7 +160,7 @@ fn damage_stays_if_its_repair_could_bring_a_deleted_key_back() {
         let uneven = cluster.begin_uneven(Tombstones::Removed).await;
         cluster.damage_key(0, &uneven, (2, "deleted"));
         cluster.damage_key(1, &uneven, (0, "deleted"));
-        cluster.pause(PATIENCE * 2).await;
+        cluster.pause(TIMEOUT * 2).await;
         assert!(!cluster.node(0).reader(uneven.log).unwrap().damage().is_empty());
         assert!(!cluster.stores(1, "deleted"));
     });

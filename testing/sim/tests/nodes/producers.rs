@@ -25,8 +25,7 @@ fn batch_of(ProducerEpoch { id, epoch }: ProducerEpoch, first_sequence: i32) -> 
 async fn write(broker: Arc<Broker>, channel: &str, producer: ProducerEpoch) {
     let (channel, records) = (ChannelRef::Name(channel), batch_of(producer, 0).in_transaction().into_bytes());
     let batches = vec![PartitionBatch { channel, partition: 0, records, refusal: None }];
-    let produced =
-        ProducePipeline::new(broker).produce_in(Some((ID, Protocol::New)), batches, PATIENCE).await;
+    let produced = ProducePipeline::new(broker).produce_in(Some((ID, Protocol::New)), batches, TIMEOUT).await;
     produced.await.remove(0).result.unwrap().unwrap();
 }
 
@@ -73,11 +72,11 @@ impl Cluster {
         .await;
     }
 
-    /// Asks one node after the other to commit, until the home answers.
+    /// Asks one node after the other to commit, until the coordinator answers.
     async fn commit_transaction(&self, producer: ProducerEpoch) -> Result<(), TransactionRefusal> {
-        let (session, deadline) = (TransactionSession::default(), self.now() + PATIENCE);
+        let (session, deadline) = (TransactionSession::default(), self.now() + TIMEOUT);
         loop {
-            assert!(self.now() < deadline, "the home never answers");
+            assert!(self.now() < deadline, "the coordinator never answers");
             for running in self.nodes.iter().filter_map(|node| node.running.as_ref()) {
                 let commit = (TransactionEnd::Committed, Protocol::New);
                 match running.broker.transactions().end(&session, (ID, producer), commit).await {
@@ -212,7 +211,7 @@ fn a_batch_is_a_duplicate_only_of_one_of_its_own_principal_through_any_node() {
 
 /// Lets two users send the first batch of one producer, each until it is acknowledged. Says whether the second is a duplicate.
 async fn is_forgeable(cluster: &Cluster, log: LogId, producer: ProducerEpoch) -> bool {
-    let (deadline, mut is_duplicate) = (cluster.now() + PATIENCE, false);
+    let (deadline, mut is_duplicate) = (cluster.now() + TIMEOUT, false);
     for user in ["eve", "bob"] {
         let broker = cluster.broker(0).serve_as(Principal::User(user.to_owned()));
         is_duplicate = loop {

@@ -28,7 +28,7 @@ const RELEASE: AcknowledgeType = AcknowledgeType::Release { delay_ms: None };
 const FINISHED: (Setting, &str) = (Setting::RetentionFinished, "true");
 
 /// The only log of a channel, and its raft group.
-type Place = (GroupId, LogId);
+type PlacedLog = (GroupId, LogId);
 
 impl Cluster {
     fn for_queues() -> Self {
@@ -40,7 +40,7 @@ impl Cluster {
 
     /// Repeats a request until it succeeds.
     pub(crate) async fn retried<T, E: Debug>(&self, request: impl AsyncFn() -> Result<T, E>) -> T {
-        let deadline = self.now() + PATIENCE;
+        let deadline = self.now() + TIMEOUT;
         loop {
             match request().await {
                 Ok(answer) => return answer,
@@ -64,7 +64,7 @@ impl Cluster {
     }
 
     /// The same, and waits for its preferred leader.
-    async fn channel_with(&self, name: &str, settings: &[(Setting, &str)]) -> Place {
+    async fn channel_with(&self, name: &str, settings: &[(Setting, &str)]) -> PlacedLog {
         self.create_with(name, settings).await;
         let (log, group) = self.node(0).catalogue().channel(name).unwrap().logs().next().unwrap();
         self.wait("the preferred node leads", |cluster| {
@@ -98,7 +98,7 @@ impl Cluster {
     }
 
     /// Appends one job, and returns its record with offset 0.
-    async fn add_job(&self, (group, log): Place, value: &[u8], header: (&str, &str)) -> Record {
+    async fn add_job(&self, (group, log): PlacedLog, value: &[u8], header: (&str, &str)) -> Record {
         let limits = BuilderLimits { batch_bytes_max: 16 << 20, ..BuilderLimits::default() };
         let (mut builder, append_time) = (BatchBuilder::new(Codec::None, limits), self.node(0).append_time());
         let headers = [(header.0.as_bytes(), Some(header.1.as_bytes()))];
@@ -115,7 +115,7 @@ impl Cluster {
     }
 
     /// Takes the next job. Returns the token of its lock, and its record.
-    async fn take_job(&self, (group, log): Place) -> (u64, Record) {
+    async fn take_job(&self, (group, log): PlacedLog) -> (u64, Record) {
         let request = TakeRequest {
             group: GROUP.to_owned(),
             generation: log.generation,
@@ -139,7 +139,7 @@ impl Cluster {
     }
 
     /// Waits until the first record of a log has its letter. Returns whether that has the whole record.
-    async fn wait_for_letter(&self, (group, log): Place) -> bool {
+    async fn wait_for_letter(&self, (group, log): PlacedLog) -> bool {
         let dead = |cluster: &Self| {
             cluster.node(0).readers().queues(group)?.read(|queues| {
                 let (_, queue) = queues.all().iter().find(|(key, _)| key.log == log)?;
@@ -161,13 +161,13 @@ impl Cluster {
     }
 
     /// Fills the disks with accepted jobs behind a first one of `bytes`. Returns that one, which is still locked.
-    async fn fill_disks_behind_job(&self, bytes: usize) -> (Place, (u64, Record)) {
+    async fn fill_disks_behind_job(&self, bytes: usize) -> (PlacedLog, (u64, Record)) {
         let (jobs, mut locked) = self.fill_disks_behind_jobs(1, bytes).await;
         (jobs, locked.remove(0))
     }
 
     /// The same with `count` first jobs.
-    async fn fill_disks_behind_jobs(&self, count: usize, bytes: usize) -> (Place, Vec<(u64, Record)>) {
+    async fn fill_disks_behind_jobs(&self, count: usize, bytes: usize) -> (PlacedLog, Vec<(u64, Record)>) {
         const LATER_JOBS: usize = 39;
         let jobs @ (_, log) = self.channel_with("jobs", &[FINISHED]).await;
         self.channel_with(LETTERS, &[]).await;
@@ -317,7 +317,7 @@ fn a_large_job_is_retried_from_its_letter_at_another_leader() {
 impl Cluster {
     /// Begins with a channel of jobs and one for their letters. The first two jobs are dead letters, and the third one is
     /// accepted. Each has a segment of its own.
-    async fn begin_with_dead_letters(&mut self, settings: &[(Setting, &str)]) -> [Place; 2] {
+    async fn begin_with_dead_letters(&mut self, settings: &[(Setting, &str)]) -> [PlacedLog; 2] {
         self.begin().await;
         let places @ [jobs, _] =
             [self.channel_with("jobs", settings).await, self.channel_with(LETTERS, settings).await];
@@ -333,7 +333,7 @@ impl Cluster {
     }
 
     /// The dead letters of the only queue of a log, and its removed jobs.
-    fn counts_of(&self, (group, log): Place) -> (usize, u64) {
+    fn counts_of(&self, (group, log): PlacedLog) -> (usize, u64) {
         self.node(0).readers().queues(group).unwrap().read(|queues| {
             let found = queues.all().iter().find(|(key, _)| key.log == log);
             found.map_or((0, 0), |(_, queue)| (queue.dead_letters.len(), queue.progress.removed))
@@ -477,7 +477,7 @@ impl Cluster {
     /// Waits until two groups have different leaders, which no balancing moves any more.
     async fn wait_for_two_leaders(&self, groups: [GroupId; 2]) {
         let leaders = || groups.map(|group| self.node(0).leader(group));
-        let (deadline, mut before) = (self.now() + PATIENCE, [None; 2]);
+        let (deadline, mut before) = (self.now() + TIMEOUT, [None; 2]);
         while std::mem::replace(&mut before, leaders()) != before || before[0] == before[1] {
             assert!(self.now() < deadline, "the groups {groups:?} have the leaders {before:?}");
             self.pause(Duration::from_secs(10)).await;
@@ -552,7 +552,7 @@ fn a_lock_at_a_former_leader_holds_no_last_attempt_back() {
         let (from, group) = (other.broker.node(), other.group(cluster));
         one.acknowledge(0, RELEASE).await;
 
-        cluster.node(from.get()).transfer(group, Some(one.broker.node()), PATIENCE).await.unwrap();
+        cluster.node(from.get()).transfer(group, Some(one.broker.node()), TIMEOUT).await.unwrap();
 
         assert_eq!(one.take().await, Some(0));
     });
@@ -572,7 +572,7 @@ fn a_failing_queue_with_a_last_attempt_holds_no_other_one_back() {
             let (here, group) = (session.broker.node(), session.group(cluster));
             cluster.retried(async || match cluster.node(0).leader(group).ok_or(None)? {
                 leader if leader == here => Ok(()),
-                leader => Err(cluster.node(leader.get()).transfer(group, Some(here), PATIENCE).await.err()),
+                leader => Err(cluster.node(leader.get()).transfer(group, Some(here), TIMEOUT).await.err()),
             }).await;
         }
         assert_eq!(cluster.retried(async || one.try_take().await).await, Some(0));

@@ -1,4 +1,4 @@
-//! Makes the cut of a backup: a consistent point of all data groups.
+//! Makes the barrier of a backup, which finds a consistent point of all data groups.
 //!
 //! All groups finish each step before any begins the next:
 //! 1. They hold commits back.
@@ -7,25 +7,25 @@
 //! 4. They let commits continue.
 //!
 //! A reader moves its position only after its results are acknowledged. So the second copies have the results of every
-//! position in the first ones, however late a request arrives. The cut counts only if every hold has lasted from before
+//! position in the first ones, however late a request arrives. The barrier counts only if every hold has lasted from before
 //! the first copy until after the last one. So no transaction commits between its offsets and its records.
 //!
 //! Not here: what a hold does (`tidelog_broker`), and saving the copies.
 
-use tidelog_client::{Client, ClientError, CutStep};
+use tidelog_client::{BarrierStep, Client, ClientError};
 use tidelog_state::versions::TRANSACTIONS_VERSION;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 use tidelog_wire::protocol::{HOLD_MAX, NodeState};
 use tokio::time::{Duration, Instant, timeout};
 
-use super::{Cut, Entries, GROUPS_AT_ONCE, PAUSE, stalled};
+use super::{Barrier, Entries, GROUPS_AT_ONCE, PAUSE, stalled};
 use crate::concurrently::each;
 use crate::error::{CliError, Result};
 
 /// The answer of a group to a step. If it has copied its state, the last entry of that copy.
 type Noted = Result<Option<(Term, RaftIndex)>, ClientError>;
 
-/// Whether every node supports transactions. Until then there are none, and a node may not know cuts.
+/// Whether every node supports transactions. Until then there are none, and a node may not know barriers.
 pub(super) async fn is_needed(client: &Client) -> Result<bool> {
     let nodes = client.cluster().await?.nodes;
     Ok(nodes
@@ -41,7 +41,8 @@ pub(super) async fn probe(client: &Client, groups: &[GroupId], limit: Duration) 
         async move {
             let mut cause = "no leader has answered".to_owned();
             while Instant::now() < deadline {
-                match tokio::time::timeout_at(deadline, client.cut((0, group), CutStep::Probe)).await {
+                match tokio::time::timeout_at(deadline, client.barrier((0, group), BarrierStep::Probe)).await
+                {
                     Ok(Err(error @ (ClientError::Timeout { .. } | ClientError::Unreachable { .. }))) => {
                         cause = error.to_string();
                         tokio::time::sleep(PAUSE).await;
@@ -56,35 +57,36 @@ pub(super) async fn probe(client: &Client, groups: &[GroupId], limit: Duration) 
     each(groups.iter().copied(), GROUPS_AT_ONCE, probe).await.map(drop)
 }
 
-/// Makes a cut. The token of the ends is that of the backup. After an error, another attempt with new tokens may succeed.
+/// Makes a barrier. The token of the ends is that of the backup. After an error, another attempt with new tokens may
+/// succeed.
 pub(super) async fn make(
     client: &Client,
-    tokens: &Cut<u64>,
+    tokens: &Barrier<u64>,
     groups: &[GroupId],
-) -> Result<Cut<Entries>, String> {
-    let ask = |token: u64, group: GroupId, step: CutStep| {
+) -> Result<Barrier<Entries>, String> {
+    let ask = |token: u64, group: GroupId, step: BarrierStep| {
         let client = client.clone();
-        async move { client.cut((token, group), step).await }
+        async move { client.barrier((token, group), step).await }
     };
     take_steps(&ask, tokens, groups).await
 }
 
 async fn take_steps<F: Future<Output = Noted> + Send + 'static>(
-    ask: &impl Fn(u64, GroupId, CutStep) -> F,
-    tokens: &Cut<u64>,
+    ask: &impl Fn(u64, GroupId, BarrierStep) -> F,
+    tokens: &Barrier<u64>,
     groups: &[GroupId],
-) -> Result<Cut<Entries>, String> {
+) -> Result<Barrier<Entries>, String> {
     let token = tokens.ends;
     let late = |_| format!("the groups have not answered within {} s", HOLD_MAX.as_secs());
     let noted = async {
-        in_all(ask, token, groups, CutStep::Hold).await?;
-        let positions = in_all(ask, tokens.positions, groups, CutStep::Note).await?;
-        let ends = in_all(ask, token, groups, CutStep::Note).await?;
-        Ok::<_, String>(Cut { positions, ends })
+        in_all(ask, token, groups, BarrierStep::Hold).await?;
+        let positions = in_all(ask, tokens.positions, groups, BarrierStep::Note).await?;
+        let ends = in_all(ask, token, groups, BarrierStep::Note).await?;
+        Ok::<_, String>(Barrier { positions, ends })
     };
     // This time begins before every hold. So it also excludes a hold that ended, and that a late request began again.
     let noted = timeout(HOLD_MAX, noted).await.map_err(late).and_then(|noted| noted);
-    let released = timeout(HOLD_MAX, in_all(ask, token, groups, CutStep::Release)).await;
+    let released = timeout(HOLD_MAX, in_all(ask, token, groups, BarrierStep::Release)).await;
     let noted = noted?;
     released.map_err(late)??;
     Ok(noted)
@@ -92,10 +94,10 @@ async fn take_steps<F: Future<Output = Noted> + Send + 'static>(
 
 /// Takes a step in all groups, also if some fail.
 async fn in_all<F: Future<Output = Noted> + Send + 'static>(
-    ask: &impl Fn(u64, GroupId, CutStep) -> F,
+    ask: &impl Fn(u64, GroupId, BarrierStep) -> F,
     token: u64,
     groups: &[GroupId],
-    step: CutStep,
+    step: BarrierStep,
 ) -> Result<Entries, String> {
     let take = |group| {
         let answer = ask(token, group, step);
@@ -120,13 +122,14 @@ mod tests {
     async fn no_group_notes_its_log_ends_before_the_slowest_has_noted_its_readers() {
         let begun = Instant::now();
         // Each group applies one entry in a millisecond.
-        let ask = |_: u64, group: GroupId, _: CutStep| async move {
+        let ask = |_: u64, group: GroupId, _: BarrierStep| async move {
             tokio::time::sleep(Duration::from_millis(if group == GroupId(2) { 30 } else { 1 })).await;
             Noted::Ok(Some((Term(1), RaftIndex(begun.elapsed().as_millis().try_into().unwrap()))))
         };
-        let cut = take_steps(&ask, &Cut { positions: 1, ends: 2 }, &[GroupId(1), GroupId(2)]).await.unwrap();
-        let last_position = cut.positions.iter().map(|(.., index)| *index).max().unwrap();
-        let first_end = cut.ends.iter().map(|(.., index)| *index).min().unwrap();
-        assert!(last_position <= first_end, "{cut:?}");
+        let barrier =
+            take_steps(&ask, &Barrier { positions: 1, ends: 2 }, &[GroupId(1), GroupId(2)]).await.unwrap();
+        let last_position = barrier.positions.iter().map(|(.., index)| *index).max().unwrap();
+        let first_end = barrier.ends.iter().map(|(.., index)| *index).min().unwrap();
+        assert!(last_position <= first_end, "{barrier:?}");
     }
 }

@@ -14,14 +14,14 @@ use tidelog_state::archived::ArchivedState;
 use tidelog_wire::ids::GroupId;
 
 use crate::error::{CliError, Result};
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 
 /// Channels that the description of an archive names.
 const CHANNELS_SHOWN: usize = 5;
 
 /// The flags that name an archive.
 #[derive(Debug, Args)]
-pub(crate) struct Place {
+pub(crate) struct ArchiveFlags {
     /// The store: the `archive.url` of the nodes that wrote it. Credentials come from the environment, as
     /// for the nodes. Default: the archive of the running cluster.
     #[arg(long, value_name = "URL")]
@@ -31,12 +31,12 @@ pub(crate) struct Place {
     cluster: Option<ArchiveId>,
 }
 
-impl Place {
+impl ArchiveFlags {
     /// Opens the archive for a command that needs a running cluster only to find it.
     pub(super) async fn open_alone(&self, profile: Option<&Path>) -> Result<Archive> {
         match &self.from {
             Some(url) => self.choose(url, None).await,
-            None => Ok(self.open(&online::reach(profile, Patience::Work).await?).await?.0),
+            None => Ok(self.open(&online::reach(profile, Timeouts::Work).await?).await?.0),
         }
     }
 
@@ -45,7 +45,7 @@ impl Place {
         let Some(url) = &self.from else { return Ok(()) };
         let mut is_own = Profile::load(profile)?.cluster == archive.cluster;
         // A cluster that was bootstrapped again has the same profile. A lost one does not answer.
-        if is_own && let Ok(running) = online::connect(Some(profile), Patience::Look)?.archive().await {
+        if is_own && let Ok(running) = online::connect(Some(profile), Timeouts::Look)?.archive().await {
             is_own = running.origin == archive.origin;
         }
         let other = format!("the cluster {archive} in {url}");

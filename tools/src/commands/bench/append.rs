@@ -38,7 +38,7 @@ use crate::local::{self, Shape};
 use crate::measure::load::{Load, OPENED_AT_ONCE};
 use crate::measure::payload::Payload;
 use crate::measure::report::Report;
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::output::Output;
 use crate::progress::{self, interrupted_or};
 pub(crate) use arguments::Append;
@@ -73,7 +73,7 @@ pub(crate) async fn run(append: Append, profile: Option<&Path>, output: &Output)
 /// Measures the cluster of `profile`. Only --dir shows on which disk its data is; without it there
 /// is no baseline for the disk.
 async fn on_named(append: Append, profile: &Path, output: &Output) -> Result<()> {
-    online::reach(Some(profile), Patience::Work).await?;
+    online::reach(Some(profile), Timeouts::Work).await?;
     let dir = append.place.dir.is_some().then(|| append.place.folder()).transpose()?;
     dir.as_deref().map_or(Ok(()), files::create_folder)?;
     let measured = interrupted_or(measure(dir.as_deref(), profile.to_owned(), 1, append)).await;

@@ -14,7 +14,7 @@ use clap::Args;
 use tidelog_client::{ChannelOptions, NewChannel};
 use tokio::time::Instant;
 
-use super::Place;
+use super::DirFlags;
 use crate::commands::demo::on_own_cluster;
 use crate::commands::local::server_program;
 use crate::error::{CliError, Result};
@@ -22,7 +22,7 @@ use crate::local::{self, Layout, Shape};
 use crate::measure::figures::{float, rounded};
 use crate::measure::report::Report;
 use crate::measure::usage::{cpu_time, resident_kib};
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::output::Output;
 use crate::values::Server;
 
@@ -45,7 +45,7 @@ pub(crate) struct Channels {
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     idle_seconds: u64,
     #[command(flatten)]
-    place: Place,
+    place: DirFlags,
     #[command(flatten)]
     server: Server,
 }
@@ -67,7 +67,7 @@ async fn measure(dir: &Path, channels: Channels) -> Result<Report> {
     let server = server_program(&channels.server, None)?;
     let shape = Shape { nodes: Some(channels.nodes), groups: channels.groups, ..Shape::default() };
     let layout = local::start(dir, shape, &server, channels.server.wait_seconds).await?.layout;
-    let client = online::connect(Some(&layout.profile()), Patience::Work)?;
+    let client = online::connect(Some(&layout.profile()), Timeouts::Work)?;
     let before = usages(&layout)?;
     let new = (0..channels.channels).map(|number| NewChannel {
         name: format!("bench-{number}"),

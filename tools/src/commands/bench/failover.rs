@@ -28,13 +28,13 @@ use tidelog_wire::ids::{GroupId, NodeId, RaftIndex};
 use tidelog_wire::protocol::ReplicaRole;
 use tokio::time::Instant;
 
-use super::Place;
-use crate::commands::demo::{PATIENCE, on_own_cluster, timing, wait_for};
+use super::DirFlags;
+use crate::commands::demo::{TIMEOUT, on_own_cluster, timing, wait_for};
 use crate::commands::local::server_program;
 use crate::commands::status::leader_of;
 use crate::error::{CliError, Result};
 use crate::local::{self, Ending, Layout, Shape};
-use crate::online::{self, Patience, ask};
+use crate::online::{self, Timeouts, ask};
 use crate::output::Output;
 use crate::values::Server;
 use report::{Checked, Measured};
@@ -67,7 +67,7 @@ pub(crate) struct Failover {
     #[arg(long, value_name = "B", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(8..=1_000_000))]
     record_bytes: u32,
     #[command(flatten)]
-    place: Place,
+    place: DirFlags,
     #[command(flatten)]
     server: Server,
 }
@@ -82,8 +82,8 @@ async fn measure(dir: &Path, failover: Failover) -> Result<Checked> {
     let server = server_program(&failover.server, None)?;
     let shape = Shape { nodes: Some(NODES), ..Shape::default() };
     let layout = local::start(dir, shape, &server, failover.server.wait_seconds).await?.layout;
-    let client = online::connect(Some(&layout.profile()), Patience::Work)?;
-    let look = online::connect(Some(&layout.profile()), Patience::Look)?;
+    let client = online::connect(Some(&layout.profile()), Timeouts::Work)?;
+    let look = online::connect(Some(&layout.profile()), Timeouts::Look)?;
     for (name, partitions) in [(CHANNEL, 1), (LOAD, failover.load.max(1))] {
         let name = name.to_owned();
         client.create_channel(NewChannel { name, partitions, replicas: None, segment_bytes: None }).await?;
@@ -148,10 +148,10 @@ impl Rounds {
     async fn kill(&self) -> Result<Duration> {
         let leader = self.leader().await?;
         let from = Instant::now();
-        self.writer.acknowledged(WRITES_AFTER, PATIENCE).await?;
+        self.writer.acknowledged(WRITES_AFTER, TIMEOUT).await?;
         let killed = Instant::now();
         self.end(leader, Ending::Kill).await?;
-        self.writer.acknowledged(WRITES_AFTER, PATIENCE).await?;
+        self.writer.acknowledged(WRITES_AFTER, TIMEOUT).await?;
         let writes = self.writer.between(from, Instant::now());
         let times: Vec<Duration> = writes.iter().map(|write| write.end - from).collect();
         let failover = timing::Failover::find(&times, killed - from);
@@ -166,7 +166,7 @@ impl Rounds {
         disturb(leader).await?;
         tokio::time::sleep_until(from + WINDOW).await;
         // Writes that started in the window must have their answer.
-        self.writer.acknowledged(1, PATIENCE).await?;
+        self.writer.acknowledged(1, TIMEOUT).await?;
         let writes = self.writer.between(from, from + WINDOW);
         Ok(writes.into_iter().map(|write| write.end - write.start).max().unwrap_or_default())
     }
@@ -179,7 +179,7 @@ impl Rounds {
     async fn end(&self, node: NodeId, ending: Ending) -> Result<()> {
         let process = self.layout.process(node.get());
         process.signal(ending)?;
-        process.end(PATIENCE.as_secs()).await
+        process.end(TIMEOUT.as_secs()).await
     }
 
     /// Starts the nodes that are down, and waits until they are ready.
@@ -191,7 +191,7 @@ impl Rounds {
     async fn leader(&self) -> Result<NodeId> {
         let nodes = || self.layout.nodes().map(NodeId);
         let found = async || Ok(leader_of(self.group, &ask(&self.look, nodes(), false).await));
-        wait_for(found, CliError::NoLeader { seconds: PATIENCE.as_secs() }).await
+        wait_for(found, CliError::NoLeader { seconds: TIMEOUT.as_secs() }).await
     }
 
     /// Waits until every group has a leader, and its followers have all entries that are committed
@@ -209,6 +209,6 @@ impl Rounds {
             }
             Ok((settled > 0 && settled >= goals.len()).then_some(()))
         };
-        wait_for(settling, CliError::NotCaughtUp { seconds: PATIENCE.as_secs(), records: 0 }).await
+        wait_for(settling, CliError::NotCaughtUp { seconds: TIMEOUT.as_secs(), records: 0 }).await
     }
 }

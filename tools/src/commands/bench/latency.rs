@@ -27,7 +27,7 @@ use crate::commands::local::server_program;
 use crate::error::Result;
 use crate::files;
 use crate::local::{self, Shape};
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::output::{Output, warn};
 use crate::progress::interrupted_or;
 pub(crate) use arguments::Latency;
@@ -62,7 +62,7 @@ async fn on_new(asked: &Latency, channel: NewChannel, output: &Output) -> Result
         let server = server_program(&asked.server, None)?;
         let shape = Shape { nodes: Some(asked.nodes), ..Shape::default() };
         let profile = local::start(&dir, shape, &server, asked.server.wait_seconds).await?.layout.profile();
-        let client = online::connect(Some(&profile), Patience::Work)?;
+        let client = online::connect(Some(&profile), Timeouts::Work)?;
         client.create_channel(channel.clone()).await?;
         let measured = Box::pin(measure(asked, &client, &profile, &channel.name)).await?;
         drawn = draw(asked, &measured);
@@ -74,7 +74,7 @@ async fn on_new(asked: &Latency, channel: NewChannel, output: &Output) -> Result
 
 /// Measures the cluster of `profile`. Deletes the channel, also after a failure or an interruption.
 async fn on_named(asked: &Latency, channel: NewChannel, profile: &Path, output: &Output) -> Result<()> {
-    let client = online::reach(Some(profile), Patience::Work).await?;
+    let client = online::reach(Some(profile), Timeouts::Work).await?;
     let name = channel.name.clone();
     let (generation, _) = client.create_channel(channel).await?;
     let measured = interrupted_or(Box::pin(measure(asked, &client, profile, &name))).await;
@@ -95,7 +95,7 @@ async fn measure(asked: &Latency, client: &Client, profile: &Path, channel: &str
     let info = client.channel(channel).await?;
     let replicas = info.partitions.first().map_or(0, |partition| partition.replicas.len());
     // The consumers have their own connections, as another program would.
-    let reader = online::connect(Some(profile), Patience::Work)?;
+    let reader = online::connect(Some(profile), Timeouts::Work)?;
     let run = Box::pin(traffic::run(asked, client, &reader, channel)).await?;
     Ok(Measured::new(asked, replicas, run))
 }

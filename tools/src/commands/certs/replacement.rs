@@ -25,7 +25,7 @@ use super::read_facts;
 use super::status::{Answers, purpose_name, statuses};
 use crate::error::{CliError, Result};
 use crate::files::{self, Access};
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::output::{Output, printable};
 
 const CA: &str = "ca.pem";
@@ -217,7 +217,7 @@ impl Replacement {
     /// Fails unless every member of the cluster answers, and has reached `goal`.
     async fn check(&self, goal: Goal, what: &'static str, profile: Option<&Path>) -> Result<()> {
         let mut obstacles =
-            self.obstacles(goal, &statuses(&online::reach(profile, Patience::Work).await?).await?);
+            self.obstacles(goal, &statuses(&online::reach(profile, Timeouts::Work).await?).await?);
         let own = Profile::load(profile.ok_or(CliError::NoProfile)?)?.credentials.own();
         if self.cluster.is_some() {
             obstacles

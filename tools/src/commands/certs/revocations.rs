@@ -19,7 +19,7 @@ use super::read_facts;
 use super::status::{Answers, ask_members, statuses};
 use crate::error::{CliError, Result};
 use crate::files;
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::output::{Output, printable, row, table};
 use crate::times;
 
@@ -39,7 +39,7 @@ pub(crate) struct Revoke {
 
 pub(super) async fn revoke(asked: Revoke, profile: Option<&Path>, output: &Output) -> Result<()> {
     let Revoke { certificate, reason, force } = asked;
-    let client = online::reach(profile, Patience::Work).await?;
+    let client = online::reach(profile, Timeouts::Work).await?;
     let has_several =
         files::read(&certificate).is_ok_and(|text| text.matches("BEGIN CERTIFICATE").count() > 1);
     let (id, holder) = match certificate.to_str().and_then(|text| text.parse().ok()) {
@@ -152,7 +152,7 @@ async fn current_list(client: &Client) -> Result<RevokedCertificates> {
 }
 
 pub(super) async fn list(profile: Option<&Path>, output: &Output) -> Result<()> {
-    let mut revoked = current_list(&online::reach(profile, Patience::Work).await?).await?.revoked;
+    let mut revoked = current_list(&online::reach(profile, Timeouts::Work).await?).await?.revoked;
     revoked.sort_by_key(|(_, revocation)| revocation.time);
     let (mut rows, mut json) = (Vec::new(), Vec::<Value>::new());
     for (id, Revocation { time, note }) in revoked {
@@ -164,7 +164,7 @@ pub(super) async fn list(profile: Option<&Path>, output: &Output) -> Result<()> 
 }
 
 pub(super) async fn reinstate(id: CertificateId, profile: Option<&Path>, output: &Output) -> Result<()> {
-    let client = online::reach(profile, Patience::Work).await?;
+    let client = online::reach(profile, Timeouts::Work).await?;
     // The request succeeds without a revocation, so that the client can repeat it.
     if !has(&current_list(&client).await?, id) {
         return Err(CliError::NotRevoked { id });

@@ -11,7 +11,7 @@ use tidelog_wire::protocol::{CertificatePurpose, NodeState};
 use tokio::task::JoinSet;
 
 use crate::error::{CliError, Result};
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::output::{Output, printable, row, table};
 
 /// The answer of each member, or why there is none.
@@ -54,7 +54,7 @@ pub(super) const fn purpose_name(purpose: CertificatePurpose) -> &'static str {
 }
 
 pub(super) async fn run(profile: Option<&Path>, output: &Output) -> Result<()> {
-    let Answers { nodes, has_all_members } = statuses(&online::reach(profile, Patience::Work).await?).await?;
+    let Answers { nodes, has_all_members } = statuses(&online::reach(profile, Timeouts::Work).await?).await?;
     let (mut own, mut clients, mut notes) = (Vec::new(), Vec::new(), String::new());
     for (node, answer) in &nodes {
         match answer {

@@ -28,7 +28,7 @@ use crate::commands::status::ask_all;
 use crate::commands::status::view::shown;
 use crate::concurrently::each;
 use crate::error::{CliError, Result};
-use crate::online::{self, Answers, Patience};
+use crate::online::{self, Answers, Timeouts};
 use crate::output::{Answer, Output};
 use crate::progress;
 use bytes::{Bytes, Missing, Replica};
@@ -130,7 +130,7 @@ impl Compared {
 /// Compares the replicas of a running cluster, or of one channel.
 pub(crate) async fn online(compare: &Compare, profile: Option<&Path>, output: &Output) -> Result<()> {
     // The command fails if a replica cannot be compared, so it waits for nodes that answer late.
-    let client = &online::reach(profile, Patience::Work).await?;
+    let client = &online::reach(profile, Timeouts::Work).await?;
     let metadata = match &compare.channel {
         Some(name) => {
             client.channel(name).await?;
@@ -141,7 +141,7 @@ pub(crate) async fn online(compare: &Compare, profile: Option<&Path>, output: &O
     let nodes = ask_all(client, &metadata).await;
     let mut compared = chains_of(client, &metadata.channels, &nodes).await?;
     if compare.deep {
-        let client = online::connect(profile, Patience::Read)?;
+        let client = online::connect(profile, Timeouts::Read)?;
         let replicas = replicas(&metadata.channels, &nodes);
         compared.verified = Some(bytes::verify(&client, replicas, compare.rate, &mut compared.missing).await);
     }

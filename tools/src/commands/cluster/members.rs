@@ -16,7 +16,7 @@ use crate::commands::local::server_program;
 use crate::error::{CliError, Result};
 use crate::files;
 use crate::local::{self, Layout, NewNode};
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::output::{Output, with};
 use crate::progress;
 
@@ -37,7 +37,7 @@ async fn client(profile: Option<&Path>, dir: Option<&Path>) -> Result<Client> {
     let layout = dir.map(Layout::existing).transpose()?;
     layout.as_ref().map_or(Ok(()), Layout::check_runs)?;
     let own = layout.map(|layout| layout.profile());
-    online::reach(own.as_deref().or(profile), Patience::Work).await
+    online::reach(own.as_deref().or(profile), Timeouts::Work).await
 }
 
 pub(super) async fn add(add: AddNode, profile: Option<&Path>, output: &Output) -> Result<()> {

@@ -19,7 +19,7 @@ use tidelog_wire::protocol::{GroupInfo, ReplicaRole};
 use crate::commands::health;
 use crate::commands::status::leader_of;
 use crate::error::{CliError, Result};
-use crate::online::{self, Answers, Patience, ask};
+use crate::online::{self, Answers, Timeouts, ask};
 use crate::output::Output;
 use crate::times::rfc3339;
 use view::{GroupView, MemberView, NodeView, ReplicaReport, Status, View};
@@ -34,7 +34,7 @@ const NO_META_LEADER: &str =
 /// The client's error if no node answers. After the status was printed, if something is unavailable or the
 /// health is unknown.
 pub(super) async fn run(profile: Option<&Path>, output: &Output) -> Result<()> {
-    let client = online::connect(profile, Patience::Look)?;
+    let client = online::connect(profile, Timeouts::Look)?;
     let (health, view) = health::beside(&client, output, Box::pin(collect(&client, profile))).await?;
     let status = Status { health, view };
     output.print(&status);
@@ -79,7 +79,7 @@ async fn collect(client: &Client, profile: Option<&Path>) -> Result<View> {
 
 /// Asks every node of a profile for its report, all at once.
 pub(super) async fn ask_each(profile: &Path) -> Result<Answers> {
-    let client = online::connect(Some(profile), Patience::Look)?;
+    let client = online::connect(Some(profile), Timeouts::Look)?;
     Ok(ask(&client, nodes_of(profile)?, false).await)
 }
 

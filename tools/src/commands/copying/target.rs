@@ -14,7 +14,7 @@ use crate::commands::status::view::shown;
 use crate::error::{CliError, Result};
 
 /// Time limit for replicas to catch up after the last acknowledgement.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two requests to a replica that is behind.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Time between two questions which replicas there are.
@@ -69,7 +69,7 @@ impl Target {
         History { end, chain }: History,
         of: Of,
     ) -> Result<Vec<NodeId>> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let (mut compared, mut asked_at) = (Vec::new(), Instant::now());
         loop {
             if asked_at.elapsed() > ASK_EVERY {
@@ -97,7 +97,7 @@ impl Target {
                 return Ok(compared);
             }
             if Instant::now() >= deadline {
-                return Err(CliError::NotCaughtUp { seconds: PATIENCE.as_secs(), records: end.get() });
+                return Err(CliError::NotCaughtUp { seconds: TIMEOUT.as_secs(), records: end.get() });
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }

@@ -17,7 +17,7 @@ pub(crate) struct Comparison<R> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Verdict {
+pub(crate) struct Differences {
     /// Number of values that were read.
     pub(crate) read: u64,
     /// Values of the input that are missing.
@@ -48,7 +48,7 @@ impl<R: Read> Comparison<R> {
     }
 
     /// Ends the comparison after the last value.
-    pub(crate) fn finish(mut self) -> Result<Verdict, InputError> {
+    pub(crate) fn finish(mut self) -> Result<Differences, InputError> {
         while let Some(line) = self.input.read()? {
             self.identical = false;
             self.note(&line.value, 1);
@@ -57,7 +57,7 @@ impl<R: Read> Comparison<R> {
             let counts = self.open.values().map(|count| u64::try_from(count * sign).unwrap_or(0));
             counts.sum()
         };
-        Ok(Verdict { read: self.read, lost: sum(1), duplicated: sum(-1), identical: self.identical })
+        Ok(Differences { read: self.read, lost: sum(1), duplicated: sum(-1), identical: self.identical })
     }
 
     fn note(&mut self, value: &[u8], change: i64) {
@@ -71,7 +71,7 @@ impl<R: Read> Comparison<R> {
 mod tests {
     use super::*;
 
-    fn verdict(input: &'static str, read_back: &[&str]) -> Verdict {
+    fn verdict(input: &'static str, read_back: &[&str]) -> Differences {
         let mut comparison = Comparison::new(Lines::new(input.as_bytes(), None));
         for value in read_back {
             comparison.value(value.as_bytes()).unwrap();
@@ -82,13 +82,13 @@ mod tests {
     #[test]
     fn the_same_values_in_the_same_order_are_identical() {
         let verdict = verdict("a\nb\nb\n", &["a", "b", "b"]);
-        assert_eq!(verdict, Verdict { read: 3, lost: 0, duplicated: 0, identical: true });
+        assert_eq!(verdict, Differences { read: 3, lost: 0, duplicated: 0, identical: true });
     }
 
     /// Each kind of difference has its own result.
     #[test]
     fn lost_repeated_changed_and_moved_values_are_found() {
-        let is = |read, lost, duplicated| Verdict { read, lost, duplicated, identical: false };
+        let is = |read, lost, duplicated| Differences { read, lost, duplicated, identical: false };
         assert_eq!(verdict("a\nb\nc\n", &["a", "c"]), is(2, 1, 0), "one in the middle is lost");
         assert_eq!(verdict("a\nb\nc\n", &["a", "b"]), is(2, 1, 0), "the last is lost");
         assert_eq!(verdict("a\nb\nc\n", &["a", "b", "b", "c"]), is(4, 0, 1), "one came twice");

@@ -7,7 +7,7 @@ use serde::{Serialize, Serializer};
 use serde_json::json;
 use tidelog_wire::ids::{Chain, NodeId};
 
-use super::comparison::Verdict;
+use super::comparison::Differences;
 use super::source::Extent;
 use super::timing::Failover;
 use crate::commands::status::view::shown;
@@ -33,7 +33,7 @@ pub(crate) struct Report {
 pub(crate) struct NodeReport {
     pub(crate) node: NodeId,
     pub(crate) chain: Option<Chain>,
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: Differences,
 }
 
 impl Report {
@@ -45,7 +45,7 @@ impl Report {
     }
 
     /// The highest value of all nodes.
-    fn most(&self, of: impl Fn(&Verdict) -> u64) -> u64 {
+    fn most(&self, of: impl Fn(&Differences) -> u64) -> u64 {
         self.nodes.iter().map(|node| of(&node.verdict)).max().unwrap_or(0)
     }
 
@@ -118,7 +118,7 @@ impl Answer for Report {
     fn text(&self) -> String {
         let rows = self.nodes.iter().map(|NodeReport { node, chain, verdict }| {
             let same = if verdict.identical { "byte for byte" } else { "NO" };
-            let Verdict { read, lost, duplicated, .. } = verdict;
+            let Differences { read, lost, duplicated, .. } = verdict;
             row(&[node, read, lost, duplicated, &same, &or_dash(chain.map(shown))])
         });
         let failover = match self.failover {
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     fn report() -> Report {
-        let verdict = Verdict { read: 9, lost: 0, duplicated: 0, identical: true };
+        let verdict = Differences { read: 9, lost: 0, duplicated: 0, identical: true };
         let node = |node| NodeReport { node: NodeId(node), chain: Some(Chain(7)), verdict };
         Report {
             source: PathBuf::from("flights.csv"),

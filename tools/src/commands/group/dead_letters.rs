@@ -74,7 +74,7 @@ struct Queue {
 
 /// Where a record is.
 #[derive(Debug, Serialize)]
-struct Place {
+struct RecordAddress {
     channel: String,
     partition: Partition,
     offset: Offset,
@@ -91,7 +91,7 @@ struct Unfinished {
 #[derive(Debug, Serialize)]
 struct Letter {
     #[serde(flatten)]
-    record: Place,
+    record: RecordAddress,
     deliveries: u32,
     reason: String,
     message: Option<String>,
@@ -99,7 +99,7 @@ struct Letter {
     output: Option<String>,
     written_at: Option<TimestampMs>,
     /// Its place in the dead-letter channel.
-    letter: Option<Place>,
+    letter: Option<RecordAddress>,
 }
 
 #[derive(Debug, Serialize)]
@@ -120,7 +120,7 @@ struct Report {
     discarded: Option<u64>,
     gone: u64,
     /// The first of the gone records.
-    gone_records: Vec<Place>,
+    gone_records: Vec<RecordAddress>,
     unfinished: Vec<Unfinished>,
     #[serde(flatten)]
     failure: Option<Failure>,
@@ -169,8 +169,8 @@ impl Selection {
 }
 
 impl Queue {
-    fn place(&self, offset: Offset) -> Place {
-        Place { channel: self.channel.clone(), partition: self.log.partition, offset }
+    fn place(&self, offset: Offset) -> RecordAddress {
+        RecordAddress { channel: self.channel.clone(), partition: self.log.partition, offset }
     }
 
     fn unfinished(&self, reason: String) -> Unfinished {
@@ -247,7 +247,7 @@ pub(super) async fn list(client: &Client, List { selection, max }: List, output:
                 output: text(report.output),
                 written_at,
                 letter: letter.and_then(|(log, offset)| {
-                    Some(Place {
+                    Some(RecordAddress {
                         channel: names.get(&log.generation)?.clone(),
                         partition: log.partition,
                         offset,
@@ -306,7 +306,7 @@ pub(super) async fn settle(
     result
 }
 
-impl Place {
+impl RecordAddress {
     fn text(&self) -> String {
         printable(&format!("channel {}, partition {}, offset {}", self.channel, self.partition, self.offset))
     }

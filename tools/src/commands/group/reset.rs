@@ -19,34 +19,34 @@ enum Kind {
 }
 
 /// A group before its reset.
-struct Found {
+struct GroupBeforeReset {
     kind: Kind,
     members: usize,
     committed: BTreeMap<LogId, Option<Offset>>,
 }
 
 /// A name without a group stands for a new consumer group.
-async fn find(client: &Client, name: &str) -> Result<Found> {
+async fn find(client: &Client, name: &str) -> Result<GroupBeforeReset> {
     if let Some(group) = client.consumer_group(name).await? {
         let committed = group.partitions.iter().map(|partition| (partition.log, partition.committed));
-        return Ok(Found {
+        return Ok(GroupBeforeReset {
             kind: Kind::Consumer,
             members: group.members.len(),
             committed: committed.collect(),
         });
     }
     let Some(group) = queues::find(client, name).await? else {
-        return Ok(Found { kind: Kind::Consumer, members: 0, committed: BTreeMap::new() });
+        return Ok(GroupBeforeReset { kind: Kind::Consumer, members: 0, committed: BTreeMap::new() });
     };
     let known = group.queues.iter().map(|queue| (queue.log, Some(queue.start)));
     let committed = known.chain(group.unknown.iter().map(|log| (*log, None))).collect();
-    Ok(Found { kind: Kind::Share, members: group.members.len(), committed })
+    Ok(GroupBeforeReset { kind: Kind::Share, members: group.members.len(), committed })
 }
 
 /// Plans the reset, and carries it out with `--apply`.
 pub(super) async fn reset(client: &Client, reset: Reset, output: &Output) -> Result<()> {
     let Reset { name, to, channel, partition, apply } = reset;
-    let Found { kind, members, committed } = find(client, &name).await?;
+    let GroupBeforeReset { kind, members, committed } = find(client, &name).await?;
     let mut chosen: Vec<(String, LogId)> = match channel {
         // The group may not exist yet.
         Some(channel) => {

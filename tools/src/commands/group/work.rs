@@ -39,7 +39,7 @@ use crate::output::{Failure, Output, warn, with};
 use crate::values::{channel_name, positive_duration};
 use awaited::Awaited;
 use guard::Guard;
-use job::{Ended, Supervisor, Verdict};
+use job::{Ended, JobOutcome, Supervisor};
 use process::Launcher;
 use stop::{Phase, Stop};
 
@@ -245,7 +245,9 @@ impl Shift<'_> {
         }
         let (accepted, taken) = supervisor.worker.accept_and_take(slice::from_ref(&job), free).await;
         match accepted {
-            Ok(()) => self.note(Some(Ended { job, verdict: Some(Verdict::Accepted), reason: String::new() })),
+            Ok(()) => {
+                self.note(Some(Ended { job, verdict: Some(JobOutcome::Accepted), reason: String::new() }))
+            }
             Err(_) => drop(self.running.spawn(supervisor.accept(job))),
         }
         match taken {
@@ -362,16 +364,16 @@ impl Shift<'_> {
             return self.summary.unconfirmed += 1;
         };
         let (count, result) = match verdict {
-            Verdict::Accepted => (&mut self.summary.accepted, "accepted"),
-            Verdict::Released => (&mut self.summary.released, "released"),
-            Verdict::Rejected => (&mut self.summary.rejected, "rejected"),
-            Verdict::Returned => (&mut self.summary.returned, "returned"),
-            Verdict::Lost => (&mut self.summary.lost, "lost"),
-            Verdict::Unconfirmed => (&mut self.summary.unconfirmed, "unconfirmed"),
+            JobOutcome::Accepted => (&mut self.summary.accepted, "accepted"),
+            JobOutcome::Released => (&mut self.summary.released, "released"),
+            JobOutcome::Rejected => (&mut self.summary.rejected, "rejected"),
+            JobOutcome::Returned => (&mut self.summary.returned, "returned"),
+            JobOutcome::Lost => (&mut self.summary.lost, "lost"),
+            JobOutcome::Unconfirmed => (&mut self.summary.unconfirmed, "unconfirmed"),
         };
         *count += 1;
         let (partition, offset, delivery) = (job.log.partition, job.record.offset, job.deliveries);
-        let reason = (verdict != Verdict::Accepted).then_some(reason);
+        let reason = (verdict != JobOutcome::Accepted).then_some(reason);
         if self.output.is_json() {
             let json = json!({ "partition": partition, "offset": offset, "delivery_count": delivery, "result": result });
             self.output.show("", &with(json, "reason", reason));

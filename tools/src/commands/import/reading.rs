@@ -195,7 +195,7 @@ impl Reading<'_> {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_engine::offline::Known;
+    use tidelog_engine::offline::Durability;
 
     use super::*;
 
@@ -208,7 +208,7 @@ mod tests {
             log: None,
             cluster: None,
             is_identified: false,
-            known: Known::Nothing,
+            known: Durability::Nothing,
             consensus: true,
             segments: Vec::new(),
             foreign: Vec::new(),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use tidelog_engine::directory::lock;
-use tidelog_engine::offline::{self, Known, LogFiles};
+use tidelog_engine::offline::{self, Durability, LogFiles};
 use tidelog_engine::replica::{Checkpoint, LogState};
 use tidelog_engine::storage::DirectoryLock;
 use tidelog_engine::storage::os::OsStorage;
@@ -188,8 +188,8 @@ impl Source {
         let copies = self.logs.iter().filter(|files| files.log == Some(log));
         copies.max_by_key(|files| {
             let known = match &files.known {
-                Known::Checkpoint { state, .. } => state.end,
-                Known::Nothing | Known::Unnamed => Offset::ZERO,
+                Durability::Checkpoint { state, .. } => state.end,
+                Durability::Nothing | Durability::Unnamed => Offset::ZERO,
             };
             files.segments.last().map(|last| (last.base, known, last.len))
         })

@@ -53,7 +53,7 @@ pub(super) struct SavedLog {
 
 /// A channel that the archive has a trace of.
 #[derive(Default)]
-struct Found {
+struct ChannelTrace {
     name: Option<String>,
     partitions: u32,
     is_live: bool,
@@ -144,8 +144,8 @@ impl Source {
     }
 
     /// The channels of the backup, or all that a checkpoint or an object shows.
-    fn found(&self, pieces: &PieceBytes) -> BTreeMap<Generation, Found> {
-        let mut found: BTreeMap<Generation, Found> = BTreeMap::new();
+    fn found(&self, pieces: &PieceBytes) -> BTreeMap<Generation, ChannelTrace> {
+        let mut found: BTreeMap<Generation, ChannelTrace> = BTreeMap::new();
         let mut add = |log: LogId, name: Option<&str>, is_live: bool| {
             let channel = found.entry(log.generation).or_default();
             channel.partitions = channel.partitions.max(log.partition.get().saturating_add(1));
@@ -174,7 +174,7 @@ impl Source {
     /// Names a channel that is not restored, unless the operator has left it out.
     fn note_other(
         &self,
-        (generation, channel): (Generation, &Found),
+        (generation, channel): (Generation, &ChannelTrace),
         (is_all, is_outdated): (bool, bool),
         restored: &mut Restored,
     ) {
@@ -258,7 +258,7 @@ fn shows_end(logs: &[SavedLog]) -> bool {
 }
 
 /// The generations that the operator wants.
-fn choose(found: &BTreeMap<Generation, Found>, wanted: &Wanted) -> Result<BTreeSet<Generation>> {
+fn choose(found: &BTreeMap<Generation, ChannelTrace>, wanted: &Wanted) -> Result<BTreeSet<Generation>> {
     if wanted.is_all() {
         return Ok(found
             .iter()

@@ -11,7 +11,7 @@ use std::ops::{ControlFlow, Range};
 use std::path::Path;
 
 use tidelog_archive::Manifest;
-use tidelog_engine::offline::{self, Dumped, Known, LogFiles, SegmentPath};
+use tidelog_engine::offline::{self, Dumped, Durability, LogFiles, SegmentPath};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{Chain, ClusterId, Offset};
@@ -129,7 +129,7 @@ impl Reading {
             log: Some(manifest.segment.log),
             cluster: Some(cluster),
             is_identified: true,
-            known: Known::Nothing,
+            known: Durability::Nothing,
             consensus: true,
             segments: vec![file],
             foreign: Vec::new(),

@@ -2,7 +2,7 @@
 
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
-use tidelog_engine::offline::{self, Known, LogFiles, Target};
+use tidelog_engine::offline::{self, Durability, LogFiles, Target};
 use tidelog_engine::storage::os::OsStorage;
 
 use super::arguments::Paths;
@@ -43,12 +43,12 @@ fn inspected(target: &Target, bar: &ProgressBar) -> Result<(String, Value)> {
     for files in &target.logs {
         let name = log_name(files.log, &files.dir);
         let known = match &files.known {
-            Known::Checkpoint { state, .. } => {
+            Durability::Checkpoint { state, .. } => {
                 let (start, end, chain) = (state.start.get(), state.end.get(), state.chain.to_string());
                 lines.push(format!("log {name}: checkpoint has offsets {start}..{end}, chain {chain}"));
                 Some((start, end, chain))
             }
-            Known::Nothing | Known::Unnamed => {
+            Durability::Nothing | Durability::Unnamed => {
                 lines.push(format!("log {name}"));
                 None
             }

@@ -1,7 +1,7 @@
 //! docs/operations/archive.md: a restore leaves no transaction open, and shows no aborted record.
 
 use serde_json::{Value, json};
-use tidelog_client::{BackupProgress, BackupStep, Client, ClientOptions, CutStep, Profile};
+use tidelog_client::{BackupProgress, BackupStep, BarrierStep, Client, ClientOptions, Profile};
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{ProducerId, TimestampMs};
 use tidelog_wire::kafka::{self, ErrorCode, Request, Response};
@@ -196,17 +196,17 @@ fn until_commits_only_a_transaction_without_later_records() {
 
 /// Commits continue long before the segments of a backup are in the store.
 #[tokio::test]
-async fn a_step_saves_the_state_of_its_cut() {
+async fn a_step_saves_the_state_of_its_barrier() {
     let (cluster, _store, _) = archived_cluster();
     cluster.create("orders", &[]);
     let mut producer = Producer::new(&cluster, "shop");
     producer.write(0, "open");
     let client = Client::new(Profile::load(&cluster.0).unwrap(), ClientOptions::default()).unwrap();
     let group = client.channel("orders").await.unwrap().partitions[0].group;
-    client.cut((7, group), CutStep::Hold).await.unwrap();
-    let (term, index) = client.cut((7, group), CutStep::Note).await.unwrap().unwrap();
-    client.cut((7, group), CutStep::Release).await.unwrap();
-    let ended = client.cut((7, group), CutStep::Release).await.unwrap_err();
+    client.barrier((7, group), BarrierStep::Hold).await.unwrap();
+    let (term, index) = client.barrier((7, group), BarrierStep::Note).await.unwrap().unwrap();
+    client.barrier((7, group), BarrierStep::Release).await.unwrap();
+    let ended = client.barrier((7, group), BarrierStep::Release).await.unwrap_err();
     assert!(ended.to_string().contains("E2415"), "{ended}");
     producer.end(true);
 

@@ -1,16 +1,16 @@
-//! One message of each kind about the cut of a backup.
+//! One message of each kind about the barrier of a backup.
 
 use super::frames;
 use crate::ids::{GroupId, RaftIndex, Term};
-use crate::protocol::{Answer, CutStep, ErrorReply, Request};
+use crate::protocol::{Answer, BarrierStep, ErrorReply, Request};
 
 pub(super) fn requests() -> Vec<Request> {
-    let steps = [CutStep::Probe, CutStep::Hold, CutStep::Note, CutStep::Release];
-    steps.map(|step| Request::Cut { token: 7, group: GroupId(2), step }).into()
+    let steps = [BarrierStep::Probe, BarrierStep::Hold, BarrierStep::Note, BarrierStep::Release];
+    steps.map(|step| Request::Barrier { token: 7, group: GroupId(2), step }).into()
 }
 
 pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
-    [None, Some((Term(3), RaftIndex(41)))].map(|noted| Ok(Answer::Cut { noted })).into()
+    [None, Some((Term(3), RaftIndex(41)))].map(|noted| Ok(Answer::Barrier { noted })).into()
 }
 
 #[test]

@@ -11,7 +11,7 @@ pub(super) fn requests() -> Vec<Request> {
     let (id, group) = (|| "billing-0".to_owned(), GroupId(2));
     let selection = OpenSelection::OldestOf(LOG.generation);
     let about = [
-        TransactionRequest::List { home: group, with_idle: true, after: Some(id()) },
+        TransactionRequest::List { coordinator: group, with_idle: true, after: Some(id()) },
         TransactionRequest::Describe { id: id() },
         TransactionRequest::Abort { id: id(), number: 41 },
         TransactionRequest::Open { group, selection, after: Some((LOG, Offset(7))) },
@@ -40,7 +40,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
     let summary = |status| TransactionSummary {
         id: "billing-0".to_owned(),
         producer: PRODUCER,
-        home: GroupId(2),
+        coordinator: GroupId(2),
         timeout_ms: 60_000,
         status,
         number: Some(41),

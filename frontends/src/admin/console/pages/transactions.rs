@@ -72,7 +72,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         ("Open for", or_none(summary.opened.map(|opened| text::between(opened, text::now())))),
         ("Timeout", html! { (text::seconds(summary.timeout_ms.div_ceil(1000).into())) }),
         ("Producer", html! { (summary.producer.id) span.faint { " · epoch " (summary.producer.epoch) } }),
-        ("Home", html! { "group " (summary.home) }),
+        ("Home", html! { "group " (summary.coordinator) }),
     ]);
     let logs: Vec<_> =
         logs.iter().filter_map(|log| Some((channels.get(&log.generation)?.as_str(), log))).collect();

@@ -15,8 +15,8 @@ use tidelog_wire::ids::Offset;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::OffsetSpec;
 
-use super::{BACKUPS, BUSY, CHANNEL, Fate, IDLE, Jobs, LETTERS, Place, WAIT, now_ms, queues_of, settings};
-use crate::disaster::kafka::patiently;
+use super::{BACKUPS, BUSY, CHANNEL, Fate, IDLE, JobId, Jobs, LETTERS, WAIT, now_ms, queues_of, settings};
+use crate::disaster::kafka::retry;
 use crate::disaster::world::{Lost, World, ensure_none};
 use crate::error::{ChaosError, Result};
 use crate::wait;
@@ -37,22 +37,22 @@ struct Report {
 
 /// What one group has found in a restored channel.
 #[derive(Debug, Default)]
-struct Found {
+struct RestoredJobs {
     /// The end of each partition.
     ends: BTreeMap<u32, u64>,
     /// When each job was first delivered, in milliseconds since 1970.
-    delivered: BTreeMap<Place, i64>,
+    delivered: BTreeMap<JobId, i64>,
     /// The jobs that have a letter in the dead-letter channel.
-    letters: BTreeSet<Place>,
+    letters: BTreeSet<JobId>,
     /// The jobs that an operator can retry.
-    dead_letters: BTreeSet<Place>,
+    dead_letters: BTreeSet<JobId>,
 }
 
 impl World<'_> {
     /// Checks the jobs that a restore of everything has returned. Then restores and checks their other states.
     pub(in crate::disaster) async fn restore_jobs(&mut self, jobs: &Jobs, lost: &Lost) -> Result<()> {
         let group =
-            patiently("describes a share group", async || self.site.client.share_group(BUSY).await).await?;
+            retry("describes a share group", async || self.site.client.share_group(BUSY).await).await?;
         let own = group
             .into_iter()
             .flat_map(|group| group.settings)
@@ -104,10 +104,9 @@ impl World<'_> {
         (channel, letters): (&str, &str),
         backup: usize,
     ) -> Result<()> {
-        let mut found = Found { ends: self.ends(channel).await?, ..Found::default() };
-        found.letters = patiently("serves dead letters", async || self.letters(letters).await).await?;
-        found.dead_letters =
-            patiently("lists dead letters", async || self.dead_letters(channel).await).await?;
+        let mut found = RestoredJobs { ends: self.ends(channel).await?, ..RestoredJobs::default() };
+        found.letters = retry("serves dead letters", async || self.letters(letters).await).await?;
+        found.dead_letters = retry("lists dead letters", async || self.dead_letters(channel).await).await?;
         let began = now_ms();
         for group in [BUSY, IDLE] {
             let far = jobs.fates.iter().filter(|((partition, offset), fate)| {
@@ -132,15 +131,15 @@ impl World<'_> {
 
     async fn ends(&self, channel: &str) -> Result<BTreeMap<u32, u64>> {
         let (client, mut ends) = (&self.site.client, BTreeMap::new());
-        let info = patiently("knows a restored channel", async || client.channel(channel).await).await?;
+        let info = retry("knows a restored channel", async || client.channel(channel).await).await?;
         for log in info.partitions.iter().map(|partition| partition.log) {
             let end = async || client.offset_at(channel, log, OffsetSpec::Latest).await;
-            ends.insert(log.partition.get(), patiently("knows the end of a log", end).await?.get());
+            ends.insert(log.partition.get(), retry("knows the end of a log", end).await?.get());
         }
         Ok(ends)
     }
 
-    async fn letters(&self, channel: &str) -> Result<BTreeSet<Place>> {
+    async fn letters(&self, channel: &str) -> Result<BTreeSet<JobId>> {
         let mut places = BTreeSet::new();
         for (partition, end) in self.ends(channel).await? {
             let consumer =
@@ -153,7 +152,7 @@ impl World<'_> {
         Ok(places)
     }
 
-    async fn dead_letters(&self, channel: &str) -> Result<BTreeSet<Place>> {
+    async fn dead_letters(&self, channel: &str) -> Result<BTreeSet<JobId>> {
         let (client, mut places) = (&self.site.client, BTreeSet::new());
         for log in client.channel(channel).await?.partitions.iter().map(|partition| partition.log) {
             let mut from = Some(Offset::ZERO);
@@ -167,7 +166,7 @@ impl World<'_> {
     }
 
     /// Accepts jobs until only the `far` ones are left, which are never due.
-    async fn work_off(&self, (group, channel): (&str, &str), far: u64) -> Result<BTreeMap<Place, i64>> {
+    async fn work_off(&self, (group, channel): (&str, &str), far: u64) -> Result<BTreeMap<JobId, i64>> {
         let (client, mut delivered) = (&self.site.client, BTreeMap::new());
         // A worker would subscribe by itself, and hide that the restore has not.
         queues_of(client, group, channel).await?;
@@ -190,7 +189,7 @@ impl World<'_> {
 }
 
 /// The job that a dead letter names.
-fn place_in_letter(letter: &Record) -> Option<Place> {
+fn place_in_letter(letter: &Record) -> Option<JobId> {
     let text = |key: &str| {
         let header = letter.headers.iter().find(|header| header.key == key)?;
         std::str::from_utf8(header.value.as_ref()?).ok()
@@ -207,7 +206,7 @@ impl Fate {
 
 impl Jobs {
     /// What `group` should not have found in a restore of the backup with this number.
-    fn violations(&self, group: &str, backup: usize, found: &Found) -> Vec<String> {
+    fn violations(&self, group: &str, backup: usize, found: &RestoredJobs) -> Vec<String> {
         let is_busy = group == BUSY;
         let starts = self.starts.get(backup - 1).filter(|_| is_busy).unwrap_or(&self.idle_starts);
         let (during, mut violations) = (2 * backup - 1, Vec::new());
@@ -254,7 +253,7 @@ mod tests {
             Fate { ended: Some(2), ..job },
         ];
         let fates = (0..).map(|offset| (0, offset)).zip(fates).collect();
-        let found = Found {
+        let found = RestoredJobs {
             ends: [(0, end)].into(),
             delivered: delivered.iter().map(|(offset, at)| ((0, *offset), *at)).collect(),
             letters: letters.iter().map(|offset| (0, *offset)).collect(),
@@ -282,8 +281,12 @@ mod tests {
     fn a_queue_must_remember_what_was_confirmed_behind_its_first_unfinished_job() {
         let violations = |fate: Fate, is_delivered: bool| {
             let delivered = is_delivered.then_some(((0, 0), 0)).into_iter().collect();
-            let found =
-                Found { ends: [(0, 1)].into(), delivered, letters: [(0, 0)].into(), ..Found::default() };
+            let found = RestoredJobs {
+                ends: [(0, 1)].into(),
+                delivered,
+                letters: [(0, 0)].into(),
+                ..RestoredJobs::default()
+            };
             let jobs = Jobs { fates: [((0, 0), fate)].into(), starts: vec![vec![0]], idle_starts: vec![0] };
             jobs.violations(BUSY, 1, &found).concat()
         };

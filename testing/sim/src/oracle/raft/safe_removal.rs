@@ -26,11 +26,11 @@ use crate::oracle::acknowledged_durability::Quorum;
 /// The members of all groups, and the former ones.
 #[derive(Debug, Default)]
 pub(crate) struct SafeRemoval {
-    groups: BTreeMap<GroupId, Known>,
+    groups: BTreeMap<GroupId, MemberHistory>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct MemberHistory {
     current: Quorum,
     /// Replicas that receive entries, but do not vote.
     learners: BTreeSet<ReplicaId>,

@@ -162,7 +162,7 @@ impl Attempts {
         holds(FENCING, first == run, || format!("{first:?} and {run:?} have both got {producer:?} of {id}"))
     }
 
-    /// The home of `id` accepts an `Init`. Only a new process has `named` no epoch.
+    /// The coordinator of `id` accepts an `Init`. Only a new process has `named` no epoch.
     ///
     /// # Errors
     /// Another process has started since that epoch.
@@ -177,12 +177,12 @@ impl Attempts {
         })
     }
 
-    /// After an entry of its home, `id` has this epoch.
+    /// After an entry of its coordinator, `id` has this epoch.
     pub(crate) fn continues(&mut self, id: &str, producer: ProducerEpoch) {
         self.unfenced.entry(id.to_owned()).or_default().insert(producer);
     }
 
-    /// The home commits a transaction of `producer`.
+    /// The coordinator commits a transaction of `producer`.
     ///
     /// # Errors
     /// A client has got a newer epoch.

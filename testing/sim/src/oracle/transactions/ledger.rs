@@ -1,8 +1,8 @@
-//! The transactions as the committed entries define them: what each home has decided, and which participants still have
-//! a part.
+//! The transactions as the committed entries define them: what each coordinator has decided, and which participants
+//! still have a part.
 //!
 //! It gets each entry once, when the first replica has applied it. A transaction is decided by the entry after which its
-//! home no longer has it open. A participant must finish its part with that outcome, and never before.
+//! coordinator no longer has it open. A participant must finish its part with that outcome, and never before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +52,8 @@ impl Ledger {
         !self.parts.values().any(Part::matters)
     }
 
-    /// After an entry of its home, `id` has the transaction `open`. Returns the one that the entry has decided, as `end`.
+    /// After an entry of its coordinator, `id` has the transaction `open`. Returns the one that the entry has decided,
+    /// as `end`.
     pub(crate) fn changed(&mut self, id: &str, open: Option<Key>, end: TransactionEnd) -> Option<Key> {
         let before = match open {
             Some(open) => self.open.insert(id.to_owned(), open),
@@ -68,7 +69,7 @@ impl Ledger {
     /// # Errors
     /// The group has finished the transaction.
     pub(crate) fn stored(&mut self, group: GroupId, of: &Transaction, log: Option<LogId>) -> Result<()> {
-        let place = ((of.home, of.number), group);
+        let place = ((of.coordinator, of.number), group);
         let part = self.parts.entry(place).or_insert(Part {
             producer: of.producer,
             logs: BTreeSet::new(),
@@ -91,12 +92,14 @@ impl Ledger {
     /// `group` applies a `Finish` entry.
     ///
     /// # Errors
-    /// The group has a part of the transaction, and the home has not decided it in this way.
+    /// The group has a part of the transaction, and the coordinator has not decided it in this way.
     pub(crate) fn carries_out(&self, group: GroupId, decision: &Decision) -> Result<()> {
-        let key = (decision.home, decision.number);
+        let key = (decision.coordinator, decision.number);
         let (decided, has_part) = (self.outcome(key), self.parts.contains_key(&(key, group)));
         holds("no outcome ever changes", !has_part || decided == Some(decision.end), || {
-            format!("group {group} carries out {decision:?}, but the decision of the home is {decided:?}")
+            format!(
+                "group {group} carries out {decision:?}, but the decision of the coordinator is {decided:?}"
+            )
         })
     }
 

@@ -12,7 +12,7 @@ pub(crate) mod logs;
 
 use tidelog_wire::ids::GroupId;
 
-/// A transaction: its home and its number.
+/// A transaction: its coordinator and its number.
 pub(crate) type Key = (GroupId, u64);
 
 /// The checkers of transactions.

@@ -9,13 +9,13 @@ const GOAL: CompactionGoal = CompactionGoal { keys: Offset(3), tombstones: Offse
 
 impl Cluster {
     /// Sets the [`GOAL`]. No replica can carry it out yet, because the records are in the newest segment.
-    async fn decide_compaction(&self, (group, log): Place) {
+    async fn decide_compaction(&self, (group, log): PlacedLog) {
         let compact = Command::Log { log, command: LogCommand::Compact { goal: GOAL } };
         self.done(group, compact, |outcome| *outcome == Outcome::CompactionGoalSet(GOAL)).await;
     }
 
     /// Begins a new segment with a fourth record, and waits until all replicas have reached the [`GOAL`].
-    async fn carry_out_compaction(&self, place @ (group, log): Place) {
+    async fn carry_out_compaction(&self, place @ (group, log): PlacedLog) {
         let end = Command::Log { log, command: LogCommand::EndSegment { base: Offset(0) } };
         self.done(group, end, |outcome| *outcome == Outcome::SegmentEnded).await;
         self.add_job(place, b"fourth", ("kind", "any")).await;
@@ -29,13 +29,13 @@ impl Cluster {
         .await;
     }
 
-    async fn subscribe_from_start(&self, (_, log): Place) {
+    async fn subscribe_from_start(&self, (_, log): PlacedLog) {
         let (group, channel, starts) = (GROUP.to_owned(), "jobs".to_owned(), vec![(log, Offset(0))]);
         self.ask_queues(QueueRequest::Subscribe { group, channel, starts, tenant: None }).await;
     }
 
     /// Begins with three jobs, and a compaction that is only decided.
-    async fn begin_with_goal(&mut self) -> Place {
+    async fn begin_with_goal(&mut self) -> PlacedLog {
         self.begin().await;
         let jobs = self.channel_with("jobs", &[]).await;
         for _ in 0..3 {
@@ -46,7 +46,7 @@ impl Cluster {
     }
 
     /// Begins with three dead letters. Returns the logs of their records and of their letters.
-    async fn begin_with_rejected_jobs(&mut self, has_copies: bool) -> [Place; 2] {
+    async fn begin_with_rejected_jobs(&mut self, has_copies: bool) -> [PlacedLog; 2] {
         self.begin().await;
         let places @ [jobs, _] =
             [self.channel_with("jobs", &[]).await, self.channel_with(LETTERS, &[]).await];

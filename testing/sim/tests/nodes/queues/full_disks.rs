@@ -33,13 +33,13 @@ impl Cluster {
         }
     }
 
-    async fn wait_for_letters(&self, jobs: Place, count: usize) {
+    async fn wait_for_letters(&self, jobs: PlacedLog, count: usize) {
         for written in 1..=count {
             self.wait(&format!("{written} letters"), |cluster| cluster.counts_of(jobs).0 >= written).await;
         }
     }
 
-    async fn check_that_letters_wait(&self, jobs: Place) {
+    async fn check_that_letters_wait(&self, jobs: PlacedLog) {
         let has_none = |cluster: &Self| cluster.counts_of(jobs).0 == 0 && cluster.full_disks() == 3;
         self.throughout(Duration::from_secs(20), "no letter would free space", has_none).await;
     }

@@ -14,7 +14,7 @@ struct Busy {
     broker: Arc<Broker>,
     leader: NodeHandle,
     process: Process<Report>,
-    place: Place,
+    place: PlacedLog,
     held: (u64, Record),
 }
 

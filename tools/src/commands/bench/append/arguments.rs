@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use crate::commands::bench::Place;
+use crate::commands::bench::DirFlags;
 use crate::values::Server;
 
 /// The flags of the benchmark.
@@ -33,7 +33,7 @@ pub(crate) struct Append {
     #[arg(long, value_name = "S", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) checkpoint_seconds: Option<u64>,
     #[command(flatten)]
-    pub(super) place: Place,
+    pub(super) place: DirFlags,
     #[command(flatten)]
     pub(crate) server: Server,
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::writer::Verdict;
+use super::writer::ReadBack;
 use crate::error::{CliError, Result};
 use crate::measure::figures::{median, milliseconds};
 use crate::measure::report::Report;
@@ -37,7 +37,7 @@ fn pauses(around: &str, times: &[Duration]) -> Report {
 }
 
 impl Checked {
-    pub(super) fn new(measured: &Measured, verdict: Verdict, load_writers: u32) -> Self {
+    pub(super) fn new(measured: &Measured, verdict: ReadBack, load_writers: u32) -> Self {
         let rows = [
             pauses("from a kill to the next acknowledged write", &measured.failovers),
             pauses("slowest write, undisturbed", &measured.undisturbed),
@@ -82,13 +82,13 @@ mod tests {
             undisturbed: [3, 1, 2].map(Duration::from_millis).to_vec(),
             ..Measured::default()
         };
-        let checked = Checked::new(&measured(&[300, 100, 200, 900]), Verdict::default(), 4);
+        let checked = Checked::new(&measured(&[300, 100, 200, 900]), ReadBack::default(), 4);
         let json = serde_json::to_value(&checked).unwrap();
         let (kills, undisturbed) = (&json["pauses"][0], &json["pauses"][1]);
         assert!(json["rounds"] == 4 && kills["p50_ms"] == 200.0 && kills["max_ms"] == 900.0, "{json}");
         assert!(undisturbed["max_ms"] == 3.0 && undisturbed["each_ms"][1] == 1.0, "{json}");
         assert!(checked.verdict().is_ok());
-        let lost = Verdict { findings: vec!["1 lost".to_owned()], ..Verdict::default() };
+        let lost = ReadBack { findings: vec!["1 lost".to_owned()], ..ReadBack::default() };
         let error = Checked::new(&measured(&[]), lost, 4).verdict().unwrap_err();
         assert!(error.to_string().contains("1 lost"), "{error}");
     }

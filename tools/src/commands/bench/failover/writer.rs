@@ -22,7 +22,7 @@ const AFTER_FAILURE: Duration = Duration::from_millis(20);
 
 /// The result of reading all records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Verdict {
+pub(super) struct ReadBack {
     pub(super) lost: u64,
     pub(super) duplicated: u64,
     /// Records that are out of order, or not at their acknowledged offset.
@@ -32,7 +32,7 @@ pub(super) struct Verdict {
     pub(super) findings: Vec<String>,
 }
 
-impl Verdict {
+impl ReadBack {
     fn add(&mut self, channel: &str, partition: u32, finding: &Finding) {
         match finding.kind {
             "lost" => self.lost += finding.count,
@@ -76,11 +76,11 @@ impl Writers {
     }
 
     /// Stops writing, reads each partition up to its high watermark, and compares it with the ledger.
-    pub(super) async fn finish(self, client: &Client) -> Result<Verdict> {
+    pub(super) async fn finish(self, client: &Client) -> Result<ReadBack> {
         self.stop.send_replace(true);
         self.tasks.join_all().await;
         let ledger = std::mem::take(&mut *locked(&self.ledger));
-        let mut verdict = Verdict { acknowledged: ledger.counts().0, ..Verdict::default() };
+        let mut verdict = ReadBack { acknowledged: ledger.counts().0, ..ReadBack::default() };
         for (channel, partition) in self.partitions {
             for finding in check(client, channel, partition, &ledger).await? {
                 verdict.add(channel, partition, &finding);
@@ -185,7 +185,7 @@ mod tests {
                 headers: Vec::new(),
             });
         }
-        let mut verdict = Verdict::default();
+        let mut verdict = ReadBack::default();
         checker.finish().iter().for_each(|finding| verdict.add("load", 0, finding));
         (verdict.lost, verdict.duplicated, verdict.reordered, verdict.findings.len())
     }

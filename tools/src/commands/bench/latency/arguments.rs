@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
 
-use crate::commands::bench::Place;
+use crate::commands::bench::DirFlags;
 use crate::values::Server;
 
 /// The flags of the benchmark.
@@ -35,7 +35,7 @@ pub(crate) struct Latency {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=7))]
     pub(super) nodes: u64,
     #[command(flatten)]
-    pub(super) place: Place,
+    pub(super) place: DirFlags,
     #[command(flatten)]
     pub(super) server: Server,
 }

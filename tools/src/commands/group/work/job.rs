@@ -44,7 +44,7 @@ const FAILURE_DOUBT: Duration = Duration::from_millis(250);
 
 /// What has become of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum JobOutcome {
     Accepted,
     Released,
     Rejected,
@@ -60,7 +60,7 @@ pub(super) enum Verdict {
 pub(super) struct Ended {
     pub(super) job: Job,
     /// `None` if the job has succeeded, and the loop must accept it: see [`Supervisor::offers_accept`].
-    pub(super) verdict: Option<Verdict>,
+    pub(super) verdict: Option<JobOutcome>,
     /// The cause of the verdict, for people.
     pub(super) reason: String,
 }
@@ -226,10 +226,10 @@ impl Supervisor {
     /// Repeats the acknowledgement until the leader answers, or until the worker ends.
     async fn acknowledge(&self, job: Job, kind: AcknowledgeType, report: FailureReport) -> Ended {
         let (verdict, is_failure) = match kind {
-            AcknowledgeType::Accept => (Verdict::Accepted, false),
-            AcknowledgeType::Reject => (Verdict::Rejected, true),
-            AcknowledgeType::Release { .. } => (Verdict::Released, true),
-            AcknowledgeType::Return | AcknowledgeType::Renew => (Verdict::Returned, false),
+            AcknowledgeType::Accept => (JobOutcome::Accepted, false),
+            AcknowledgeType::Reject => (JobOutcome::Rejected, true),
+            AcknowledgeType::Release { .. } => (JobOutcome::Released, true),
+            AcknowledgeType::Return | AcknowledgeType::Renew => (JobOutcome::Returned, false),
         };
         let (jobs, mut is_repeated) = (slice::from_ref(&job), false);
         let (verdict, error) = loop {
@@ -242,8 +242,8 @@ impl Supervisor {
                 Ok(()) => break (verdict, None),
                 // The earlier attempt may have ended the lock. The record comes back in any case.
                 Err(ClientError::LockLost { .. }) if is_repeated && kind == RELEASE => break (verdict, None),
-                Err(error) if !is_unanswered(&error) => break (Verdict::Lost, Some(error)),
-                Err(error) if self.stop.has_begun() => break (Verdict::Unconfirmed, Some(error)),
+                Err(error) if !is_unanswered(&error) => break (JobOutcome::Lost, Some(error)),
+                Err(error) if self.stop.has_begun() => break (JobOutcome::Unconfirmed, Some(error)),
                 Err(error) if !is_repeated => {
                     // A full standard error must hold up neither this record, nor the thread that renews other locks.
                     let text = format!("{error}; the worker keeps trying");
