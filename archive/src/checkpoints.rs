@@ -38,7 +38,8 @@ impl Archive {
     pub async fn store_checkpoint(
         &self,
         backup: Option<&BackupName>,
-        (group, at): (GroupId, EntryId),
+        group: GroupId,
+        at: EntryId,
         bytes: Bytes,
     ) -> Result<(), ArchiveError> {
         let (EntryId { index, term }, digest) = (at, Digest::of(&bytes).half());

@@ -37,7 +37,7 @@ pub async fn download(
     storage: &dyn Storage,
     path: &Path,
 ) -> Result<(), ArchiveError> {
-    copy(archive, manifest, (storage, path), Err).await
+    copy(archive, manifest, storage, path, Err).await
 }
 
 /// As [`download()`], but a lost piece costs only its own bytes: the file has a filler there, which is no
@@ -57,7 +57,7 @@ pub async fn salvage(
         lost.push(loss);
         Ok(())
     };
-    copy(archive, manifest, (storage, path), note).await?;
+    copy(archive, manifest, storage, path, note).await?;
     Ok(lost)
 }
 
@@ -65,7 +65,8 @@ pub async fn salvage(
 async fn copy(
     archive: &Archive,
     manifest: &Manifest,
-    (storage, path): (&dyn Storage, &Path),
+    storage: &dyn Storage,
+    path: &Path,
     mut on_loss: impl FnMut(ArchiveError) -> Result<(), ArchiveError> + Send,
 ) -> Result<(), ArchiveError> {
     remove(storage, path)?;

@@ -193,11 +193,11 @@ impl ArchiveReader {
         self.shared.fetcher.advance();
         loop {
             let at = *place;
-            let read = match self.shared.read((log, self.before.as_ref()), at, bytes_max).await {
+            let read = match self.shared.read(log, self.before.as_ref(), at, bytes_max).await {
                 // Retention removed the segment since the last listing.
                 Err(ArchiveError::Object(ObjectError::Missing { .. })) => {
                     self.shared.forget(log, at);
-                    self.shared.read((log, self.before.as_ref()), at, bytes_max).await?
+                    self.shared.read(log, self.before.as_ref(), at, bytes_max).await?
                 }
                 read => read?,
             };
@@ -213,7 +213,8 @@ impl ArchiveReader {
 impl Shared {
     async fn read(
         &self,
-        (log, before): (LogId, Option<&Before>),
+        log: LogId,
+        before: Option<&Before>,
         from: Offset,
         bytes_max: usize,
     ) -> Result<ArchivedRead, ArchiveError> {
@@ -392,11 +393,11 @@ impl ArchiveReader {
 
     /// Without a `time`, searches for the largest one.
     async fn search(&self, log: LogId, offsets: Range<Offset>, time: Option<TimestampMs>) -> SearchResult {
-        match self.shared.search((log, self.before.as_ref()), offsets.clone(), time).await {
+        match self.shared.search(log, self.before.as_ref(), offsets.clone(), time).await {
             // A segment was removed or replaced since the listing.
             Err(ArchiveError::Object(ObjectError::Missing { .. })) => {
                 self.shared.listings.forget(log, Offset::ZERO);
-                self.shared.search((log, self.before.as_ref()), offsets, time).await
+                self.shared.search(log, self.before.as_ref(), offsets, time).await
             }
             found => found,
         }
@@ -414,7 +415,8 @@ struct Search<'a> {
 impl Shared {
     async fn search(
         &self,
-        (log, before): (LogId, Option<&Before>),
+        log: LogId,
+        before: Option<&Before>,
         offsets: Range<Offset>,
         time: Option<TimestampMs>,
     ) -> SearchResult {

@@ -218,8 +218,8 @@ impl Consumer {
                 return Err(ClientError::UnexpectedAnswer { node, what, outcome });
             }
         };
-        let bounds = (self.next, log_start, compacted_to);
-        let (batches, next) = check_batches(answered.payload, self.log, bounds, node)?;
+        let (batches, next) =
+            check_batches(answered.payload, self.log, self.next, log_start, compacted_to, node)?;
         if batches.is_empty() && next_offset <= compacted_to {
             // Compaction has removed all records up to there.
             self.next = self.next.max(next_offset);
@@ -287,9 +287,9 @@ impl Consumer {
         let kind: FetchKind = if self.options.uncommitted { Request::Fetch } else { Request::FetchCommitted };
         let task = tokio::spawn(async move {
             let is_named = matches!(target, Target::Node(_));
-            match fetch_at(&client, target, (kind, &request)).await {
+            match fetch_at(&client, target, kind, &request).await {
                 Err(error) if !is_named => {
-                    fetch_from_other_replica(&client, &channel, (kind, request), error).await
+                    fetch_from_other_replica(&client, &channel, kind, request, error).await
                 }
                 answered => answered,
             }
@@ -298,7 +298,7 @@ impl Consumer {
     }
 }
 
-async fn fetch_at(client: &Client, target: Target, (kind, request): (FetchKind, &FetchRequest)) -> Answered {
+async fn fetch_at(client: &Client, target: Target, kind: FetchKind, request: &FetchRequest) -> Answered {
     let wait = Duration::from_millis(request.max_wait_ms.into());
     let call = Call {
         target,
@@ -316,7 +316,8 @@ async fn fetch_at(client: &Client, target: Target, (kind, request): (FetchKind, 
 async fn fetch_from_other_replica(
     client: &Client,
     channel: &str,
-    (kind, request): (FetchKind, FetchRequest),
+    kind: FetchKind,
+    request: FetchRequest,
     error: ClientError,
 ) -> Answered {
     let ClientError::Refused { node: damaged, reply, .. } = &error else { return Err(error) };
@@ -328,7 +329,7 @@ async fn fetch_from_other_replica(
     let replicas = client.cluster.known_replicas(channel, request.log);
     let others = client.cluster.nodes().into_iter();
     for node in others.filter(|node| node != damaged && replicas.contains(node)) {
-        if let Ok(answered) = fetch_at(client, Target::Node(node), (kind, &request)).await {
+        if let Ok(answered) = fetch_at(client, Target::Node(node), kind, &request).await {
             return Ok(answered);
         }
     }
@@ -340,7 +341,9 @@ async fn fetch_from_other_replica(
 fn check_batches(
     mut payload: Bytes,
     log: LogId,
-    (from, log_start, compacted_to): (Offset, Offset, Offset),
+    from: Offset,
+    log_start: Offset,
+    compacted_to: Offset,
     node: NodeId,
 ) -> Result<(VecDeque<(Offset, AnyBatch)>, Offset), ClientError> {
     let mut batches = VecDeque::new();
@@ -390,18 +393,20 @@ mod tests {
     }
 
     fn read(batches: &[Vec<u8>], from: u64) -> Result<(Vec<u64>, u64), ClientError> {
-        read_within(batches, from, (0, 0))
+        read_within(batches, from, 0, 0)
     }
 
     fn read_within(
         batches: &[Vec<u8>],
         from: u64,
-        (log_start, compacted_to): (u64, u64),
+        log_start: u64,
+        compacted_to: u64,
     ) -> Result<(Vec<u64>, u64), ClientError> {
-        let range = (Offset(from), Offset(log_start), Offset(compacted_to));
-        let (batches, next) = check_batches(batches.concat().into(), LOG, range, NodeId(2))?;
+        let [from, log_start, compacted_to] = [from, log_start, compacted_to].map(Offset);
+        let (batches, next) =
+            check_batches(batches.concat().into(), LOG, from, log_start, compacted_to, NodeId(2))?;
         let records: Vec<_> =
-            batches.iter().flat_map(|(_, batch)| read_batch(batch, Offset(from)).unwrap().0).collect();
+            batches.iter().flat_map(|(_, batch)| read_batch(batch, from).unwrap().0).collect();
         Ok((records.iter().map(|record| record.offset.get()).collect(), next.get()))
     }
 
@@ -427,11 +432,11 @@ mod tests {
     /// was behind must get all records of the new log.
     #[test]
     fn a_consumer_below_the_log_start_continues_at_the_log_start() {
-        assert_eq!(read_within(&[batch_at(100, 2)], 50, (100, 0)).unwrap(), (vec![100, 101], 102));
+        assert_eq!(read_within(&[batch_at(100, 2)], 50, 100, 0).unwrap(), (vec![100, 101], 102));
         for (batches, log_start) in
             [(vec![batch_at(101, 2)], 100), (vec![batch_at(50, 1), batch_at(100, 2)], 100)]
         {
-            let error = read_within(&batches, 50, (log_start, 0)).unwrap_err();
+            let error = read_within(&batches, 50, log_start, 0).unwrap_err();
             assert!(matches!(error, ClientError::Discontinuity { .. }), "{error}");
         }
     }
@@ -439,8 +444,8 @@ mod tests {
     #[test]
     fn only_a_compacted_part_of_a_log_may_have_gaps() {
         let batches = [batch_at(12, 1), batch_at(20, 2)];
-        assert_eq!(read_within(&batches, 10, (0, 20)).unwrap(), (vec![12, 20, 21], 22));
-        assert!(matches!(read_within(&batches, 10, (0, 19)), Err(ClientError::Discontinuity { .. })));
+        assert_eq!(read_within(&batches, 10, 0, 20).unwrap(), (vec![12, 20, 21], 22));
+        assert!(matches!(read_within(&batches, 10, 0, 19), Err(ClientError::Discontinuity { .. })));
     }
 
     /// A consumer refused batches with gaps, of transactions and without records. So it could not

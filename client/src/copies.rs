@@ -21,7 +21,9 @@ impl Client {
         &self,
         channel: &str,
         log: LogId,
-        (base, chain, after): (Offset, Chain, Option<Chain>),
+        base: Offset,
+        chain: Chain,
+        after: Option<Chain>,
         batch: Bytes,
     ) -> Result<Appended, ClientError> {
         self.append_with(channel, &Request::Copy { log, base, chain, after }, log, batch).await
@@ -35,7 +37,9 @@ impl Client {
         &self,
         channel: &str,
         log: LogId,
-        (base, chain, after): (Offset, Chain, Option<Chain>),
+        base: Offset,
+        chain: Chain,
+        after: Option<Chain>,
         batch: Bytes,
     ) -> Result<Appended, ClientError> {
         self.append_with(channel, &Request::Import { log, base, chain, after }, log, batch).await

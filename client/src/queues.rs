@@ -178,8 +178,10 @@ impl Client {
     pub async fn dead_letters(
         &self,
         group: &str,
-        (channel, log): (&str, LogId),
-        (from, count): (Offset, u32),
+        channel: &str,
+        log: LogId,
+        from: Offset,
+        count: u32,
         with_reports: bool,
     ) -> Result<Vec<DeadLetterInfo>, ClientError> {
         let request = Request::Queues(QueueRequest::DeadLetters {
@@ -204,7 +206,8 @@ impl Client {
     pub async fn settle_dead_letters(
         &self,
         group: &str,
-        (channel, log): (&str, LogId),
+        channel: &str,
+        log: LogId,
         offsets: &[Offset],
         action: DeadLetterAction,
     ) -> Result<Settled, ClientError> {
@@ -228,7 +231,8 @@ impl Client {
     pub async fn restore_queue(
         &self,
         group: &str,
-        (channel, log): (&str, LogId),
+        channel: &str,
+        log: LogId,
         encoded: Bytes,
     ) -> Result<bool, ClientError> {
         let request = Request::Queues(QueueRequest::Restore { group: group.to_owned(), log });
@@ -249,7 +253,8 @@ impl Client {
     pub async fn relink_letters(
         &self,
         group: &str,
-        (channel, log): (&str, LogId),
+        channel: &str,
+        log: LogId,
         copies: Vec<(LogId, (LogId, Offset))>,
     ) -> Result<u64, ClientError> {
         let request = Request::Queues(QueueRequest::Relink { group: group.to_owned(), log, copies });

@@ -99,6 +99,17 @@ impl ProducerStamp {
     }
 }
 
+/// Where and when a batch was appended.
+#[derive(Clone, Copy, Debug)]
+pub struct StoredAt {
+    /// The offset of its first record.
+    pub base_offset: Offset,
+    /// The chain of the log after it.
+    pub chain: Chain,
+    /// The append time of its frame.
+    pub append_time: TimestampMs,
+}
+
 /// The decision about a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SequenceCheck {
@@ -236,14 +247,14 @@ impl ProducerTable {
         chain: Chain,
         append_time: TimestampMs,
     ) {
-        self.record_keeping(stamp, (base_offset, chain, append_time), |_| false);
+        self.record_keeping(stamp, StoredAt { base_offset, chain, append_time }, |_| false);
     }
 
     /// As [`ProducerTable::record`], but evicts no producer that `stays`. Those must be fewer than [`PRODUCERS_MAX`].
     pub fn record_keeping(
         &mut self,
         stamp: &ProducerStamp,
-        stored: (Offset, Chain, TimestampMs),
+        stored: StoredAt,
         stays: impl Fn(ProducerId) -> bool,
     ) {
         if self.producers.len() >= PRODUCERS_MAX
@@ -256,11 +267,7 @@ impl ProducerTable {
     }
 
     /// As [`ProducerTable::record`], but evicts no producer. The caller limits the size of the table.
-    pub fn add(
-        &mut self,
-        stamp: &ProducerStamp,
-        (base_offset, chain, append_time): (Offset, Chain, TimestampMs),
-    ) {
+    pub fn add(&mut self, stamp: &ProducerStamp, StoredAt { base_offset, chain, append_time }: StoredAt) {
         let batch = RecordedBatch {
             first_sequence: stamp.first_sequence,
             last_sequence: stamp.last_sequence(),

@@ -26,8 +26,7 @@ pub use crate::checkpoint::{
 pub use crate::directory::unlinking::Pin;
 pub use crate::log::opening::OpenedLog;
 pub use crate::producers::{
-    BATCHES_KEPT, PRODUCERS_MAX, ProducerStamp, ProducerTable, RecordedBatch,
-    SequenceCheck,
+    BATCHES_KEPT, PRODUCERS_MAX, ProducerStamp, ProducerTable, RecordedBatch, SequenceCheck, StoredAt,
 };
 pub use adopt::AdoptError;
 pub use copying::{CopiedTimes, CopyCheck, CopyFault};

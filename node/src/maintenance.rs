@@ -53,8 +53,8 @@ pub(crate) fn start(node: &NodeHandle, config: &NodeConfig, backups: Option<mpsc
     let (scheduler, tuning) = (Scheduler::new(node.clone()), &config.tuning);
     let archive = config.archive.as_ref();
     let archived = archive.zip(backups).map(|(archive, backups)| {
-        let cache = (config.storage.clone(), config.data_dir.join(ARCHIVE_CACHE));
-        archiving::start(&scheduler, archive.clone(), cache, backups)
+        let cache = config.data_dir.join(ARCHIVE_CACHE);
+        archiving::start(&scheduler, archive.clone(), config.storage.clone(), cache, backups)
     });
     let pause = tuning.retention_pause;
     scheduler.repeat("segment sizes", pause, SegmentSizes::new(scheduler.clone()));

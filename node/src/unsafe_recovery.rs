@@ -206,13 +206,13 @@ pub fn accept_loss(storage: &Arc<dyn Storage>, dir: &Path, now: TimestampMs) -> 
     let (engine, state) = open(storage, dir, now)?;
     note_loss(&engine, &state, now)?;
     if state.unreadable.is_empty() {
-        return recover_groups(storage, dir, (engine, state));
+        return recover_groups(storage, dir, &engine, state);
     }
-    rebuild::restore(&engine, (&state.catalogue, state.apply_version()), &state.unreadable, &state.skipped)?;
+    rebuild::restore(&engine, &state.catalogue, state.apply_version(), &state.unreadable, &state.skipped)?;
     let found =
         Loss { node: state.node, kept: state.skipped.clone(), by_files: state.by_files(), ..Loss::default() };
     drop((engine, state));
-    match open(storage, dir, now).and_then(|rest| recover_groups(storage, dir, rest)) {
+    match open(storage, dir, now).and_then(|(engine, state)| recover_groups(storage, dir, &engine, state)) {
         Ok(loss) => Ok(Loss { by_files: found.by_files, ..loss }),
         Err(RecoverError::NothingLost { .. }) => Ok(found),
         Err(error) => Err(error),
@@ -254,7 +254,7 @@ fn note_loss(engine: &Engine, state: &State, now: TimestampMs) -> Result<(), Rec
     }
     groups.extend(by_files);
     if !parts.is_empty() {
-        unreported::add(engine, now, (&state.catalogue, &groups), &parts.join("; "))?;
+        unreported::add(engine, now, &state.catalogue, &groups, &parts.join("; "))?;
     }
     Ok(())
 }
@@ -262,9 +262,10 @@ fn note_loss(engine: &Engine, state: &State, now: TimestampMs) -> Result<(), Rec
 fn recover_groups(
     storage: &Arc<dyn Storage>,
     dir: &Path,
-    (engine, state): (Arc<Engine>, State),
+    engine: &Arc<Engine>,
+    state: State,
 ) -> Result<Loss, RecoverError> {
-    let mut loss = state.loss(&engine)?;
+    let mut loss = state.loss(engine)?;
     let newest = engine.logs_on_disk()?.into_iter().map(|log| log.generation).max();
     let listed = storage.list(dir).map_err(|source| OpenError::Io {
         path: dir.to_path_buf(),
@@ -284,8 +285,8 @@ fn recover_groups(
         let gathered = gather(storage.as_ref(), dir, &loss.unknown_logs)?;
         loss.moved_to = Some(engine.quarantine(&gathered, WHY)?.piece);
     }
-    let raft_log = open_raft_log(storage, &engine)?;
-    state.write(&engine, &raft_log, newest)?;
+    let raft_log = open_raft_log(storage, engine)?;
+    state.write(engine, &raft_log, newest)?;
     // Until now, the votes file showed which groups were here, in case the recovery is repeated.
     if listed.iter().any(|found| found.name == "votes") {
         engine.quarantine(&dir.join("votes"), WHY)?;
@@ -347,7 +348,7 @@ fn open(
     let (_, found) = Votes::open(storage.as_ref(), dir)?;
     let mut state = State::read(&engine, &found.votes)?;
     let Some(raft_log) = unless_damaged(open_raft_log(storage, &engine))? else {
-        state.salvage(&engine, (None, Reach::Alone), |_| true)?;
+        state.salvage(&engine, None, Reach::Alone, |_| true)?;
         return Ok((engine, state));
     };
     let intact = intact::groups(&engine, &raft_log, &found.votes, &state.checkpoints)?;
@@ -362,16 +363,16 @@ fn open(
         State::read(&engine, &found.votes)?
     };
     let is_lost = |group| intact.iter().all(|known| known.group != group);
-    state.salvage(&engine, (Some(&raft_log), Reach::Alone), is_lost)?;
+    state.salvage(&engine, Some(&raft_log), Reach::Alone, is_lost)?;
     let mut continuing = BTreeSet::new();
     for (group, newest) in &state.unreadable {
         let (vote, node) = (found.votes.get(group).copied(), state.node);
         let Some(replica) = only_voter(&state.catalogue, *group, node) else { continue };
         if let Some(last) =
-            rebuild::skipped_to((engine.as_ref(), &state.catalogue), &raft_log, (*group, replica), *newest)?
+            rebuild::skipped_to(engine.as_ref(), &state.catalogue, &raft_log, *group, replica, *newest)?
         {
             state.skipped.insert(*group, last);
-        } else if intact::continues(&raft_log, vote, (*group, replica, node), *newest)? {
+        } else if intact::continues(&raft_log, vote, *group, replica, node, *newest)? {
             continuing.insert(*group);
         }
     }

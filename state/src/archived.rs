@@ -194,7 +194,8 @@ impl ArchivedState {
     /// [`ArchiveError::Object`].
     pub async fn backup_logs(
         &self,
-        (archive, stored): (&Archive, &BTreeMap<LogId, StoredLog>),
+        archive: &Archive,
+        stored: &BTreeMap<LogId, StoredLog>,
         wanted: &[String],
     ) -> Result<Vec<BackupLog>, ArchiveError> {
         let channels: Vec<&Channel> = self.channels().filter(|channel| is_wanted(channel, wanted)).collect();

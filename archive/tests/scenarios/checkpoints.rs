@@ -27,7 +27,7 @@ fn the_newest_three_checkpoints_are_kept() {
     assert_eq!(now(archive.newest_checkpoint(GROUP)).unwrap().whole, None);
     // An old leader stores an old one between the others.
     for index in [90, 100, 7, 1_000, 2_000] {
-        now(archive.store_checkpoint(None, (GROUP, at(index)), content(index))).unwrap();
+        now(archive.store_checkpoint(None, GROUP, at(index), content(index))).unwrap();
     }
     assert_eq!(stored(&objects).len(), 3);
     assert_eq!(now(archive.newest_checkpoint(GROUP)).unwrap().whole, Some((at(2_000), content(2_000))));
@@ -37,9 +37,9 @@ fn the_newest_three_checkpoints_are_kept() {
 fn a_backup_keeps_its_checkpoint_until_it_is_deleted() {
     let archive = Archive::new(Arc::new(MemoryObjects::new()), ARCHIVE);
     let name = "monday".parse().unwrap();
-    now(archive.store_checkpoint(Some(&name), (GROUP, at(1)), content(1))).unwrap();
+    now(archive.store_checkpoint(Some(&name), GROUP, at(1), content(1))).unwrap();
     for index in 2..9 {
-        now(archive.store_checkpoint(None, (GROUP, at(index)), content(index))).unwrap();
+        now(archive.store_checkpoint(None, GROUP, at(index), content(index))).unwrap();
     }
     let indexes =
         || now(archive.checkpoints()).unwrap().iter().map(|kept| kept.index.get()).collect::<Vec<_>>();
@@ -53,7 +53,7 @@ fn a_damaged_checkpoint_is_replaced_by_the_one_before_it() {
     let objects = MemoryObjects::new();
     let archive = Archive::new(Arc::new(objects.clone()), ARCHIVE);
     for index in [1, 2, 3] {
-        now(archive.store_checkpoint(None, (GROUP, at(index)), content(index))).unwrap();
+        now(archive.store_checkpoint(None, GROUP, at(index), content(index))).unwrap();
     }
     for expected in [Some(2), Some(1), None] {
         let newest = stored(&objects).into_iter().rev().find(|object| object.len > 1).unwrap();
@@ -71,10 +71,10 @@ fn a_death_at_any_operation_leaves_a_usable_checkpoint() {
             let objects = MemoryObjects::new();
             let archive = Archive::new(Arc::new(objects.clone()), ARCHIVE);
             for index in [1, 2, 3] {
-                now(archive.store_checkpoint(None, (GROUP, at(index)), content(index))).unwrap();
+                now(archive.store_checkpoint(None, GROUP, at(index), content(index))).unwrap();
             }
             let dying = Archive::new(Arc::new(TestStore::dying(&objects, operations, last)), ARCHIVE);
-            let died = now(dying.store_checkpoint(None, (GROUP, at(4)), content(4)));
+            let died = now(dying.store_checkpoint(None, GROUP, at(4), content(4)));
             let (index, bytes) = now(archive.newest_checkpoint(GROUP)).unwrap().whole.unwrap();
             assert!(index >= at(3) && bytes == content(index.index.get()));
             if died.is_ok() {
@@ -94,9 +94,9 @@ fn at(index: u64) -> EntryId {
 fn the_checkpoints_after_an_unsafe_recovery_are_the_newest() {
     let archive = Archive::new(Arc::new(MemoryObjects::new()), ARCHIVE);
     for index in [7, 8, 9] {
-        now(archive.store_checkpoint(None, (GROUP, at(index)), content(index))).unwrap();
+        now(archive.store_checkpoint(None, GROUP, at(index), content(index))).unwrap();
     }
     let recovered = EntryId { index: RaftIndex(3), term: Term(2) };
-    now(archive.store_checkpoint(None, (GROUP, recovered), content(3))).unwrap();
+    now(archive.store_checkpoint(None, GROUP, recovered, content(3))).unwrap();
     assert_eq!(now(archive.newest_checkpoint(GROUP)).unwrap().whole, Some((recovered, content(3))));
 }

@@ -162,7 +162,7 @@ fn work(archive: &Archive, node: &Node) -> BTreeSet<&'static str> {
         let at = EntryId { term: Term(1), index: RaftIndex(index) };
         note(
             "the checkpoint is not stored",
-            now(archive.store_checkpoint(None, (GROUP, at), checkpoint(index))).err(),
+            now(archive.store_checkpoint(None, GROUP, at, checkpoint(index))).err(),
         );
     }
     match now(archive.newest_checkpoint(GROUP)).map(|found| found.whole) {

@@ -49,7 +49,8 @@ impl Client {
     /// [`ClientError::Refused`], for example because the hold has ended; [`ClientError::Timeout`].
     pub async fn barrier(
         &self,
-        (token, group): (u64, GroupId),
+        token: u64,
+        group: GroupId,
         step: BarrierStep,
     ) -> Result<Option<(Term, RaftIndex)>, ClientError> {
         ask!(self, Target::Any, Request::Barrier { token, group, step }, Answer::Barrier { noted } => noted)

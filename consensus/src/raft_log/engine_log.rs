@@ -162,7 +162,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         policy.run(dir, &mut || storage.sync_dir(dir)).map_err(at("sync the directory"))?;
         let mark = SummaryMark::of(storage.as_ref(), dir, options.secret)
             .map_err(at("read or write summary-mark"))?;
-        let (engine, tail) = open_engine(files, &storage, (dir, options, mark), &policy)?;
+        let (engine, tail) = open_engine(files, &storage, dir, options, mark, &policy)?;
         let dir = dir.to_path_buf();
         let (turn, purges, reads) = (Mutex::new(()), Mutex::new(0), RwLock::new(()));
         let slack_bytes = 3 * options.file_bytes.min(AHEAD_BYTES_MAX);
@@ -452,7 +452,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
             return Ok(GroupLog { span: None, damaged: Some((last, lost.to_string())), ..log });
         }
         self.check_first_kept(group, log.span)?;
-        load_entries(&mut log, (&self.dir, group), |index| self.entry(group, index))?;
+        load_entries(&mut log, &self.dir, group, |index| self.entry(group, index))?;
         Ok(log)
     }
 
@@ -727,7 +727,9 @@ type Opened<F> = (Engine<WatchedFiles<F>>, Arc<Tail<WatchedHandle<F>>>);
 fn open_engine<F: FileSystem + 'static>(
     files: F,
     storage: &Arc<dyn Storage>,
-    (dir, options, mark): (&Path, EngineLogOptions, SummaryMark),
+    dir: &Path,
+    options: EngineLogOptions,
+    mark: SummaryMark,
     policy: &Arc<dyn SyncPolicy>,
 ) -> Result<Opened<F>, RaftLogError> {
     let at = |action| move |source| disk_error(dir, action, source);

@@ -121,7 +121,8 @@ impl WrittenAhead {
 /// The entries cannot be read or written.
 pub fn store_batches(
     raft_log: &dyn RaftLog,
-    (group, log): (GroupId, &GroupLog),
+    group: GroupId,
+    log: &GroupLog,
     covered: RaftIndex,
 ) -> Result<bool, RaftLogError> {
     let (Some(first), Some(span)) = (log.references.iter().find(|index| **index > covered), log.span) else {

@@ -351,7 +351,7 @@ impl RaftLog for SimLog {
         };
         let (first, damaged) =
             (log.span.map_or(0, |span| span.first.get()), self.damaged_entries(group, held));
-        load_entries(&mut log, (&self.path, group), |index| {
+        load_entries(&mut log, &self.path, group, |index| {
             let place = usize::try_from(index.get().saturating_sub(first)).unwrap_or(usize::MAX);
             let entry = held.entries.get(place).filter(|entry| !damaged.contains(&entry.index));
             entry.ok_or_else(|| self.damaged_entry(group, index.get()))

@@ -133,7 +133,8 @@ pub(super) fn span_after(
 /// The disk refuses a read, or the entries are out of order.
 pub(super) fn load_entries<E: Borrow<Entry>>(
     log: &mut GroupLog,
-    (path, group): (&Path, GroupId),
+    path: &Path,
+    group: GroupId,
     read: impl Fn(RaftIndex) -> Result<E, RaftLogError>,
 ) -> Result<(), RaftLogError> {
     let Some(Span { first, last }) = log.span else { return Ok(()) };

@@ -77,8 +77,7 @@ pub fn install(
     request: &InstallSnapshot,
 ) -> Result<Checkpoint, SnapshotError> {
     let snapshot = EntryId { index: request.mark.index, term: request.mark.term };
-    let checkpoint =
-        put_in_place(storage, data_dir, adopter, request.group, (snapshot, request.mark.digest))?;
+    let checkpoint = put_in_place(storage, data_dir, adopter, request.group, snapshot, request.mark.digest)?;
     let write = GroupWrite {
         clear: true,
         hard_state: Some(request.hard_state.clone()),
@@ -106,11 +105,12 @@ pub fn repair(
     data_dir: &Path,
     adopter: &dyn Adopter,
     group: GroupId,
-    staged: (EntryId, u64),
+    snapshot: EntryId,
+    digest: u64,
 ) -> Result<Checkpoint, SnapshotError> {
     let staging = Staging::new(Arc::clone(storage), data_dir, group);
-    staging.begin_repair(staged)?;
-    let checkpoint = put_in_place(storage, data_dir, adopter, group, staged)?;
+    staging.begin_repair(snapshot, digest)?;
+    let checkpoint = put_in_place(storage, data_dir, adopter, group, snapshot, digest)?;
     staging.end_repair()?;
     discard(&staging);
     Ok(checkpoint)
@@ -127,7 +127,7 @@ pub fn finish_repair(
     group: GroupId,
 ) -> Result<Option<Checkpoint>, SnapshotError> {
     let begun = Staging::new(Arc::clone(storage), data_dir, group).repair()?;
-    begun.map(|staged| repair(storage, data_dir, adopter, group, staged)).transpose()
+    begun.map(|(snapshot, digest)| repair(storage, data_dir, adopter, group, snapshot, digest)).transpose()
 }
 
 /// Forgets an interrupted repair of an earlier replica, before a new one begins.
@@ -180,7 +180,8 @@ fn put_in_place(
     data_dir: &Path,
     adopter: &dyn Adopter,
     group: GroupId,
-    (snapshot, digest): (EntryId, u64),
+    snapshot: EntryId,
+    digest: u64,
 ) -> Result<Checkpoint, SnapshotError> {
     let staging = Staging::new(Arc::clone(storage), data_dir, group);
     let lost = |missing: String| SnapshotError::StagingLost { group, digest, missing };

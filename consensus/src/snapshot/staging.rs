@@ -107,7 +107,7 @@ impl Staging {
     }
 
     /// Records durably that a repair begins.
-    pub(super) fn begin_repair(&self, (snapshot, digest): (EntryId, u64)) -> Result<(), SnapshotError> {
+    pub(super) fn begin_repair(&self, snapshot: EntryId, digest: u64) -> Result<(), SnapshotError> {
         let (path, mut mark) = (self.dir.join(REPAIR), FieldWriter::new());
         mark.put(&snapshot.index).put(&snapshot.term).put(&digest);
         replace_file(&*self.storage, &path, &mark.into_bytes()).map_err(io(&path, "write the file"))

@@ -111,7 +111,8 @@ fn not_older(link: &LinkFacts, known: &Seen) -> Result<(), TransportError> {
 
 /// Whether to use `candidate` instead of `current`. The flags tell whether each is a member.
 pub(super) fn admit(
-    (candidate, member): (&LinkFacts, bool),
+    candidate: &LinkFacts,
+    member: bool,
     current: Option<(&LinkFacts, bool)>,
 ) -> Result<(), TransportError> {
     let Some((current, current_member)) = current else { return Ok(()) };

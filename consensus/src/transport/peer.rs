@@ -170,7 +170,7 @@ impl Peer {
         let state = self.state();
         let standing = judge(facts, directory, state.seen.as_ref());
         let current = state.link.as_ref().map(|link| (&link.facts, link.is_member()));
-        admit((facts, standing.is_ok()), current)?;
+        admit(facts, standing.is_ok(), current)?;
         Ok(standing)
     }
 

@@ -60,7 +60,8 @@ impl Transport {
     pub fn start(
         config: TransportConfig,
         events: Arc<dyn PeerEvents>,
-        (bulk, asks): (Arc<dyn BulkSource>, Arc<dyn AskSource>),
+        bulk: Arc<dyn BulkSource>,
+        asks: Arc<dyn AskSource>,
         runtime: &tokio::runtime::Handle,
     ) -> Result<Self, TransportError> {
         let TransportConfig { listen, hello, session, credentials, peers, resolver, directory, tuning } =

@@ -158,9 +158,9 @@ fn config(credentials: Credentials, hello: Identity, listen: SocketAddr) -> Tran
 
 fn start_config(config: TransportConfig, bulk: Arc<dyn BulkSource>) -> TestNode {
     let (sender, events) = mpsc::unbounded_channel();
-    let sources: (_, Arc<dyn AskSource>) = (bulk, Arc::new(Echo));
     let transport =
-        Transport::start(config, Arc::new(Recorder(sender)), sources, &Handle::current()).unwrap();
+        Transport::start(config, Arc::new(Recorder(sender)), bulk, Arc::new(Echo), &Handle::current())
+            .unwrap();
     TestNode { transport, events }
 }
 
@@ -394,7 +394,8 @@ async fn an_address_in_use_is_an_error_that_names_it() {
     let started = Transport::start(
         config,
         Arc::new(Recorder(sender)),
-        (Arc::new(NoBulk), Arc::new(Echo)),
+        Arc::new(NoBulk),
+        Arc::new(Echo),
         &Handle::current(),
     );
     let text = started.unwrap_err().to_string();

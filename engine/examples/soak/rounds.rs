@@ -68,7 +68,7 @@ pub(crate) fn run(arguments: &Arguments, length: Duration) -> Result<Outcome, Vi
     {
         let left = length.saturating_sub(world.begun.elapsed());
         let round = Duration::from_secs(arguments.round_seconds.max(1)).min(left);
-        let is_clean = one_round(&world, &storage, &data, round, (&mut rng, &mut endings))?;
+        let is_clean = one_round(&world, &storage, &data, round, &mut rng, &mut endings)?;
         let slot = world.slots.get(usize::try_from(rng.below(12)).unwrap_or(0)).filter(|_| !is_clean);
         if let Some(slot) = slot {
             let id = work::id(slot.answered().generation);
@@ -133,7 +133,8 @@ fn one_round(
     storage: &Arc<dyn Storage>,
     data: &Path,
     length: Duration,
-    (rng, endings): (&mut Rng, &mut Endings),
+    rng: &mut Rng,
+    endings: &mut Endings,
 ) -> Result<bool, Violation> {
     let seed = rng.below(u64::MAX);
     let ending = endings.rounds() % 3;

@@ -80,14 +80,14 @@ impl<'a> Scan<'a> {
         let base = context.base.unwrap_or_default();
         let summary = Summary::new(base, context.chain_start.unwrap_or_default());
         let expected = context.chain_start.map(|chain| Expected { offset: base, chain });
-        let durable = match (footer, context.mark) {
+        let (mark, end) = match (footer, context.mark) {
             // All frames were durable before the footer was written.
             (Some(footer), DurableMark::WholeFile | DurableMark::AtLeast(_)) => {
                 (DurableMark::WholeFile, Some(footer.last_offset.plus(1)))
             }
             (Some(_) | None, mark) => (mark, context.end),
         };
-        Self::begin(file, tag, durable, footer, summary, expected)
+        Self::begin(file, tag, mark, end, footer, summary, expected)
     }
 
     /// Begins at `position`, where a checkpoint ends. Everything from there on is in a raft log.
@@ -99,13 +99,14 @@ impl<'a> Scan<'a> {
         footer: Option<Footer>,
     ) -> io::Result<Self> {
         let summary = Summary { end_position: position, ..Summary::new(expected.offset, expected.chain) };
-        Self::begin(file, tag, (DurableMark::Exactly(position), None), footer, summary, Some(expected))
+        Self::begin(file, tag, DurableMark::Exactly(position), None, footer, summary, Some(expected))
     }
 
     fn begin(
         file: &'a dyn File,
         tag: LogTag,
-        (mark, end): (DurableMark, Option<Offset>),
+        mark: DurableMark,
+        end: Option<Offset>,
         footer: Option<Footer>,
         summary: Summary,
         expected: Option<Expected>,

@@ -247,7 +247,7 @@ impl Compaction {
                 let begin = || Ok(Frames::begin(shared, *at)?.map(|frames| Rewriting::new(shared, frames)));
                 let Some(current) = started(rewriting, begin)? else { return Ok(CompactionStep::Waiting) };
                 let rules = Rules { keys: &self.keys, tombstones: self.tombstones };
-                let step = current.step(shared, (&rules, &mut self.lookup), bytes_max)?;
+                let step = current.step(shared, &rules, &mut self.lookup, bytes_max)?;
                 if step == CompactionStep::Done {
                     (*at, *rewriting) = (current.frames.end, None);
                     return Ok(CompactionStep::Working { read: 0, written: 0 });

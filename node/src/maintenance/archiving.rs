@@ -75,7 +75,8 @@ const SEGMENTS_OF_LOG_MAX: usize = 12;
 pub(super) fn start(
     scheduler: &Scheduler,
     config: ArchiveConfig,
-    cache: (Arc<dyn Storage>, PathBuf),
+    storage: Arc<dyn Storage>,
+    cache: PathBuf,
     requests: mpsc::Receiver<BackupRequest>,
 ) -> Arc<ArchivedLogs> {
     let archived = Arc::new(ArchivedLogs::default());
@@ -89,7 +90,7 @@ pub(super) fn start(
         let Some(uploader) = Uploader::new(tasks.node.clone(), config, logs) else { return };
         // A task of their own, because one pass may take hours.
         tasks.node.spawn("backups", Pace::Regular, Backups::new(uploader.clone()).run(requests));
-        uploader.open_reader(cache).await;
+        uploader.open_reader(storage, cache).await;
         Archiving::new(tasks, uploader).run().await;
     });
     archived
@@ -360,7 +361,7 @@ impl Archiving {
             {
                 return Ok(());
             }
-            Ok(archive.store_checkpoint(None, (group, at), checkpoint.encode()).await?)
+            Ok(archive.store_checkpoint(None, group, at, checkpoint.encode()).await?)
         };
         self.uploader.blocking(copy).await?;
         self.checkpoints.insert(group, (at, now));

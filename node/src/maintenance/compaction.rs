@@ -163,7 +163,9 @@ impl Rules {
         reader: &LogReader,
         segments: &mut OldSegments,
         goal: CompactionGoal,
-        (expired_before, holds, log_start): (impl Fn(u64) -> Option<TimestampMs>, &Holds, Offset),
+        expired_before: impl Fn(u64) -> Option<TimestampMs>,
+        holds: &Holds,
+        log_start: Offset,
     ) -> (Option<CompactionGoal>, Option<Offset>) {
         let before = |ms: i64| expired_before(ms.unsigned_abs()).unwrap_or(TimestampMs(i64::MIN));
         let mut end = holds.removable(Remover::Compaction, reader.start()..reader.end()).end;
@@ -201,7 +203,7 @@ fn scan(logs: &[(Led, Rules)], scheduler: &Scheduler) -> (Vec<Goal>, Vec<Stalled
         let holds = node.holds(&reader);
         let log_start = node.log_start(log).unwrap_or_default();
         let (due, stalled) = scheduler.with_segments(log, |segments| {
-            rules.due(&reader, segments, goal, (|ms| node.expired_before(ms), &holds, log_start))
+            rules.due(&reader, segments, goal, |ms| node.expired_before(ms), &holds, log_start)
         });
         all_due.extend(due.map(|due| (led, rules, due)));
         all_stalled.extend(stalled.map(|end| (group, log, end)));
@@ -222,8 +224,8 @@ mod tests {
             Rules { dirty_ratio: 0, tombstones_ms: 0, keeps_tombstones: false, lag_min_ms: 0, lag_max_ms: 0 };
         for archived in [None, Some(Offset(10))] {
             let holds = Holds::of(&writer.reader(), archived);
-            let (goal, known) = (CompactionGoal::default(), (|_| Some(TIME), &holds, Offset::ZERO));
-            let due = rules.due(&writer.reader(), &mut OldSegments::default(), goal, known);
+            let (goal, mut segments) = (CompactionGoal::default(), OldSegments::default());
+            let due = rules.due(&writer.reader(), &mut segments, goal, |_| Some(TIME), &holds, Offset::ZERO);
             assert_eq!(due, (None, Some(Offset(4))), "the goal only waits for checkpoints");
         }
     }

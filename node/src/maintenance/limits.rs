@@ -138,7 +138,8 @@ impl Limits {
     /// returns none, no record is too old.
     pub(super) fn decide<'a>(
         &self,
-        (reader, segments): (&LogReader, &mut OldSegments),
+        reader: &LogReader,
+        segments: &mut OldSegments,
         holds: &'a Holds,
         before: impl Fn(u64) -> Option<TimestampMs>,
     ) -> Vec<Decision<'a>> {
@@ -173,12 +174,14 @@ impl Limits {
     /// `skips_archive`, the local limits do not wait for the archive.
     pub(super) fn removal(
         &self,
-        (reader, segments): (&LogReader, &mut OldSegments),
+        reader: &LogReader,
+        segments: &mut OldSegments,
         holds: &Holds,
         before: impl Fn(u64) -> Option<TimestampMs>,
-        (tombstones, skips_archive): (Offset, bool),
+        tombstones: Offset,
+        skips_archive: bool,
     ) -> Option<Due> {
-        let (decisions, from) = (self.decide((reader, &mut *segments), holds, before), reader.start());
+        let (decisions, from) = (self.decide(reader, segments, holds, before), reader.start());
         let furthest = |is_local| {
             let of_kind = decisions.iter().filter(|one| one.is_local() == is_local);
             of_kind.max_by_key(|one| (one.removable.end, one.wanted)).copied()
@@ -258,10 +261,12 @@ mod tests {
             let holds = Holds::of(&writer.reader(), Some(Offset(archived_to)));
             limits
                 .removal(
-                    (&writer.reader(), &mut OldSegments::default()),
+                    &writer.reader(),
+                    &mut OldSegments::default(),
                     &holds,
                     |_| None,
-                    (Offset::ZERO, skips_archive),
+                    Offset::ZERO,
+                    skips_archive,
                 )
                 .map(|due| due.command())
         };

@@ -228,7 +228,7 @@ fn scan(
                 !known.has_listed(limited.log) && !segments.sealed(&reader, Offset::ZERO).is_empty()
             });
             let since = archived.and_then(|known| known.waits_since(&reader, segments));
-            (since, limited.due(&scheduler.node, (&reader, segments), archived, now))
+            (since, limited.due(&scheduler.node, &reader, segments, archived, now))
         });
         scanned.unarchived_since = scanned.unarchived_since.into_iter().chain(since).min();
         scanned.due.extend(due.map(|due| (limited, due)));
@@ -241,17 +241,20 @@ impl Limited {
     fn due(
         &self,
         node: &NodeHandle,
-        (reader, segments): (&LogReader, &mut OldSegments),
+        reader: &LogReader,
+        segments: &mut OldSegments,
         archived: Option<&ArchivedLogs>,
         now: Option<TimestampMs>,
     ) -> Option<Due> {
         let Self { log, limits, skips_archive, .. } = *self;
         let tombstones = node.compaction_goal(log).unwrap_or_default().tombstones;
         let removal = limits.removal(
-            (reader, &mut *segments),
+            reader,
+            segments,
             &node.holds(reader),
             |ms| node.expired_before(ms),
-            (tombstones, skips_archive),
+            tombstones,
+            skips_archive,
         );
         let reads_back = !skips_archive && !seeded!(RemoveUnarchived);
         let due = match (removal, archived) {

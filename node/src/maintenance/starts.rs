@@ -25,8 +25,7 @@ impl NodeHandle {
 fn starts(node: &NodeHandle, log: LogId, limits: &Limits) -> Option<LogStarts> {
     let reader = node.reader(log)?;
     let (holds, in_archive) = (node.holds(&reader), node.holds_in_archive(log));
-    let decisions =
-        limits.decide((&reader, &mut OldSegments::default()), &holds, |ms| node.expired_before(ms));
+    let decisions = limits.decide(&reader, &mut OldSegments::default(), &holds, |ms| node.expired_before(ms));
     let (local, others): (Vec<_>, Vec<_>) = decisions.into_iter().partition(Decision::is_local);
     let Removable { end, hold } = in_archive.removable(Remover::Archive, Offset::ZERO..reader.end());
     Some(LogStarts {

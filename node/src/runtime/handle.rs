@@ -233,7 +233,7 @@ impl NodeHandle {
             None => admitted
                 .and_then(|()| {
                     let reservation = reservation.map(|reserved| (reserved, begun.saturating_add(within)));
-                    self.enter(group, (bytes, reservation), |token| Input::Propose {
+                    self.enter(group, bytes, reservation, |token| Input::Propose {
                         group,
                         token,
                         entry: proposal,
@@ -276,7 +276,7 @@ impl NodeHandle {
     pub async fn barrier(&self, within: Duration) -> bool {
         // The core replies in the order of its inputs, and refuses a read of an unknown group at once.
         let group = GroupId(u64::MAX);
-        let Ok(waiting) = self.enter(group, (0, None), |token| Input::ReadIndex { group, token }) else {
+        let Ok(waiting) = self.enter(group, 0, None, |token| Input::ReadIndex { group, token }) else {
             return false;
         };
         waiting.reply(within).await == Reply::Failed(ProposeError::NotReady { group })
@@ -335,7 +335,8 @@ impl NodeHandle {
     fn enter(
         &self,
         group: GroupId,
-        (bytes, reservation): (usize, Option<(Reservation, Duration)>),
+        bytes: usize,
+        reservation: Option<(Reservation, Duration)>,
         input: impl FnOnce(Token) -> Input,
     ) -> Result<Waiting, ProposeError> {
         let shared = &self.shared;
@@ -621,7 +622,7 @@ impl NodeHandle {
         let attempts = async {
             let mut round = READ_ROUND.0;
             loop {
-                let waiting = self.enter(group, (0, None), |token| Input::ReadIndex { group, token })?;
+                let waiting = self.enter(group, 0, None, |token| Input::ReadIndex { group, token })?;
                 match waiting.reply(round).await {
                     Reply::ReadIndex(index) => return Ok(index),
                     // The round may be lost, or the network may need longer.

@@ -273,7 +273,7 @@ impl Replicas {
     async fn held(&self, group: GroupId, replica: ReplicaId) -> Result<Held, ReplicaError> {
         let (engine, raft_log) = (Arc::clone(&self.engine), Arc::clone(&self.raft_log));
         let vote = self.votes.get(&group).copied();
-        let load = move || Ok(Held::load(&engine, raft_log.as_ref(), vote.as_ref(), (group, replica))?);
+        let load = move || Ok(Held::load(&engine, raft_log.as_ref(), vote.as_ref(), group, replica)?);
         self.blocking(load).await
     }
 
@@ -291,14 +291,15 @@ impl Replicas {
             return Ok(true);
         }
         let (raft_log, log) = (Arc::clone(&self.raft_log), log.clone());
-        self.blocking(move || Ok(store_batches(raft_log.as_ref(), (group, &log), covered)?)).await
+        self.blocking(move || Ok(store_batches(raft_log.as_ref(), group, &log, covered)?)).await
     }
 
     /// What the files of a halted replica still have. `None` if they show no loss, so that the replica may run
     /// again after a restart of the node. `is_forgotten`: the node has lost its raft log.
     pub(super) async fn remains(
         &self,
-        (group, replica): (GroupId, ReplicaId),
+        group: GroupId,
+        replica: ReplicaId,
         catalogue: Arc<Catalogue>,
         is_forgotten: bool,
     ) -> Result<Option<Remains>, ReplicaError> {

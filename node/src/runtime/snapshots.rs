@@ -617,8 +617,9 @@ impl SnapshotManager {
                 Next::Staged(staged) => return Ok(Some(staged)),
                 Next::Ask { from, request, position, attempt } => {
                     self.executor.sleep(FETCH_PAUSE.saturating_mul(attempt)).await;
-                    let asked = (from, request, position);
-                    let how = self.transfer(&mut fetcher, transport.as_ref(), &offer, asked).await?;
+                    let how = self
+                        .transfer(&mut fetcher, transport.as_ref(), &offer, from, request, position)
+                        .await?;
                     fetcher.ended(how).map_err(|error| self.end_if_fatal(error))?;
                 }
             }
@@ -633,7 +634,9 @@ impl SnapshotManager {
         fetcher: &mut Fetcher,
         transport: &dyn Network,
         offer: &FetchSnapshot,
-        (from, request, position): (NodeId, Bytes, u64),
+        from: NodeId,
+        request: Bytes,
+        position: u64,
     ) -> Result<Ended, SnapshotError> {
         let mut transfer = match transport.fetch(from, request, position).await {
             Ok(transfer) => transfer,

@@ -142,7 +142,7 @@ pub(crate) fn start(
     // members that the catalogue does not list.
     let as_of = machines.applied(GroupId::META).map(|applied| applied.index).unwrap_or_default();
     let known = directory(identity, as_of, &machines.catalogue());
-    let transport = start_transport(config, (identity, known), &wiring, &this, &snapshots)?;
+    let transport = start_transport(config, identity, known, &wiring, &this, &snapshots)?;
     if let Some(transport) = &transport {
         snapshots.connect(Arc::clone(transport));
     }
@@ -186,7 +186,7 @@ pub(crate) fn start(
     let node = NodeHandle { shared: Arc::new(shared) };
     node.note_start(&config.addresses.version);
     assert!(this.set(node.downgrade()).is_ok(), "the handle is set only once");
-    let tasks = start_membership(&node, config, replicas, (loss, reported));
+    let tasks = start_membership(&node, config, replicas, loss, reported);
     let running = Running { threads, ending: wiring.ending.0, tasks };
     *node.shared.running.lock().unwrap_or_else(PoisonError::into_inner) = Some(running);
     start_tasks(&node, memory);
@@ -198,7 +198,8 @@ fn start_membership(
     node: &NodeHandle,
     config: &NodeConfig,
     replicas: Replicas,
-    (loss, reports): (Option<String>, mpsc::Receiver<MetaCommand>),
+    loss: Option<String>,
+    reports: mpsc::Receiver<MetaCommand>,
 ) -> Vec<oneshot::Receiver<()>> {
     let replicas = Arc::new(tokio::sync::Mutex::new(replicas));
     let (record, start) = (record(node.identity(), config), config.start.clone());
@@ -376,7 +377,8 @@ fn record(identity: Identity, config: &NodeConfig) -> NodeRecord {
 
 fn start_transport(
     config: &NodeConfig,
-    (identity, directory): (Identity, Directory),
+    identity: Identity,
+    directory: Directory,
     wiring: &Wiring,
     this: &Arc<OnceLock<WeakHandle>>,
     snapshots: &Arc<SnapshotManager>,
@@ -409,6 +411,6 @@ fn start_transport(
         directory,
         tuning: config.tuning.transport,
     };
-    let transport = Transport::start(settings, events, (bulk, asks), &Handle::current())?;
+    let transport = Transport::start(settings, events, bulk, asks, &Handle::current())?;
     Ok(Some(Arc::new(transport)))
 }

@@ -83,7 +83,7 @@ pub(super) fn groups(
             continue;
         }
         let Some(replica) = raft_log.replica(group)? else { continue };
-        let held = Held::load(engine, raft_log, votes.get(&group), (group, replica));
+        let held = Held::load(engine, raft_log, votes.get(&group), group, replica);
         let Some(held) = unless_damaged(held)? else { continue };
         let start = held.start_of(group, replica);
         if !start.is_blank() && vouch(&start).is_ok() {
@@ -130,7 +130,9 @@ pub(super) fn lacks_replicas(
 pub(super) fn continues(
     raft_log: &dyn RaftLog,
     vote: Option<Vote>,
-    (group, replica, node): (GroupId, ReplicaId, NodeId),
+    group: GroupId,
+    replica: ReplicaId,
+    node: NodeId,
     newest: EntryId,
 ) -> Result<bool, RaftLogError> {
     let named = unless_damaged(raft_log.replica(group))?.flatten();

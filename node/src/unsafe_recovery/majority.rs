@@ -129,10 +129,11 @@ pub fn examine(
     storage: &Arc<dyn Storage>,
     dir: &Path,
     now: TimestampMs,
-    (lost, evidence): (&BTreeSet<NodeId>, &[ReplicaEvidence]),
+    lost: &BTreeSet<NodeId>,
+    evidence: &[ReplicaEvidence],
     stopped: &[PathBuf],
 ) -> Result<Left, RecoverError> {
-    Opened::new(storage, dir, now)?.examine((storage, now), (lost, evidence), stopped)
+    Opened::new(storage, dir, now)?.examine(storage, now, lost, evidence, stopped)
 }
 
 /// Makes the groups continue on this node, except those of which another node has more according to
@@ -144,11 +145,12 @@ pub fn accept(
     storage: &Arc<dyn Storage>,
     dir: &Path,
     now: TimestampMs,
-    (lost, evidence): (&BTreeSet<NodeId>, &[ReplicaEvidence]),
+    lost: &BTreeSet<NodeId>,
+    evidence: &[ReplicaEvidence],
     stopped: &[PathBuf],
 ) -> Result<Left, RecoverError> {
     let mut opened = Opened::new(storage, dir, now)?;
-    let mut left = opened.examine((storage, now), (lost, evidence), stopped)?;
+    let mut left = opened.examine(storage, now, lost, evidence, stopped)?;
     let continuing: Vec<_> =
         left.groups.iter().filter(|group| group.judge(evidence).longer.is_none()).collect();
     let named: BTreeMap<GroupId, ReplicaId> =
@@ -158,7 +160,7 @@ pub fn accept(
     let Opened { engine, raft_log, votes, intact, state: examined } = opened;
     if !named.is_empty() {
         let groups = named.keys().copied().collect();
-        unreported::add(&engine, now, (&examined.catalogue, &groups), &what_is_lost(&groups, lost))?;
+        unreported::add(&engine, now, &examined.catalogue, &groups, &what_is_lost(&groups, lost))?;
     }
     if forgotten.is_empty() && raft_log.is_some() && continuing.iter().any(|group| !group.is_whole) {
         // Entries after a damaged one may be the only copy of their records.
@@ -181,9 +183,8 @@ pub fn accept(
         state.catalogue = examined.catalogue;
     }
     let old_log = raft_log.as_ref().map(|raft_log| -> &dyn RaftLog { raft_log });
-    state.salvage(&engine, (old_log, Reach::Everything), |group| {
-        all.iter().all(|known| known.group != group)
-    })?;
+    state
+        .salvage(&engine, old_log, Reach::Everything, |group| all.iter().all(|known| known.group != group))?;
     state.lost_nodes.clone_from(lost);
     for known in &all {
         state.note_term(known.group, known.term);
@@ -305,8 +306,10 @@ impl Opened {
     /// catalogue of this node and the `stopped` ones.
     fn examine(
         &mut self,
-        (storage, now): (&Arc<dyn Storage>, TimestampMs),
-        (lost, evidence): (&BTreeSet<NodeId>, &[ReplicaEvidence]),
+        storage: &Arc<dyn Storage>,
+        now: TimestampMs,
+        lost: &BTreeSet<NodeId>,
+        evidence: &[ReplicaEvidence],
         stopped: &[PathBuf],
     ) -> Result<Left, RecoverError> {
         let left = self.left(lost, evidence)?;

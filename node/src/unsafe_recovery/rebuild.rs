@@ -52,14 +52,16 @@ pub(crate) fn only_voter(catalogue: &Catalogue, group: GroupId, node: NodeId) ->
 /// # Errors
 /// The disk refuses a read, or one of these entries gives another node a vote.
 pub(super) fn skipped_to(
-    (engine, catalogue): (&Engine, &Catalogue),
+    engine: &Engine,
+    catalogue: &Catalogue,
     raft_log: &dyn RaftLog,
-    (group, replica): (GroupId, ReplicaId),
+    group: GroupId,
+    replica: ReplicaId,
     newest: EntryId,
 ) -> Result<Option<EntryId>, RecoverError> {
     let Some(span) = unless_damaged(raft_log.load(group))?.and_then(|log| log.span) else { return Ok(None) };
     let Some(placement) = catalogue.group(group) else { return Ok(None) };
-    let mut dry_run = DryRun::after(engine, checkpoint(engine, catalogue, (group, placement), newest)?)?;
+    let mut dry_run = DryRun::after(engine, checkpoint(engine, catalogue, group, placement, newest)?)?;
     let (mut last, mut needs_state, mut has_voter) = (newest, false, false);
     for index in newest.index.get().saturating_add(1)..=span.last.get() {
         let found = match raft_log.entries(group, RaftIndex(index), RaftIndex(index.saturating_add(1)), 0) {
@@ -88,7 +90,8 @@ pub(super) fn skipped_to(
 /// call can be repeated.
 pub(super) fn restore(
     engine: &Arc<Engine>,
-    (catalogue, apply_version): (&Catalogue, u16),
+    catalogue: &Catalogue,
+    apply_version: u16,
     unreadable: &BTreeMap<GroupId, EntryId>,
     skipped: &BTreeMap<GroupId, EntryId>,
 ) -> Result<(), RecoverError> {
@@ -98,7 +101,7 @@ pub(super) fn restore(
         else {
             continue;
         };
-        let mut known = checkpoint(engine, catalogue, (*group, placement), *newest)?;
+        let mut known = checkpoint(engine, catalogue, *group, placement, *newest)?;
         known.apply_version = apply_version;
         if apply_version >= TRANSACTIONS_VERSION {
             let first = |(channel, log, _): (&Channel, LogId, _)| (log, channel.begin(log.partition).start);
@@ -107,7 +110,7 @@ pub(super) fn restore(
             follow_transactions::<RecoverError>(engine, &mut known, &firsts)?;
         }
         if let Some(last) = skipped.get(group) {
-            known = salvage(engine, None, (catalogue, Reach::Alone), &known)?;
+            known = salvage(engine, None, catalogue, Reach::Alone, &known)?;
             known.applied = later(*last, Some(known.applied));
             known.last_durable = known.applied;
         }
@@ -120,7 +123,8 @@ pub(super) fn restore(
 fn checkpoint(
     engine: &Engine,
     catalogue: &Catalogue,
-    (group, placement): (GroupId, &GroupPlacement),
+    group: GroupId,
+    placement: &GroupPlacement,
     newest: EntryId,
 ) -> Result<Checkpoint, LogError> {
     let is_closed = |channel: &Channel| {

@@ -89,7 +89,8 @@ impl Remains {
 pub(super) fn salvage(
     engine: &Arc<Engine>,
     raft_log: Option<&dyn RaftLog>,
-    (catalogue, reach): (&Catalogue, Reach),
+    catalogue: &Catalogue,
+    reach: Reach,
     checkpoint: &Checkpoint,
 ) -> Result<Checkpoint, RecoverError> {
     let (group, mut kept) = (checkpoint.group, checkpoint.clone());

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use tidelog_engine::log::LogError;
-use tidelog_engine::replica::{Checkpoint, Engine, LogCheckpoint, ProducerStamp, SequenceCheck};
+use tidelog_engine::replica::{Checkpoint, Engine, LogCheckpoint, ProducerStamp, SequenceCheck, StoredAt};
 use tidelog_state::command::Command;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Chain, LogId, Offset, ProducerId, RaftIndex, TimestampMs};
@@ -59,10 +59,11 @@ impl DryRun {
             let (id, epoch) = (ProducerId(header.producer_id), header.producer_epoch);
             let stamp = ProducerStamp { id, epoch, first_sequence: header.base_sequence, count };
             let verdict = known.producers.check(&stamp);
-            let continues =
-                verdict == SequenceCheck::Append || resumes && verdict == SequenceCheck::Unknown;
+            let continues = verdict == SequenceCheck::Append || resumes && verdict == SequenceCheck::Unknown;
             if continues {
-                known.producers.add(&stamp, (known.state.end, Chain(0), TimestampMs(0)));
+                let stored =
+                    StoredAt { base_offset: known.state.end, chain: Chain(0), append_time: TimestampMs(0) };
+                known.producers.add(&stamp, stored);
             }
             continues
         };

@@ -132,14 +132,15 @@ impl State {
     pub(super) fn salvage(
         &mut self,
         engine: &Arc<Engine>,
-        (raft_log, reach): (Option<&dyn RaftLog>, Reach),
+        raft_log: Option<&dyn RaftLog>,
+        reach: Reach,
         lost: impl Fn(GroupId) -> bool,
     ) -> Result<(), RecoverError> {
         // The meta group comes first, because its catalogue lists the logs of the others.
         for group in self.checkpoints.keys().copied().collect::<Vec<_>>() {
             let is_due = lost(group) && self.action(group) == Some(Action::Alone);
             let Some(checkpoint) = self.checkpoints.get(&group).filter(|_| is_due) else { continue };
-            let kept = salvage(engine, raft_log, (&self.catalogue, reach), checkpoint)?;
+            let kept = salvage(engine, raft_log, &self.catalogue, reach, checkpoint)?;
             if group == GroupId::META {
                 let no_catalogue = |_| RecoverError::NoCatalogue { dir: engine.dir().to_path_buf() };
                 self.catalogue = Catalogue::decode(&kept.state).map_err(no_catalogue)?;
@@ -251,7 +252,7 @@ impl State {
             self.checkpoints.insert(group, checkpoint);
         }
         self.catalogue.remove_lost_nodes(&self.lost_nodes);
-        let replicas = self.catalogue.recover_on((self.node, incarnation), newest, &alone);
+        let replicas = self.catalogue.recover_on(self.node, incarnation, newest, &alone);
         let succeeded =
             self.actions.iter().filter(|(_, action)| **action == Action::Replaced).map(|(group, _)| group);
         for group in succeeded.chain(&self.moved) {

@@ -164,7 +164,7 @@ fn an_empty_log_keeps_its_first_offset_without_checkpoints() {
     catalogue.apply(MetaCommand::CreateChannels { start, settings, channels: vec![new] });
     let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
     let newest = EntryId { index: RaftIndex(9), term: Term(2) };
-    rebuild::restore(&engine, (&catalogue, 3), &BTreeMap::from([(GROUP, newest)]), &BTreeMap::new()).unwrap();
+    rebuild::restore(&engine, &catalogue, 3, &BTreeMap::from([(GROUP, newest)]), &BTreeMap::new()).unwrap();
     let rebuilt = engine.load_checkpoint(GROUP).unwrap().unwrap().newest;
     let states: Vec<_> = rebuilt.logs.into_iter().map(|log| log.state).collect();
     assert_eq!(states, [LogState::starting_at(Offset(100)), LogState::starting_at(Offset(100))]);

@@ -104,7 +104,8 @@ pub(crate) fn remove(engine: &Engine) -> io::Result<()> {
 pub(super) fn add(
     engine: &Engine,
     now: TimestampMs,
-    (catalogue, groups): (&Catalogue, &BTreeSet<GroupId>),
+    catalogue: &Catalogue,
+    groups: &BTreeSet<GroupId>,
     what: &str,
 ) -> Result<(), OpenError> {
     let logs = catalogue.channels().filter(|channel| channel.is_live()).flat_map(Channel::logs);

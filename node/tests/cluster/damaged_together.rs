@@ -69,7 +69,7 @@ fn recover(cluster: &Cluster, node: usize, others: &[usize]) -> (Left, Vec<Repli
     let of = |other: &usize| majority::replica_evidence(&storage, &cluster.data(*other), NOW).unwrap();
     let evidence: Vec<_> = others.iter().flat_map(of).collect();
     let stopped: Vec<_> = others.iter().map(|other| cluster.data(*other)).collect();
-    let left = majority::accept(&storage, &cluster.data(node), NOW, (&BTreeSet::new(), &evidence), &stopped);
+    let left = majority::accept(&storage, &cluster.data(node), NOW, &BTreeSet::new(), &evidence, &stopped);
     (left.unwrap(), evidence)
 }
 
@@ -335,7 +335,7 @@ async fn a_channel_that_is_newer_than_the_catalogue_of_its_node_is_recovered_wit
     cluster.lose_raft_log(node);
 
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
-    let refused = majority::accept(&storage, &cluster.data(node), NOW, (&BTreeSet::new(), &[]), &[]);
+    let refused = majority::accept(&storage, &cluster.data(node), NOW, &BTreeSet::new(), &[], &[]);
     let refused = refused.unwrap_err().to_string();
     assert!(refused.starts_with("E1165"), "{refused}");
 

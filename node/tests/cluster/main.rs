@@ -140,7 +140,7 @@ async fn leaders_killed_under_load_lose_nothing_acknowledged() {
         for producer in 0..8 {
             let (handles, progress) = (cluster.handles(), Arc::clone(&progress));
             let name = format!("round {round}, producer {producer}");
-            producers.spawn(produce(handles, (cluster.group_of(log), log), name, 40, progress));
+            producers.spawn(produce(handles, cluster.group_of(log), log, name, 40, progress));
         }
         let enough = timeout(TIMEOUT, produced.wait_for(|count| *count >= 60)).await.map(drop);
         assert!(enough.is_ok(), "the producers got no further");

@@ -35,7 +35,7 @@ async fn the_last_of_three_continues_with_its_data_and_a_returning_lost_disk_get
     }
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let lost = BTreeSet::from([NodeId(1), NodeId(2)]);
-    let left = majority::accept(&storage, &cluster.data(0), TimestampMs(1), (&lost, &[]), &[]);
+    let left = majority::accept(&storage, &cluster.data(0), TimestampMs(1), &lost, &[], &[]);
     let left = left.unwrap();
     assert!(left.groups.len() >= 4 && left.elsewhere.is_empty(), "{left:?}");
     assert!(left.groups.iter().all(|group| !group.judge(&[]).is_complete), "nothing shows what the two had");

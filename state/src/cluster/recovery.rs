@@ -51,7 +51,8 @@ impl Catalogue {
     /// empty.
     pub fn recover_on(
         &mut self,
-        (node, incarnation): (NodeId, Incarnation),
+        node: NodeId,
+        incarnation: Incarnation,
         newest: Option<Generation>,
         alone: &BTreeMap<GroupId, BTreeSet<LogId>>,
     ) -> BTreeMap<GroupId, ReplicaId> {
@@ -181,7 +182,7 @@ mod tests {
         let (placed, unknown) = (catalogue.group(theirs).cloned(), ReplicaId(3));
         assert!(!catalogue.has_left(theirs, unknown), "the id is not assigned yet");
         let replicas =
-            catalogue.recover_on((here, Incarnation(1)), None, &BTreeMap::from([(ours, BTreeSet::new())]));
+            catalogue.recover_on(here, Incarnation(1), None, &BTreeMap::from([(ours, BTreeSet::new())]));
         assert_eq!(replicas.keys().copied().collect::<Vec<_>>(), [ours]);
         assert_eq!(catalogue.group(theirs).cloned(), placed);
         for group in [ours, theirs, GroupId(9)] {
@@ -228,7 +229,7 @@ mod tests {
         catalogue.apply(MetaCommand::ReportLogs { group: GroupId(1), opened, closed: Vec::new() });
         assert_eq!(catalogue.groups_pending(), [GroupId(2)].into());
         let alone = groups.map(|group| (group, BTreeSet::new())).into();
-        catalogue.recover_on((here, Incarnation(1)), None, &alone);
+        catalogue.recover_on(here, Incarnation(1), None, &alone);
         assert_eq!(catalogue.groups_pending(), groups.into());
     }
 }

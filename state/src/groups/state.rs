@@ -157,7 +157,8 @@ impl ConsumerGroups {
     pub(crate) fn stage(
         &self,
         at: RaftIndex,
-        (name, claim): (&str, u64),
+        name: &str,
+        claim: u64,
         producer: ProducerId,
         set: Vec<(LogId, ConsumerOffset)>,
     ) -> Result<(), Refusal> {

@@ -33,7 +33,7 @@ impl DataMachine {
         let Some(opened) = self.logs.get_mut(&log) else { return SpaceAhead::None };
         let space = opened.writer.space_ahead();
         let SpaceAhead::Now(_) = space else { return space };
-        let Some(new) = opened.certain((self.group, log), &self.producers, unapplied) else { return space };
+        let Some(new) = opened.certain(self.group, log, &self.producers, unapplied) else { return space };
         let batches: Vec<_> = new.iter().map(|next| (&next.batch, next.stamp)).collect();
         match opened.writer.write_ahead(&batches) {
             Ok(()) => written.add(self.group, &opened.writer),
@@ -61,12 +61,13 @@ impl OpenedLog {
     /// other entries.
     fn certain(
         &self,
-        (group, log): (GroupId, LogId),
+        group: GroupId,
+        log: LogId,
         in_group: &GroupProducers,
         unapplied: &[Entry],
     ) -> Option<Vec<Candidate>> {
         let (config, ahead) = (self.writer.config(), self.writer.ahead());
-        let mut appends = appends((group, log), unapplied);
+        let mut appends = appends(group, log, unapplied);
         let mut producers = Vec::with_capacity(ahead.len());
         for frame in ahead {
             let Append { at, owner, .. } = appends.next()?;
@@ -75,9 +76,9 @@ impl OpenedLog {
                 return None;
             }
         }
-        let is_new = |append| match judge(append, (group, log), config, Source::Producer) {
+        let is_new = |append| match judge(append, group, log, config, Source::Producer) {
             Ok(Judged::Valid(next))
-                if self.joins(producers.iter().copied(), &next, (in_group, unapplied.len())) =>
+                if self.joins(producers.iter().copied(), &next, in_group, unapplied.len()) =>
             {
                 producers.push(next.sender());
                 Some(next)
@@ -89,7 +90,7 @@ impl OpenedLog {
 }
 
 /// The appends to `log`, up to the first other entry that may change it.
-fn appends((group, log): (GroupId, LogId), entries: &[Entry]) -> impl Iterator<Item = Append> {
+fn appends(group: GroupId, log: LogId, entries: &[Entry]) -> impl Iterator<Item = Append> {
     let appends = entries.iter().map_while(move |entry| {
         let at = EntryId { index: RaftIndex(entry.index), term: Term(entry.term) };
         match command::decode(group, entry).ok()? {

@@ -16,7 +16,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tidelog_consensus::invariants::{Contradiction, GroupInvariant, at_most, check};
 use tidelog_engine::log::{AppendManyError, AppendStamp, Appended};
-use tidelog_engine::replica::{EntryId, LogConfig, LogState, ProducerStamp, SequenceCheck, RecordedBatch};
+use tidelog_engine::replica::{
+    EntryId, LogConfig, LogState, ProducerStamp, RecordedBatch, SequenceCheck, StoredAt,
+};
 use tidelog_engine::seeded;
 use tidelog_engine::segment::frame::chain_after;
 use tidelog_engine::transactions::{LogTransactions, OPEN_TRANSACTIONS_MAX, TransactionStep};
@@ -114,21 +116,24 @@ impl DataMachine {
         };
         let mut together = Vec::with_capacity(appends.len().min(TOGETHER_MAX));
         for append in appends {
-            match judge(append, (group, log), opened.writer.config(), Source::Producer) {
+            match judge(append, group, log, opened.writer.config(), Source::Producer) {
                 Ok(Judged::Valid(next))
                     if opened.joins(
                         together.iter().map(Candidate::sender),
                         &next,
-                        (&self.producers, together.len()),
+                        &self.producers,
+                        together.len(),
                     ) =>
                 {
                     together.push(next);
                 }
                 judged => {
                     opened.write(
-                        (group, log),
+                        group,
+                        log,
                         &mut together,
-                        (&mut self.to_sync, &mut self.producers),
+                        &mut self.to_sync,
+                        &mut self.producers,
                         outcomes,
                     )?;
                     match judged? {
@@ -136,7 +141,7 @@ impl DataMachine {
                         Judged::Valid(next) => {
                             match opened
                                 .inside_transaction(&next)
-                                .or_else(|| opened.known((log, &self.producers), &next, None))
+                                .or_else(|| opened.known(log, &self.producers, &next, None))
                             {
                                 Some(known) => outcomes.push(known),
                                 None => together.push(next),
@@ -146,7 +151,7 @@ impl DataMachine {
                 }
             }
         }
-        opened.write((group, log), &mut together, (&mut self.to_sync, &mut self.producers), outcomes)?;
+        opened.write(group, log, &mut together, &mut self.to_sync, &mut self.producers, outcomes)?;
         if seeded!(LoseOutcome) {
             outcomes.pop();
         }
@@ -164,13 +169,11 @@ impl DataMachine {
     ) -> Result<Outcome, ApplyError> {
         let (group, not_open) = (self.group, self.not_open(log));
         let Some(opened) = self.logs.get(&log) else { return Ok(not_open) };
-        let next = match judge(append, (group, log), opened.writer.config(), Source::Producer)? {
+        let next = match judge(append, group, log, opened.writer.config(), Source::Producer)? {
             Judged::Valid(next) => Candidate { resumes: resumes.is_some(), ..next },
             Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
-        match opened
-            .inside_transaction(&next)
-            .or_else(|| opened.known((log, &self.producers), &next, resumes))
+        match opened.inside_transaction(&next).or_else(|| opened.known(log, &self.producers, &next, resumes))
         {
             Some(known) => Ok(known),
             None => self.append_one(log, next),
@@ -182,12 +185,7 @@ impl DataMachine {
         let (group, not_open) = (self.group, self.not_open(log));
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
         let mut outcomes = Vec::with_capacity(1);
-        opened.write(
-            (group, log),
-            &mut vec![next],
-            (&mut self.to_sync, &mut self.producers),
-            &mut outcomes,
-        )?;
+        opened.write(group, log, &mut vec![next], &mut self.to_sync, &mut self.producers, &mut outcomes)?;
         self.watch_producers(log);
         Ok(outcomes.pop().unwrap_or(not_open))
     }
@@ -197,12 +195,14 @@ impl DataMachine {
     pub(crate) fn copy(
         &mut self,
         log: LogId,
-        (base, before, after): (Offset, Chain, Option<Chain>),
+        base: Offset,
+        before: Chain,
+        after: Option<Chain>,
         append: Append,
     ) -> Result<Outcome, ApplyError> {
         let (group, not_open) = (self.group, self.not_open(log));
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
-        let next = match judge(append, (group, log), opened.writer.config(), Source::Copy(after))? {
+        let next = match judge(append, group, log, opened.writer.config(), Source::Copy(after))? {
             Judged::Valid(next) => {
                 let stamp = AppendStamp { leader_epoch: LeaderEpoch::ZERO, ..next.stamp };
                 Candidate { producer: None, stamp, ..next }
@@ -244,7 +244,8 @@ impl DataMachine {
 /// diverge, so apply of the group stops here. Proposers check batches before they propose them.
 pub(crate) fn judge(
     append: Append,
-    (group, log): (GroupId, LogId),
+    group: GroupId,
+    log: LogId,
     config: LogConfig,
     source: Source,
 ) -> Result<Judged, ApplyError> {
@@ -289,7 +290,8 @@ impl OpenedLog {
         &self,
         earlier: impl DoubleEndedIterator<Item = Sender> + ExactSizeIterator + Clone,
         next: &Candidate,
-        (in_group, pending): (&GroupProducers, usize),
+        in_group: &GroupProducers,
+        pending: usize,
     ) -> bool {
         let together = earlier.len();
         let Some(producer) = next.producer else { return together < TOGETHER_MAX };
@@ -308,7 +310,7 @@ impl OpenedLog {
         let removes_none = !producers.may_evict_unowned(together);
         let is_certain = match next.owner {
             Some(owner) => {
-                producers.at_share(in_group, (owner, producer.id), pending).is_none()
+                producers.at_share(in_group, owner, producer.id, pending).is_none()
                     && (removes_none || earlier.all(|(owner, _)| owner.is_some()))
             }
             None => removes_none && !producers.has_owner(producer.id),
@@ -348,7 +350,8 @@ impl OpenedLog {
     /// [`Command::AppendAs`].
     pub(crate) fn known(
         &self,
-        (log, in_group): (LogId, &GroupProducers),
+        log: LogId,
+        in_group: &GroupProducers,
         next: &Candidate,
         resumes: Option<bool>,
     ) -> Option<Outcome> {
@@ -389,7 +392,7 @@ impl OpenedLog {
                 Refusal::OutOfOrderSequence { producer, expected: 0, found }
             }
             (SequenceCheck::Append | SequenceCheck::Unknown, _) => {
-                let active = producers.at_share(in_group, (next.owner?, producer), 0)?;
+                let active = producers.at_share(in_group, next.owner?, producer, 0)?;
                 Refusal::TooManyProducers { log, active: wide(active) }
             }
         }))
@@ -412,9 +415,11 @@ impl OpenedLog {
     /// Writes the batches and empties `together`. Adds an outcome for each appended batch.
     pub(crate) fn write(
         &mut self,
-        (group, log): (GroupId, LogId),
+        group: GroupId,
+        log: LogId,
         together: &mut Vec<Candidate>,
-        (to_sync, in_group): (&mut BTreeSet<LogId>, &mut GroupProducers),
+        to_sync: &mut BTreeSet<LogId>,
+        in_group: &mut GroupProducers,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), ApplyError> {
         if together.is_empty() {
@@ -436,10 +441,11 @@ impl OpenedLog {
             }
             if let Some(producer) = next.producer {
                 let is_open = |id| self.writer.transactions(|known| known.open().contains_key(&id));
-                let kind = (next.owner, next.batch.header().is_transactional());
+                let (is_transactional, stored) =
+                    (next.batch.header().is_transactional(), StoredAt { base_offset, chain, append_time });
                 let mut producers = self.producers.write();
                 let before = next.owner.map(|owner| (owner, producers.count_of(owner)));
-                producers.record(kind, &producer, (base_offset, chain, append_time), is_open);
+                producers.record(next.owner, is_transactional, &producer, stored, is_open);
                 if let Some((owner, before)) = before {
                     in_group.change(owner, before, producers.count_of(owner));
                 }

@@ -24,12 +24,12 @@ use std::iter::once;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use tidelog_engine::replica::{
-    BATCHES_KEPT, PRODUCERS_MAX, ProducerStamp, ProducerTable, SequenceCheck, RecordedBatch,
+    BATCHES_KEPT, PRODUCERS_MAX, ProducerStamp, ProducerTable, RecordedBatch, SequenceCheck, StoredAt,
 };
 use tidelog_engine::seeded;
 use tidelog_wire::batch::Batch;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
-use tidelog_wire::ids::{Chain, Offset, ProducerId, TimestampMs};
+use tidelog_wire::ids::{Offset, ProducerId, TimestampMs};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::group_producers::GroupProducers;
@@ -154,7 +154,8 @@ impl Producers {
     pub(super) fn at_share(
         &self,
         group: &GroupProducers,
-        (owner, id): (Owner, ProducerId),
+        owner: Owner,
+        id: ProducerId,
         pending: usize,
     ) -> Option<usize> {
         let own = self.owned.owners.get(&owner);
@@ -174,9 +175,10 @@ impl Producers {
     /// Records a batch that was appended. Evicts no producer whose transaction `is_open`.
     pub(super) fn record(
         &mut self,
-        (owner, is_transactional): (Option<Owner>, bool),
+        owner: Option<Owner>,
+        is_transactional: bool,
         stamp: &ProducerStamp,
-        stored: (Offset, Chain, TimestampMs),
+        stored: StoredAt,
         is_open: impl Fn(ProducerId) -> bool,
     ) {
         let Some(owner) = owner else { return self.unowned.record_keeping(stamp, stored, is_open) };

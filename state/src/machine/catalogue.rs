@@ -197,7 +197,7 @@ impl Catalogue {
             MetaCommand::Audited(Audited { cause, command }) => {
                 let before = self.clone();
                 let outcome = self.try_apply(MetaCommand::clone(&command))?;
-                self.audit(&before, (&command, &outcome), cause);
+                self.audit(&before, &command, &outcome, cause);
                 Ok(outcome)
             }
         }

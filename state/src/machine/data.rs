@@ -164,7 +164,7 @@ impl DataMachine {
             let known =
                 Producers { unowned: log.producers, owned: producers.remove(&log.log).unwrap_or_default() };
             let known = if seeded!(DropProducerState) { Producers::default() } else { known };
-            machine.admit(log.log, writer, (known, log.state.append_time), marks);
+            machine.admit(log.log, writer, known, log.state.append_time, marks);
         }
         if marks.is_empty() && in_logs.is_empty() && producers.is_empty() {
             Ok(machine)
@@ -178,7 +178,8 @@ impl DataMachine {
         &mut self,
         log: LogId,
         writer: LogWriter,
-        (producers, append_time): (Producers, TimestampMs),
+        producers: Producers,
+        append_time: TimestampMs,
         marks: Marks,
     ) {
         self.cursors += marks.cursors.len();
@@ -186,7 +187,7 @@ impl DataMachine {
         let expiry = Expiry::of(&producers);
         self.producers.add(producers.counts());
         let (producers, unsynced) = (SharedProducers::new(producers), Unsynced::default());
-        self.readers.insert(log, writer.reader(), (marks.clone(), producers.clone()));
+        self.readers.insert(log, writer.reader(), marks.clone(), producers.clone());
         let opened = OpenedLog { writer, producers, expiry, marks, append_time, unsynced };
         self.logs.insert(log, opened);
         self.watch_producers(log);
@@ -256,7 +257,7 @@ impl DataMachine {
             }
             Command::OpenLogs { logs } => self.open_logs(&logs),
             Command::Copy { log, append_time, base, chain, after, batch } => {
-                self.copy(log, (base, chain, after), Append { at, append_time, owner: None, batch })
+                self.copy(log, base, chain, after, Append { at, append_time, owner: None, batch })
             }
             Command::CloseLogs { generations } => self.close_logs(at, &generations),
             Command::Log { log, command } => self.apply_to_log(at, log, command),
@@ -265,12 +266,13 @@ impl DataMachine {
                 Ok(Outcome::Refused(Refusal::NotCoordinator))
             }
             Command::Consumers { command: ConsumerCommand::Stage { name, claim, permit, set }, .. } => {
-                self.stage(at, (name, claim), &permit, set)
+                self.stage(at, name, claim, &permit, set)
             }
             Command::AppendInTransaction { log, append_time, owner, permit, resumes, batch } => self
                 .append_in_transaction(
                     log,
-                    (&permit, resumes),
+                    &permit,
+                    resumes,
                     Append { at, append_time, owner: Some(owner), batch },
                 ),
             Command::Transactions(command) => self.apply_transactions(at, command),
@@ -420,7 +422,7 @@ impl DataMachine {
             let names = open.begin.cursors.iter().take(space.min(items(CURSORS_PER_LOG_MAX)));
             let cursors = names.map(|name| (name.clone(), open.begin.offset)).collect();
             let marks = Marks { cursors, ..Marks::default() };
-            self.admit(log, writer, (Producers::default(), TimestampMs(0)), marks);
+            self.admit(log, writer, Producers::default(), TimestampMs(0), marks);
         }
         Ok(Outcome::LogsOpened)
     }

@@ -178,7 +178,8 @@ impl LogReaders {
         &self,
         log: LogId,
         reader: LogReader,
-        (marks, producers): (SharedMarks, SharedProducers),
+        marks: SharedMarks,
+        producers: SharedProducers,
     ) {
         if marks.goal() != CompactionGoal::default() {
             self.note_goal(log);

@@ -76,7 +76,7 @@ impl Queues {
                     let end = opening.unseen.end.min(end_of(log)?);
                     Some((log, Opening { unseen: opening.unseen.start.min(end)..end, ..opening }))
                 };
-                self.open((at, time), queue, starts.into_iter().filter_map(within).collect(), replaces)
+                self.open(at, time, queue, starts.into_iter().filter_map(within).collect(), replaces)
             }
             QueueCommand::Change { key, change } => self.change(at, key, *change, end_of(key.log)),
             QueueCommand::Restore { key, change } => self.restore(at, key, *change, end_of(key.log)),
@@ -90,7 +90,8 @@ impl Queues {
 
     fn open(
         &mut self,
-        (at, time): (RaftIndex, TimestampMs),
+        at: RaftIndex,
+        time: TimestampMs,
         queue: QueueId,
         starts: BTreeMap<LogId, Opening>,
         replaces: bool,
@@ -135,7 +136,7 @@ impl Queues {
         let is_current = known.unwrap_or(&new).revision == change.revision || seeded!(IgnoreRevision);
         let end = end.filter(|_| is_current).ok_or(QueueRefusal::Stale)?;
         let after = known.unwrap_or(&new).weight_after(&change, end).ok_or(QueueRefusal::Invalid)?;
-        self.admit(known, (change.progress.tenant, after), |left| left / 4 * 3)?;
+        self.admit(known, change.progress.tenant, after, |left| left / 4 * 3)?;
         let mut queue = self.take(key).unwrap_or(new);
         queue.change(at, change);
         self.put(key, Some(queue));
@@ -155,7 +156,7 @@ impl Queues {
         }
         let after =
             queue.weight_after(&change, end.ok_or(QueueRefusal::Stale)?).ok_or(QueueRefusal::Invalid)?;
-        self.admit(known, (change.progress.tenant, after), |left| left)?;
+        self.admit(known, change.progress.tenant, after, |left| left)?;
         queue.change(at, change);
         self.put(key, Some(queue));
         Ok(())
@@ -166,7 +167,8 @@ impl Queues {
     fn admit(
         &self,
         known: Option<&Queue>,
-        (tenant, after): (Owner, Weight),
+        tenant: Owner,
+        after: Weight,
         share: fn(usize) -> usize,
     ) -> Result<(), QueueRefusal> {
         let before = known.map_or_else(Weight::default, Queue::weight);
@@ -280,7 +282,7 @@ mod tests {
     }
 
     /// Gives the records below `next`, from `from` on, this state.
-    fn change(revision: u64, (from, next): (u64, u64), state: Option<RecordState>) -> QueueCommand {
+    fn change(revision: u64, from: u64, next: u64, state: Option<RecordState>) -> QueueCommand {
         let record = state.map(|state| Unfinished {
             state,
             deliveries: 1,
@@ -300,14 +302,14 @@ mod tests {
     fn a_change_for_another_state_or_beyond_a_limit_changes_nothing() {
         let mut queues = Queues::default();
         apply(&mut queues, 1, open(10, false));
-        apply(&mut queues, 2, change(1, (10, 12), Some(LOCKED)));
+        apply(&mut queues, 2, change(1, 10, 12, Some(LOCKED)));
         let before = queues.clone();
         let refused = [
-            (change(1, (10, 12), None), QueueRefusal::Stale),
-            (change(0, (0, 12), None), QueueRefusal::Stale),
-            (change(2, (10, 11), None), QueueRefusal::Invalid),
-            (change(2, (100_000, 100_001), Some(LOCKED)), QueueRefusal::Invalid),
-            (change(2, (12, 12 + 65_535), Some(LOCKED)), QueueRefusal::Invalid),
+            (change(1, 10, 12, None), QueueRefusal::Stale),
+            (change(0, 0, 12, None), QueueRefusal::Stale),
+            (change(2, 10, 11, None), QueueRefusal::Invalid),
+            (change(2, 100_000, 100_001, Some(LOCKED)), QueueRefusal::Invalid),
+            (change(2, 12, 12 + 65_535, Some(LOCKED)), QueueRefusal::Invalid),
             (open(0, true), QueueRefusal::InUse),
         ];
         for (command, refusal) in refused {
@@ -316,7 +318,7 @@ mod tests {
         }
         apply(&mut queues, 3, open(50, false));
         assert_eq!(queues, before, "a repeated opening moves no queue");
-        apply(&mut queues, 4, change(2, (10, 12), None));
+        apply(&mut queues, 4, change(2, 10, 12, None));
         assert_eq!((queues.all[&KEY].start(), queues.weight().unfinished), (Offset(12), EMPTY_WEIGHT));
     }
 
@@ -341,7 +343,7 @@ mod tests {
     fn a_tenant_cannot_fill_the_raft_group() {
         let mut queues = Queues::default();
         let mut fill = |number, tenant| {
-            let QueueCommand::Change { mut change, .. } = change(0, (0, 60_000), Some(LOCKED)) else {
+            let QueueCommand::Change { mut change, .. } = change(0, 0, 60_000, Some(LOCKED)) else {
                 panic!()
             };
             change.progress.tenant = Owner(tenant);
@@ -357,7 +359,7 @@ mod tests {
     fn a_restore_may_fill_the_raft_group() {
         let mut queues = Queues::default();
         let mut restore = |number| {
-            let QueueCommand::Change { change, .. } = change(0, (0, 60_000), Some(LOCKED)) else { panic!() };
+            let QueueCommand::Change { change, .. } = change(0, 0, 60_000, Some(LOCKED)) else { panic!() };
             let key = QueueKey { queue: QueueId(number), ..KEY };
             apply(&mut queues, 1, QueueCommand::Restore { key, change }) != QueueRefusal::Full.into()
         };
@@ -376,7 +378,7 @@ mod tests {
 
     fn with_dead_records() -> Queues {
         let mut queues = Queues::default();
-        apply(&mut queues, 2, change(0, (10, 12), Some(RecordState::Dead(Failure::Rejected))));
+        apply(&mut queues, 2, change(0, 10, 12, Some(RecordState::Dead(Failure::Rejected))));
         let outbox =
             Outbox { target: KEY.log, producer: ProducerId(8), sequence: 9, offsets: vec![Offset(10)] };
         queues.all.get_mut(&KEY).unwrap().outbox = Some(outbox);

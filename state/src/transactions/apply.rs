@@ -37,15 +37,15 @@ impl DataMachine {
         let (next, id) = match command {
             TransactionCommand::Init { id, owner, named, timeout_ms, spare, time } => {
                 let next = match known(&id) {
-                    Ok(known) => known.init(named, timeout_ms, (spare, time)),
+                    Ok(known) => known.init(named, timeout_ms, spare, time),
                     Err(_) => shared.change(|state| {
-                        state.coordinator.create((&id, owner.as_ref()), named, (spare, timeout_ms))
+                        state.coordinator.create(&id, owner.as_ref(), named, spare, timeout_ms)
                     }),
                 };
                 (next.map(|next| next.owned_by(owner)), id)
             }
             TransactionCommand::Join { id, producer, joined, time } => {
-                let opening = opening((self.group, at.index), &id, producer, time);
+                let opening = opening(self.group, at.index, &id, producer, time);
                 (known(&id).and_then(|known| known.join(opening, joined)), id)
             }
             TransactionCommand::End { id, producer, end, rule, spare, time } => {
@@ -54,10 +54,10 @@ impl DataMachine {
                 if let Some(producer) = repeated.filter(|_| end == TransactionEnd::Committed) {
                     return Ok(Outcome::Transactional { producer, open: None });
                 }
-                (known(&id).and_then(|known| known.end((producer, end, rule), (spare, time))), id)
+                (known(&id).and_then(|known| known.end(producer, end, rule, spare, time)), id)
             }
             TransactionCommand::Abort { id, number, spare, time } => {
-                (known(&id).and_then(|known| known.abort(number, (spare, time))), id)
+                (known(&id).and_then(|known| known.abort(number, spare, time)), id)
             }
             TransactionCommand::Done { id, number } => (known(&id).map(|known| known.done(number)), id),
             TransactionCommand::Finish(decision) => {
@@ -67,7 +67,7 @@ impl DataMachine {
                 return self.finish(at, decision).map(|()| Outcome::TransactionsChanged);
             }
             TransactionCommand::EndCopied { log, producer, end, time } => {
-                return self.end_copied(at, (log, producer), (end, time));
+                return self.end_copied(at, log, producer, end, time);
             }
             TransactionCommand::Age { hour, hours_kept } => {
                 shared.change(|state| state.coordinator.age(hour, hours_kept));
@@ -115,7 +115,7 @@ impl DataMachine {
         if let Some(part) = part.filter(|part| part.transaction.number <= number) {
             let end = if part.transaction.number == number { decision.end } else { TransactionEnd::Aborted };
             for log in part.logs.into_keys() {
-                self.write_control(at, (log, producer), (end, time))?;
+                self.write_control(at, log, producer, end, time)?;
             }
             self.consumers.finish(&part.consumers, producer, end);
         }
@@ -132,8 +132,10 @@ impl DataMachine {
     fn end_copied(
         &mut self,
         at: EntryId,
-        (log, producer): (LogId, ProducerId),
-        outcome: (TransactionEnd, TimestampMs),
+        log: LogId,
+        producer: ProducerId,
+        end: TransactionEnd,
+        time: TimestampMs,
     ) -> Result<Outcome, ApplyError> {
         if !self.is_open(log) {
             return Ok(self.not_open(log));
@@ -141,7 +143,7 @@ impl DataMachine {
         if self.first_checksum(log, producer).is_some() {
             return Ok(TransactionRefusal::NotCopied.into());
         }
-        self.write_control(at, (log, producer), outcome).map(|()| Outcome::TransactionsChanged)
+        self.write_control(at, log, producer, end, time).map(|()| Outcome::TransactionsChanged)
     }
 
     /// The entry of `log` in the part of `producer`. `None` if no part has the log.
@@ -153,8 +155,10 @@ impl DataMachine {
     fn write_control(
         &mut self,
         at: EntryId,
-        (log, producer): (LogId, ProducerId),
-        (end, time): (TransactionEnd, TimestampMs),
+        log: LogId,
+        producer: ProducerId,
+        end: TransactionEnd,
+        time: TimestampMs,
     ) -> Result<(), ApplyError> {
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(()) };
         let offset = opened.writer.reader().end();
@@ -166,9 +170,11 @@ impl DataMachine {
         let control =
             Candidate { batch: record.to_batch(time), stamp, owner: None, producer: None, resumes: false };
         opened.write(
-            (self.group, log),
+            self.group,
+            log,
             &mut vec![control],
-            (&mut self.to_sync, &mut self.producers),
+            &mut self.to_sync,
+            &mut self.producers,
             &mut Vec::new(),
         )
     }
@@ -191,12 +197,13 @@ impl DataMachine {
     pub(crate) fn append_in_transaction(
         &mut self,
         log: LogId,
-        (permit, resumes): (&Permit, Option<bool>),
+        permit: &Permit,
+        resumes: Option<bool>,
         append: Append,
     ) -> Result<Outcome, ApplyError> {
         let (at, time, transaction) = (append.at, append.append_time, &permit.transaction);
         let Some(opened) = self.logs.get(&log) else { return Ok(self.not_open(log)) };
-        let next = match judge(append, (self.group, log), opened.writer.config(), Source::Transaction)? {
+        let next = match judge(append, self.group, log, opened.writer.config(), Source::Transaction)? {
             Judged::Valid(next) => Candidate { resumes: resumes.is_some(), ..next },
             Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
@@ -210,7 +217,7 @@ impl DataMachine {
         let first_checksum = self.first_checksum(log, producer.id);
         if first_checksum.is_none() {
             // A restore has copied an open transaction of this producer.
-            self.write_control(at, (log, producer.id), (TransactionEnd::Aborted, time))?;
+            self.write_control(at, log, producer.id, TransactionEnd::Aborted, time)?;
         }
         let joined =
             self.transactions.read(|state| state.participant.part(transaction).map(|part| part.logs.len()));
@@ -221,7 +228,7 @@ impl DataMachine {
             return Ok(TransactionRefusal::Full.into());
         }
         if let Some(known) =
-            opened.known_in_transaction((log, &self.producers), &next, resumes, first_checksum.flatten())
+            opened.known_in_transaction(log, &self.producers, &next, resumes, first_checksum.flatten())
         {
             return Ok(known);
         }
@@ -236,7 +243,8 @@ impl DataMachine {
     pub(crate) fn stage(
         &mut self,
         at: EntryId,
-        (name, claim): (String, u64),
+        name: String,
+        claim: u64,
         permit: &Permit,
         set: Vec<(LogId, ConsumerOffset)>,
     ) -> Result<Outcome, ApplyError> {
@@ -244,7 +252,7 @@ impl DataMachine {
             return Ok(refusal.into());
         }
         let transaction = &permit.transaction;
-        if let Err(refusal) = self.consumers.stage(at.index, (&name, claim), transaction.producer.id, set) {
+        if let Err(refusal) = self.consumers.stage(at.index, &name, claim, transaction.producer.id, set) {
             return Ok(Outcome::Refused(refusal));
         }
         self.transactions.change(|state| state.participant.open(transaction).consumers.insert(name));
@@ -266,13 +274,14 @@ impl OpenedLog {
     /// transaction. After an abort, even the first of those may be a late one, and then its checksum differs.
     fn known_in_transaction(
         &self,
-        (log, in_group): (LogId, &GroupProducers),
+        log: LogId,
+        in_group: &GroupProducers,
         next: &Candidate,
         resumes: Option<bool>,
         first_checksum: Option<u32>,
     ) -> Option<Outcome> {
         let producer = next.producer?;
-        let known = self.known((log, in_group), next, resumes)?;
+        let known = self.known(log, in_group, next, resumes)?;
         let Outcome::Appended { base_offset, .. } = known else { return Some(known) };
         if seeded!(AckAbortedDuplicate) {
             return Some(known);

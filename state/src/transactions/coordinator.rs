@@ -142,7 +142,8 @@ impl Transactional {
         mut self,
         named: Option<ProducerEpoch>,
         timeout_ms: u32,
-        (spare, time): (Option<ProducerId>, TimestampMs),
+        spare: Option<ProducerId>,
+        time: TimestampMs,
     ) -> Next {
         if named.is_some() && named == self.previous {
             return Ok(self);
@@ -189,8 +190,11 @@ impl Transactional {
 
     pub(super) fn end(
         mut self,
-        (producer, end, rule): (ProducerEpoch, TransactionEnd, EndRule),
-        (spare, time): (Option<ProducerId>, TimestampMs),
+        producer: ProducerEpoch,
+        end: TransactionEnd,
+        rule: EndRule,
+        spare: Option<ProducerId>,
+        time: TimestampMs,
     ) -> Next {
         let repeated =
             |known: Self| if known.last == Some(end) { Ok(known) } else { Err(TransactionRefusal::OtherEnd) };
@@ -228,7 +232,7 @@ impl Transactional {
         }
     }
 
-    pub(super) fn abort(mut self, number: u64, (spare, time): (Option<ProducerId>, TimestampMs)) -> Next {
+    pub(super) fn abort(mut self, number: u64, spare: Option<ProducerId>, time: TimestampMs) -> Next {
         if self.phase.open() != Some(number) {
             return Ok(self);
         }
@@ -376,9 +380,11 @@ impl Coordinator {
     /// The first state of an id that the coordinator does not have. Makes space for it.
     pub(super) fn create(
         &mut self,
-        (id, owner): (&str, Option<&Principal>),
+        id: &str,
+        owner: Option<&Principal>,
         named: Option<ProducerEpoch>,
-        (spare, timeout_ms): (Option<ProducerId>, u32),
+        spare: Option<ProducerId>,
+        timeout_ms: u32,
     ) -> Next {
         let may_be_fenced =
             named.is_some_and(|named| !self.former.was_last(id, named)) && !seeded!(ForgetFencing);
@@ -513,7 +519,8 @@ impl Coordinator {
 
 /// The transaction that a `Join` at the entry `at` of `coordinator` would open.
 pub(super) fn opening(
-    (coordinator, at): (GroupId, RaftIndex),
+    coordinator: GroupId,
+    at: RaftIndex,
     id: &str,
     producer: ProducerEpoch,
     opened: TimestampMs,

@@ -161,7 +161,7 @@ impl Checked {
         reading: &mut Reading<'_, '_>,
     ) -> Result<(), ClientError> {
         let Reading { start, end, deadline, .. } = *reading;
-        let mut consumer = consumer_of(client, kept, node, (start, deadline)).await?;
+        let mut consumer = consumer_of(client, kept, node, start, deadline).await?;
         while consumer.position() < end {
             let fetched = match consumer.poll().await {
                 Ok(fetched) => fetched.records,
@@ -261,7 +261,8 @@ async fn consumer_of(
     client: &Client,
     kept: &LogReplicas,
     node: NodeId,
-    (start, deadline): (Offset, Instant),
+    start: Offset,
+    deadline: Instant,
 ) -> Result<Consumer, ClientError> {
     let options = ConsumerOptions { node: Some(node.get()), uncommitted: true, ..ConsumerOptions::default() };
     let (start, partition) = (Start::Offset(start), kept.log.partition.get());

@@ -163,10 +163,10 @@ async fn send_all(target: &Target, steps: &[Step]) -> Option<ClientError> {
     type Copy<'a> = Pin<Box<dyn Future<Output = Result<Appended, ClientError>> + Send + 'a>>;
     let copy = |step: &Step| -> Copy<'_> {
         let after = step.has_gaps.then_some(step.chain);
-        let (end, batch) = ((step.base, step.before, after), step.batch.clone());
+        let (base, before, batch) = (step.base, step.before, step.batch.clone());
         match target.is_restore {
-            true => Box::pin(target.client.copy(&target.channel, target.log, end, batch)),
-            false => Box::pin(target.client.import(&target.channel, target.log, end, batch)),
+            true => Box::pin(target.client.copy(&target.channel, target.log, base, before, after, batch)),
+            false => Box::pin(target.client.import(&target.channel, target.log, base, before, after, batch)),
         }
     };
     let mut copies: Vec<Option<Copy<'_>>> = steps.iter().map(|step| Some(copy(step))).collect();

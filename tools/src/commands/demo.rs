@@ -63,14 +63,15 @@ pub(crate) async fn run(demo: Demo, output: &Output) -> Result<()> {
     let source = Source::find(demo.data)?;
     let dir = files::scratch(&std::env::temp_dir(), "demo");
     let run = Run { dir: dir.clone(), server, seconds: demo.server.wait_seconds, source };
-    on_own_cluster((&dir, demo.keep), output, run.show(), Some(Report::verdict)).await
+    on_own_cluster(&dir, demo.keep, output, run.show(), Some(Report::verdict)).await
 }
 
 /// Runs `work`, which starts a cluster in `dir`. Then it stops the cluster, prints the result and
 /// removes the directory, unless `keep` is set. A run with a `verdict` also keeps it after a failure, because
 /// the directory is needed to find the cause.
 pub(crate) async fn on_own_cluster<R: Answer>(
-    (dir, keep): (&Path, bool),
+    dir: &Path,
+    keep: bool,
     output: &Output,
     work: impl Future<Output = Result<R>>,
     verdict: Option<fn(&R) -> Result<()>>,

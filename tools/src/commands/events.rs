@@ -89,7 +89,7 @@ pub(crate) async fn run(flags: Events, client: &Client, output: &Output) -> Resu
     }
     output.set_answered();
     tokio::select! {
-        followed = Box::pin(follow(&flags, client, output, (page, last))) => followed,
+        followed = Box::pin(follow(&flags, client, output, page, last)) => followed,
         interrupted = interrupted() => interrupted.map_err(|source| CliError::Runtime { source }),
     }
 }
@@ -125,7 +125,8 @@ async fn follow(
     flags: &Events,
     client: &Client,
     output: &Output,
-    (mut page, mut last): (EventPage, u64),
+    mut page: EventPage,
+    mut last: u64,
 ) -> Result<()> {
     loop {
         let mut shown = page.events.iter().filter(|event| flags.shows(event));

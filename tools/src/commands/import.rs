@@ -64,10 +64,11 @@ pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Res
     let Import { channel, data_dirs, generation, skip_damaged, .. } = import;
     if data_dirs.is_empty() {
         let key = import.key_column.map(|column| KeyColumn { column, delimiter: import.delimiter });
-        let into = (channel, import.partition);
-        output.print(&Box::pin(stream::import(client, into, import.file.as_deref(), key)).await?);
+        output.print(
+            &Box::pin(stream::import(client, channel, import.partition, import.file.as_deref(), key)).await?,
+        );
         return Ok(());
     }
-    let source = (Source::open(&data_dirs)?, generation.map(Generation));
-    Box::pin(directory::import(client, channel, source, skip_damaged)).await?.report(output)
+    let (source, generation) = (Source::open(&data_dirs)?, generation.map(Generation));
+    Box::pin(directory::import(client, channel, source, generation, skip_damaged)).await?.report(output)
 }

@@ -109,7 +109,7 @@ pub(crate) async fn restart_node(restart: RestartNode, output: &Output) -> Resul
     let (until, state) =
         if restart.no_wait { (Until::Answering, "running") } else { (Until::Ready, "ready") };
     let restarting =
-        local::restart_node(&dir, node, (ending, until), &server, restart.local.server.wait_seconds);
+        local::restart_node(&dir, node, ending, until, &server, restart.local.server.wait_seconds);
     let stopped = progress::during("waiting until the node is ready again", restarting).await?;
     let process = Layout::existing(&dir)?.process(node);
     let running = process.running()?.ok_or_else(|| process.ended())?;

@@ -107,7 +107,7 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
         } else {
             copying::check_revocations(client, catalogue).await?;
             defaults = Some(Defaults::begin(client, catalogue).await?);
-            restored.set_access(copying::restore_access((client, removals), catalogue).await?);
+            restored.set_access(copying::restore_access(client, removals, catalogue).await?);
             quotas = Some(catalogue.quotas());
         }
     }
@@ -128,11 +128,10 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     let logs: Copies = restored.partitions.iter().map(report::RestoredLog::position).collect();
     let (catalogue, positions) = (source.state.catalogue.as_ref(), &source.state.positions);
     let backed_up = source.backup.as_ref().map(|backup| backup.logs.as_slice()).unwrap_or_default();
-    restored.set_positions(
-        copying::set_positions(client, catalogue, positions, (&logs, backed_up, scope)).await?,
-    );
+    restored
+        .set_positions(copying::set_positions(client, catalogue, positions, &logs, backed_up, scope).await?);
     if let Some(quotas) = quotas {
-        restored.set_quotas(copying::restore_quotas((client, removals), quotas).await?);
+        restored.set_quotas(copying::restore_quotas(client, removals, quotas).await?);
     }
     let why_torn = until
         .map(|_| "--until ends each partition by itself, and the committed offsets are those of the checkpoints")

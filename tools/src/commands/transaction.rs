@@ -66,8 +66,8 @@ pub(crate) async fn run(command: Transaction, client: &Client, output: &Output) 
         Transaction::Describe { id } => describe(client, &id, output).await,
         Transaction::Abort(Abort { id: Some(id), number, .. }) => abort(client, &id, number, output).await,
         Transaction::Abort(Abort { id: None, channel, partition, producer, .. }) => {
-            let place = (channel.unwrap_or_default(), partition.unwrap_or_default());
-            abort_copied(client, place, ProducerId(producer.unwrap_or_default()), output).await
+            let (channel, partition) = (channel.unwrap_or_default(), partition.unwrap_or_default());
+            abort_copied(client, channel, partition, ProducerId(producer.unwrap_or_default()), output).await
         }
     }
 }
@@ -156,7 +156,8 @@ async fn abort(client: &Client, id: &str, number: Option<u64>, output: &Output) 
 
 async fn abort_copied(
     client: &Client,
-    (channel, partition): (String, u32),
+    channel: String,
+    partition: u32,
     producer: ProducerId,
     output: &Output,
 ) -> Result<()> {

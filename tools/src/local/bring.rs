@@ -136,7 +136,8 @@ pub(crate) enum Until {
 pub(crate) async fn restart_node(
     dir: &Path,
     node: u64,
-    (ending, until): (Ending, Until),
+    ending: Ending,
+    until: Until,
     server: &Path,
     seconds: u64,
 ) -> Result<Stopped> {

@@ -28,7 +28,7 @@ pub(crate) async fn add_node(dir: &Path, free: NodeId, server: &Path, seconds: u
     let mut layout = Layout::existing(dir)?;
     let flags: &[&str] = if layout.begun_node().is_some() { &[] } else { &["--join"] };
     let node = layout.begin_node(free)?;
-    bring(&mut layout, node, (server, flags), seconds).await?;
+    bring(&mut layout, node, server, flags, seconds).await?;
     Ok(NodeId(node))
 }
 
@@ -70,7 +70,7 @@ pub(crate) async fn replace_node(
         drop(held);
         layout.set_replacing(node)?;
     }
-    bring(&mut layout, node, (server, &["--join"][..]), seconds).await?;
+    bring(&mut layout, node, server, &["--join"][..], seconds).await?;
     Ok(moved_to)
 }
 
@@ -83,12 +83,7 @@ pub(crate) async fn end_node(dir: &Path, node: u64) -> Result<()> {
     layout.forget_node(node)
 }
 
-async fn bring(
-    layout: &mut Layout,
-    node: u64,
-    (server, flags): (&Path, &[&str]),
-    seconds: u64,
-) -> Result<()> {
+async fn bring(layout: &mut Layout, node: u64, server: &Path, flags: &[&str], seconds: u64) -> Result<()> {
     if layout.process(node).running()?.is_none() {
         start_with(layout, node, server, flags)?;
     }

@@ -269,10 +269,9 @@ async fn a_node_whose_directory_is_locked_is_not_reported_as_stopped() {
 
     // The commands also start no second process and do not remove the node.
     let started = start(dir.path(), Shape::default(), FAILING_SERVER.as_ref(), 20).await.map(|_| ());
-    let restarted =
-        restart_node(dir.path(), 0, (Ending::Graceful, Until::Ready), FAILING_SERVER.as_ref(), 20)
-            .await
-            .map(|_| ());
+    let restarted = restart_node(dir.path(), 0, Ending::Graceful, Until::Ready, FAILING_SERVER.as_ref(), 20)
+        .await
+        .map(|_| ());
     for refused in [started, restarted, end_node(dir.path(), 0).await] {
         assert!(matches!(refused, Err(CliError::UnrecordedProcess { node: 0, .. })), "{refused:?}");
     }
@@ -362,7 +361,7 @@ async fn a_joining_node_gets_the_addresses_of_all_members() {
 async fn a_restart_never_forces_the_replacement_of_a_directory() {
     let (dir, ports) = (folder(), Ports::reserve());
     Layout::make(dir.path(), single_node(&ports)).unwrap().begin_node(NodeId(1)).unwrap();
-    let restart = restart_node(dir.path(), 1, (Ending::Graceful, Until::Ready), FAILING_SERVER.as_ref(), 20);
+    let restart = restart_node(dir.path(), 1, Ending::Graceful, Until::Ready, FAILING_SERVER.as_ref(), 20);
     let error = restart.await.unwrap_err().to_string();
     assert!(error.contains("config.toml --peers") && !error.contains("--join"), "{error}");
 }

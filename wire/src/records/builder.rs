@@ -43,7 +43,7 @@ impl BuilderLimits {
         if headers.len() > limits::RECORD_HEADERS_MAX {
             return Err(BuildError::TooManyHeaders { found: headers.len(), max: limits::RECORD_HEADERS_MAX });
         }
-        let (_, bytes) = record_len((0, 0), key, value, headers);
+        let (_, bytes) = record_len(0, 0, key, value, headers);
         let batch = self.batch_bytes_max.max(self.lone_bytes_max);
         let max = batch.clamp(HEADER_BYTES, limits::BATCH_BYTES_CAP) - HEADER_BYTES;
         if bytes > max { Err(BuildError::RecordTooLarge { bytes, max }) } else { Ok(()) }
@@ -98,7 +98,7 @@ impl BatchBuilder {
         let first = if self.is_empty() { time.get() } else { self.base_timestamp };
         // The timestamps are too far apart for one batch.
         let Some(time_delta) = time.get().checked_sub(first) else { return Ok(Pushed::Full) };
-        let (fields, whole) = record_len((time_delta, self.count), key, value, headers);
+        let (fields, whole) = record_len(time_delta, self.count, key, value, headers);
         let max = if self.is_empty() { self.limits.lone_bytes_max } else { self.limits.batch_bytes_max };
         if self.bytes() + whole > max || self.count() >= self.limits.records_max {
             return Ok(Pushed::Full);
@@ -203,7 +203,8 @@ impl BatchBuilder {
 /// Encoded size of a record, first without and then with its length field. The timestamp and
 /// position are relative to the first record of the batch.
 fn record_len(
-    (time_delta, place): (i64, i32),
+    time_delta: i64,
+    place: i32,
     key: Option<&[u8]>,
     value: Option<&[u8]>,
     headers: &[(&[u8], Option<&[u8]>)],

@@ -79,17 +79,17 @@ impl ControlRecord {
 pub fn instead_of_aborted(aborted: &BatchHeader) -> Bytes {
     let producer = ProducerEpoch { id: ProducerId(aborted.producer_id), epoch: aborted.producer_epoch };
     let last = aborted.base_offset.saturating_add(aborted.last_offset_delta.into());
-    abort_at((last, aborted.leader_epoch), producer, TimestampMs(aborted.max_timestamp))
+    abort_at(last, aborted.leader_epoch, producer, TimestampMs(aborted.max_timestamp))
 }
 
 /// What a reader of committed records gets if compaction has removed all that it may read: an abort at the `last` of these
 /// offsets. Otherwise it would stay before the end of the log. No producer has the id 0, and the leader epoch is unknown.
 #[must_use]
 pub fn instead_of_removed(last: i64) -> Bytes {
-    abort_at((last, -1), ProducerEpoch { id: ProducerId(0), epoch: 0 }, TimestampMs(0))
+    abort_at(last, -1, ProducerEpoch { id: ProducerId(0), epoch: 0 }, TimestampMs(0))
 }
 
-fn abort_at((base_offset, leader_epoch): (i64, i32), producer: ProducerEpoch, time: TimestampMs) -> Bytes {
+fn abort_at(base_offset: i64, leader_epoch: i32, producer: ProducerEpoch, time: TimestampMs) -> Bytes {
     let control = AnyBatch::control(producer, time, &body(TransactionEnd::Aborted, &[]));
     // The checksum covers neither field.
     let header = BatchHeader { base_offset, leader_epoch, ..*control.header() };

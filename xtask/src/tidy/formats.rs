@@ -106,7 +106,8 @@ fn page(tree: &Tree, path: &str, text: &str, report: &mut Report) {
                 check_gaps(path, &rows, report);
                 match marker.take().as_deref() {
                     Some([file, item, constant @ ..]) => {
-                        layout(tree, path, line, &rows, (file, item, constant.first().copied()), report);
+                        let marker = Marker { file, item, constant: constant.first().copied() };
+                        layout(tree, path, line, &rows, marker, report);
                     }
                     Some(_) | None => {
                         report.add(
@@ -125,15 +126,17 @@ fn page(tree: &Tree, path: &str, text: &str, report: &mut Report) {
     }
 }
 
+/// What a page names as the source of a layout.
+#[derive(Clone, Copy)]
+struct Marker<'a> {
+    file: &'a str,
+    item: &'a str,
+    constant: Option<&'a str>,
+}
+
 /// Compares a table of a page with the table, the encoder and the constant in the source.
-fn layout(
-    tree: &Tree,
-    path: &str,
-    line: usize,
-    rows: &[Row],
-    (file, item, constant): (&str, &str, Option<&str>),
-    report: &mut Report,
-) {
+fn layout(tree: &Tree, path: &str, line: usize, rows: &[Row], marker: Marker<'_>, report: &mut Report) {
+    let Marker { file, item, constant } = marker;
     let Some(source) = tree.text(file) else {
         report.add(path, line, format!("`{file}` does not exist"));
         return;

@@ -72,7 +72,8 @@ impl Damage {
     pub(super) fn drop_covered(
         &mut self,
         raft: &RaftNode,
-        (write, hard_state): (&mut GroupWrite, &HardState),
+        write: &mut GroupWrite,
+        hard_state: &HardState,
         effects: &mut Effects,
     ) {
         let Some(last) = self.last.filter(|last| *last <= self.covered) else { return };

@@ -134,7 +134,7 @@ impl Replica {
             self.take(ready, draft.number, &mut write, &mut vote, effects)?;
         }
         if !self.is_switching() {
-            self.damage.drop_covered(&self.raft, (&mut write, &self.seen_hard), effects);
+            self.damage.drop_covered(&self.raft, &mut write, &self.seen_hard, effects);
         }
         if !write.is_empty() {
             draft.ahead.extend(self.write_ahead(&write));

@@ -29,8 +29,8 @@ fn with_lost_segments(leader: &Leader) -> Site {
 
 fn repaired(site: &mut Site, leader: &Leader) -> Result<Checkpoint, SnapshotError> {
     site.writers.clear();
-    let (storage, staged) = (Arc::clone(&site.storage), (leader.metadata.snapshot, leader.metadata.digest));
-    repair(&storage, &site.dir, &*site.engine(), GROUP, staged)
+    let storage = Arc::clone(&site.storage);
+    repair(&storage, &site.dir, &*site.engine(), GROUP, leader.metadata.snapshot, leader.metadata.digest)
 }
 
 /// Checks that all served records are those of the other replica. Returns the number of refused

@@ -75,7 +75,7 @@ fn both_nodes_choose_the_same_connection() {
         let mut current = None;
         for dialler in order {
             let candidate = LinkFacts { dialler: NodeId(dialler), ..facts(1 - end, 1) };
-            if admit((&candidate, true), current.as_ref().map(|current| (current, true))).is_ok() {
+            if admit(&candidate, true, current.as_ref().map(|current| (current, true))).is_ok() {
                 current = Some(candidate);
             }
         }
@@ -88,7 +88,7 @@ fn both_nodes_choose_the_same_connection() {
     // The same node dialled again, so it has given up the first connection.
     for dialler in [0, 1] {
         let again = LinkFacts { dialler: NodeId(dialler), ..facts(1, 1) };
-        assert!(admit((&again, true), Some((&again, true))).is_ok());
+        assert!(admit(&again, true, Some((&again, true))).is_ok());
     }
 }
 
@@ -167,15 +167,15 @@ fn without_a_catalogue_the_starts_seen_by_this_process_count() {
 #[test]
 fn the_newer_boot_epoch_wins_and_a_guest_never_replaces_a_member() {
     let current = facts(1, 5);
-    assert!(admit((&LinkFacts { dialler: NodeId(1), ..facts(1, 6) }, true), Some((&current, true))).is_ok());
-    let stale = admit((&facts(1, 4), false), Some((&current, true)));
+    assert!(admit(&LinkFacts { dialler: NodeId(1), ..facts(1, 6) }, true, Some((&current, true))).is_ok());
+    let stale = admit(&facts(1, 4), false, Some((&current, true)));
     assert!(matches!(stale, Err(TransportError::StaleBootEpoch { .. })));
-    assert!(admit((&facts(1, 4), false), None).is_ok(), "alone, it may ask");
+    assert!(admit(&facts(1, 4), false, None).is_ok(), "alone, it may ask");
     let formatted = LinkFacts { peer: Identity { incarnation: FORMATTED, ..hello(1, 9) }, ..facts(1, 9) };
-    let refused = admit((&formatted, false), Some((&current, true)));
+    let refused = admit(&formatted, false, Some((&current, true)));
     assert!(matches!(refused, Err(TransportError::NodeIdTaken { .. })));
-    assert!(admit((&formatted, true), Some((&current, true))).is_ok());
-    assert!(admit((&formatted, false), Some((&current, false))).is_ok());
+    assert!(admit(&formatted, true, Some((&current, true))).is_ok());
+    assert!(admit(&formatted, false, Some((&current, false))).is_ok());
 }
 
 proptest! {

@@ -151,7 +151,7 @@ impl Merge {
         let mut sources = Sources {
             own: own_file.map(|(file, end)| Source::new(shared, file, end)).transpose().map_err(failed)?,
             other: Source::new(shared, copy.file(), other.file_end).map_err(failed)?,
-            choice: Choice::new(goal, (self.reader.compacted(), other.keys), is_same, self.compacted_to),
+            choice: Choice::new(goal, self.reader.compacted(), other.keys, is_same, self.compacted_to),
             equals_other: true,
         };
         let (keys, mut output) = (Keys::new(0, 0), Output::new(shared, &header));
@@ -163,7 +163,7 @@ impl Merge {
             if walked.is_gap() {
                 output.gap(at.offset..walked.ends(), walked.header);
             } else if at.offset < rules.tombstones {
-                rules.write(&mut output, (&walked, &batch), Role::Outside, true)?;
+                rules.write(&mut output, &walked, &batch, Role::Outside, true)?;
             } else {
                 output.frame(walked.header, &batch)?;
             }
@@ -241,12 +241,7 @@ struct Choice {
 }
 
 impl Choice {
-    fn new(
-        goal: CompactionGoal,
-        (own, other): (Compacted, Offset),
-        is_same: bool,
-        compacted_to: Offset,
-    ) -> Self {
+    fn new(goal: CompactionGoal, own: Compacted, other: Offset, is_same: bool, compacted_to: Offset) -> Self {
         let needed = own.keys.max(goal.tombstones);
         let usable_from = if other >= needed { Offset::ZERO } else { needed };
         let both = own.keys.max(other);

@@ -42,7 +42,8 @@ impl Rules<'_> {
     pub(super) fn write(
         &self,
         output: &mut Output,
-        (walked, batch): (&Walked, &Bytes),
+        walked: &Walked,
+        batch: &Bytes,
         role: Role,
         has_sequence: bool,
     ) -> Result<(), CompactionError> {
@@ -152,7 +153,8 @@ impl Rewriting {
     pub(super) fn step(
         &mut self,
         shared: &LogShared,
-        (rules, lookup): (&Rules<'_>, &mut Lookup),
+        rules: &Rules<'_>,
+        lookup: &mut Lookup,
         bytes_max: u64,
     ) -> Result<CompactionStep, CompactionError> {
         let (frames, producers, output) = (&mut self.frames, &mut self.producers, &mut self.output);
@@ -175,7 +177,7 @@ impl Rewriting {
                 return Ok(ControlFlow::Continue(()));
             }
             let Some(role) = lookup.role(offsets.start, &batch) else { return Ok(ControlFlow::Break(())) };
-            rules.write(output, (walked, &batch), role, producers.ends_with(walked))?;
+            rules.write(output, walked, &batch, role, producers.ends_with(walked))?;
             Ok(ControlFlow::Continue(()))
         })?;
         if read > 0 {

@@ -56,7 +56,7 @@ impl Backups {
             match request {
                 Ok(Some(BackupRequest { step, keep_ms, actor, reply })) => {
                     // The caller may have stopped waiting. It asks again.
-                    drop(self.watch((step, keep_ms), actor, now).map(|progress| reply.send(progress)));
+                    drop(self.watch(step, keep_ms, actor, now).map(|progress| reply.send(progress)));
                 }
                 Ok(None) => return,
                 Err(_) => {}
@@ -80,7 +80,8 @@ impl Backups {
     /// The progress of a step. Begins it if it is new. `None` if there are too many.
     fn watch(
         &mut self,
-        (step, keep_ms): (BackupStep, Option<u64>),
+        step: BackupStep,
+        keep_ms: Option<u64>,
         actor: Option<String>,
         asked_at: Duration,
     ) -> Option<watch::Receiver<BackupProgress>> {
@@ -97,7 +98,9 @@ impl Backups {
         let saving = Saving::run(
             self.uploader.clone(),
             Arc::clone(&self.completing),
-            (step, keep_ms, actor.clone()),
+            step,
+            keep_ms,
+            actor.clone(),
             shown,
         );
         let task = self.uploader.node.executor().start(Box::pin(saving));

@@ -67,7 +67,7 @@ impl Archiving {
         old.retain(|segment| segment.end > first);
         let on_nodes = self.scheduler.with_segments(log, |segments| segments.bytes_below(&reader, end));
         let finished = limits.finished.then_some((local, Setting::RetentionFinished));
-        let targets = [self.first_kept(&old, limits, (on_nodes, end)).await?, finished];
+        let targets = [self.first_kept(&old, limits, on_nodes, end).await?, finished];
         let holds = self.node.holds(&reader);
         let allowed = |(wanted, setting): (Offset, Setting)| {
             let removable = holds.removable(remover(setting), first..wanted).end;
@@ -100,7 +100,8 @@ impl Archiving {
         &mut self,
         old: &[ArchivedSegment],
         limits: Limits,
-        (on_nodes, end): (u64, Offset),
+        on_nodes: u64,
+        end: Offset,
     ) -> Result<Option<(Offset, Setting)>, ReplicaError> {
         let mut kept = None;
         if let Some(records) = limits.records {

@@ -21,7 +21,8 @@ impl Uploader {
     /// must have applied all entries that were committed before the store had `state`.
     pub(super) async fn is_overtaken(
         &self,
-        (state, term): (&ArchivedState, Term),
+        state: &ArchivedState,
+        term: Term,
         lease @ (group, _): (GroupId, u64),
         log: LogId,
         check: Check,

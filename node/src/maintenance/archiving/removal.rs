@@ -27,11 +27,12 @@ impl Archiving {
         let mut left = REMOVALS_MAX;
         for led in starting_after(self.removed, led) {
             let part = Part::Removal(led.log);
-            let Some(asked) = self.may_try(part).then(|| self.archived.take_removal(led.log)).flatten()
+            let Some((limits, wanted)) =
+                self.may_try(part).then(|| self.archived.take_removal(led.log)).flatten()
             else {
                 continue;
             };
-            let removed = self.remove_from_nodes(led, asked).await;
+            let removed = self.remove_from_nodes(led, limits, wanted).await;
             note_attempt("local retention", format_args!("log {}", led.log), removed.as_ref().err());
             self.removed = Some(led.log);
             self.note(part, removed).await?;
@@ -48,7 +49,8 @@ impl Archiving {
     async fn remove_from_nodes(
         &self,
         Led { group, log, .. }: Led,
-        (limits, wanted): (Limits, Removal),
+        limits: Limits,
+        wanted: Removal,
     ) -> Result<(), ReplicaError> {
         let Some(from) = self.node.reader(log).map(|reader| reader.start()) else { return Ok(()) };
         // Below this offset, clients would read a deleted key from the archive, although its tombstone is gone.

@@ -120,7 +120,9 @@ impl Saving {
     pub(super) async fn run(
         uploader: Uploader,
         completing: Arc<tokio::sync::Mutex<()>>,
-        (step, keep_ms, actor): (BackupStep, Option<u64>, Option<String>),
+        step: BackupStep,
+        keep_ms: Option<u64>,
+        actor: Option<String>,
         shown: watch::Sender<BackupProgress>,
     ) {
         let (node, name) = (uploader.node.clone(), quoted(&step.name));
@@ -273,7 +275,7 @@ impl Saving {
         }
         for log in state.logs.keys() {
             if self.name_of(*log).is_some()
-                && self.uploader.is_overtaken((state, term), lease, *log, self.check()).await?
+                && self.uploader.is_overtaken(state, term, lease, *log, self.check()).await?
             {
                 return Err(Setback::Overtaken { of: node.describe_log(*log) });
             }
@@ -322,7 +324,7 @@ impl Saving {
             return Err(waiting("the log is not open"));
         };
         let reached = || start.max(*at.borrow());
-        self.check_archived(state, &reader, (reached(), at), end).await?;
+        self.check_archived(state, &reader, reached(), at, end).await?;
         let sealed = if reached() < end { self.uploader.sealed(log).await? } else { Vec::new() };
         let first = sealed.partition_point(|base| *base <= reached()).saturating_sub(1);
         for base in sealed.into_iter().skip(first).take_while(|base| *base < end) {
@@ -354,7 +356,8 @@ impl Saving {
         &self,
         state: &ArchivedState,
         reader: &LogReader,
-        (mut from, at): (Offset, &watch::Sender<Offset>),
+        mut from: Offset,
+        at: &watch::Sender<Offset>,
         end: Offset,
     ) -> Result<(), Setback> {
         let (log, local) = (reader.log(), reader.start());
@@ -402,10 +405,12 @@ impl Saving {
             .retry(|| async {
                 let (archive, name, step) =
                     (self.uploader.archive.clone(), self.name.clone(), self.step.clone());
-                let (catalogue, expiry) =
-                    (catalogue.clone(), (self.uploader.node.append_time(), self.keep_ms));
+                let (catalogue, now, keep_ms) =
+                    (catalogue.clone(), self.uploader.node.append_time(), self.keep_ms);
                 self.uploader
-                    .blocking(async move { Ok(complete(&archive, (&name, &step), &catalogue, expiry).await) })
+                    .blocking(
+                        async move { Ok(complete(&archive, &name, &step, &catalogue, now, keep_ms).await) },
+                    )
                     .await?
             })
             .await?;
@@ -426,9 +431,9 @@ async fn store_twice(
     name: &BackupName,
     checkpoint: &Checkpoint,
 ) -> Result<(), ArchiveError> {
-    let (of, bytes) = ((checkpoint.group, checkpoint.applied), checkpoint.encode());
-    archive.store_checkpoint(None, of, bytes.clone()).await?;
-    archive.store_checkpoint(Some(name), of, bytes).await
+    let (group, at, bytes) = (checkpoint.group, checkpoint.applied, checkpoint.encode());
+    archive.store_checkpoint(None, group, at, bytes.clone()).await?;
+    archive.store_checkpoint(Some(name), group, at, bytes).await
 }
 
 /// The manifest, if an earlier request with this token has completed the backup.
@@ -455,9 +460,11 @@ fn check_replicas_left(state: &ArchivedState, wanted: &[String]) -> Result<(), S
 /// Checks the parts of all groups against the store, and stores the catalogue and the manifest.
 async fn complete(
     archive: &Archive,
-    (name, step): (&BackupName, &BackupStep),
+    name: &BackupName,
+    step: &BackupStep,
     catalogue: &Checkpoint,
-    (created, keep_ms): (TimestampMs, Option<u64>),
+    created: TimestampMs,
+    keep_ms: Option<u64>,
 ) -> Result<Backup, Setback> {
     if let Some(backup) = own_backup(archive, name, step.token).await? {
         return Ok(backup);
@@ -475,7 +482,7 @@ async fn complete(
         state.add(group, &bytes)?;
     }
     let mut stored = archive.stored_logs().await?;
-    let logs = state.backup_logs((archive, &stored), &step.channels).await?;
+    let logs = state.backup_logs(archive, &stored, &step.channels).await?;
     for BackupLog { channel, log, end, segment_end, .. } in &logs {
         let (stored, start) = (
             stored.remove(log).unwrap_or_default().for_backup(),

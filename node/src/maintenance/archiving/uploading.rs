@@ -97,7 +97,7 @@ impl Uploader {
     }
 
     /// Lets clients read from the archive. Without its cache the node still serves all other records.
-    pub(super) async fn open_reader(&self, (storage, cache): (Arc<dyn Storage>, PathBuf)) {
+    pub(super) async fn open_reader(&self, storage: Arc<dyn Storage>, cache: PathBuf) {
         let (archive, bytes) = (self.archive.clone(), self.config.cache_bytes);
         match self.blocking(async move { Ok(ArchiveReader::new(archive, storage, cache, bytes)?) }).await {
             Ok(reader) => self.node.set_archive_reader(reader),
@@ -165,7 +165,7 @@ impl Uploader {
         base: Offset,
         check: Check,
     ) -> Result<Option<Copied>, ReplicaError> {
-        let compacted_to = match self.inspect((log, base), check, Offset::ZERO).await? {
+        let compacted_to = match self.inspect(log, base, check, Offset::ZERO).await? {
             Inspected::Archived(copied) => return Ok(Some(copied)),
             Inspected::NotNow => return Ok(None),
             Inspected::OlderFirst(compacted_to) => compacted_to,
@@ -174,12 +174,12 @@ impl Uploader {
             let is_compacted =
                 self.archived.copy(log, older).is_some_and(|copy| copy.compacted_to >= compacted_to);
             if !is_compacted
-                && !matches!(self.inspect((log, older), check, compacted_to).await?, Inspected::Archived(_))
+                && !matches!(self.inspect(log, older, check, compacted_to).await?, Inspected::Archived(_))
             {
                 return Ok(None);
             }
         }
-        Ok(match self.inspect((log, base), check, compacted_to).await? {
+        Ok(match self.inspect(log, base, check, compacted_to).await? {
             Inspected::Archived(copied) => Some(copied),
             Inspected::NotNow | Inspected::OlderFirst(_) => None,
         })
@@ -188,7 +188,8 @@ impl Uploader {
     /// Makes sure that the archive has the segment, compacted at least up to `compacted_to`, as all older ones are.
     async fn inspect(
         &self,
-        (log, base): (LogId, Offset),
+        log: LogId,
+        base: Offset,
         check: Check,
         compacted_to: Offset,
     ) -> Result<Inspected, ReplicaError> {
@@ -202,8 +203,8 @@ impl Uploader {
                 sealed => sealed,
             };
             drop(engine);
-            let Some(sealed) = sealed else { return Ok(Inspected::NotNow) };
-            this.check_or_upload(sealed, check, compacted_to).await
+            let Some((file, bytes)) = sealed else { return Ok(Inspected::NotNow) };
+            this.check_or_upload(file, bytes, check, compacted_to).await
         });
         let inspected = inspected.await;
         match &inspected {
@@ -218,7 +219,8 @@ impl Uploader {
 
     async fn check_or_upload(
         &self,
-        (file, bytes): (SegmentFile, Arc<dyn File>),
+        file: SegmentFile,
+        bytes: Arc<dyn File>,
         check: Check,
         needed: Offset,
     ) -> Result<Inspected, ReplicaError> {

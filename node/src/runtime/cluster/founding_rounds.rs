@@ -115,8 +115,8 @@ async fn ask_all(node: &NodeHandle, confirms: bool) -> FoundingAction {
     }
     let identity = node.identity();
     let plan = &node.shared.founding.plan;
-    let verdict = judge((identity.node, identity.incarnation), &plan.hosts, &answers);
-    other_zones(verdict, (&plan.hosts, &plan.zones), &answers)
+    let verdict = judge(identity.node, identity.incarnation, &plan.hosts, &answers);
+    other_zones(verdict, &plan.hosts, &plan.zones, &answers)
 }
 
 async fn begin(node: &NodeHandle, replicas: &Mutex<Replicas>, genesis: Genesis) -> Result<Next, Waiting> {

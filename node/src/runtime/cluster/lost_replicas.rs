@@ -74,7 +74,7 @@ impl LostReplicas {
             self.read.insert(group, Reading { replica, at: now, logs });
             // No other task starts a replica meanwhile.
             let replicas = replicas.lock().await;
-            match replicas.remains((group, replica), catalogue, node.needs_rejoin()).await {
+            match replicas.remains(group, replica, catalogue, node.needs_rejoin()).await {
                 Ok(Some(remains)) if node.status(group).as_ref() == Some(status) => {
                     let (durable, committed) = (remains.last, remains.committed);
                     node.shared.published.publish([GroupStatus {

@@ -157,7 +157,8 @@ impl Membership {
         self.state.repairs.start_due(
             self.node.shared.executor.as_ref(),
             now,
-            (&catalogue, readers),
+            &catalogue,
+            readers,
             &statuses,
             &self.replicas,
         );

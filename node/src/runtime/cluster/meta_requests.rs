@@ -281,8 +281,10 @@ impl AskSource for Answers {
                     let runs = status.is_some_and(|found| found.replica == replica && found.halted.is_none());
                     return Ok(runs.to_bytes());
                 }
-                Question::MayReplace(replica) => {
-                    return Ok(readiness::lets_replace(&node, peer.hello.node, replica).await.to_bytes());
+                Question::MayReplace((group, replica)) => {
+                    return Ok(readiness::lets_replace(&node, peer.hello.node, group, replica)
+                        .await
+                        .to_bytes());
                 }
                 // The catalogue of a guest may have another history.
                 Question::CatalogueIndex | Question::View(_) | Question::Relay(_) | Question::Broker(_)

@@ -132,7 +132,8 @@ impl NodeHandle {
 pub(in crate::runtime) async fn lets_replace(
     node: &NodeHandle,
     asking: NodeId,
-    (group, replica): (GroupId, ReplicaId),
+    group: GroupId,
+    replica: ReplicaId,
 ) -> bool {
     let Some(status) = node.status(group).filter(|status| status.serves) else { return false };
     let is_needed = |report: &LeaderReport| report.replica == replica && report.needed;

@@ -128,7 +128,8 @@ fn named(nodes: &BTreeSet<NodeId>) -> String {
 
 /// Applies the table above for the empty directory `own` of the node `here`.
 pub(in crate::runtime) fn judge(
-    (here, own): (NodeId, Incarnation),
+    here: NodeId,
+    own: Incarnation,
     hosts: &BTreeSet<NodeId>,
     answers: &BTreeMap<NodeId, Standing>,
 ) -> FoundingAction {
@@ -170,7 +171,8 @@ pub(in crate::runtime) fn judge(
 /// could become that of the cluster.
 pub(in crate::runtime) fn other_zones(
     verdict: FoundingAction,
-    (hosts, ours): (&BTreeSet<NodeId>, &BTreeSet<String>),
+    hosts: &BTreeSet<NodeId>,
+    ours: &BTreeSet<String>,
     answers: &BTreeMap<NodeId, Standing>,
 ) -> FoundingAction {
     let differs = answers.iter().filter(|(host, _)| hosts.contains(host)).find_map(|(host, answer)| {
@@ -203,7 +205,7 @@ mod tests {
     fn hosts_with_different_zones_found_no_cluster() {
         let (hosts, answers) = (nodes(&[0, 1]), BTreeMap::from([(NodeId(1), empty(11, &[0, 1]))]));
         let with = |ours: BTreeSet<String>| {
-            other_zones(judge((NodeId(0), Incarnation(10)), &hosts, &answers), (&hosts, &ours), &answers)
+            other_zones(judge(NodeId(0), Incarnation(10), &hosts, &answers), &hosts, &ours, &answers)
         };
         assert!(matches!(with(BTreeSet::new()), FoundingAction::Found(_)));
         assert!(matches!(with(["wset".to_owned()].into()), FoundingAction::Wait(Waiting::OtherZones { .. })));
@@ -214,7 +216,7 @@ mod tests {
         let all = [0, 1, 2];
         let verdict = |here, own, answers: &[(u64, Standing)]| {
             let answers = answers.iter().map(|(node, answer)| (NodeId(*node), answer.clone())).collect();
-            judge((NodeId(here), Incarnation(own)), &nodes(&all), &answers)
+            judge(NodeId(here), Incarnation(own), &nodes(&all), &answers)
         };
         let founders: BTreeMap<_, _> =
             [(0, 10), (1, 11), (2, 12)].map(|(node, own)| (NodeId(node), Incarnation(own))).into();

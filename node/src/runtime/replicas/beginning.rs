@@ -57,7 +57,8 @@ impl Held {
         engine: &Engine,
         raft_log: &dyn RaftLog,
         vote: Option<&Vote>,
-        (group, replica): (GroupId, ReplicaId),
+        group: GroupId,
+        replica: ReplicaId,
     ) -> Result<Self, RaftLogError> {
         let log = raft_log.load(group).or_else(|error| match raft_log.replica(group) {
             Ok(Some(other)) if other != replica => {

@@ -47,7 +47,8 @@ impl Repairs {
         &mut self,
         executor: &dyn Executor,
         now: Duration,
-        (catalogue, readers): (&Catalogue, &LogReaders),
+        catalogue: &Catalogue,
+        readers: &LogReaders,
         statuses: &[Arc<GroupStatus>],
         replicas: &Arc<Mutex<Replicas>>,
     ) {
@@ -61,7 +62,7 @@ impl Repairs {
         }
         self.again_at = now.saturating_add(EVERY);
         let mut damaged = damaged_here(catalogue, readers);
-        self.scrubs.begin(executor, now, damaged.values().flatten(), (readers, replicas));
+        self.scrubs.begin(executor, now, damaged.values().flatten(), readers, replicas);
         if self.task.is_some() {
             return;
         }

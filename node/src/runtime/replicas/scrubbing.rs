@@ -110,7 +110,8 @@ impl Scrubs {
         executor: &dyn Executor,
         now: Duration,
         damaged: impl Iterator<Item = &'a (LogId, Range<Offset>)>,
-        (readers, replicas): (&LogReaders, &Arc<Mutex<Replicas>>),
+        readers: &LogReaders,
+        replicas: &Arc<Mutex<Replicas>>,
     ) {
         self.note(now, damaged);
         if self.task.is_some() {

@@ -357,8 +357,7 @@ impl Disk<'_> {
             // then.
             return GroupStart::Nothing;
         }
-        if let Err(error) = store_batches(self.raft_log, (group, &start.log), start.checkpoint.applied.index)
-        {
+        if let Err(error) = store_batches(self.raft_log, group, &start.log, start.checkpoint.applied.index) {
             return GroupStart::Lost(replica, halted(group, &error.into(), ""));
         }
         if !start.is_blank()

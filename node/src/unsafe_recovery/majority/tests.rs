@@ -88,11 +88,11 @@ fn entries_that_may_be_committed_are_kept() {
     raft_log.write(&[write], true).unwrap();
     drop((raft_log, engine));
 
-    let would = examine(&storage, &data, NOW, (&lost(&[1, 2]), &[]), &[]).unwrap();
+    let would = examine(&storage, &data, NOW, &lost(&[1, 2]), &[], &[]).unwrap();
     assert_eq!(groups(&would), [GroupId::META, GROUP]);
     let meta = would.groups.first().unwrap();
     assert_eq!((meta.last.index, meta.committed), (RaftIndex(3), RaftIndex(2)));
-    let accepted = accept(&storage, &data, NOW, (&lost(&[1, 2]), &[]), &[]).unwrap();
+    let accepted = accept(&storage, &data, NOW, &lost(&[1, 2]), &[], &[]).unwrap();
     assert_eq!(accepted.groups, would.groups);
 
     // The recovery can be repeated, as after a crash, and every replica can start.
@@ -111,7 +111,7 @@ fn entries_that_may_be_committed_are_kept() {
             assert!(known.term > Term(1_000) && known.last.index > RaftIndex(1 << 32));
         }
         drop(opened);
-        let nothing = examine(&storage, &data, NOW, (&BTreeSet::new(), &[]), &[]).unwrap_err().to_string();
+        let nothing = examine(&storage, &data, NOW, &BTreeSet::new(), &[], &[]).unwrap_err().to_string();
         assert!(nothing.starts_with("E1142"), "{nothing}");
     }
 }
@@ -123,7 +123,7 @@ fn entries_that_may_be_committed_are_kept() {
 #[test]
 fn a_run_that_failed_at_the_raft_log_can_be_repeated() {
     let (_dir, data, storage) = left_alone(&THREE, |_| {});
-    let run = || accept(&storage, &data, NOW, (&lost(&[1, 2]), &[]), &[]).unwrap();
+    let run = || accept(&storage, &data, NOW, &lost(&[1, 2]), &[], &[]).unwrap();
     let first = run();
     let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
     let raft_log = open_raft_log(&storage, &engine).unwrap();
@@ -140,7 +140,7 @@ fn a_run_that_failed_at_the_raft_log_can_be_repeated() {
 fn a_recovery_without_a_lost_majority_is_refused_and_changes_nothing() {
     let (_dir, data, storage) = left_alone(&THREE, |_| {});
     let refused =
-        |nodes: &[u64]| examine(&storage, &data, NOW, (&lost(nodes), &[]), &[]).unwrap_err().to_string();
+        |nodes: &[u64]| examine(&storage, &data, NOW, &lost(nodes), &[], &[]).unwrap_err().to_string();
     assert!(refused(&[]).starts_with("E1142"));
     assert!(refused(&[1]).starts_with("E1144"));
     assert!(refused(&[0, 1]).starts_with("E1147"), "this node is not lost");
@@ -160,7 +160,7 @@ fn halted_replicas_count_as_lost_only_if_they_tell_what_they_have() {
             committed: RaftIndex::ZERO,
             condition,
         });
-        let left = examine(&storage, &data, NOW, (&lost(&[]), &evidence.collect::<Vec<_>>()), &[]);
+        let left = examine(&storage, &data, NOW, &lost(&[]), &evidence.collect::<Vec<_>>(), &[]);
         left.map(|left| groups(&left)).map_err(|error| error.to_string().chars().take(5).collect::<String>())
     };
     assert_eq!(with([Condition::Lost, Condition::Lost]), Ok(vec![GROUP]));
@@ -175,7 +175,7 @@ fn members_that_are_neither_lost_nor_removed_are_listed() {
         catalogue.remove_lost_nodes(&lost(&[2]));
     };
     let (_dir, data, storage) = left_alone(&THREE, change);
-    assert_eq!(examine(&storage, &data, NOW, (&lost(&[1]), &[]), &[]).unwrap().others, [NodeId(3)]);
+    assert_eq!(examine(&storage, &data, NOW, &lost(&[1]), &[], &[]).unwrap().others, [NodeId(3)]);
 }
 
 /// A data group lost one of two voters, and the meta group continues on the other nodes. Only the
@@ -185,7 +185,7 @@ fn members_that_are_neither_lost_nor_removed_are_listed() {
 fn if_the_meta_group_continues_a_group_is_recovered_only_after_the_lost_directory_is_retired() {
     let two = [NodeId(0), NodeId(1)];
     let (_dir, data, storage) = left_alone(&two, |_| {});
-    let early = examine(&storage, &data, NOW, (&lost(&[1]), &[]), &[]).unwrap_err().to_string();
+    let early = examine(&storage, &data, NOW, &lost(&[1]), &[], &[]).unwrap_err().to_string();
     assert!(early.starts_with("E1146"), "{early}");
 
     let join = |catalogue: &mut Catalogue| {
@@ -194,11 +194,11 @@ fn if_the_meta_group_continues_a_group_is_recovered_only_after_the_lost_director
         catalogue.apply(rejoined(1));
     };
     let (_dir, data, storage) = left_alone(&two, join);
-    let would = examine(&storage, &data, NOW, (&BTreeSet::new(), &[]), &[]).unwrap();
+    let would = examine(&storage, &data, NOW, &BTreeSet::new(), &[], &[]).unwrap();
     assert_eq!(groups(&would), [GROUP]);
     let judged = would.groups.first().unwrap().judge(&[]);
     assert!(judged.is_complete, "every entry needed both voters");
-    accept(&storage, &data, NOW, (&BTreeSet::new(), &[]), &[]).unwrap();
+    accept(&storage, &data, NOW, &BTreeSet::new(), &[], &[]).unwrap();
     let opened = Opened::new(&storage, &data, NOW).unwrap();
     let checkpoints = &opened.state.checkpoints;
     let voters = |group| checkpoints.get(&group).unwrap().members.voters.clone();
@@ -215,8 +215,8 @@ fn a_recovery_of_the_meta_group_ends_a_retirement() {
         &Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap(),
     );
     tidelog_engine::storage::replace_file(storage.as_ref(), &mark, &[]).unwrap();
-    examine(&storage, &data, NOW, (&lost(&[1, 2]), &[]), &[]).unwrap();
+    examine(&storage, &data, NOW, &lost(&[1, 2]), &[], &[]).unwrap();
     assert!(mark.exists());
-    accept(&storage, &data, NOW, (&lost(&[1, 2]), &[]), &[]).unwrap();
+    accept(&storage, &data, NOW, &lost(&[1, 2]), &[], &[]).unwrap();
     assert!(!mark.exists());
 }

@@ -134,7 +134,8 @@ fn values_of(bytes: Bytes) -> Vec<String> {
 /// `progress`.
 pub(crate) async fn produce(
     nodes: Vec<NodeHandle>,
-    (group, log): (GroupId, LogId),
+    group: GroupId,
+    log: LogId,
     name: String,
     count: usize,
     progress: Arc<watch::Sender<u64>>,

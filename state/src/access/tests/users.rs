@@ -175,7 +175,7 @@ fn a_recovered_cluster_keeps_users_and_rules() {
     catalogue.apply(allow("user:alice", "read", "channel:orders"));
     let expected = (catalogue.users.clone(), catalogue.acls.clone());
     catalogue.remove_lost_nodes(&[NodeId(1), NodeId(2)].into());
-    catalogue.recover_on((NodeId(0), Incarnation(1)), None, &[(GroupId::META, BTreeSet::new())].into());
+    catalogue.recover_on(NodeId(0), Incarnation(1), None, &[(GroupId::META, BTreeSet::new())].into());
     let catalogue = Catalogue::decode(&catalogue.encode()).unwrap();
     assert_eq!((catalogue.users, catalogue.acls), expected);
 }

@@ -23,12 +23,7 @@ use crate::outcome::Outcome;
 impl Catalogue {
     /// Adds the event for what `command` has changed since the catalogue `before`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "other commands cannot have a cause")]
-    pub(crate) fn audit(
-        &mut self,
-        before: &Self,
-        (command, outcome): (&MetaCommand, &Outcome),
-        cause: Cause,
-    ) {
+    pub(crate) fn audit(&mut self, before: &Self, command: &MetaCommand, outcome: &Outcome, cause: Cause) {
         let change = Change { before, after: self };
         let (kind, text) = match command {
             MetaCommand::CreateChannels { settings, start, .. } => {
@@ -131,8 +126,8 @@ impl Change<'_> {
             AccessChange::Reinstate { id } => {
                 self.before.revoked.contains_key(id).then(|| format!("reinstated certificate {id}"))
             }
-            AccessChange::Allow(rule) => self.rule(rule, ("granted", "to")),
-            AccessChange::Withdraw(rule) => self.rule(rule, ("withdrew", "from")),
+            AccessChange::Allow(rule) => self.rule(rule, "granted", "to"),
+            AccessChange::Withdraw(rule) => self.rule(rule, "withdrew", "from"),
             AccessChange::ChangeQuota(change) => self.quota(&change.entity),
             AccessChange::Restore(item) => self.access(&self.before.change_to_restore(item.clone())?),
         }
@@ -154,7 +149,7 @@ impl Change<'_> {
             .then(|| format!("changed the quota of {}: {}", parts.join(" and "), changed.join(", ")))
     }
 
-    fn rule(&self, Acl { principal, resource, .. }: &Acl, (verb, direction): (&str, &str)) -> Option<String> {
+    fn rule(&self, Acl { principal, resource, .. }: &Acl, verb: &str, direction: &str) -> Option<String> {
         let key = (principal.clone(), resource.clone());
         let of = |catalogue: &Catalogue| catalogue.acls.get(&key).cloned().unwrap_or_default();
         let changed: Vec<_> =

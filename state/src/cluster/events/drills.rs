@@ -43,7 +43,7 @@ impl Catalogue {
         self.channel_of(log.generation).is_some_and(Channel::is_live)
     }
 
-    pub(super) fn fail_drill(&mut self, log: LogId, new: Range<Offset>, (time, text): (TimestampMs, &str)) {
+    pub(super) fn fail_drill(&mut self, log: LogId, new: Range<Offset>, time: TimestampMs, text: &str) {
         let known = self.failed_drills.get(&log).map_or(&new, |known| &known.records);
         let records = known.start.min(new.start)..known.end.max(new.end);
         let others = self.failed_drills().filter(|(other, _)| *other != log);

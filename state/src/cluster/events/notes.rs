@@ -62,7 +62,7 @@ impl Catalogue {
                 (EventKind::Loss, None, self.losses.add(key, time, &text, affected))
             }
             Topic::DrillFailed { log, records } => {
-                self.fail_drill(log, records, (time, &text));
+                self.fail_drill(log, records, time, &text);
                 (EventKind::Drill, None, true)
             }
             Topic::Verified { log, failed } => (EventKind::Drill, None, self.clear_drill(log, failed)),

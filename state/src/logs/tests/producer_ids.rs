@@ -42,7 +42,7 @@ fn a_channel_inherits_only_producers_that_may_have_used_its_name() {
     let mut catalogue = Catalogue::decode(&catalogue.encode()).unwrap();
     assert!(catalogue.inherits(second, early) && !catalogue.inherits(second, late));
 
-    catalogue.recover_on((NodeId(1), Incarnation(1)), None, &BTreeMap::new());
+    catalogue.recover_on(NodeId(1), Incarnation(1), None, &BTreeMap::new());
     let latest = mint(&mut catalogue);
     assert!(catalogue.inherits(second, late) && !catalogue.inherits(second, latest));
 }

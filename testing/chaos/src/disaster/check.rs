@@ -135,7 +135,7 @@ impl<'a> Expected<'a> {
             // The window may have several generations of the name. The channel must be one of them.
             let known = self.window.iter().filter_map(|state| Some(state.channels.get(name)?.generation));
             let checked = known.collect::<BTreeSet<_>>().into_iter().rev().map(|generation| {
-                (generation, self.check_channel((name, generation), channel, report, observed))
+                (generation, self.check_channel(name, generation, channel, report, observed))
             });
             let Some((generation, violations)) = checked.min_by_key(|(_, violations)| violations.len())
             else {
@@ -193,7 +193,8 @@ impl<'a> Expected<'a> {
 
     fn check_channel(
         &self,
-        (name, generation): (&str, Generation),
+        name: &str,
+        generation: Generation,
         channel: &Channel,
         report: &Report,
         observed: &Observed,

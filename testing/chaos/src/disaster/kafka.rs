@@ -99,15 +99,17 @@ impl<'a> Transactional<'a> {
     pub(super) async fn write(&self, channel: &str, partition: Partition, record: Content) -> Result<()> {
         let stamp = ProducerStamp { id: ProducerId(self.run.0), epoch: self.run.1, first_sequence: 0 };
         let batch = build(stamp, &[record])?.in_transaction().into_bytes();
-        let acknowledged = self.kafka.produce_as(Some(self.id.clone()), (channel, partition), batch).await?;
+        let acknowledged = self.kafka.produce_as(Some(self.id.clone()), channel, partition, batch).await?;
         acknowledged.map(drop).ok_or_else(|| ChaosError::broken(format!("{} is fenced", self.id)))
     }
 
     /// Adds an offset of the consumer group that has the name of the transactional id.
     pub(super) async fn stage(
         &self,
-        (channel, partition): (&str, Partition),
-        (offset, metadata): (u64, String),
+        channel: &str,
+        partition: Partition,
+        offset: u64,
+        metadata: String,
     ) -> Result<()> {
         let partitions = vec![wire::TxnOffsetCommitRequestPartition {
             partition_index: index(partition),
@@ -177,13 +179,14 @@ impl Kafka {
         partition: Partition,
         batch: Bytes,
     ) -> Result<Option<i64>> {
-        self.produce_as(None, (channel, partition), batch).await
+        self.produce_as(None, channel, partition, batch).await
     }
 
     async fn produce_as(
         &self,
         transactional_id: Option<String>,
-        (channel, partition): (&str, Partition),
+        channel: &str,
+        partition: Partition,
         batch: Bytes,
     ) -> Result<Option<i64>> {
         let version = if transactional_id.is_some() { 12 } else { 8 };
@@ -206,8 +209,10 @@ impl Kafka {
     pub(super) async fn commit(
         &self,
         group: &str,
-        (channel, partition): (&str, Partition),
-        (offset, metadata): (u64, String),
+        channel: &str,
+        partition: Partition,
+        offset: u64,
+        metadata: String,
     ) -> Result<()> {
         let partitions = vec![wire::OffsetCommitRequestPartition {
             partition_index: index(partition),

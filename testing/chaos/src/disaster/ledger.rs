@@ -104,7 +104,7 @@ impl Shared {
             for output in (0..OUTPUTS).map(Partition) {
                 producer.write(CHANNEL, output, record(worker, number)).await?;
             }
-            producer.stage((CHANNEL, input), (offset, number.to_string())).await?;
+            producer.stage(CHANNEL, input, offset, number.to_string()).await?;
             let commits = rng.u8(..4) > 0;
             producer.end(commits).await?;
             if let Some(entries) = self.entries.borrow_mut().get_mut(index(worker)).filter(|_| commits) {

@@ -40,7 +40,7 @@ impl World<'_> {
         settings: &[(&str, &str)],
     ) -> Result<(String, LogId)> {
         let name = format!("fresh-{}", self.unique());
-        self.create_with(&name, (1, replicas), settings).await?;
+        self.create_with(&name, 1, replicas, settings).await?;
         let found = self.model.current_logs().into_iter().find(|(channel, _)| *channel == name);
         found.ok_or_else(|| ChaosError::broken(format!("{name} has no log")))
     }

@@ -103,7 +103,7 @@ impl Pipeline {
                     let set = async || self.client.set_cursor(TASKS, log, CURSOR, Offset(next)).await;
                     retry("sets a cursor", set).await?;
                 } else {
-                    self.kafka.commit(GROUP, (TASKS, log.partition), (next, String::new())).await?;
+                    self.kafka.commit(GROUP, TASKS, log.partition, next, String::new()).await?;
                 }
             }
         }

@@ -85,7 +85,9 @@ impl Site {
     /// Bootstraps a cluster, and waits until it is ready.
     pub(super) async fn start(
         place: RunFlags,
-        (nodes, groups, plan): (u64, u64, &Plan),
+        nodes: u64,
+        groups: u64,
+        plan: &Plan,
         ports: Range<u16>,
         authority: &Authority,
         store: Store,

@@ -250,7 +250,7 @@ impl World<'_> {
         let replicas =
             (self.rng.bool() && self.site.nodes.len() > 1 && self.uses(Feature::OneReplica)).then_some(1);
         let partitions = self.rng.u32(1..=2);
-        self.create_with(name, (partitions, replicas), &settings).await
+        self.create_with(name, partitions, replicas, &settings).await
     }
 
     pub(super) async fn create(
@@ -259,13 +259,14 @@ impl World<'_> {
         partitions: u32,
         settings: &[(&str, &str)],
     ) -> Result<()> {
-        self.create_with(name, (partitions, None), settings).await
+        self.create_with(name, partitions, None, settings).await
     }
 
     pub(super) async fn create_with(
         &mut self,
         name: &str,
-        (partitions, replicas): (u32, Option<u32>),
+        partitions: u32,
+        replicas: Option<u32>,
         settings: &[(&str, &str)],
     ) -> Result<()> {
         self.history.note(&format!(
@@ -426,12 +427,12 @@ impl World<'_> {
 
     async fn commit(&mut self, channel: &str, log: LogId) -> Result<()> {
         let group = self.rng.choice(GROUPS).unwrap_or_default();
-        let commit = (self.random_offset(log), format!("note-{}", self.unique()));
+        let (offset, metadata) = (self.random_offset(log), format!("note-{}", self.unique()));
         self.history.used(Feature::Commits);
-        self.history.note(&format!("commit {commit:?} for {group} in {channel} ({log})"));
-        self.site.kafka.commit(group, (channel, log.partition), commit.clone()).await?;
+        self.history.note(&format!("commit ({offset}, {metadata:?}) for {group} in {channel} ({log})"));
+        self.site.kafka.commit(group, channel, log.partition, offset, metadata.clone()).await?;
         if let Some(log) = self.model.log_mut(log) {
-            log.positions.insert(Reader::Group(group.to_owned()), commit);
+            log.positions.insert(Reader::Group(group.to_owned()), (offset, metadata));
         }
         Ok(())
     }

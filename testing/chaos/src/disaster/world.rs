@@ -79,7 +79,7 @@ impl Ground {
             "start cluster-{number} with {nodes} nodes, {groups} groups and the archive {url}"
         ));
         let place = RunFlags { dir: self.place.dir.join(format!("cluster-{number}")), ..self.place.clone() };
-        Site::start(place, (nodes, groups, &self.plan), self.ports.clone(), &self.authority, store).await
+        Site::start(place, nodes, groups, &self.plan, self.ports.clone(), &self.authority, store).await
     }
 
     fn new_store(&self, number: u64) -> Result<Store> {

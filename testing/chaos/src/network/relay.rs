@@ -61,7 +61,7 @@ async fn listen(front: Arc<UdpSocket>, node: SocketAddr, delay: watch::Receiver<
         clients.retain(|_, queue| !queue.is_closed());
         let queue = clients.entry(client).or_insert_with(|| {
             let (queue, requests) = mpsc::channel(LATE_MAX);
-            tokio::spawn(carry(Arc::downgrade(&front), (client, node), *delay.borrow(), requests));
+            tokio::spawn(carry(Arc::downgrade(&front), client, node, *delay.borrow(), requests));
             queue
         });
         // A full queue loses the datagram, as that of a router does.
@@ -72,7 +72,8 @@ async fn listen(front: Arc<UdpSocket>, node: SocketAddr, delay: watch::Receiver<
 /// Carries the datagrams of one client in both directions. QUIC repeats those that cannot be sent.
 async fn carry(
     front: Weak<UdpSocket>,
-    (client, node): (SocketAddr, SocketAddr),
+    client: SocketAddr,
+    node: SocketAddr,
     delay: Duration,
     mut requests: mpsc::Receiver<Arrived>,
 ) {

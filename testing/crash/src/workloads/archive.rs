@@ -132,7 +132,7 @@ impl Running {
 
     fn store_checkpoint(&self, index: u64) -> Result<()> {
         let at = EntryId { term: Term(1), index: RaftIndex(index) };
-        let stored = self.archive.store_checkpoint(None, (GROUP, at), checkpoint(index));
+        let stored = self.archive.store_checkpoint(None, GROUP, at, checkpoint(index));
         self.runtime.block_on(stored).map_err(Broken::by("store a checkpoint"))
     }
 

@@ -112,7 +112,10 @@ impl Embedded {
     fn append(
         running: &Running,
         guarantee: &mut Guarantee,
-        (log, records, bytes, durable): (LogId, u32, usize, bool),
+        log: LogId,
+        records: u32,
+        bytes: usize,
+        durable: bool,
         tell: Tell<'_>,
     ) -> Result<()> {
         let failed = || format!("append to log {log}");
@@ -170,10 +173,10 @@ impl Embedded {
                 self.open_log(running, log).map(drop)
             }
             Step::Append(log, records, bytes) => {
-                Self::append(running, guarantee, (log, records, bytes, false), tell)
+                Self::append(running, guarantee, log, records, bytes, false, tell)
             }
             Step::Durable(log, records, bytes) => {
-                Self::append(running, guarantee, (log, records, bytes, true), tell)
+                Self::append(running, guarantee, log, records, bytes, true, tell)
             }
             Step::Idle(log) => {
                 let shared =
@@ -245,8 +248,8 @@ impl Scenario for Embedded {
     fn continue_work(&self, held: &mut Running, guarantee: &Guarantee, tell: Tell<'_>) -> Result<Guarantee> {
         let mut guarantee = guarantee.clone();
         for log in guarantee.logs.keys().copied().collect::<Vec<_>>() {
-            Self::append(held, &mut guarantee, (log, 1, 40, false), tell)?;
-            Self::append(held, &mut guarantee, (log, 2, 700, true), tell)?;
+            Self::append(held, &mut guarantee, log, 1, 40, false, tell)?;
+            Self::append(held, &mut guarantee, log, 2, 700, true, tell)?;
             let reader = held.logs.get(&log).map(BatchLog::reader);
             let reader = reader.ok_or_else(|| Broken(format!("log {log} is not open")))?;
             if let Some(of_log) = guarantee.logs.get(&log) {

@@ -47,7 +47,8 @@ fn delivery_time(now: TimestampMs, chance: &mut Chance) -> Option<i64> {
 pub(super) fn batch(producer: ProducerId, sequence: i32, shape: Shape, chance: &mut Chance) -> Option<Batch> {
     build(
         ProducerStamp { id: producer, epoch: 0, first_sequence: sequence },
-        (6, shape),
+        6,
+        shape,
         TimestampMs(TIME_MS),
         chance,
     )
@@ -58,19 +59,20 @@ pub(super) fn batch(producer: ProducerId, sequence: i32, shape: Shape, chance: &
 pub(super) fn transactional(producer: ProducerStamp, shape: Shape, chance: &mut Chance) -> Option<Batch> {
     // Sequence numbers repeat, and batches with nothing but tombstones must differ too.
     let time = TimestampMs(TIME_MS + chance.below(1 << 30).cast_signed());
-    Some(build(producer, (2, shape), time, chance)?.in_transaction())
+    Some(build(producer, 2, shape, time, chance)?.in_transaction())
 }
 
 /// As [`batch`], for the intruder. The checkers know these by their time.
 #[must_use]
 pub(super) fn forged(producer: ProducerStamp, shape: Shape, chance: &mut Chance) -> Option<Batch> {
     let time = TimestampMs(FORGED_BEFORE_MS - 1 - chance.below(1 << 30).cast_signed());
-    build(producer, (2, shape), time, chance)
+    build(producer, 2, shape, time, chance)
 }
 
 fn build(
     producer: ProducerStamp,
-    (records_max, Shape { has_keys, due_near }): (u64, Shape),
+    records_max: u64,
+    Shape { has_keys, due_near }: Shape,
     time: TimestampMs,
     chance: &mut Chance,
 ) -> Option<Batch> {

@@ -105,7 +105,7 @@ impl Client for Member {
 }
 
 impl Member {
-    pub(super) fn new(protocol: Protocol, (group, topic): (&str, &str), instance_id: Option<String>) -> Self {
+    pub(super) fn new(protocol: Protocol, group: &str, topic: &str, instance_id: Option<String>) -> Self {
         Self {
             protocol,
             group: group.to_owned(),

@@ -167,7 +167,7 @@ impl Clients {
             let (group, topic) = (format!("{protocol:?}"), channel_name(number % settings.channels));
             for number in 0..settings.members {
                 let instance_id = chance.one_in(3).then(|| format!("instance-{number}"));
-                all.push(Box::new(Member::new(protocol, (&group, &topic), instance_id)));
+                all.push(Box::new(Member::new(protocol, &group, &topic, instance_id)));
             }
             all.push(Box::new(GroupTool::new(group, topic)));
         }

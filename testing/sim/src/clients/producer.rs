@@ -365,7 +365,7 @@ impl Queue {
         }
         self.last_stored = Some((log, *made, context.now));
         context.coverage.add(Seen::Duplicate, u64::from(acknowledged.duplicate));
-        record(log, (*name, xxh3_64(batch.chain_input())), acknowledged, context.oracles)
+        record(log, *name, xxh3_64(batch.chain_input()), acknowledged, context.oracles)
     }
 }
 
@@ -377,7 +377,8 @@ fn delivery_timeout(settings: &Settings) -> u64 {
 /// Reports an acknowledged batch to all checkers that use acknowledgements.
 fn record(
     log: LogId,
-    (name, content): (BatchName, u64),
+    name: BatchName,
+    content: u64,
     acknowledged: &Acknowledged,
     oracles: &mut Oracles,
 ) -> Result<(), Violation> {

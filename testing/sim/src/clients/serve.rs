@@ -141,11 +141,11 @@ async fn execute(
             if *is_linearizable {
                 broker.list_offsets(&[(*log, OffsetQuery::Latest)]).await.pop().transpose()?;
             }
-            return fetch(broker, (*log, *from), *any_replica, Isolation::Uncommitted).await;
+            return fetch(broker, *log, *from, *any_replica, Isolation::Uncommitted).await;
         }
         Request::GuestFetch { name } => {
             let log = broker.find_log(ChannelRef::Name(name), 0, Operation::Read)?;
-            fetch(broker, (log, None), true, Isolation::Uncommitted).await?;
+            fetch(broker, log, None, true, Isolation::Uncommitted).await?;
         }
         Request::Create { channel, settings } => {
             let settings = settings.iter().map(|(setting, value)| (setting.name(), value.as_str()));
@@ -164,12 +164,11 @@ async fn execute(
             return Ok(response.unwrap_or_else(Response::Refused));
         }
         Request::Transaction(TransactionRequest::Read { log, from }) => {
-            return fetch(broker, (*log, *from), true, Isolation::Committed).await;
+            return fetch(broker, *log, *from, true, Isolation::Committed).await;
         }
         Request::Transaction(request) => return serve_transactions::execute(broker, session, request).await,
         Request::Queue(group, request) => {
-            return Box::pin(serve_queues::execute(broker, (share_session, call.client), (group, request)))
-                .await;
+            return Box::pin(serve_queues::execute(broker, share_session, call.client, group, request)).await;
         }
         Request::Produce { .. } => unreachable!("the pipeline of the connection takes them"),
     }
@@ -187,7 +186,8 @@ impl ResponseBudget for Unlimited {
 
 async fn fetch(
     broker: &Broker,
-    (log, from): (LogId, Option<Offset>),
+    log: LogId,
+    from: Option<Offset>,
     any_replica: bool,
     isolation: Isolation,
 ) -> Result<Response, BrokerError> {
@@ -232,7 +232,7 @@ async fn of_group(
             unless(heard.error_code, Response::Heard(heard))
         }
         GroupRequest::Commit { sender, topic, partitions, position } => {
-            let request = commit_request(group_id, sender, (topic, partitions), position);
+            let request = commit_request(group_id, sender, topic, partitions, position);
             let topics = groups.commit_offsets(request).await.topics;
             let mut results =
                 topics.iter().flat_map(|topic| &topic.partitions).map(|result| result.error_code);
@@ -256,7 +256,8 @@ async fn of_group(
 fn commit_request(
     group_id: String,
     sender: &Sender,
-    (topic, partitions): (&str, &[Share]),
+    topic: &str,
+    partitions: &[Share],
     position: &Position,
 ) -> OffsetCommitRequest {
     let partition = |share: &Share| OffsetCommitRequestPartition {

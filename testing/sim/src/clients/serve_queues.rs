@@ -39,8 +39,10 @@ impl ShareSession {
 
 pub(super) async fn execute(
     broker: &Broker,
-    (session, client): (&ShareSession, ClientId),
-    (group, request): (&str, &QueueRequest),
+    session: &ShareSession,
+    client: ClientId,
+    group: &str,
+    request: &QueueRequest,
 ) -> Result<Response, BrokerError> {
     let queues = broker.queues();
     match request {

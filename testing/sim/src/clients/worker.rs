@@ -103,7 +103,7 @@ impl Worker {
             let Some((log, leader)) = context.any_log(self.channel.as_ref()) else {
                 return context.send(None, Request::Metadata { name: channel_name(self.group.channel) });
             };
-            let request = self.take((log, leader), Vec::new(), context);
+            let request = self.take(log, leader, Vec::new(), context);
             self.send(leader, request, context);
         }
     }
@@ -119,7 +119,7 @@ impl Worker {
         if may_take && self.led_by(job.node).contains(&log) && (context.calm || context.chance.one_in(2)) {
             let results =
                 Acknowledgements { log, holder: token.unwrap_or(0), ranges: ranges_of(&job.results) };
-            return self.take((log, job.node), vec![results], context);
+            return self.take(log, job.node, vec![results], context);
         }
         QueueRequest::Acknowledge { log, token, kinds: job.results.clone(), report: job.report.clone() }
     }
@@ -131,7 +131,8 @@ impl Worker {
 
     fn take(
         &self,
-        (log, leader): (LogId, Option<NodeId>),
+        log: LogId,
+        leader: Option<NodeId>,
         acknowledgements: Vec<Acknowledgements>,
         context: &mut Context<'_>,
     ) -> QueueRequest {

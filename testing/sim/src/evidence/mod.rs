@@ -210,7 +210,7 @@ impl World {
         if !is_known {
             let logs = &self.oracles.raft_logs;
             if let Some(before) = logs.of(node, group).map(|held| held.replica) {
-                self.oracles.safe_removal.replaced(node, group, (before, replica), logs)?;
+                self.oracles.safe_removal.replaced(node, group, before, replica, logs)?;
             }
             self.oracles.raft_logs.left(node, group);
         }

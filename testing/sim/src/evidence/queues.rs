@@ -13,7 +13,7 @@ use tidelog_wire::ids::NodeId;
 
 use crate::clients::protocol::{Call, QueueRequest, Response, kinds_of};
 use crate::coverage::Seen;
-use crate::oracle::queues::Moment;
+use crate::oracle::queues::{Moment, Others, Take};
 use crate::oracle::{Oracles, Result, Violation};
 use crate::schedule::Micros;
 use crate::world::World;
@@ -31,7 +31,7 @@ impl World {
         }
         let (Oracles { queues, transactions, compaction, log_start, .. }, now) =
             (&mut self.oracles, self.processes.wall());
-        let others = (&*transactions, &*compaction);
+        let others = Others { transactions, compaction };
         if let Command::Queues(command) = command {
             self.trace
                 .explain(self.schedule.now(), || format!("entry {}: {command:?}: {outcome:?}", entry.index));
@@ -137,18 +137,18 @@ impl World {
         match request {
             QueueRequest::Acknowledge { log, token, kinds, report } => {
                 let Some(holder) = queues.holders.of(*token, call.connection) else { return };
-                queues.holders.says(holder, *log, (kinds, report.as_ref()), now_ms);
+                queues.holders.says(holder, *log, kinds, report.as_ref(), now_ms);
             }
             QueueRequest::Take { request, logs } => {
                 for one in &request.acknowledgements {
                     let token = logs.is_none().then_some(one.holder);
                     let Some(holder) = queues.holders.of(token, call.connection) else { continue };
-                    queues.holders.says(holder, one.log, (&kinds_of(&one.ranges), None), now_ms);
+                    queues.holders.says(holder, one.log, &kinds_of(&one.ranges), None, now_ms);
                 }
             }
             QueueRequest::EndSession => queues.holders.ends_session(call.connection),
             QueueRequest::CloseSession => queues.holders.closes_session(call.connection),
-            QueueRequest::Settle { log, offsets, action } => queues.asked((group, *log), offsets, *action),
+            QueueRequest::Settle { log, offsets, action } => queues.asked(group, *log, offsets, *action),
             _ => {}
         }
     }
@@ -156,8 +156,10 @@ impl World {
     /// A node responds to a request about queues, which it began at `began`.
     pub(super) fn record_queue_response(
         &mut self,
-        (call, began): (&Call, Micros),
-        (group, request): (&str, &QueueRequest),
+        call: &Call,
+        began: Micros,
+        group: &str,
+        request: &QueueRequest,
         response: &Response,
     ) -> Result<()> {
         let (now, now_ms) = (self.schedule.now(), self.processes.wall().get());
@@ -171,18 +173,19 @@ impl World {
                 for one in request.acknowledgements.iter().filter(|_| delivery.is_acknowledged) {
                     let token = logs.is_none().then_some(one.holder);
                     let Some(holder) = queues.holders.of(token, call.connection) else { continue };
-                    queues.confirmed((group, one.log, holder), &kinds_of(&one.ranges), (began_ms, now_ms))?;
+                    queues.confirmed(group, one.log, holder, &kinds_of(&one.ranges), began_ms, now_ms)?;
                     self.coverage.note(Seen::AcknowledgedWithTake);
                 }
-                let take = (request.records_max, began_ms);
-                queues.delivered((group, call.connection), take, delivery, (transactions, compaction))
+                let take =
+                    Take { group, connection: call.connection, records_max: request.records_max, began_ms };
+                queues.delivered(take, delivery, Others { transactions, compaction })
             }
             (QueueRequest::Acknowledge { log, token, kinds, .. }, _) => {
                 let Some(holder) = queues.holders.of(*token, call.connection) else { return Ok(()) };
                 match response {
-                    Response::Done => queues.confirmed((group, *log, holder), kinds, (began_ms, now_ms)),
+                    Response::Done => queues.confirmed(group, *log, holder, kinds, began_ms, now_ms),
                     Response::Failed(BrokerError::LockLost { offset, .. }) => {
-                        queues.refused((group, *log, holder), *offset)
+                        queues.refused(group, *log, holder, *offset)
                     }
                     _ => Ok(()),
                 }
@@ -192,10 +195,10 @@ impl World {
                 Ok(())
             }
             (QueueRequest::DeadLetters { log, .. }, Response::DeadLetters(listed)) => {
-                queues.listed((group, *log), listed)
+                queues.listed(group, *log, listed)
             }
             (QueueRequest::Settle { log, .. }, Response::Settled(settled)) => {
-                queues.settled((group, *log), settled)
+                queues.settled(group, *log, settled)
             }
             _ => Ok(()),
         }
@@ -204,6 +207,6 @@ impl World {
     /// At the end of a run: a record that a share group has not finished.
     pub(crate) fn unfinished_record(&self) -> Option<Violation> {
         let Oracles { queues, transactions, compaction, .. } = &self.oracles;
-        queues.unfinished((transactions, compaction))
+        queues.unfinished(Others { transactions, compaction })
     }
 }

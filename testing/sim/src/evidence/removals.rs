@@ -15,6 +15,7 @@ use super::requests::content;
 use crate::clients::protocol::{Request, TransactionRequest};
 use crate::coverage::Seen;
 use crate::oracle::log_start::Subject;
+use crate::oracle::queues::Others;
 use crate::oracle::{Oracles, Result};
 use crate::world::World;
 
@@ -46,8 +47,8 @@ impl World {
                 | Command::AppendInTransaction { log, batch, .. },
                 Outcome::Appended { base_offset, last_offset, append_time, duplicate: false, .. },
             ) => {
-                let place = (*log, *base_offset..last_offset.plus(1));
-                checker.appended(place, (content(batch), wide(batch.len())), *append_time, now);
+                let offsets = *base_offset..last_offset.plus(1);
+                checker.appended(*log, offsets, content(batch), wide(batch.len()), *append_time, now);
             }
             (Command::Log { command: LogCommand::SetLocalStart { .. }, .. }, Outcome::LogStartSet { .. }) => {
                 self.coverage.note(Seen::OnlyArchived);
@@ -89,7 +90,7 @@ impl World {
                 let Oracles { queues, transactions, compaction, log_start, .. } = &mut self.oracles;
                 return deleted.try_for_each(|(generation, _)| {
                     if !log_start.is_deletable(*generation) {
-                        queues.check_unused(*generation, (transactions, compaction))?;
+                        queues.check_unused(*generation, Others { transactions, compaction })?;
                     }
                     log_start.deleted(*generation, now)
                 });
@@ -115,7 +116,7 @@ impl World {
 
     fn record_finished(&mut self, log: LogId) {
         let Oracles { queues, transactions, compaction, log_start, .. } = &mut self.oracles;
-        if let Some(start) = queues.first_unfinished(log, (transactions, compaction)) {
+        if let Some(start) = queues.first_unfinished(log, Others { transactions, compaction }) {
             log_start.finished(log, start);
         }
     }

@@ -143,11 +143,11 @@ impl World {
             });
         }
         if let Request::Queue(group, request) = &call.request {
-            self.record_queue_response((call, served.began), (group, request), response)?;
+            self.record_queue_response(call, served.began, group, request, response)?;
         }
         match (&call.request, response) {
             (Request::Metadata { name }, _) => drop(self.record_generation(call.node, name)),
-            (Request::Group(group, request), _) => self.record_group(&served, (group, request), response)?,
+            (Request::Group(group, request), _) => self.record_group(&served, group, request, response)?,
             (Request::Fetch { log, is_linearizable, .. }, Response::Fetched(from, fetched)) => {
                 self.coverage.add(Seen::ReadIndexServed, u64::from(*is_linearizable));
                 self.record_fetched(call.node, *log, *from, fetched)?;
@@ -156,7 +156,7 @@ impl World {
                 Request::Transaction(TransactionRequest::Read { log, .. }),
                 Response::Fetched(from, fetched),
             ) => {
-                self.record_committed_read(call.node, (*log, *from), fetched)?;
+                self.record_committed_read(call.node, *log, *from, fetched)?;
             }
             (Request::GuestFetch { .. }, Response::Done | Response::Failed(BrokerError::Denied { .. })) => {
                 let is_allowed = matches!(response, Response::Done);
@@ -227,7 +227,8 @@ impl World {
     fn record_group(
         &mut self,
         served: &Served,
-        (group, request): (&str, &GroupRequest),
+        group: &str,
+        request: &GroupRequest,
         response: &Response,
     ) -> Result<()> {
         let (Served { call, began, .. }, now) = (served, self.schedule.now());
@@ -245,14 +246,14 @@ impl World {
                         (log.generation, self.oracles.continuation.first(*log).unwrap_or_default())
                     });
                     let (offsets, found) = (&mut self.oracles.committed_offsets, found.get(&partition));
-                    let is_continued = offsets.read((group, partition), found, (*began, generation))?;
+                    let is_continued = offsets.read(group, partition, found, *began, generation)?;
                     self.coverage.add(Seen::OffsetRead, u64::from(found.is_some()));
                     self.coverage.add(Seen::OffsetContinued, u64::from(is_continued));
                 }
             }
             (GroupRequest::Commit { sender, partitions, .. }, Response::Done) => {
                 self.coverage.note(if sender.epoch < 0 { Seen::OffsetsReset } else { Seen::Committed });
-                self.oracles.membership.committed(call.client, (group, partitions), (*began, now))?;
+                self.oracles.membership.committed(call.client, group, partitions, *began, now)?;
             }
             (_, Response::Refused(error)) if expels(request, *error) => {
                 let is_newest = self.connections.newest(call.client) == call.number;

@@ -59,7 +59,7 @@ impl World {
         self.oracles.generation_isolation.lies(node, log.generation, segment.header.log)?;
         let mut next = base;
         for frame in &segment.frames {
-            offset_density::follows(node, log, (next, Some(next), Offset::ZERO), &frame.read)?;
+            offset_density::follows(node, log, next, Some(next), Offset::ZERO, &frame.read)?;
             next = frame.read.last.plus(1);
             ChainAgreement::computes(log, next, frame.said, frame.computed, &place())?;
             self.oracles.chain_agreement.is(log, next, frame.computed, place)?;

@@ -49,14 +49,14 @@ impl World {
                 let batch = Stored { first, last, content, transaction: (of.coordinator, of.number) };
                 self.trace.explain(self.schedule.now(), || format!("log {log}: {batch:?} of {}", of.id));
                 self.oracles.transactions.logs.appended(*log, of.producer, batch);
-                self.record_write((group, Some(*log)), of, content)
+                self.record_write(group, Some(*log), of, content)
             }
             (
                 Command::Consumers { command: ConsumerCommand::Stage { permit, set, .. }, .. },
                 Outcome::ConsumersChanged,
             ) => set.iter().try_for_each(|(_, offset)| {
                 self.trace.explain(self.schedule.now(), || format!("{offset:?} of {permit:?}"));
-                self.record_write((group, None), &permit.transaction, xxh3_64(offset.metadata.as_bytes()))
+                self.record_write(group, None, &permit.transaction, xxh3_64(offset.metadata.as_bytes()))
             }),
             (_, Outcome::Refused(Refusal::Transaction { reason: TransactionRefusal::Finished })) => {
                 self.coverage.note(Seen::WriteOvertaken);
@@ -95,7 +95,8 @@ impl World {
 
     fn record_write(
         &mut self,
-        (group, log): (GroupId, Option<LogId>),
+        group: GroupId,
+        log: Option<LogId>,
         of: &Transaction,
         content: u64,
     ) -> Result<()> {
@@ -150,7 +151,7 @@ impl World {
         self.coverage.add(Seen::FinishedElsewhere, u64::from(key.0 != group));
         for log in part.logs {
             let at = oracles.continuation.end(log);
-            let batches = oracles.transactions.logs.ends((log, at), (key, part.producer), end);
+            let batches = oracles.transactions.logs.ends(log, at, key, part.producer, end);
             if end == TransactionEnd::Aborted {
                 oracles.compaction.aborted(log, &batches);
             }
@@ -163,7 +164,8 @@ impl World {
     pub(super) fn record_committed_read(
         &mut self,
         node: NodeId,
-        (log, from): (LogId, Offset),
+        log: LogId,
+        from: Offset,
         fetched: &Fetched,
     ) -> Result<()> {
         let (mut served, mut next, may_lack) = (BTreeMap::new(), None, self.oracles.compaction.may_lack(log));
@@ -182,13 +184,13 @@ impl World {
                     served
                         .extend(stored.filter(|_| has_records).map(|stored| (stored.last, Served::Records)));
                 }
-                offset_density::follows(node, log, (from, next, may_lack), &read)?;
+                offset_density::follows(node, log, from, next, may_lack, &read)?;
                 next = Some(read.last.plus(1));
             }
         }
         let Transactions { ledger, logs, .. } = &self.oracles.transactions;
         let end = fetched.next_offset.max(next.unwrap_or(from));
-        logs.read_committed(node, (log, from..end, may_lack), &served, ledger)?;
+        logs.read_committed(node, log, from..end, may_lack, &served, ledger)?;
         let is_searched = served.keys().any(|last| *last >= may_lack && logs.needs_search(log, *last));
         self.coverage.add(Seen::OutcomeSearched, u64::from(is_searched));
         // A trim may pass an open transaction.
@@ -214,7 +216,7 @@ impl World {
             if reader.end() > self.oracles.continuation.end(log) {
                 continue;
             }
-            logs.replica(node, (log, reader.start()..reader.end()), (&open, reader.stable_end()))?;
+            logs.replica(node, log, reader.start()..reader.end(), &open, reader.stable_end())?;
             let Some(producers) = handle.readers().producers(log) else { continue };
             if let Some(id) = open.keys().find(|id| producers.last_batches().all(|(known, ..)| known != **id))
             {

@@ -115,7 +115,7 @@ impl World {
         let node = self.chance.pick(&whole)?;
         let kind = Kind::Missing(self.handle(node)?.identity().incarnation);
         let (disk, length) = (SimDisk::new(self.chance.draw()), self.chance.between(5_000_000, 10_000_000));
-        self.boot(node, (disk, kind), length, Seen::NoVolume);
+        self.boot(node, disk, kind, length, Seen::NoVolume);
         Some(())
     }
 
@@ -140,7 +140,7 @@ impl World {
         for (node, (old, disk)) in std::mem::take(&mut self.volumes.shelf) {
             if self.handle(node).is_some() && durable.iter().all(|catalogue| catalogue.is_retired(old)) {
                 let length = self.chance.between(1_500_000, 4_000_000);
-                self.boot(node, (disk, Kind::Retired), length, Seen::RetiredReturned);
+                self.boot(node, disk, Kind::Retired, length, Seen::RetiredReturned);
             } else {
                 self.volumes.shelf.insert(node, (old, disk));
             }
@@ -148,7 +148,7 @@ impl World {
     }
 
     /// Reboots a machine with another disk, and without a flag.
-    fn boot(&mut self, node: NodeId, (disk, kind): (SimDisk, Kind), length_micros: u64, seen: Seen) {
+    fn boot(&mut self, node: NodeId, disk: SimDisk, kind: Kind, length_micros: u64, seen: Seen) {
         self.trace.note(self.schedule.now(), seen.name(), &[("node", node.get())]);
         self.coverage.note(seen);
         self.kill(node, Crash::LoseUnsynced);

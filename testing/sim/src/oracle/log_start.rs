@@ -181,8 +181,10 @@ impl LogStart {
     /// A batch was appended. A `stamp` in the past makes it older by at most [`LAG_MS_MAX`].
     pub(crate) fn appended(
         &mut self,
-        (log, offsets): (LogId, Range<Offset>),
-        (content, bytes): (u64, u64),
+        log: LogId,
+        offsets: Range<Offset>,
+        content: u64,
+        bytes: u64,
         stamp: TimestampMs,
         now: TimestampMs,
     ) {

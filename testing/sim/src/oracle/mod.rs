@@ -140,7 +140,7 @@ impl Oracles {
         for batch in bytes {
             for read in history::parse(node, log, batch)? {
                 let may_lack = self.compaction.may_lack(log);
-                offset_density::follows(node, log, (from, next, may_lack), &read)?;
+                offset_density::follows(node, log, from, next, may_lack, &read)?;
                 next = Some(read.last.plus(1));
                 // Compaction turns a committed batch into a plain one.
                 if read.step.is_none() && self.transactions.logs.batch_at(log, read.first).is_some() {
@@ -173,7 +173,7 @@ impl Oracles {
             // A disk may have interrupted a `Finish` that no replica has applied yet.
             Some(TransactionStep::End(_)) if read.first >= self.continuation.end(log) => Ok(()),
             Some(TransactionStep::End(record)) => {
-                self.transactions.logs.control(node, (log, read.first), record)
+                self.transactions.logs.control(node, log, read.first, record)
             }
             Some(TransactionStep::Records(_)) | None => self.generation_isolation.read(node, log, read),
         }

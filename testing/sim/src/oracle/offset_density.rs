@@ -18,7 +18,9 @@ use super::{Result, holds};
 pub(crate) fn follows(
     node: NodeId,
     log: LogId,
-    (at, next, may_lack): (Offset, Option<Offset>, Offset),
+    at: Offset,
+    next: Option<Offset>,
+    may_lack: Offset,
     read: &Read,
 ) -> Result<()> {
     let fits = next.map_or(read.first <= at && read.last >= at, |next| read.first == next);
@@ -55,8 +57,7 @@ mod tests {
     #[test]
     fn a_gap_and_an_overlap_are_violations() {
         let follows = |from, next: Option<u64>, first, last| {
-            let places = (Offset(from), next.map(Offset), Offset(0));
-            follows(NodeId(0), LOG, places, &example(1, 0, first, last))
+            follows(NodeId(0), LOG, Offset(from), next.map(Offset), Offset(0), &example(1, 0, first, last))
         };
         assert_eq!(follows(4, None, 3, 5), Ok(()), "the batch contains the requested offset");
         assert_eq!(follows(4, Some(6), 6, 7), Ok(()));

@@ -41,8 +41,7 @@ pub(super) async fn probe(client: &Client, groups: &[GroupId], limit: Duration) 
         async move {
             let mut cause = "no leader has answered".to_owned();
             while Instant::now() < deadline {
-                match tokio::time::timeout_at(deadline, client.barrier((0, group), BarrierStep::Probe)).await
-                {
+                match tokio::time::timeout_at(deadline, client.barrier(0, group, BarrierStep::Probe)).await {
                     Ok(Err(error @ (ClientError::Timeout { .. } | ClientError::Unreachable { .. }))) => {
                         cause = error.to_string();
                         tokio::time::sleep(PAUSE).await;
@@ -66,7 +65,7 @@ pub(super) async fn make(
 ) -> Result<Barrier<Entries>, String> {
     let ask = |token: u64, group: GroupId, step: BarrierStep| {
         let client = client.clone();
-        async move { client.barrier((token, group), step).await }
+        async move { client.barrier(token, group, step).await }
     };
     take_steps(&ask, tokens, groups).await
 }

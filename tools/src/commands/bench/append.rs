@@ -67,7 +67,7 @@ pub(crate) async fn run(append: Append, profile: Option<&Path>, output: &Output)
         let sharing = usize::try_from(append.nodes).unwrap_or(1);
         measure(Some(&dir), brought.layout.profile(), sharing, append).await
     };
-    on_own_cluster((&dir, keep), output, measuring, None).await
+    on_own_cluster(&dir, keep, output, measuring, None).await
 }
 
 /// Measures the cluster of `profile`. Only --dir shows on which disk its data is; without it there
@@ -124,7 +124,7 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
     let leader = leader(&client, channels.first()).await?;
     let peer = nodes.iter().map(|node| node.id).find(|node| *node != leader);
     let mut baseline =
-        Baseline::prepare(sync_file, sharing, client.clone(), (leader, peer), batch.into_bytes())?;
+        Baseline::prepare(sync_file, sharing, client.clone(), leader, peer, batch.into_bytes())?;
     load.warm_up().await?;
     baseline.warm_up().await?;
 

@@ -60,7 +60,7 @@ struct Usage {
 /// Runs the benchmark and stops its cluster.
 pub(crate) async fn run(channels: Channels, output: &Output) -> Result<()> {
     let (dir, keep) = (channels.place.folder()?, channels.place.keep);
-    on_own_cluster((&dir, keep), output, measure(&dir, channels), None).await
+    on_own_cluster(&dir, keep, output, measure(&dir, channels), None).await
 }
 
 async fn measure(dir: &Path, channels: Channels) -> Result<Report> {

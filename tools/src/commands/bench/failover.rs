@@ -75,7 +75,7 @@ pub(crate) struct Failover {
 /// Runs the benchmark and stops its cluster. Fails if a record was lost, duplicated, reordered or changed.
 pub(crate) async fn run(failover: Failover, output: &Output) -> Result<()> {
     let (dir, keep) = (failover.place.folder()?, failover.place.keep);
-    on_own_cluster((&dir, keep), output, measure(&dir, failover), Some(Checked::verdict)).await
+    on_own_cluster(&dir, keep, output, measure(&dir, failover), Some(Checked::verdict)).await
 }
 
 async fn measure(dir: &Path, failover: Failover) -> Result<Checked> {

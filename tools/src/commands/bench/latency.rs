@@ -68,7 +68,7 @@ async fn on_new(asked: &Latency, channel: NewChannel, output: &Output) -> Result
         drawn = draw(asked, &measured);
         Ok(measured)
     };
-    let done = on_own_cluster((&dir, keep), output, Box::pin(measuring), Some(Measured::verdict)).await;
+    let done = on_own_cluster(&dir, keep, output, Box::pin(measuring), Some(Measured::verdict)).await;
     done.and(drawn)
 }
 

@@ -93,7 +93,7 @@ pub(super) async fn run(recover: &Recover, profile: Option<&Path>, output: &Outp
     let of_one = if lost.is_empty() { Some(unsafe_recovery::examine(&storage, &dir, now())) } else { None };
     let of_one = match of_one {
         Some(Ok(loss)) if loss.others.is_empty() && recover.compare_with.is_empty() => {
-            return alone(recover, (&storage, &dir), &loss, output);
+            return alone(recover, &storage, &dir, &loss, output);
         }
         Some(Err(error))
             if !matches!(error, RecoverError::NothingLost { .. } | RecoverError::NotAlone { .. }) =>
@@ -103,11 +103,11 @@ pub(super) async fn run(recover: &Recover, profile: Option<&Path>, output: &Outp
         of_one => of_one,
     };
     let evidence = survivor::evidence(recover, &storage, profile).await?;
-    let left = majority::examine(&storage, &dir, now(), (&lost, &evidence), &survivor::stopped(recover)?);
+    let left = majority::examine(&storage, &dir, now(), &lost, &evidence, &survivor::stopped(recover)?);
     let left = match (left, of_one) {
         (left, Some(Ok(loss))) => match unless_alone(&loss, left, &evidence)? {
             Some(left) => left,
-            None => return alone(recover, (&storage, &dir), &loss, output),
+            None => return alone(recover, &storage, &dir, &loss, output),
         },
         (Ok(left), _) => left,
         // The lost nodes may be learners of a group whose checkpoints are unreadable here.
@@ -115,13 +115,13 @@ pub(super) async fn run(recover: &Recover, profile: Option<&Path>, output: &Outp
             let is_last =
                 |loss: &Loss| evidence.is_empty() && loss.others.iter().all(|node| lost.contains(node));
             let loss = unsafe_recovery::examine(&storage, &dir, now()).ok().filter(is_last);
-            return alone(recover, (&storage, &dir), &loss.ok_or_else(|| Box::new(error))?, output);
+            return alone(recover, &storage, &dir, &loss.ok_or_else(|| Box::new(error))?, output);
         }
         (Err(RecoverError::NothingLost { .. }), Some(Err(error))) | (Err(error), _) => {
             return Err(Box::new(error).into());
         }
     };
-    survivor::run(recover, (&storage, &dir), (&left, &lost), evidence, output)
+    survivor::run(recover, &storage, &dir, &left, &lost, evidence, output)
 }
 
 /// Compares the only voter with the other nodes. Returns `None` if none of them has more. Otherwise each group
@@ -149,7 +149,8 @@ fn unless_alone(
 /// Recovers a single node whose raft log is lost.
 fn alone(
     recover: &Recover,
-    (storage, dir): (&Arc<dyn Storage>, &Path),
+    storage: &Arc<dyn Storage>,
+    dir: &Path,
     loss: &Loss,
     output: &Output,
 ) -> Result<()> {

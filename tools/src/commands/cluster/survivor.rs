@@ -60,8 +60,10 @@ struct Case<'a> {
 /// Shows what remains. Recovers the groups if the flags ask for it and the operator confirms.
 pub(super) fn run(
     recover: &Recover,
-    (storage, dir): (&Arc<dyn Storage>, &Path),
-    (left, lost): (&Left, &BTreeSet<NodeId>),
+    storage: &Arc<dyn Storage>,
+    dir: &Path,
+    left: &Left,
+    lost: &BTreeSet<NodeId>,
     mut evidence: Vec<ReplicaEvidence>,
     output: &Output,
 ) -> Result<()> {
@@ -88,7 +90,7 @@ pub(super) fn run(
     }
     recover.confirm(&text)?;
     let done =
-        majority::accept(storage, dir, now(), (lost, &evidence), &stopped(recover)?).map_err(Box::new)?;
+        majority::accept(storage, dir, now(), lost, &evidence, &stopped(recover)?).map_err(Box::new)?;
     let (text, json) = case.found(&done, &evidence, true);
     output.show(&text, &json);
     Ok(())

@@ -48,11 +48,7 @@ pub(in crate::commands) enum Removals {
 
 impl RestoredAccess {
     /// Restores `item`. Returns whether all of it is in effect, and notes the reason otherwise.
-    async fn restore(
-        &mut self,
-        (client, removals): (&Client, Removals),
-        item: ArchivedAccess,
-    ) -> Result<bool> {
+    async fn restore(&mut self, client: &Client, removals: Removals, item: ArchivedAccess) -> Result<bool> {
         let name = name_of(&item);
         let restored = match (client.restore_access(item.clone()).await, removals) {
             (Ok(false) | Err(ClientError::Refused { .. }), Removals::Undo) => {
@@ -114,19 +110,23 @@ pub(in crate::commands) async fn check_revocations(client: &Client, catalogue: &
 /// # Errors
 /// The cluster does not answer. A refusal is not an error: the result names it.
 pub(in crate::commands) async fn restore_access(
-    to: (&Client, Removals),
+    client: &Client,
+    removals: Removals,
     catalogue: &Catalogue,
 ) -> Result<RestoredAccess> {
     let mut restored = RestoredAccess::default();
     for (id, revocation) in catalogue.revoked().iter() {
         let item = ArchivedAccess::Revocation { id: *id, revocation: revocation.clone() };
-        if restored.restore(to, item).await? {
+        if restored.restore(client, removals, item).await? {
             restored.revocations += 1;
         }
     }
     let are_all_revoked = restored.failed_access.is_empty();
     for (name, keys) in catalogue.user_keys() {
-        if restored.restore(to, ArchivedAccess::User { name: name.to_owned(), keys: keys.clone() }).await? {
+        if restored
+            .restore(client, removals, ArchivedAccess::User { name: name.to_owned(), keys: keys.clone() })
+            .await?
+        {
             restored.users += 1;
         }
     }
@@ -135,7 +135,7 @@ pub(in crate::commands) async fn restore_access(
             restored
                 .failed_access
                 .push(format!("{}: they wait until every revocation is restored", name_of(&rule)));
-        } else if restored.restore(to, rule).await? {
+        } else if restored.restore(client, removals, rule).await? {
             restored.rules += 1;
         }
     }
@@ -147,14 +147,15 @@ pub(in crate::commands) async fn restore_access(
 /// # Errors
 /// The cluster does not answer.
 pub(in crate::commands) async fn restore_quotas(
-    to: (&Client, Removals),
+    client: &Client,
+    removals: Removals,
     quotas: &Quotas,
 ) -> Result<RestoredAccess> {
     let mut restored = RestoredAccess::default();
     if quotas.is_empty() {
         return Ok(restored);
     }
-    let existing: Quotas = match to.0.quotas().await {
+    let existing: Quotas = match client.quotas().await {
         Ok(existing) => existing.into_iter().collect(),
         Err(ClientError::Refused { reply, .. }) => {
             restored.failed_access.push(format!("quotas: {}", reply.message));
@@ -169,7 +170,7 @@ pub(in crate::commands) async fn restore_quotas(
             consume: archived.consume.map(|rate| known.consume.unwrap_or(rate)),
         };
         let item = ArchivedAccess::Quota { entity: entity.clone(), rates };
-        match restored.restore(to, item.clone()).await? {
+        match restored.restore(client, removals, item.clone()).await? {
             true if rates == *archived => restored.quotas += 1,
             true => {
                 restored.failed_access.push(format!("{}: the cluster keeps its other rate", name_of(&item)));

@@ -26,7 +26,8 @@ const COPIES_MAX: usize = 1_024;
 pub(super) async fn with_earlier_copies(
     client: &Client,
     saved: &BTreeMap<&QueueKey, &Queue>,
-    (copies, backed_up): (&Copies, &[BackupLog]),
+    copies: &Copies,
+    backed_up: &[BackupLog],
 ) -> Copies {
     let copied = saved.iter().filter(|(key, _)| copies.contains_key(&key.log));
     let needed: BTreeSet<LogId> =
@@ -95,7 +96,8 @@ pub(super) fn copies_by_group(
 /// queues names, and a copy may have another name or come before its group. In doubt, a copy is among them.
 pub(super) async fn unprotected(
     client: &Client,
-    (source, saved): (&Catalogue, &BTreeMap<&QueueKey, &Queue>),
+    source: &Catalogue,
+    saved: &BTreeMap<&QueueKey, &Queue>,
     held: &BTreeMap<&String, Generation>,
 ) -> BTreeSet<String> {
     let (groups, mut owners) = (source.share_groups(), BTreeMap::<Generation, BTreeSet<&str>>::new());
@@ -150,8 +152,8 @@ pub(super) async fn relink(
             if queue.dead_letters == 0 && queue.unfinished() == queue.ready {
                 continue;
             }
-            let left = repeated(|| client.relink_letters(group, (&channel.name, queue.log), copies.to_vec()))
-                .await?;
+            let left =
+                repeated(|| client.relink_letters(group, &channel.name, queue.log, copies.to_vec())).await?;
             failures.extend((left > 0).then(|| {
                 format!(
                     "{}: {left} dead letters still depend on a deleted channel, and a retry would drop them. Restore that \

@@ -42,7 +42,9 @@ pub(in crate::commands) async fn set_positions(
     client: &Client,
     catalogue: Option<&Catalogue>,
     positions: &[Positions],
-    (logs, backed_up, scope): (&Copies, &[BackupLog], Scope),
+    logs: &Copies,
+    backed_up: &[BackupLog],
+    scope: Scope,
 ) -> Result<Positioned> {
     let mut set = Positioned::default();
     for positions in positions {
@@ -70,7 +72,7 @@ pub(in crate::commands) async fn set_positions(
         }
     }
     set.queues =
-        set_queues(client, (catalogue, positions), (logs, backed_up, scope), &mut set.failed_groups).await?;
+        set_queues(client, catalogue, positions, logs, backed_up, scope, &mut set.failed_groups).await?;
     Ok(set)
 }
 

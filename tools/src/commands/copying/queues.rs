@@ -116,8 +116,11 @@ struct Outcome {
 /// Copies the share groups of the `copies`. Adds to `failures` what it could not do.
 pub(super) async fn set_queues(
     client: &Client,
-    (catalogue, positions): (Option<&Catalogue>, &[Positions]),
-    (copies, backed_up, scope): (&Copies, &[BackupLog], Scope),
+    catalogue: Option<&Catalogue>,
+    positions: &[Positions],
+    copies: &Copies,
+    backed_up: &[BackupLog],
+    scope: Scope,
     failures: &mut Vec<String>,
 ) -> Result<CopiedQueues> {
     let saved: BTreeMap<&QueueKey, &Queue> =
@@ -134,9 +137,9 @@ pub(super) async fn set_queues(
     let mut here = if scope.is_own { client.metadata(None).await?.channels } else { Vec::new() };
     here.retain(|channel| channel.state == ChannelState::Active);
     let originals = here.iter().map(|channel| channel.generation).collect();
-    let all_copies = with_earlier_copies(client, &saved, (copies, backed_up)).await;
+    let all_copies = with_earlier_copies(client, &saved, copies, backed_up).await;
     let letters = Letters { source: catalogue, copies: &all_copies, originals };
-    let mut groups = plan((&saved, positions), (copies, &letters), scope);
+    let mut groups = plan(&saved, positions, copies, &letters, scope);
     let mut copied = CopiedQueues::of(&groups, catalogue, copies);
     let (mut with_letters, mut to_relink) = (copies_by_group(&saved, &letters, &here), Vec::new());
     // A cluster of an older release knows no share groups, and may get a source without any.
@@ -165,10 +168,10 @@ pub(super) async fn set_queues(
         holds_retention(catalogue, from.generation) && !(scope.is_own && **from == copy.log)
     });
     let held: BTreeMap<_, _> = held.map(|(from, copy)| (&copy.channel, from.generation)).collect();
-    let exposed = Box::pin(unprotected(client, (catalogue, &saved), &held)).await;
+    let exposed = Box::pin(unprotected(client, catalogue, &saved, &held)).await;
     for (name, generation) in held {
         let is_waiting = waiting.contains(name) || exposed.contains(name);
-        match resume_retention(client, name, (catalogue, generation), is_waiting).await {
+        match resume_retention(client, name, catalogue, generation, is_waiting).await {
             Ok(true) if exposed.contains(name) => copied.queue_notes.push(format!(
                 "channel `{name}` has `retention.finished` off, because it may have the only copies of jobs and is not the \
                  dead-letter channel of their group: set it once it is, or once these jobs are finished or discarded"
@@ -187,8 +190,10 @@ pub(super) async fn set_queues(
 
 /// The groups to copy, by name.
 fn plan(
-    (saved, positions): (&BTreeMap<&QueueKey, &Queue>, &[Positions]),
-    (copies, letters): (&Copies, &Letters<'_>),
+    saved: &BTreeMap<&QueueKey, &Queue>,
+    positions: &[Positions],
+    copies: &Copies,
+    letters: &Letters<'_>,
     scope: Scope,
 ) -> BTreeMap<String, Group> {
     let (catalogue, now) = (letters.source, times::now());
@@ -310,9 +315,9 @@ impl Group {
         let mut used = BTreeMap::new();
         for (channel, queues) in &self.channels {
             let tenant = self.tenants.get(channel).map(|tenant| tenant.0);
-            match Box::pin(copy_queues(client, (name, channel), tenant, queues)).await {
+            match Box::pin(copy_queues(client, name, channel, tenant, queues)).await {
                 Ok(logs) => _ = used.insert(channel, logs),
-                Err(error) => outcome.fail((name, channel), &error.to_string()),
+                Err(error) => outcome.fail(name, channel, &error.to_string()),
             }
         }
         let Some(found) = client.share_group(name).await? else {
@@ -322,20 +327,20 @@ impl Group {
             outcome.waits_in.extend(self.channels.keys().cloned());
             return Ok(());
         };
-        self.compare_settings((name, &found), scope, outcome);
+        self.compare_settings(name, &found, scope, outcome);
         for (channel, queues) in &self.channels {
             let Some(used) = used.get(channel) else { continue };
             let (mut kept, replaced): (Vec<_>, Vec<_>) =
                 queues.iter().partition(|saved| used.contains(&saved.log));
             kept.retain(|saved| !found.queues.iter().any(|queue| saved.is_continued_by(queue)));
-            Box::pin(outcome.check_used(client, (name, channel), &kept, &found.queues)).await;
-            outcome.note_losses((name, channel), &replaced);
+            Box::pin(outcome.check_used(client, name, channel, &kept, &found.queues)).await;
+            outcome.note_losses(name, channel, &replaced);
         }
         Ok(())
     }
 
     /// Reports the settings of the source that differ from those of the group here.
-    fn compare_settings(&self, (name, found): (&str, &ShareGroupInfo), scope: Scope, outcome: &mut Outcome) {
+    fn compare_settings(&self, name: &str, found: &ShareGroupInfo, scope: Scope, outcome: &mut Outcome) {
         let own = found.settings.iter().filter(|setting| setting.is_set);
         let own: BTreeMap<_, _> = own.map(|setting| (&setting.name, &setting.value)).collect();
         let line =
@@ -356,7 +361,8 @@ impl Group {
 /// Subscribes a group to a channel, and gives the copied logs their `queues`. Returns the logs whose queues are in use.
 async fn copy_queues(
     client: &Client,
-    (group, channel): (&str, &str),
+    group: &str,
+    channel: &str,
     tenant: Option<u64>,
     queues: &[Saved],
 ) -> Result<BTreeSet<LogId>> {
@@ -371,7 +377,7 @@ async fn copy_queues(
         async move {
             let Some((log, encoded)) = copy else { return Ok(None) };
             let is_replaced =
-                repeated(|| client.restore_queue(&group, (&channel, log), encoded.clone())).await?;
+                repeated(|| client.restore_queue(&group, &channel, log, encoded.clone())).await?;
             Ok((!is_replaced).then_some(log))
         }
     };
@@ -379,19 +385,14 @@ async fn copy_queues(
 }
 
 /// Checks that a queue in use, which begins at `found`, delivers or lists each job that its source has not finished.
-async fn check_kept(
-    client: &Client,
-    (group, channel): (&str, &str),
-    saved: &Saved,
-    found: Offset,
-) -> Result<()> {
+async fn check_kept(client: &Client, group: &str, channel: &str, saved: &Saved, found: Offset) -> Result<()> {
     let (partition, expected) = (saved.log.partition.get(), saved.fitted.start);
     if found > expected {
         return Err(CliError::QueueAhead { partition, found, expected });
     }
     let (mut lacking, mut from) = (saved.fitted.given_up_below(found), Offset::ZERO);
     while let Some(first) = lacking.range(from..).next().copied() {
-        let listed = client.dead_letters(group, (channel, saved.log), (first, u32::MAX), false).await?;
+        let listed = client.dead_letters(group, channel, saved.log, first, u32::MAX, false).await?;
         let Some(last) = listed.last() else { break };
         from = last.offset.plus(1);
         for dead in &listed {
@@ -403,7 +404,7 @@ async fn check_kept(
 }
 
 impl Outcome {
-    fn fail(&mut self, (group, channel): (&str, &str), why: &str) {
+    fn fail(&mut self, group: &str, channel: &str, why: &str) {
         self.failures.push(format!("share group {group}, channel `{channel}`: {why}"));
         self.waits_in.insert(channel.to_owned());
     }
@@ -412,7 +413,8 @@ impl Outcome {
     async fn check_used(
         &mut self,
         client: &Client,
-        (group, channel): (&str, &str),
+        group: &str,
+        channel: &str,
         kept: &[&Saved],
         here: &[QueueInfo],
     ) {
@@ -422,12 +424,12 @@ impl Outcome {
             let Some(start) = here.iter().find(|queue| queue.log == saved.log).map(|queue| queue.start)
             else {
                 let why = format!("the leader of partition {partition} has not confirmed its queue");
-                self.fail((group, channel), &why);
+                self.fail(group, channel, &why);
                 continue;
             };
-            match check_kept(client, (group, channel), saved, start).await {
+            match check_kept(client, group, channel, saved, start).await {
                 Ok(()) => partitions.push(partition.to_string()),
-                Err(error) => self.fail((group, channel), &error.to_string()),
+                Err(error) => self.fail(group, channel, &error.to_string()),
             }
         }
         if !partitions.is_empty() {
@@ -440,7 +442,7 @@ impl Outcome {
     }
 
     /// Notes what the `replaced` queues lack of their sources. It is a failure if the source could retry that.
-    fn note_losses(&mut self, (group, channel): (&str, &str), replaced: &[&Saved]) {
+    fn note_losses(&mut self, group: &str, channel: &str, replaced: &[&Saved]) {
         for Saved { log, fitted, .. } in replaced {
             self.notes.extend(fitted.removed.iter().map(|removed| {
                 format!(
@@ -472,7 +474,7 @@ impl Outcome {
                 "{dropped} dead letters need their letters, which are not restored: repeat the command with their \
                  dead-letter channel before a worker starts"
             );
-            self.fail((group, channel), &why);
+            self.fail(group, channel, &why);
         }
         // Retention would remove the only records of those dead letters.
         if replaced.iter().any(|saved| saved.removes_finished && saved.fitted.without_letter > 0) {
@@ -485,7 +487,8 @@ impl Outcome {
 async fn resume_retention(
     client: &Client,
     name: &str,
-    (catalogue, generation): (&Catalogue, Generation),
+    catalogue: &Catalogue,
+    generation: Generation,
     is_waiting: bool,
 ) -> Result<bool, ClientError> {
     let template = Template::new(name.to_owned(), Some(catalogue), generation).for_cluster(client).await?;

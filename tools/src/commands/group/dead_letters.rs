@@ -181,15 +181,16 @@ impl Queue {
     async fn read(
         &self,
         client: &Client,
-        (only, max): (Option<Offset>, usize),
+        only: Option<Offset>,
+        max: usize,
         with_reports: bool,
     ) -> Result<Vec<DeadLetterInfo>, ClientError> {
         let (mut all, mut from) = (Vec::new(), only.unwrap_or_default());
         let max = if only.is_some() { max.min(1) } else { max };
         while all.len() < max {
-            let wanted = (from, u32::try_from(max - all.len()).unwrap_or(u32::MAX));
+            let count = u32::try_from(max - all.len()).unwrap_or(u32::MAX);
             let page =
-                client.dead_letters(&self.group, (&self.channel, self.log), wanted, with_reports).await?;
+                client.dead_letters(&self.group, &self.channel, self.log, from, count, with_reports).await?;
             let Some(last) = page.last() else { break };
             from = Offset(last.offset.get().saturating_add(1));
             all.extend(page);
@@ -202,15 +203,16 @@ impl Queue {
     async fn settle(
         &self,
         client: &Client,
-        (only, action): (Option<Offset>, DeadLetterAction),
+        only: Option<Offset>,
+        action: DeadLetterAction,
         settled: &mut Settled,
     ) -> Result<(), ClientError> {
-        let letters = self.read(client, (only, DEAD_LETTERS_MAX + UNFINISHED_MAX), false).await?;
+        let letters = self.read(client, only, DEAD_LETTERS_MAX + UNFINISHED_MAX, false).await?;
         let offsets: Vec<Offset> = letters.into_iter().map(|letter| letter.offset).collect();
         let most = if action == DeadLetterAction::Retry { RETRIES_MAX } else { DEAD_LETTERS_PER_REQUEST_MAX };
         for offsets in offsets.chunks(most) {
             let part =
-                client.settle_dead_letters(&self.group, (&self.channel, self.log), offsets, action).await?;
+                client.settle_dead_letters(&self.group, &self.channel, self.log, offsets, action).await?;
             settled.done.extend(part.done);
             settled.gone.extend(part.gone);
         }
@@ -234,7 +236,7 @@ pub(super) async fn list(client: &Client, List { selection, max }: List, output:
     let (known, unfinished) = by_answer(selection.queues(client).await?);
     let (names, only, mut letters) = (channel_names(client).await?, selection.offset.map(Offset), Vec::new());
     for queue in &known {
-        for info in queue.read(client, (only, max.saturating_sub(letters.len())), true).await? {
+        for info in queue.read(client, only, max.saturating_sub(letters.len()), true).await? {
             let DeadLetterInfo { offset, deliveries, reason, letter, written_at, report } = info;
             let (report, text) =
                 (report.unwrap_or_default(), |text: String| (!text.is_empty()).then_some(text));
@@ -277,7 +279,7 @@ pub(super) async fn settle(
         let client = client.clone();
         async move {
             let mut settled = Settled::default();
-            let error = queue.settle(&client, (only, action), &mut settled).await.err();
+            let error = queue.settle(&client, only, action, &mut settled).await.err();
             Ok((queue, settled, error))
         }
     };

@@ -104,7 +104,8 @@ impl Answer for ImportedChannel {
 pub(super) async fn import(
     client: &Client,
     channel: String,
-    (source, generation): (Source, Option<Generation>),
+    source: Source,
+    generation: Option<Generation>,
     skip_damaged: bool,
 ) -> Result<ImportedChannel> {
     let generation = source.generation(&channel, generation)?;
@@ -146,7 +147,9 @@ pub(super) async fn import(
         client,
         source.catalogue.as_ref(),
         &source.positions,
-        (&logs, &[], Scope::default()),
+        &logs,
+        &[],
+        Scope::default(),
     )
     .await?;
     let Contents { skipped, aborted } = all;
@@ -176,7 +179,7 @@ async fn copy_log(
     let (mut last, mut contents) = (begin, Contents::default());
     if let Some(files) = files {
         let (steps, read) = mpsc::channel(WINDOW);
-        let read_log = move || read_all(&files, (begin, is_broken), known_end, skip_damaged, steps);
+        let read_log = move || read_all(&files, begin, is_broken, known_end, skip_damaged, steps);
         let reading = tokio::task::spawn_blocking(read_log);
         last = copying::copy_batches(target, read, resumed_at, copied).await?.unwrap_or(begin);
         let read = reading.await;

@@ -59,7 +59,8 @@ struct Reading<'a> {
 /// Sends every batch of a log. A checkpoint knows records up to `known_end`.
 pub(super) fn read_all(
     files: &LogFiles,
-    (history, is_broken): (History, bool),
+    history: History,
+    is_broken: bool,
     known_end: Offset,
     skip_damaged: bool,
     steps: mpsc::Sender<Step>,

@@ -84,7 +84,8 @@ impl Receiver {
 /// Imports the lines of a file, or of standard input, into a partition.
 pub(super) async fn import(
     client: &Client,
-    (channel, partition): (String, u32),
+    channel: String,
+    partition: u32,
     file: Option<&Path>,
     key: Option<KeyColumn>,
 ) -> Result<ImportedLines> {

@@ -228,7 +228,7 @@ impl Copier {
         pass.losses.extend(lost.iter().map(ToString::to_string));
         let ((steps, read), cluster) = (mpsc::channel(WINDOW), self.archive.cluster());
         let reading = tokio::task::spawn_blocking(move || {
-            let read = pass.reading.read((cluster, &manifest), &path, &steps);
+            let read = pass.reading.read(cluster, &manifest, &path, &steps);
             OsStorage.remove(&path).map_err(|source| CliError::File { path, action: "remove", source })?;
             read.map(|()| pass)
         });

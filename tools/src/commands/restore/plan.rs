@@ -110,7 +110,7 @@ impl Source {
             let name =
                 wanted.new_name.as_ref().or(channel.name.as_ref()).filter(|_| chosen.contains(generation));
             let Some(name) = name else {
-                self.note_other((*generation, channel), (wanted.is_all(), is_outdated), restored);
+                self.note_other(*generation, channel, wanted.is_all(), is_outdated, restored);
                 continue;
             };
             let mut logs = Vec::new();
@@ -174,8 +174,10 @@ impl Source {
     /// Names a channel that is not restored, unless the operator has left it out.
     fn note_other(
         &self,
-        (generation, channel): (Generation, &ChannelTrace),
-        (is_all, is_outdated): (bool, bool),
+        generation: Generation,
+        channel: &ChannelTrace,
+        is_all: bool,
+        is_outdated: bool,
         restored: &mut Restored,
     ) {
         let is_known = self.backup.is_some()

@@ -114,7 +114,8 @@ impl Reading {
     /// Sends the valid batches of the next segment, which is in the file `path`. Blocks its thread.
     pub(super) fn read(
         &mut self,
-        (cluster, manifest): (ClusterId, &Manifest),
+        cluster: ClusterId,
+        manifest: &Manifest,
         path: &Path,
         steps: &mpsc::Sender<Step>,
     ) -> Result<()> {
@@ -166,7 +167,7 @@ impl Reading {
                         .filter(|split| !is_late && !split.is_empty());
                     return Ok(self.stop(offsets, Some(&batch)));
                 }
-                self.send((offsets, Some(&batch)), chain, steps)
+                self.send(offsets, Some(&batch), chain, steps)
             }
             Dumped::Removed { offsets, .. } if self.stopped_at.is_some() => {
                 Ok(self.look_ahead(offsets, None))
@@ -180,7 +181,7 @@ impl Reading {
                 if self.limit().is_some_and(|limit| end > limit) {
                     return Ok(self.stop(offsets, None));
                 }
-                self.send((offsets.start..end, None), chain, steps)
+                self.send(offsets.start..end, None, chain, steps)
             }
             // The next batch shows which offsets are lost.
             Dumped::Damage(_) => Ok(ControlFlow::Continue(())),
@@ -217,7 +218,8 @@ impl Reading {
     /// their records. Fills the gap before them first.
     fn send(
         &mut self,
-        (offsets, batch): (Range<Offset>, Option<&AnyBatch>),
+        offsets: Range<Offset>,
+        batch: Option<&AnyBatch>,
         chain: Chain,
         steps: &mpsc::Sender<Step>,
     ) -> Flow {

@@ -103,7 +103,7 @@ impl Source {
         restored.missing.push(format!("the proof that backup {name} is complete: {why}"));
         self.read(&points, checkpoints, restored).await?;
         self.note_unknown_groups(&points, restored);
-        let logs = self.state.backup_logs((&self.archive, &self.stored), &[]).await?;
+        let logs = self.state.backup_logs(&self.archive, &self.stored, &[]).await?;
         self.backup = Some(Backup {
             created: times::now(),
             keep_ms: None,

@@ -50,7 +50,7 @@ async fn a_restore_takes_all_readers_from_the_first_copy_and_the_logs_from_the_s
         cluster.json(&["cursor", "set", "jobs", "mirror", position]);
         cluster.json(&["group", "reset", "billing", "--channel", "jobs", "--to", position, "--apply"]);
         for group in client.archive().await.unwrap().groups {
-            let (term, index) = client.barrier((token, group), BarrierStep::Note).await.unwrap().unwrap();
+            let (term, index) = client.barrier(token, group, BarrierStep::Note).await.unwrap().unwrap();
             save(&client, step(token, group, Vec::new())).await;
             saved.push((group, term, index));
         }

@@ -50,8 +50,11 @@ async fn next_job(client: &Client, channel: &str, kind: AcknowledgeType) -> Job 
 
 /// Retries the dead letter of `senders` at offset 0.
 async fn retry(client: &Client, channel: &str) -> Settled {
-    let place = (channel, client.log(channel, 0).await.unwrap());
-    client.settle_dead_letters("senders", place, &[Offset::ZERO], DeadLetterAction::Retry).await.unwrap()
+    let log = client.log(channel, 0).await.unwrap();
+    client
+        .settle_dead_letters("senders", channel, log, &[Offset::ZERO], DeadLetterAction::Retry)
+        .await
+        .unwrap()
 }
 
 /// Takes and accepts so many records, and returns their offsets.
@@ -231,8 +234,8 @@ async fn dead_letters_are_retried_from_restored_letters_and_a_restore_names_thos
 
     let both = new.json(&[&jobs[..], &["--channel", "dlq.senders"]].concat());
     assert!(both["queue_notes"] == json!([]) && removes_finished(&client, "jobs").await, "{both}");
-    let place = ("jobs", client.log("jobs", 0).await.unwrap());
-    let listed = client.dead_letters("senders", place, (Offset::ZERO, 10), true).await.unwrap();
+    let log = client.log("jobs", 0).await.unwrap();
+    let listed = client.dead_letters("senders", "jobs", log, Offset::ZERO, 10, true).await.unwrap();
     assert_eq!(Vec::from_iter(listed.into_iter().map(|dead| dead.report?.exit_code)), [Some(65); 2]);
     run_from_letter(&client).await;
 }
@@ -297,8 +300,11 @@ async fn the_backup_of_a_channel_has_the_former_dead_letter_channel_while_a_job_
     old.json(&["group", "configure", "senders", "--set", &format!("{DEAD_LETTER_CHANNEL}=other")]);
     assert!(saved("dead"));
 
-    let place = ("jobs", client.log("jobs", 0).await.unwrap());
-    client.settle_dead_letters("senders", place, &[Offset(1)], DeadLetterAction::Discard).await.unwrap();
+    let log = client.log("jobs", 0).await.unwrap();
+    client
+        .settle_dead_letters("senders", "jobs", log, &[Offset(1)], DeadLetterAction::Discard)
+        .await
+        .unwrap();
     retry(&client, "jobs").await;
     assert!(saved("retried"));
     accept(&client, "senders", "jobs", 1).await;

@@ -203,10 +203,10 @@ async fn a_step_saves_the_state_of_its_barrier() {
     producer.write(0, "open");
     let client = Client::new(Profile::load(&cluster.0).unwrap(), ClientOptions::default()).unwrap();
     let group = client.channel("orders").await.unwrap().partitions[0].group;
-    client.barrier((7, group), BarrierStep::Hold).await.unwrap();
-    let (term, index) = client.barrier((7, group), BarrierStep::Note).await.unwrap().unwrap();
-    client.barrier((7, group), BarrierStep::Release).await.unwrap();
-    let ended = client.barrier((7, group), BarrierStep::Release).await.unwrap_err();
+    client.barrier(7, group, BarrierStep::Hold).await.unwrap();
+    let (term, index) = client.barrier(7, group, BarrierStep::Note).await.unwrap().unwrap();
+    client.barrier(7, group, BarrierStep::Release).await.unwrap();
+    let ended = client.barrier(7, group, BarrierStep::Release).await.unwrap_err();
     assert!(ended.to_string().contains("E2415"), "{ended}");
     producer.end(true);
 

@@ -62,16 +62,16 @@ impl World<'_> {
             return Err(ChaosError::broken(format!("the share group {BUSY} has the settings {own:?}")));
         }
         let last = BACKUPS + 1;
-        self.check_jobs(jobs, (CHANNEL, LETTERS), last).await?;
+        self.check_jobs(jobs, CHANNEL, LETTERS, last).await?;
         for number in 1..=BACKUPS {
             let backup = format!("jobs-{number}");
             let letters = self.restore_copy(lost, LETTERS, Some(&backup)).await?;
             let channel = self.restore_copy(lost, CHANNEL, Some(&backup)).await?;
-            self.check_jobs(jobs, (&channel, &letters), number).await?;
+            self.check_jobs(jobs, &channel, &letters, number).await?;
         }
         // Nothing has changed since the last backup.
         let channel = self.restore_copy(lost, CHANNEL, None).await?;
-        self.check_jobs(jobs, (&channel, LETTERS), last).await
+        self.check_jobs(jobs, &channel, LETTERS, last).await
     }
 
     /// Restores one channel under a new name, which it returns. Sometimes a first attempt is interrupted.
@@ -98,12 +98,7 @@ impl World<'_> {
     }
 
     /// Works off a copy of the jobs from the backup with this number, with both groups.
-    async fn check_jobs(
-        &mut self,
-        jobs: &Jobs,
-        (channel, letters): (&str, &str),
-        backup: usize,
-    ) -> Result<()> {
+    async fn check_jobs(&mut self, jobs: &Jobs, channel: &str, letters: &str, backup: usize) -> Result<()> {
         let mut found = RestoredJobs { ends: self.ends(channel).await?, ..RestoredJobs::default() };
         found.letters = retry("serves dead letters", async || self.letters(letters).await).await?;
         found.dead_letters = retry("lists dead letters", async || self.dead_letters(channel).await).await?;
@@ -112,7 +107,7 @@ impl World<'_> {
             let far = jobs.fates.iter().filter(|((partition, offset), fate)| {
                 (fate.is_far || fate.backs_off(group, backup)) && found.ends.get(partition) > Some(offset)
             });
-            found.delivered = self.work_off((group, channel), wide(far.count())).await?;
+            found.delivered = self.work_off(group, channel, wide(far.count())).await?;
             let violations = jobs.violations(group, backup, &found);
             ensure_none(
                 violations.into_iter().map(|what| format!("{group} in {channel}: {what}")).collect(),
@@ -157,7 +152,7 @@ impl World<'_> {
         for log in client.channel(channel).await?.partitions.iter().map(|partition| partition.log) {
             let mut from = Some(Offset::ZERO);
             while let Some(offset) = from {
-                let page = client.dead_letters(BUSY, (channel, log), (offset, u32::MAX), false).await?;
+                let page = client.dead_letters(BUSY, channel, log, offset, u32::MAX, false).await?;
                 places.extend(page.iter().map(|dead| (log.partition.get(), dead.offset.get())));
                 from = page.last().map(|dead| dead.offset.plus(1));
             }
@@ -166,7 +161,7 @@ impl World<'_> {
     }
 
     /// Accepts jobs until only the `far` ones are left, which are never due.
-    async fn work_off(&self, (group, channel): (&str, &str), far: u64) -> Result<BTreeMap<JobId, i64>> {
+    async fn work_off(&self, group: &str, channel: &str, far: u64) -> Result<BTreeMap<JobId, i64>> {
         let (client, mut delivered) = (&self.site.client, BTreeMap::new());
         // A worker would subscribe by itself, and hide that the restore has not.
         queues_of(client, group, channel).await?;

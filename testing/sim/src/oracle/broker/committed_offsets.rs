@@ -32,9 +32,11 @@ impl CommittedOffsets {
     /// The position is outdated, was refused, or was never sent.
     pub(crate) fn read(
         &mut self,
-        (group, partition): (&str, i32),
+        group: &str,
+        partition: i32,
         found: Option<&Position>,
-        (began, log): (Micros, Option<(Generation, Offset)>),
+        began: Micros,
+        log: Option<(Generation, Offset)>,
     ) -> Result<bool> {
         let generation = log.map(|(generation, _)| generation);
         let possible = self.of(group, partition).possible(began);

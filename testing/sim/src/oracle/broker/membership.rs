@@ -100,8 +100,10 @@ impl Membership {
     pub(crate) fn committed(
         &self,
         client: ClientId,
-        (group, shares): (&str, &[Share]),
-        (began, now): (Micros, Micros),
+        group: &str,
+        shares: &[Share],
+        began: Micros,
+        now: Micros,
     ) -> Result<()> {
         let is_committed =
             |held: Share| shares.contains(&held) || shares.contains(&Share { topic: None, ..held });

@@ -13,7 +13,7 @@ fn channel(own: &[(Setting, i64)]) -> LogStart {
     checker.created(LOG.generation, "logs.web", &own.iter().copied().collect(), TimestampMs(0));
     for offset in 0..10_u64 {
         let now = TimestampMs(offset.cast_signed() * 1_000);
-        checker.appended((LOG, Offset(offset)..Offset(offset + 1)), (offset, 1_000), now, now);
+        checker.appended(LOG, Offset(offset)..Offset(offset + 1), offset, 1_000, now, now);
     }
     checker
 }
@@ -75,7 +75,7 @@ fn a_removed_limit_allows_only_what_had_expired_by_then() {
 #[test]
 fn an_append_time_far_in_the_past_makes_no_record_old() {
     let mut checker = channel(&[(Setting::RetentionMs, 10_000)]);
-    checker.appended((LOG, Offset(10)..Offset(11)), (10, 1), TimestampMs(9_000), TimestampMs(60_000));
+    checker.appended(LOG, Offset(10)..Offset(11), 10, 1, TimestampMs(9_000), TimestampMs(60_000));
     assert_eq!(highest_start(&mut checker, 61_000), 10);
     checker.clock(NodeId(0), -51_000);
     checker.clock(NodeId(0), 0);

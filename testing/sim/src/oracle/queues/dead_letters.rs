@@ -31,7 +31,8 @@ impl Ledger {
     pub(super) fn changes_letter(
         &mut self,
         offset: Offset,
-        (letter, after): (Option<DeadLetter>, Option<Unfinished>),
+        letter: Option<DeadLetter>,
+        after: Option<Unfinished>,
         entry: &mut Entry<'_>,
     ) -> Result<()> {
         let (record, stored) = (self.unfinished.remove(&offset), self.dead_letters.remove(&offset));
@@ -46,7 +47,7 @@ impl Ledger {
         if let Some(locked @ Unfinished { state: RecordState::Locked(_), failures, .. }) = record {
             let mut dies = |failure| {
                 let dead = Unfinished { state: RecordState::Dead(failure), failures: failures + 1, ..locked };
-                history.ends_lock((offset, locked), Some(dead), &mut self.counts, entry)
+                history.ends_lock(offset, locked, Some(dead), &mut self.counts, entry)
             };
             dies(Failure::Rejected).or_else(|_| dies(Failure::Released))?;
         }
@@ -55,7 +56,7 @@ impl Ledger {
         let copy =
             record.map_or(stored.and_then(|dead| dead.letter.filter(|_| dead.has_copy)), |dead| dead.copy);
         let Some(letter) = letter else {
-            return self.settles((offset, copy), (record.is_some(), after), entry);
+            return self.settles(offset, copy, record.is_some(), after, entry);
         };
         let is_written = match letter.letter {
             None => entry.group.letters == Letters::None,
@@ -78,8 +79,10 @@ impl Ledger {
     /// A record that was given up is forgotten, or begins again as `after`.
     fn settles(
         &mut self,
-        (offset, copy): (Offset, Option<Letter>),
-        (awaited_letter, after): (bool, Option<Unfinished>),
+        offset: Offset,
+        copy: Option<Letter>,
+        awaited_letter: bool,
+        after: Option<Unfinished>,
         entry: &mut Entry<'_>,
     ) -> Result<()> {
         // The queue gives up its batch, which the target may have.
@@ -118,12 +121,7 @@ impl Ledger {
 
 impl Queues {
     /// A node begins a request to retry or discard dead letters. It may take effect at any later time.
-    pub(crate) fn asked(
-        &mut self,
-        (group, log): (&str, LogId),
-        offsets: &[Offset],
-        action: DeadLetterAction,
-    ) {
+    pub(crate) fn asked(&mut self, group: &str, log: LogId, offsets: &[Offset], action: DeadLetterAction) {
         let Some(ledger) = self.ledgers.get_mut(&log).and_then(|all| all.get_mut(group)) else { return };
         for offset in offsets {
             let Some(history) = ledger.histories.get_mut(offset) else { continue };
@@ -134,7 +132,7 @@ impl Queues {
         }
     }
 
-    fn history(&self, (group, log): (&str, LogId), offset: Offset) -> Option<&RecordHistory> {
+    fn history(&self, group: &str, log: LogId, offset: Offset) -> Option<&RecordHistory> {
         self.ledger(group, log)?.histories.get(&offset)
     }
 
@@ -142,30 +140,32 @@ impl Queues {
     ///
     /// # Errors
     /// No committed entry has its effect, or another response has confirmed that entry.
-    pub(crate) fn settled(&mut self, queue: (&str, LogId), settled: &Settled) -> Result<()> {
+    pub(crate) fn settled(&mut self, group: &str, log: LogId, settled: &Settled) -> Result<()> {
         let (mut ledger, mut are_committed) =
-            (self.ledgers.get_mut(&queue.1).and_then(|all| all.get_mut(queue.0)), true);
+            (self.ledgers.get_mut(&log).and_then(|all| all.get_mut(group)), true);
         for offset in settled.done.iter().chain(&settled.gone) {
             match ledger.as_mut().and_then(|ledger| ledger.histories.get_mut(offset)) {
                 Some(history) if history.unconfirmed_settlements > 0 => history.unconfirmed_settlements -= 1,
                 Some(_) | None => are_committed = false,
             }
         }
-        holds("a confirmed retry is committed", are_committed, || format!("{queue:?}: {settled:?}"))
+        holds("a confirmed retry is committed", are_committed, || {
+            format!("group {group}, log {log}: {settled:?}")
+        })
     }
 
     /// A node lists dead letters.
     ///
     /// # Errors
     /// A record was never dead with these deliveries, or its worker has reported something else.
-    pub(crate) fn listed(&self, queue: (&str, LogId), listed: &[DeadLetterInfo]) -> Result<()> {
+    pub(crate) fn listed(&self, group: &str, log: LogId, listed: &[DeadLetterInfo]) -> Result<()> {
         listed.iter().try_for_each(|info| {
-            let deaths = self.history(queue, info.offset).map_or(&[][..], |history| &history.deaths);
+            let deaths = self.history(group, log, info.offset).map_or(&[][..], |history| &history.deaths);
             let is_read = info.report.is_some() || info.written_at.is_some();
             // The letter may be an earlier one, which has the only copy.
             let is_right = deaths.iter().any(|death| death.deliveries == info.deliveries)
                 && (!is_read || deaths.iter().any(|death| death.report == info.report));
-            holds(LETTERS, is_right, || format!("{queue:?} lists {info:?} for {deaths:?}"))
+            holds(LETTERS, is_right, || format!("group {group}, log {log} lists {info:?} for {deaths:?}"))
         })
     }
 

@@ -137,7 +137,7 @@ impl Ledger {
         }
         for (offset, letter) in &change.dead_letters {
             let after = records.remove(offset).flatten();
-            self.changes_letter(*offset, (*letter, after), entry)?;
+            self.changes_letter(*offset, *letter, after, entry)?;
             records.extend(after.map(|after| (*offset, Some(after))));
         }
         for (offset, after) in records {
@@ -225,7 +225,7 @@ impl Ledger {
         match (before, after) {
             _ if before.is_some() && before == after => {}
             (Some(locked @ Unfinished { state: RecordState::Locked(_), .. }), _) => {
-                history.ends_lock((offset, locked), after, &mut self.counts, entry)?;
+                history.ends_lock(offset, locked, after, &mut self.counts, entry)?;
             }
             (Some(Unfinished { state: RecordState::Dead(_), .. }), _) => {
                 entry.holds(NONE_LOST, false, offset, || format!("no dead letter, and {}", seen()))?;
@@ -273,7 +273,8 @@ impl RecordHistory {
     /// The lock of a record ends, and leaves it as `after`.
     pub(super) fn ends_lock(
         &mut self,
-        (offset, Unfinished { deliveries, failures, is_suspect, copy, .. }): (Offset, Unfinished),
+        offset: Offset,
+        Unfinished { deliveries, failures, is_suspect, copy, .. }: Unfinished,
         after: Option<Unfinished>,
         counts: &mut Counts,
         entry: &mut Entry<'_>,
@@ -284,8 +285,8 @@ impl RecordHistory {
             .last()
             .copied()
             .ok_or_else(|| Violation::of(COUNTS, format!("{offset} has no lock")))?;
-        let backoff = (group, group.backoff_ms(failures + 1));
-        let mut reasons = entry.holders.reasons((entry.log.id, offset, &lock), backoff, (term, now_ms));
+        let backoff_ms = group.backoff_ms(failures + 1);
+        let mut reasons = entry.holders.reasons(entry.log.id, offset, &lock, group, backoff_ms, entry.at);
         let seen = format!("{lock:?} ends at {now_ms} with {after:?}, and its reasons are {reasons:?}");
         let death = after.and_then(|after| match after.state {
             RecordState::Dead(failure) => Some(failure),

@@ -102,7 +102,7 @@ impl Queues {
         &mut self,
         place: Letter,
         letter: &Record,
-        (transactions, compaction): Others<'_>,
+        Others { transactions, compaction }: Others<'_>,
     ) -> Option<Result<(), (&'static str, &'static str)>> {
         let text = |key| notice(letter, key);
         let source = (text("topic")?.to_owned(), text("topic.id")?.to_owned());

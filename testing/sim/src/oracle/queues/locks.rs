@@ -12,6 +12,7 @@ use tidelog_state::queues::{Holder, Unfinished};
 use tidelog_wire::ids::{LogId, NodeId, Offset, Term};
 use tidelog_wire::protocol::{AcknowledgeType, FailureReport};
 
+use super::Moment;
 use crate::coverage::Seen;
 use crate::settings::ShareGroup;
 
@@ -66,7 +67,8 @@ impl Holders {
         &mut self,
         holder: Holder,
         log: LogId,
-        (kinds, report): (&[(Offset, AcknowledgeType)], Option<&FailureReport>),
+        kinds: &[(Offset, AcknowledgeType)],
+        report: Option<&FailureReport>,
         now_ms: i64,
     ) {
         self.reports.extend(report.map(|report| ((holder, log), report.clone())));
@@ -93,9 +95,12 @@ impl Holders {
     /// The reasons for which an entry of `term` may end `lock` now. `backoff_ms` is that of the group for its failure.
     pub(super) fn reasons(
         &self,
-        (log, offset, lock): (LogId, Offset, &Lock),
-        (group, backoff_ms): (&ShareGroup, i64),
-        (term, now_ms): (Term, i64),
+        log: LogId,
+        offset: Offset,
+        lock: &Lock,
+        group: &ShareGroup,
+        backoff_ms: i64,
+        Moment { term, now_ms, .. }: Moment,
     ) -> Vec<(Effect, Seen)> {
         let fails = |from_ms| Effect::Fails { from_ms, pause_ms: backoff_ms };
         let said = self.said.get(&(lock.holder, log, offset)).into_iter().flatten();

@@ -62,7 +62,21 @@ pub(crate) struct Moment {
 }
 
 /// What the other checkers know of the logs.
-pub(crate) type Others<'a> = (&'a Transactions, &'a Compaction);
+#[derive(Clone, Copy)]
+pub(crate) struct Others<'a> {
+    pub(crate) transactions: &'a Transactions,
+    pub(crate) compaction: &'a Compaction,
+}
+
+/// A take that a node has answered.
+#[derive(Clone, Copy)]
+pub(crate) struct Take<'a> {
+    pub(crate) group: &'a str,
+    pub(crate) connection: u64,
+    pub(crate) records_max: u32,
+    /// When the node began it.
+    pub(crate) began_ms: i64,
+}
 
 /// The checkers of work queues.
 #[derive(Debug, Default)]
@@ -161,12 +175,12 @@ impl Queues {
     pub(crate) fn applied(&mut self, command: &QueueCommand, at: Moment, others: Others<'_>) -> Result<()> {
         match command {
             QueueCommand::Open { queue, starts, .. } => starts.iter().try_for_each(|(log, opening)| {
-                self.with_ledger(QueueKey { log: *log, queue: *queue }, (at, others), |ledger, entry| {
+                self.with_ledger(QueueKey { log: *log, queue: *queue }, at, others, |ledger, entry| {
                     ledger.opens(opening, entry)
                 })
             }),
             QueueCommand::Change { key, change } => {
-                self.with_ledger(*key, (at, others), |ledger, entry| ledger.changes(change, entry))
+                self.with_ledger(*key, at, others, |ledger, entry| ledger.changes(change, entry))
             }
             QueueCommand::Delete { keys } => {
                 Err(Violation::of("a share group stays", format!("the queues {keys:?} are deleted")))
@@ -191,7 +205,8 @@ impl Queues {
     fn with_ledger(
         &mut self,
         key: QueueKey,
-        (at, (transactions, compaction)): (Moment, Others<'_>),
+        at: Moment,
+        Others { transactions, compaction }: Others<'_>,
         act: impl FnOnce(&mut Ledger, &mut Entry<'_>) -> Result<()>,
     ) -> Result<()> {
         let group = self.owners.get(&key.queue).and_then(|name| self.groups.get(name));
@@ -229,7 +244,11 @@ impl Queues {
     }
 
     /// For each group that has a queue for the log: the first record that it has not finished.
-    fn firsts(&self, id: LogId, (transactions, compaction): Others<'_>) -> Vec<(&str, Option<Offset>)> {
+    fn firsts(
+        &self,
+        id: LogId,
+        Others { transactions, compaction }: Others<'_>,
+    ) -> Vec<(&str, Option<Offset>)> {
         let Some(((name, _), written)) = self.channels.get(&id.generation).zip(self.logs.get(&id)) else {
             return Vec::new();
         };

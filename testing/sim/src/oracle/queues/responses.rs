@@ -14,7 +14,7 @@ use tidelog_wire::records::{DELIVER_AT, Record};
 
 use super::locks::Lock;
 use super::records::Log;
-use super::{BOUNDS, COUNTS, NEVER_AGAIN, ONE_HOLDER, Others, Queues, SAME_BYTES};
+use super::{BOUNDS, COUNTS, NEVER_AGAIN, ONE_HOLDER, Others, Queues, SAME_BYTES, Take};
 use crate::clients::protocol::{Delivery, Handed};
 use crate::coverage::Seen;
 use crate::oracle::compaction::records;
@@ -23,17 +23,17 @@ use crate::oracle::{Result, Violation, holds};
 pub(super) const FAILS_ALONE: &str = "a job fails alone";
 
 impl Queues {
-    /// A node responds on `connection` to a take of at most `records_max`, which it began at `began_ms`.
+    /// A node responds to a take.
     ///
     /// # Errors
     /// The response disagrees with the committed entries, or exceeds a limit.
     pub(crate) fn delivered(
         &mut self,
-        (group, connection): (&str, u64),
-        (records_max, began_ms): (u32, i64),
+        take: Take<'_>,
         delivery: &Delivery,
         others: Others<'_>,
     ) -> Result<()> {
+        let Take { group, records_max, .. } = take;
         let count = delivery.logs.iter().flat_map(Handed::offsets).count();
         let is_allowed = u32::try_from(count).is_ok_and(|count| count <= records_max);
         holds(BOUNDS, is_allowed, || format!("group {group}: {count} records for a take of {records_max}"))?;
@@ -41,8 +41,7 @@ impl Queues {
         for handed in &delivery.logs {
             let mut locks = Vec::new();
             for (offset, deliveries) in handed.offsets() {
-                let record = (handed.log, offset, deliveries);
-                locks.push(self.hands_out((group, connection), record, (delivery.token, began_ms))?);
+                locks.push(self.hands_out(take, handed.log, offset, deliveries, delivery.token)?);
                 self.seen.note(if deliveries == 1 { Seen::Delivered } else { Seen::Redelivered });
             }
             self.check_bytes(handed, &locks, others)?;
@@ -69,9 +68,11 @@ impl Queues {
     /// Finds the committed lock of a record in a response, which no other response may have had.
     fn hands_out(
         &mut self,
-        (group, connection): (&str, u64),
-        (log, offset, deliveries): (LogId, Offset, u32),
-        (token, began_ms): (Option<u64>, i64),
+        Take { group, connection, began_ms, .. }: Take<'_>,
+        log: LogId,
+        offset: Offset,
+        deliveries: u32,
+        token: Option<u64>,
     ) -> Result<Lock> {
         let place = || format!("group {group}, log {log}, offset {offset}, delivery {deliveries}");
         let ledger = self.ledgers.get_mut(&log).and_then(|all| all.get_mut(group));
@@ -95,7 +96,7 @@ impl Queues {
         &mut self,
         handed: &Handed,
         locks: &[Lock],
-        (transactions, compaction): Others<'_>,
+        Others { transactions, compaction }: Others<'_>,
     ) -> Result<()> {
         let id = handed.log;
         let log = Log { id, written: self.logs.entry(id).or_default(), transactions, compaction };
@@ -119,9 +120,12 @@ impl Queues {
     /// No committed entry has its effect.
     pub(crate) fn confirmed(
         &mut self,
-        (group, log, holder): (&str, LogId, Holder),
+        group: &str,
+        log: LogId,
+        holder: Holder,
         kinds: &[(Offset, AcknowledgeType)],
-        (began_ms, now_ms): (i64, i64),
+        began_ms: i64,
+        now_ms: i64,
     ) -> Result<()> {
         let ledger = self.ledgers.entry(log).or_default().entry(group.to_owned()).or_default();
         for &(offset, kind) in kinds {
@@ -158,11 +162,7 @@ impl Queues {
     ///
     /// # Errors
     /// It still has it.
-    pub(crate) fn refused(
-        &mut self,
-        (group, log, holder): (&str, LogId, Holder),
-        offset: Offset,
-    ) -> Result<()> {
+    pub(crate) fn refused(&mut self, group: &str, log: LogId, holder: Holder, offset: Offset) -> Result<()> {
         self.seen.note(Seen::LockLost);
         let record = self.ledger(group, log).and_then(|ledger| ledger.unfinished.get(&offset));
         holds(ONE_HOLDER, record.is_none_or(|record| record.state != RecordState::Locked(holder)), || {

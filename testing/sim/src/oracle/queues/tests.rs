@@ -13,6 +13,7 @@ use crate::clients::protocol::{Delivery, Handed};
 use crate::settings::{Backoff, Letters};
 
 const GROUP: &str = "share";
+const TAKE: Take<'_> = Take { group: GROUP, connection: 1, records_max: 1, began_ms: 0 };
 const LOG: LogId = LogId { generation: Generation(1), partition: Partition(0) };
 const KEY: QueueKey = QueueKey { log: LOG, queue: QueueId(1) };
 
@@ -93,7 +94,7 @@ impl Scene {
         let at =
             Moment { index: RaftIndex(self.entries), term: Term(1), now_ms, latest: TimestampMs(now_ms) };
         self.queues
-            .applied(command, at, (&self.transactions, &self.compaction))
+            .applied(command, at, Others { transactions: &self.transactions, compaction: &self.compaction })
             .err()
             .map(|found| found.property)
     }
@@ -129,16 +130,16 @@ impl Scene {
     fn deliver_to(&mut self, token: Option<u64>, value: &str) -> Option<&'static str> {
         let acquired = vec![Acquired { first: Offset(0), last: Offset(0), deliveries: 1 }];
         let logs = vec![Handed { log: LOG, acquired, batches: vec![batch(value, None)] }];
-        let (delivery, others) =
-            (Delivery { token, logs, ..Delivery::default() }, (&self.transactions, &self.compaction));
-        self.queues.delivered((GROUP, 1), (1, 0), &delivery, others).err().map(|found| found.property)
+        let delivery = Delivery { token, logs, ..Delivery::default() };
+        let others = Others { transactions: &self.transactions, compaction: &self.compaction };
+        self.queues.delivered(TAKE, &delivery, others).err().map(|found| found.property)
     }
 
     /// The worker has got the first record at the time 0, and says this about it at 100 ms.
     fn after(kind: AcknowledgeType) -> Self {
         let mut scene = Self::new(false, None);
         assert_eq!(scene.change(0, 1, Some(locked(1, 0))).or(scene.deliver("value")), None);
-        scene.queues.holders.says(Holder::Worker(7), LOG, (&[(Offset(0), kind)], None), 100);
+        scene.queues.holders.says(Holder::Worker(7), LOG, &[(Offset(0), kind)], None, 100);
         scene
     }
 }
@@ -183,7 +184,12 @@ fn a_record_is_unfinished_until_the_log_loses_it() {
     let Scene { mut queues, transactions, compaction, .. } = Scene::new(false, None);
     for (start, expected) in [(2, Some(NONE_LOST)), (3, None)] {
         queues.trimmed(LOG, Offset(start), false);
-        assert_eq!(queues.unfinished((&transactions, &compaction)).map(|found| found.property), expected);
+        assert_eq!(
+            queues
+                .unfinished(Others { transactions: &transactions, compaction: &compaction })
+                .map(|found| found.property),
+            expected
+        );
     }
 }
 
@@ -202,7 +208,7 @@ fn only_an_operator_retries_a_record_and_never_an_accepted_one() {
     assert_eq!(accepted.change(100, 1, None), None);
     assert_eq!(Scene::given_up().retry(), Some(NEVER_AGAIN));
     for (mut scene, expected) in [(Scene::given_up(), None), (accepted, Some(NEVER_AGAIN))] {
-        scene.queues.asked((GROUP, LOG), &[Offset(0)], DeadLetterAction::Retry);
+        scene.queues.asked(GROUP, LOG, &[Offset(0)], DeadLetterAction::Retry);
         assert_eq!(scene.retry(), expected);
     }
 }
@@ -211,11 +217,11 @@ fn only_an_operator_retries_a_record_and_never_an_accepted_one() {
 #[test]
 fn each_confirmed_retry_needs_an_entry_of_its_own() {
     let (mut scene, settled) = (Scene::given_up(), Settled { done: vec![Offset(0)], gone: Vec::new() });
-    scene.queues.asked((GROUP, LOG), &[Offset(0)], DeadLetterAction::Retry);
-    assert!(scene.queues.settled((GROUP, LOG), &settled).is_err());
+    scene.queues.asked(GROUP, LOG, &[Offset(0)], DeadLetterAction::Retry);
+    assert!(scene.queues.settled(GROUP, LOG, &settled).is_err());
     assert_eq!(scene.retry(), None);
-    assert_eq!(scene.queues.settled((GROUP, LOG), &settled), Ok(()));
-    assert!(scene.queues.settled((GROUP, LOG), &settled).is_err());
+    assert_eq!(scene.queues.settled(GROUP, LOG, &settled), Ok(()));
+    assert!(scene.queues.settled(GROUP, LOG, &settled).is_err());
 }
 
 /// Regression: the checker demanded that such a job counts as discarded, which no event and no finding reports.
@@ -254,10 +260,18 @@ fn a_queue_must_count_the_unseen_records_that_the_retention_of_finished_ones_rem
     let open = QueueCommand::Open { queue: KEY.queue, starts, replaces: false, time: TimestampMs(0) };
     assert_eq!(scene.apply(0, &open), None);
     scene.queues.trimmed(LOG, Offset(3), true);
-    assert!(scene.queues.unfinished((&scene.transactions, &scene.compaction)).is_some());
+    assert!(
+        scene
+            .queues
+            .unfinished(Others { transactions: &scene.transactions, compaction: &scene.compaction })
+            .is_some()
+    );
     let count = |change: &mut QueueChange| (change.progress.removed, change.records) = (3, Vec::new());
     assert_eq!(scene.change_with(0, 3, None, count), None);
-    assert_eq!(scene.queues.unfinished((&scene.transactions, &scene.compaction)), None);
+    assert_eq!(
+        scene.queues.unfinished(Others { transactions: &scene.transactions, compaction: &scene.compaction }),
+        None
+    );
 }
 
 #[test]
@@ -270,8 +284,11 @@ fn a_last_attempt_must_be_alone() {
         let acquired = vec![Acquired { first: Offset(0), last: Offset(1), deliveries: 1 }];
         let logs = vec![Handed { log: LOG, acquired, batches: vec![stamped(0), stamped(1)] }];
         let delivery = Delivery { token: Some(7), logs, ..Delivery::default() };
-        let found =
-            scene.queues.delivered((GROUP, 1), (2, 0), &delivery, (&scene.transactions, &scene.compaction));
+        let found = scene.queues.delivered(
+            Take { records_max: 2, ..TAKE },
+            &delivery,
+            Others { transactions: &scene.transactions, compaction: &scene.compaction },
+        );
         assert_eq!(found.err().map(|found| found.property), expected);
     }
 }

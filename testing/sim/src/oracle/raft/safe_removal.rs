@@ -67,7 +67,8 @@ impl SafeRemoval {
         &self,
         node: NodeId,
         group: GroupId,
-        (replica, successor): (ReplicaId, ReplicaId),
+        replica: ReplicaId,
+        successor: ReplicaId,
         logs: &RaftLogs,
     ) -> Result<(), Violation> {
         let known = self.groups.get(&group);
@@ -128,7 +129,7 @@ mod tests {
         assert_eq!(delete(&checker, ReplicaId(9)), Ok(()), "never a voter");
         checker.changed(GROUP, RaftIndex(7), &members([2, 3, 4]));
         assert!(delete(&checker, ReplicaId(1)).is_err(), "nobody knows it durably");
-        let replace = |by| checker.replaced(NodeId(0), GROUP, (ReplicaId(2), ReplicaId(by)), &logs);
+        let replace = |by| checker.replaced(NodeId(0), GROUP, ReplicaId(2), ReplicaId(by), &logs);
         assert_eq!(replace(4), Ok(()), "the successor is a member");
         assert!(replace(5).is_err(), "the group does not know the successor");
     }

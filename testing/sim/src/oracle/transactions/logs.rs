@@ -90,8 +90,10 @@ impl Logs {
     /// The transaction `key` of `producer` ends at offset `at`. Returns the offsets of its batches.
     pub(crate) fn ends(
         &mut self,
-        (log, at): (LogId, Offset),
-        (key, producer): (Key, ProducerEpoch),
+        log: LogId,
+        at: Offset,
+        key: Key,
+        producer: ProducerEpoch,
         end: TransactionEnd,
     ) -> Vec<RangeInclusive<Offset>> {
         let log = self.all.entry(log).or_default();
@@ -107,12 +109,7 @@ impl Logs {
     ///
     /// # Errors
     /// The log must have another batch there.
-    pub(crate) fn control(
-        &self,
-        node: NodeId,
-        (log, at): (LogId, Offset),
-        found: ControlRecord,
-    ) -> Result<()> {
+    pub(crate) fn control(&self, node: NodeId, log: LogId, at: Offset, found: ControlRecord) -> Result<()> {
         let expected = self.all.get(&log).and_then(|log| log.controls.get(&at));
         holds("control batches agree with the decisions", expected == Some(&found), || {
             format!("log {log} on node {node}, offset {at}: {found:?}, expected {expected:?}")
@@ -126,8 +123,10 @@ impl Logs {
     pub(crate) fn replica(
         &self,
         node: NodeId,
-        (log, offsets): (LogId, Range<Offset>),
-        (open, stable): (&BTreeMap<ProducerId, OpenTransaction>, Offset),
+        log: LogId,
+        offsets: Range<Offset>,
+        open: &BTreeMap<ProducerId, OpenTransaction>,
+        stable: Offset,
     ) -> Result<()> {
         let Some(known) = self.all.get(&log) else { return Ok(()) };
         let ended_later =
@@ -152,7 +151,9 @@ impl Logs {
     pub(crate) fn read_committed(
         &self,
         node: NodeId,
-        (log, offsets, may_lack): (LogId, Range<Offset>, Offset),
+        log: LogId,
+        offsets: Range<Offset>,
+        may_lack: Offset,
         served: &BTreeMap<Offset, Served>,
         ledger: &Ledger,
     ) -> Result<()> {
@@ -190,7 +191,7 @@ mod tests {
         logs.appended(LOG, ProducerEpoch::default(), batch);
         let is_right = |ledger: &Ledger, served: Option<Served>| {
             let served = served.map(|served| (Offset(4), served)).into_iter().collect();
-            logs.read_committed(NodeId(0), (LOG, Offset(0)..Offset(5), Offset(0)), &served, ledger).is_ok()
+            logs.read_committed(NodeId(0), LOG, Offset(0)..Offset(5), Offset(0), &served, ledger).is_ok()
         };
         ledger.changed("id", Some(KEY), TransactionEnd::Aborted);
         assert!(!is_right(&ledger, Some(Served::Records)), "open");

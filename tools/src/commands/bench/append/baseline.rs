@@ -52,7 +52,8 @@ impl Baseline {
         path: Option<&Path>,
         sharing: usize,
         client: Client,
-        (leader, peer): (NodeId, Option<NodeId>),
+        leader: NodeId,
+        peer: Option<NodeId>,
         batch: Bytes,
     ) -> Result<Self> {
         let disk = path.map(prefilled);

@@ -135,7 +135,7 @@ impl Supervisor {
     /// Keeps the lock until the job has ended, or must be killed.
     async fn supervise(&self, job: &Job, process: &mut Process, asked: Instant) -> Cause {
         let group = process.group;
-        let mut locking = pin!(self.keep_lock(job, (process.mark, group), asked));
+        let mut locking = pin!(self.keep_lock(job, process.mark, group, asked));
         let terminating = async {
             self.stop.reached(Phase::Terminating).await;
             signal_group(group, Signal::TERM);
@@ -165,7 +165,7 @@ impl Supervisor {
     }
 
     /// Renews the lock, and moves the guard's deadline. Ends only if the job must be killed.
-    async fn keep_lock(&self, job: &Job, (mark, group): (u64, Pid), mut asked: Instant) -> Cause {
+    async fn keep_lock(&self, job: &Job, mark: u64, group: Pid, mut asked: Instant) -> Cause {
         loop {
             let renewing = async move {
                 // The worker notices the end of its guard by itself.
