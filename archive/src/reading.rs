@@ -193,11 +193,11 @@ impl ArchiveReader {
         self.shared.fetcher.advance();
         loop {
             let at = *place;
-            let read = match self.shared.read((log, self.before.as_ref()), at, bytes_max).await {
+            let read = match self.shared.read(log, self.before.as_ref(), at, bytes_max).await {
                 // Retention removed the segment since the last listing.
                 Err(ArchiveError::Object(ObjectError::Missing { .. })) => {
                     self.shared.forget(log, at);
-                    self.shared.read((log, self.before.as_ref()), at, bytes_max).await?
+                    self.shared.read(log, self.before.as_ref(), at, bytes_max).await?
                 }
                 read => read?,
             };
@@ -213,7 +213,8 @@ impl ArchiveReader {
 impl Shared {
     async fn read(
         &self,
-        (log, before): (LogId, Option<&Before>),
+        log: LogId,
+        before: Option<&Before>,
         from: Offset,
         bytes_max: usize,
     ) -> Result<ArchivedRead, ArchiveError> {
@@ -351,7 +352,7 @@ impl Shared {
 // may state a time that no record has. So each result comes from the records, as on a node.
 
 /// Offset and timestamp of a record, if there is one.
-type Found = Result<Option<(Offset, TimestampMs)>, ArchiveError>;
+type SearchResult = Result<Option<(Offset, TimestampMs)>, ArchiveError>;
 
 impl ArchiveReader {
     /// Offset and time of the first record in `offsets` that is at or after `time`. `None` if all of them are
@@ -362,7 +363,12 @@ impl ArchiveReader {
     ///
     /// # Errors
     /// As [`ArchiveReader::read`]. It also fails if the archive lacks one of `offsets` that may be the result.
-    pub async fn offset_at_time(&self, log: LogId, offsets: Range<Offset>, time: TimestampMs) -> Found {
+    pub async fn offset_at_time(
+        &self,
+        log: LogId,
+        offsets: Range<Offset>,
+        time: TimestampMs,
+    ) -> SearchResult {
         self.search(log, offsets, Some(time)).await
     }
 
@@ -370,7 +376,7 @@ impl ArchiveReader {
     ///
     /// # Errors
     /// As [`ArchiveReader::offset_at_time`].
-    pub async fn newest_record(&self, log: LogId, offsets: Range<Offset>) -> Found {
+    pub async fn newest_record(&self, log: LogId, offsets: Range<Offset>) -> SearchResult {
         self.search(log, offsets, None).await
     }
 
@@ -386,12 +392,12 @@ impl ArchiveReader {
     }
 
     /// Without a `time`, searches for the largest one.
-    async fn search(&self, log: LogId, offsets: Range<Offset>, time: Option<TimestampMs>) -> Found {
-        match self.shared.search((log, self.before.as_ref()), offsets.clone(), time).await {
+    async fn search(&self, log: LogId, offsets: Range<Offset>, time: Option<TimestampMs>) -> SearchResult {
+        match self.shared.search(log, self.before.as_ref(), offsets.clone(), time).await {
             // A segment was removed or replaced since the listing.
             Err(ArchiveError::Object(ObjectError::Missing { .. })) => {
                 self.shared.listings.forget(log, Offset::ZERO);
-                self.shared.search((log, self.before.as_ref()), offsets, time).await
+                self.shared.search(log, self.before.as_ref(), offsets, time).await
             }
             found => found,
         }
@@ -409,10 +415,11 @@ struct Search<'a> {
 impl Shared {
     async fn search(
         &self,
-        (log, before): (LogId, Option<&Before>),
+        log: LogId,
+        before: Option<&Before>,
         offsets: Range<Offset>,
         time: Option<TimestampMs>,
-    ) -> Found {
+    ) -> SearchResult {
         let listing = self.listings.get_new(&self.archive, (log, before), Offset::ZERO).await?;
         let missing = listing.first_missing(offsets.clone());
         let first = listing.segments.partition_point(|segment| segment.end <= offsets.start);
@@ -434,7 +441,7 @@ impl Shared {
 
 impl Search<'_> {
     /// The first record at or after `time`.
-    async fn at(&self, time: TimestampMs) -> Found {
+    async fn at(&self, time: TimestampMs) -> SearchResult {
         for segments in self.segments.chunks(MANIFESTS_AT_ONCE) {
             for (segment, limit) in segments.iter().zip(self.limits(segments).await?) {
                 if limit < time {
@@ -455,7 +462,7 @@ impl Search<'_> {
 
     /// The first record with the largest time. Usually it has the largest limit of all segments. Otherwise its
     /// time lies between two limits, and a binary search finds it.
-    async fn newest(&self) -> Found {
+    async fn newest(&self) -> SearchResult {
         let mut limits = BTreeSet::from([TimestampMs(i64::MIN)]);
         for segments in self.segments.chunks(MANIFESTS_AT_ONCE) {
             limits.extend(self.limits(segments).await?);
@@ -472,7 +479,11 @@ impl Search<'_> {
     }
 
     /// The first record with the largest time, which is at least that of `found`, and below `too_late`.
-    async fn newest_between(&self, mut found: (Offset, TimestampMs), mut too_late: TimestampMs) -> Found {
+    async fn newest_between(
+        &self,
+        mut found: (Offset, TimestampMs),
+        mut too_late: TimestampMs,
+    ) -> SearchResult {
         while found.1.get() < too_late.get().saturating_sub(1) {
             let middle = TimestampMs(found.1.get().midpoint(too_late.get()));
             match self.at(middle).await? {

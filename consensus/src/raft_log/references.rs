@@ -121,7 +121,8 @@ impl WrittenAhead {
 /// The entries cannot be read or written.
 pub fn store_batches(
     raft_log: &dyn RaftLog,
-    (group, log): (GroupId, &GroupLog),
+    group: GroupId,
+    log: &GroupLog,
     covered: RaftIndex,
 ) -> Result<bool, RaftLogError> {
     let (Some(first), Some(span)) = (log.references.iter().find(|index| **index > covered), log.span) else {
@@ -242,6 +243,14 @@ impl RaftLog for Resolved {
 
     fn purge(&self) -> Result<Vec<GroupId>, RaftLogError> {
         self.stored.purge()
+    }
+
+    fn release_spare(&self) -> Result<(), RaftLogError> {
+        self.stored.release_spare()
+    }
+
+    fn shrink(&self, copy_bytes_max: u64) -> Result<(), RaftLogError> {
+        self.stored.shrink(copy_bytes_max)
     }
 
     fn confirm_entries(&self) -> Result<(), RaftLogError> {

@@ -70,7 +70,7 @@ mod recover;
 #[cfg(test)]
 mod tests;
 
-pub use recover::{Disk, Found, votes_behind};
+pub use recover::{Disk, GroupStart, votes_behind};
 use recover::{Recovered, recover};
 
 /// Limit of reports of the apply thread that wait for the leader of the meta group.
@@ -142,7 +142,7 @@ pub(crate) fn start(
     // members that the catalogue does not list.
     let as_of = machines.applied(GroupId::META).map(|applied| applied.index).unwrap_or_default();
     let known = directory(identity, as_of, &machines.catalogue());
-    let transport = start_transport(config, (identity, known), &wiring, &this, &snapshots)?;
+    let transport = start_transport(config, identity, known, &wiring, &this, &snapshots)?;
     if let Some(transport) = &transport {
         snapshots.connect(Arc::clone(transport));
     }
@@ -186,7 +186,7 @@ pub(crate) fn start(
     let node = NodeHandle { shared: Arc::new(shared) };
     node.note_start(&config.addresses.version);
     assert!(this.set(node.downgrade()).is_ok(), "the handle is set only once");
-    let tasks = start_membership(&node, config, replicas, (loss, reported));
+    let tasks = start_membership(&node, config, replicas, loss, reported);
     let running = Running { threads, ending: wiring.ending.0, tasks };
     *node.shared.running.lock().unwrap_or_else(PoisonError::into_inner) = Some(running);
     start_tasks(&node, memory);
@@ -198,7 +198,8 @@ fn start_membership(
     node: &NodeHandle,
     config: &NodeConfig,
     replicas: Replicas,
-    (loss, reports): (Option<String>, mpsc::Receiver<MetaCommand>),
+    loss: Option<String>,
+    reports: mpsc::Receiver<MetaCommand>,
 ) -> Vec<oneshot::Receiver<()>> {
     let replicas = Arc::new(tokio::sync::Mutex::new(replicas));
     let (record, start) = (record(node.identity(), config), config.start.clone());
@@ -292,6 +293,7 @@ fn start_threads(
         raft_log: Arc::clone(&raft_log),
         engine: Arc::clone(&engine),
         snapshots: Arc::clone(snapshots),
+        catalogue: wiring.published.catalogue.subscribe(),
         full_disks: Arc::clone(&wiring.full_disks),
         free_bytes_min: config.tuning.free_bytes_min,
         metrics: Arc::clone(&config.metrics),
@@ -375,7 +377,8 @@ fn record(identity: Identity, config: &NodeConfig) -> NodeRecord {
 
 fn start_transport(
     config: &NodeConfig,
-    (identity, directory): (Identity, Directory),
+    identity: Identity,
+    directory: Directory,
     wiring: &Wiring,
     this: &Arc<OnceLock<WeakHandle>>,
     snapshots: &Arc<SnapshotManager>,
@@ -408,6 +411,6 @@ fn start_transport(
         directory,
         tuning: config.tuning.transport,
     };
-    let transport = Transport::start(settings, events, (bulk, asks), &Handle::current())?;
+    let transport = Transport::start(settings, events, bulk, asks, &Handle::current())?;
     Ok(Some(Arc::new(transport)))
 }

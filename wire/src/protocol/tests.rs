@@ -1,8 +1,8 @@
 //! Tests of the protocol: every message survives encoding, and malformed bytes only cause errors.
 
+mod barrier;
 mod certificates;
 mod copies;
-mod cut;
 mod monitoring;
 mod queues;
 mod quotas;
@@ -37,7 +37,7 @@ fn requests() -> Vec<Request> {
         samples::requests(),
         certificates::requests(),
         copies::requests(),
-        cut::requests(),
+        barrier::requests(),
         monitoring::requests(),
         queues::requests(),
         quotas::requests(),
@@ -52,7 +52,7 @@ fn answers() -> Vec<Result<Answer, ErrorReply>> {
         samples::answers(),
         certificates::answers(),
         copies::answers(),
-        cut::answers(),
+        barrier::answers(),
         monitoring::answers(),
         queues::answers(),
         quotas::answers(),

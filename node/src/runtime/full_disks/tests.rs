@@ -1,7 +1,7 @@
 //! Which full disks make a leader refuse appends, and which node leads instead.
 
 use tidelog_consensus::core::{HaltReason, PeerStatus, Role};
-use tidelog_wire::ids::{GroupId, RaftIndex, TimestampMs};
+use tidelog_wire::ids::{RaftIndex, TimestampMs};
 
 use super::*;
 

@@ -21,7 +21,7 @@ use crate::error::{ChaosError, Result};
 use crate::wait;
 
 /// How long the test repeats a request to a healthy cluster.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before the next attempt.
 const PAUSE: Duration = Duration::from_millis(100);
 const ANSWER_MAX: Duration = Duration::from_secs(20);
@@ -40,11 +40,11 @@ const PRODUCER_REFUSED: [ErrorCode; 4] = [
 ///
 /// # Errors
 /// [`ChaosError::Late`] with the last error.
-pub(super) async fn patiently<T, E: std::fmt::Display>(
+pub(super) async fn retry<T, E: std::fmt::Display>(
     what: &str,
     attempt: impl AsyncFnMut() -> Result<T, E>,
 ) -> Result<T> {
-    wait::until(&format!("the cluster {what}"), PATIENCE, PAUSE, attempt).await
+    wait::until(&format!("the cluster {what}"), TIMEOUT, PAUSE, attempt).await
 }
 
 /// An idempotent producer. As a real one, it knows channels by name, and notices no restore.
@@ -99,15 +99,17 @@ impl<'a> Transactional<'a> {
     pub(super) async fn write(&self, channel: &str, partition: Partition, record: Content) -> Result<()> {
         let stamp = ProducerStamp { id: ProducerId(self.run.0), epoch: self.run.1, first_sequence: 0 };
         let batch = build(stamp, &[record])?.in_transaction().into_bytes();
-        let acknowledged = self.kafka.produce_as(Some(self.id.clone()), (channel, partition), batch).await?;
+        let acknowledged = self.kafka.produce_as(Some(self.id.clone()), channel, partition, batch).await?;
         acknowledged.map(drop).ok_or_else(|| ChaosError::broken(format!("{} is fenced", self.id)))
     }
 
     /// Adds an offset of the consumer group that has the name of the transactional id.
     pub(super) async fn stage(
         &self,
-        (channel, partition): (&str, Partition),
-        (offset, metadata): (u64, String),
+        channel: &str,
+        partition: Partition,
+        offset: u64,
+        metadata: String,
     ) -> Result<()> {
         let partitions = vec![wire::TxnOffsetCommitRequestPartition {
             partition_index: index(partition),
@@ -177,13 +179,14 @@ impl Kafka {
         partition: Partition,
         batch: Bytes,
     ) -> Result<Option<i64>> {
-        self.produce_as(None, (channel, partition), batch).await
+        self.produce_as(None, channel, partition, batch).await
     }
 
     async fn produce_as(
         &self,
         transactional_id: Option<String>,
-        (channel, partition): (&str, Partition),
+        channel: &str,
+        partition: Partition,
         batch: Bytes,
     ) -> Result<Option<i64>> {
         let version = if transactional_id.is_some() { 12 } else { 8 };
@@ -206,8 +209,10 @@ impl Kafka {
     pub(super) async fn commit(
         &self,
         group: &str,
-        (channel, partition): (&str, Partition),
-        (offset, metadata): (u64, String),
+        channel: &str,
+        partition: Partition,
+        offset: u64,
+        metadata: String,
     ) -> Result<()> {
         let partitions = vec![wire::OffsetCommitRequestPartition {
             partition_index: index(partition),
@@ -248,7 +253,7 @@ impl Kafka {
         let handshake = Request::SaslHandshake(wire::SaslHandshakeRequest { mechanism: "PLAIN".to_owned() });
         let auth_bytes = wire::Secret(format!("\0{user}\0{password}").into());
         let login = Request::SaslAuthenticate(wire::SaslAuthenticateRequest { auth_bytes });
-        patiently("answers a login", async || {
+        retry("answers a login", async || {
             let mut stream = TcpStream::connect(self.login.as_slice()).await?;
             call(&mut stream, 1, &handshake).await?;
             let answer = call(&mut stream, 1, &login).await?;
@@ -267,7 +272,7 @@ impl Kafka {
         request: &Request,
         read: impl Fn(&Response) -> Option<T>,
     ) -> Result<T> {
-        patiently(what, async || {
+        retry(what, async || {
             let mut answers = Vec::new();
             for node in &self.open {
                 // A log accepts a producer that it does not know only if the batch is repeated on one connection.

@@ -59,7 +59,8 @@ struct Reading<'a> {
 /// Sends every batch of a log. A checkpoint knows records up to `known_end`.
 pub(super) fn read_all(
     files: &LogFiles,
-    (history, is_broken): (History, bool),
+    history: History,
+    is_broken: bool,
     known_end: Offset,
     skip_damaged: bool,
     steps: mpsc::Sender<Step>,
@@ -195,7 +196,7 @@ impl Reading<'_> {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_engine::offline::Known;
+    use tidelog_engine::offline::Durability;
 
     use super::*;
 
@@ -208,7 +209,7 @@ mod tests {
             log: None,
             cluster: None,
             is_identified: false,
-            known: Known::Nothing,
+            known: Durability::Nothing,
             consensus: true,
             segments: Vec::new(),
             foreign: Vec::new(),
