@@ -17,15 +17,16 @@ mod fetching;
 mod listings;
 mod no_store;
 mod piece_file;
-mod recent;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use lru::LruCache;
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_engine::replica::{FramePlace, SealedFault, SealedIndex, SealedReader};
 use tidelog_engine::storage::{Position, Storage};
@@ -43,16 +44,15 @@ use fetching::Fetcher;
 use listings::{Before, Listing, Listings};
 use no_store::NoStore;
 use piece_file::{Piece, PieceFile, missing_piece, number_at};
-use recent::Recent;
 
 /// Limit of bytes that one read returns, unless a single batch is longer.
 const READ_BYTES_MAX: usize = 32 << 20;
 
 /// Indexes of segments in memory. One has about 100 KiB per 256 MiB of records.
-const INDEXES_MAX: usize = 64;
+const INDEXES_MAX: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 
 /// Sequential readers whose positions are remembered.
-const PLACES_MAX: usize = 256;
+const PLACES_MAX: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 /// Manifests that are read at the same time.
 const MANIFESTS_AT_ONCE: usize = 16;
 
@@ -77,7 +77,7 @@ struct Shared {
     places: Remembered<(ArchivedSegment, Offset), Position>,
 }
 
-type Remembered<K, V> = Arc<Mutex<Recent<K, V>>>;
+type Remembered<K, V> = Arc<Mutex<LruCache<K, V>>>;
 
 /// Batches from the archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,8 +114,8 @@ impl ArchiveReader {
     ) -> Result<Self, ArchiveError> {
         let cache = Arc::new(Cache::open(storage, cache_dir, cache_bytes_max)?);
         let fetcher = Fetcher::new(archive.clone(), Arc::clone(&cache));
-        let indexes = Arc::new(Mutex::new(Recent::new(INDEXES_MAX)));
-        let (places, listings) = (Arc::new(Mutex::new(Recent::new(PLACES_MAX))), Arc::default());
+        let indexes = Arc::new(Mutex::new(LruCache::new(INDEXES_MAX)));
+        let (places, listings) = (Arc::new(Mutex::new(LruCache::new(PLACES_MAX))), Arc::default());
         let shared = Arc::new(Shared { archive, cache, fetcher, listings, indexes, places });
         Ok(Self { shared, before: None })
     }
@@ -193,11 +193,11 @@ impl ArchiveReader {
         self.shared.fetcher.advance();
         loop {
             let at = *place;
-            let read = match self.shared.read((log, self.before.as_ref()), at, bytes_max).await {
+            let read = match self.shared.read(log, self.before.as_ref(), at, bytes_max).await {
                 // Retention removed the segment since the last listing.
                 Err(ArchiveError::Object(ObjectError::Missing { .. })) => {
                     self.shared.forget(log, at);
-                    self.shared.read((log, self.before.as_ref()), at, bytes_max).await?
+                    self.shared.read(log, self.before.as_ref(), at, bytes_max).await?
                 }
                 read => read?,
             };
@@ -213,7 +213,8 @@ impl ArchiveReader {
 impl Shared {
     async fn read(
         &self,
-        (log, before): (LogId, Option<&Before>),
+        log: LogId,
+        before: Option<&Before>,
         from: Offset,
         bytes_max: usize,
     ) -> Result<ArchivedRead, ArchiveError> {
@@ -249,7 +250,7 @@ impl Shared {
         let bytes_max = bytes_max.min(READ_BYTES_MAX);
         let read =
             self.complete(&mut opened, |reader, file| reader.read(file, place, bytes_max, until)).await?;
-        self.places().take(&(*segment, from));
+        self.places().pop(&(*segment, from));
         self.places().put((*segment, read.next.offset), read.next.position);
         Ok(ArchivedRead { batches: read.batches, next: read.next.offset })
     }
@@ -262,7 +263,7 @@ impl Shared {
     }
 
     async fn index(&self, opened: &mut Opened) -> Result<Arc<SealedIndex>, ArchiveError> {
-        let known = self.indexes().get(&opened.segment).map(|index| Arc::clone(index));
+        let known = self.indexes().get(&opened.segment).cloned();
         if let Some(index) = known {
             return Ok(index);
         }
@@ -333,11 +334,11 @@ impl Shared {
         }
     }
 
-    fn indexes(&self) -> MutexGuard<'_, Recent<ArchivedSegment, Arc<SealedIndex>>> {
+    fn indexes(&self) -> MutexGuard<'_, LruCache<ArchivedSegment, Arc<SealedIndex>>> {
         self.indexes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn places(&self) -> MutexGuard<'_, Recent<(ArchivedSegment, Offset), Position>> {
+    fn places(&self) -> MutexGuard<'_, LruCache<(ArchivedSegment, Offset), Position>> {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -351,7 +352,7 @@ impl Shared {
 // may state a time that no record has. So each result comes from the records, as on a node.
 
 /// Offset and timestamp of a record, if there is one.
-type Found = Result<Option<(Offset, TimestampMs)>, ArchiveError>;
+type SearchResult = Result<Option<(Offset, TimestampMs)>, ArchiveError>;
 
 impl ArchiveReader {
     /// Offset and time of the first record in `offsets` that is at or after `time`. `None` if all of them are
@@ -362,7 +363,12 @@ impl ArchiveReader {
     ///
     /// # Errors
     /// As [`ArchiveReader::read`]. It also fails if the archive lacks one of `offsets` that may be the result.
-    pub async fn offset_at_time(&self, log: LogId, offsets: Range<Offset>, time: TimestampMs) -> Found {
+    pub async fn offset_at_time(
+        &self,
+        log: LogId,
+        offsets: Range<Offset>,
+        time: TimestampMs,
+    ) -> SearchResult {
         self.search(log, offsets, Some(time)).await
     }
 
@@ -370,7 +376,7 @@ impl ArchiveReader {
     ///
     /// # Errors
     /// As [`ArchiveReader::offset_at_time`].
-    pub async fn newest_record(&self, log: LogId, offsets: Range<Offset>) -> Found {
+    pub async fn newest_record(&self, log: LogId, offsets: Range<Offset>) -> SearchResult {
         self.search(log, offsets, None).await
     }
 
@@ -386,12 +392,12 @@ impl ArchiveReader {
     }
 
     /// Without a `time`, searches for the largest one.
-    async fn search(&self, log: LogId, offsets: Range<Offset>, time: Option<TimestampMs>) -> Found {
-        match self.shared.search((log, self.before.as_ref()), offsets.clone(), time).await {
+    async fn search(&self, log: LogId, offsets: Range<Offset>, time: Option<TimestampMs>) -> SearchResult {
+        match self.shared.search(log, self.before.as_ref(), offsets.clone(), time).await {
             // A segment was removed or replaced since the listing.
             Err(ArchiveError::Object(ObjectError::Missing { .. })) => {
                 self.shared.listings.forget(log, Offset::ZERO);
-                self.shared.search((log, self.before.as_ref()), offsets, time).await
+                self.shared.search(log, self.before.as_ref(), offsets, time).await
             }
             found => found,
         }
@@ -409,10 +415,11 @@ struct Search<'a> {
 impl Shared {
     async fn search(
         &self,
-        (log, before): (LogId, Option<&Before>),
+        log: LogId,
+        before: Option<&Before>,
         offsets: Range<Offset>,
         time: Option<TimestampMs>,
-    ) -> Found {
+    ) -> SearchResult {
         let listing = self.listings.get_new(&self.archive, (log, before), Offset::ZERO).await?;
         let missing = listing.first_missing(offsets.clone());
         let first = listing.segments.partition_point(|segment| segment.end <= offsets.start);
@@ -434,7 +441,7 @@ impl Shared {
 
 impl Search<'_> {
     /// The first record at or after `time`.
-    async fn at(&self, time: TimestampMs) -> Found {
+    async fn at(&self, time: TimestampMs) -> SearchResult {
         for segments in self.segments.chunks(MANIFESTS_AT_ONCE) {
             for (segment, limit) in segments.iter().zip(self.limits(segments).await?) {
                 if limit < time {
@@ -455,7 +462,7 @@ impl Search<'_> {
 
     /// The first record with the largest time. Usually it has the largest limit of all segments. Otherwise its
     /// time lies between two limits, and a binary search finds it.
-    async fn newest(&self) -> Found {
+    async fn newest(&self) -> SearchResult {
         let mut limits = BTreeSet::from([TimestampMs(i64::MIN)]);
         for segments in self.segments.chunks(MANIFESTS_AT_ONCE) {
             limits.extend(self.limits(segments).await?);
@@ -472,7 +479,11 @@ impl Search<'_> {
     }
 
     /// The first record with the largest time, which is at least that of `found`, and below `too_late`.
-    async fn newest_between(&self, mut found: (Offset, TimestampMs), mut too_late: TimestampMs) -> Found {
+    async fn newest_between(
+        &self,
+        mut found: (Offset, TimestampMs),
+        mut too_late: TimestampMs,
+    ) -> SearchResult {
         while found.1.get() < too_late.get().saturating_sub(1) {
             let middle = TimestampMs(found.1.get().midpoint(too_late.get()));
             match self.at(middle).await? {

@@ -99,9 +99,20 @@ impl ProducerStamp {
     }
 }
 
+/// Where and when a batch was appended.
+#[derive(Clone, Copy, Debug)]
+pub struct StoredAt {
+    /// The offset of its first record.
+    pub base_offset: Offset,
+    /// The chain of the log after it.
+    pub chain: Chain,
+    /// The append time of its frame.
+    pub append_time: TimestampMs,
+}
+
 /// The decision about a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum SequenceCheck {
     /// The batch is new: append it, then record it.
     Append,
     /// The batch is already in the log: answer with these values.
@@ -196,19 +207,19 @@ impl ProducerTable {
 
     /// Decides about a batch without changing the table.
     #[must_use]
-    pub fn check(&self, stamp: &ProducerStamp) -> Verdict {
+    pub fn check(&self, stamp: &ProducerStamp) -> SequenceCheck {
         let known = self.producers.get(&stamp.id).and_then(|producer| Some((producer, producer.last()?)));
         let Some((producer, last)) = known else {
-            return if stamp.first_sequence == 0 { Verdict::Append } else { Verdict::Unknown };
+            return if stamp.first_sequence == 0 { SequenceCheck::Append } else { SequenceCheck::Unknown };
         };
         if stamp.epoch < producer.epoch {
-            return Verdict::Fenced { current: producer.epoch };
+            return SequenceCheck::Fenced { current: producer.epoch };
         }
         if stamp.epoch > producer.epoch {
             return if stamp.first_sequence == 0 {
-                Verdict::Append
+                SequenceCheck::Append
             } else {
-                Verdict::OutOfOrder { expected: 0 }
+                SequenceCheck::OutOfOrder { expected: 0 }
             };
         }
         let last_sequence = stamp.last_sequence();
@@ -217,14 +228,18 @@ impl ProducerTable {
             .iter()
             .find(|kept| kept.first_sequence == stamp.first_sequence && kept.last_sequence == last_sequence);
         if let Some(kept) = same {
-            return Verdict::Duplicate(*kept);
+            return SequenceCheck::Duplicate(*kept);
         }
         let expected = following(last.last_sequence);
-        if stamp.first_sequence == expected { Verdict::Append } else { Verdict::OutOfOrder { expected } }
+        if stamp.first_sequence == expected {
+            SequenceCheck::Append
+        } else {
+            SequenceCheck::OutOfOrder { expected }
+        }
     }
 
     /// Records a batch that was appended after [`ProducerTable::check`] returned
-    /// [`Verdict::Append`], or the batch with which a forgotten producer resumes.
+    /// [`SequenceCheck::Append`], or the batch with which a forgotten producer resumes.
     pub fn record(
         &mut self,
         stamp: &ProducerStamp,
@@ -232,14 +247,14 @@ impl ProducerTable {
         chain: Chain,
         append_time: TimestampMs,
     ) {
-        self.record_keeping(stamp, (base_offset, chain, append_time), |_| false);
+        self.record_keeping(stamp, StoredAt { base_offset, chain, append_time }, |_| false);
     }
 
     /// As [`ProducerTable::record`], but evicts no producer that `stays`. Those must be fewer than [`PRODUCERS_MAX`].
     pub fn record_keeping(
         &mut self,
         stamp: &ProducerStamp,
-        stored: (Offset, Chain, TimestampMs),
+        stored: StoredAt,
         stays: impl Fn(ProducerId) -> bool,
     ) {
         if self.producers.len() >= PRODUCERS_MAX
@@ -252,11 +267,7 @@ impl ProducerTable {
     }
 
     /// As [`ProducerTable::record`], but evicts no producer. The caller limits the size of the table.
-    pub fn add(
-        &mut self,
-        stamp: &ProducerStamp,
-        (base_offset, chain, append_time): (Offset, Chain, TimestampMs),
-    ) {
+    pub fn add(&mut self, stamp: &ProducerStamp, StoredAt { base_offset, chain, append_time }: StoredAt) {
         let batch = RecordedBatch {
             first_sequence: stamp.first_sequence,
             last_sequence: stamp.last_sequence(),

@@ -202,7 +202,7 @@ async fn coordinate(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
         denied(
             "backup_barrier",
             CHANGE_CLUSTER,
-            &of.backup_barrier(1, GROUP, tidelog_wire::protocol::CutStep::Hold).await,
+            &of.backup_barrier(1, GROUP, tidelog_wire::protocol::BarrierStep::Hold).await,
         ),
         denied("answer", SEE_GROUP, &broker.consumer_groups().answer(describe).await),
     ]

@@ -3,7 +3,7 @@
 //! A participant does not know the owner of a transactional id. So a transaction counts for each principal that may `write`
 //! its id. A client at its share is told to retry, as at the limit itself. It can still commit or abort.
 //!
-//! Not here: the shares of a coordinator, which checks them itself ([`tidelog_state::transactions::Home`]).
+//! Not here: the shares of a coordinator, which checks them itself ([`tidelog_state::transactions::Coordinator`]).
 
 use std::sync::Arc;
 

@@ -14,7 +14,7 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_engine::seeded;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::command::{Command, MetaCommand};
-use tidelog_state::groups::home_name;
+use tidelog_state::groups::coordinator_name;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::transactions::{
     Joined, Permit, Phase, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand, TransactionRefusal,
@@ -95,13 +95,13 @@ impl TransactionCoordinator {
         }
     }
 
-    /// The coordinator of `id`. `None` if no producer has ever used one of the ids with its [`home_name`].
+    /// The coordinator of `id`. `None` if no producer has ever used one of the ids with its [`coordinator_name`].
     pub(super) async fn coordinator_group(
         &self,
         id: &str,
         deadline: Deadline,
     ) -> Result<Option<GroupId>, BrokerError> {
-        let name = home_name(id);
+        let name = coordinator_name(id);
         let claimed = || self.node.catalogue().claim(&name).map(|claim| claim.group);
         if claimed().is_none() && !self.node.confirm_catalogue(self.left(deadline)).await {
             return Err(BrokerError::NotReady { what: "the catalogue".to_owned() });
@@ -161,7 +161,7 @@ impl TransactionCoordinator {
             read_barrier(&self.node, coordinator_group, self.left(deadline)).await?;
         }
         let open = self.read(coordinator_group, |state| {
-            let phase = &state.home.get(id).filter(|known| known.producer == producer)?.phase;
+            let phase = &state.coordinator.get(id).filter(|known| known.producer == producer)?.phase;
             Some((phase.open()?, phase.transaction()?.1.participants()))
         });
         let Some((number, mut others)) = open.ok_or(ProposeError::NoLeader { group: coordinator_group })?
@@ -204,7 +204,7 @@ impl TransactionCoordinator {
         cause: Cause,
         deadline: Deadline,
     ) -> Result<(ProducerEpoch, Option<u64>), BrokerError> {
-        let before = self.read(coordinator_group, |state| state.home.get(id)?.phase.open()).flatten();
+        let before = self.read(coordinator_group, |state| state.coordinator.get(id)?.phase.open()).flatten();
         let (producer, open) = self.change(coordinator_group, id, command, deadline).await?;
         if before.is_some() && before != open {
             self.ends.count(cause);
@@ -238,7 +238,7 @@ impl TransactionCoordinator {
         id: &str,
         deadline: Deadline,
     ) -> Result<(), BrokerError> {
-        let ending = self.read(coordinator_group, |state| match &state.home.get(id)?.phase {
+        let ending = self.read(coordinator_group, |state| match &state.coordinator.get(id)?.phase {
             Phase::Ending { joined, decision, .. } => Some((joined.participants(), *decision)),
             Phase::Idle | Phase::Open { .. } => None,
         });
@@ -269,7 +269,7 @@ impl TransactionCoordinator {
     async fn finish_early(&self, coordinator_group: GroupId, id: &str, command: &TransactionCommand) {
         let TransactionCommand::End { end, time, .. } = command else { return };
         let open = self.read(coordinator_group, |state| {
-            let (transaction, joined) = state.home.get(id)?.phase.transaction()?;
+            let (transaction, joined) = state.coordinator.get(id)?.phase.transaction()?;
             Some((joined.participants(), Call::Finish(transaction.decision(*end, *time))))
         });
         let Some((participants, call)) = open.flatten() else { return };
@@ -341,7 +341,9 @@ impl TransactionCoordinator {
         deadline: Deadline,
     ) -> Option<Reply> {
         let look_up = || {
-            self.read(coordinator_group, |state| entered(state.home.get(writer.id), writer.producer, wanted))
+            self.read(coordinator_group, |state| {
+                entered(state.coordinator.get(writer.id), writer.producer, wanted)
+            })
         };
         let known = look_up()?;
         let has_joined = matches!(&known, Reply::Entered { missing, .. } if missing.is_empty());
@@ -374,7 +376,7 @@ impl TransactionCoordinator {
     ) -> Option<Reply> {
         read_barrier(&self.node, coordinator_group, self.left(deadline)).await.ok()?;
         let found = self.read(coordinator_group, |state| {
-            let mut busy = state.home.busy().filter_map(|known| known.phase.transaction());
+            let mut busy = state.coordinator.busy().filter_map(|known| known.phase.transaction());
             busy.find(|(busy, _)| busy.producer.id == producer)
                 .map(|(busy, _)| (busy.id.clone(), busy.number))
         })?;
@@ -391,7 +393,7 @@ impl TransactionCoordinator {
     ) -> Option<Reply> {
         read_barrier(&self.node, coordinator_group, self.left(deadline)).await.ok()?;
         let is_open = self.read(coordinator_group, |state| {
-            let phase = &state.home.get(&id)?.phase;
+            let phase = &state.coordinator.get(&id)?.phase;
             (phase.transaction()?.0.number == number).then(|| phase.open().is_some())
         })?;
         if is_open == Some(true) {

@@ -12,7 +12,7 @@ use std::ops::Bound;
 use futures_util::future::try_join_all;
 use tidelog_consensus::core::{ProposeError, Role};
 use tidelog_state::cluster::events::quoted;
-use tidelog_state::groups::home_name;
+use tidelog_state::groups::coordinator_name;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::transactions::{Phase, TransactionCommand, TransactionRefusal, Transactional};
 use tidelog_wire::access::{Operation, ResourceKind};
@@ -119,7 +119,7 @@ impl<'a> Transactions<'a> {
         let (run, open) = coordinator.decide(coordinator_group, id, abort, Cause::Operator, deadline).await?;
         // The producer may have ended it first. An abort leaves the next run, with nothing open.
         let is_aborted = coordinator.read(coordinator_group, |state| {
-            let now = state.home.get(id);
+            let now = state.coordinator.get(id);
             now.is_some_and(|now| {
                 now.previous == Some(known.producer) && now.last == Some(TransactionEnd::Aborted)
             })
@@ -134,7 +134,7 @@ impl<'a> Transactions<'a> {
     /// Answers a request of the native protocol.
     pub(crate) async fn answer(self, request: TransactionRequest) -> Result<Answer, BrokerError> {
         Ok(Answer::Transactions(match request {
-            TransactionRequest::List { home: coordinator_group, with_idle, after } => {
+            TransactionRequest::List { coordinator: coordinator_group, with_idle, after } => {
                 self.context.check_lists()?;
                 let page = self.list_stored(
                     coordinator_group,
@@ -191,7 +191,7 @@ impl<'a> Transactions<'a> {
         while found.len() < count {
             let step: Vec<TransactionSummary> = state.read(|state| {
                 let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-                let ids = state.home.ids().range::<str, _>((from, Bound::Unbounded));
+                let ids = state.coordinator.ids().range::<str, _>((from, Bound::Unbounded));
                 let wanted = ids.filter(|(_, known)| with_idle || known.phase != Phase::Idle);
                 wanted
                     .take(TRANSACTIONS_PER_ANSWER_MAX)
@@ -204,7 +204,7 @@ impl<'a> Transactions<'a> {
             found.extend(step.into_iter().filter(|one| {
                 self.context.may(Operation::Describe, ResourceKind::Transaction, &one.id)
                     && catalogue
-                        .claim(&home_name(&one.id))
+                        .claim(&coordinator_name(&one.id))
                         .is_none_or(|claim| claim.group == coordinator_group)
             }));
         }
@@ -224,7 +224,7 @@ impl<'a> Transactions<'a> {
             located => located?,
         };
         read_barrier(&coordinator.node, coordinator_group, coordinator.left(deadline)).await?;
-        let known = coordinator.read(coordinator_group, |state| state.home.get(id).cloned());
+        let known = coordinator.read(coordinator_group, |state| state.coordinator.get(id).cloned());
         Ok(known
             .ok_or(ProposeError::NoLeader { group: coordinator_group })?
             .map(|known| (coordinator, coordinator_group, known)))
@@ -246,7 +246,7 @@ fn summary(coordinator_group: GroupId, id: &str, known: &Transactional) -> Trans
     TransactionSummary {
         id: id.to_owned(),
         producer: known.producer,
-        home: coordinator_group,
+        coordinator: coordinator_group,
         timeout_ms: known.timeout_ms,
         status,
         number: transaction.map(|transaction| transaction.number),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tidelog_state::command::MetaCommand;
-use tidelog_state::groups::home_name;
+use tidelog_state::groups::coordinator_name;
 use tidelog_state::transactions::{
     EndRule, Joined, TRANSACTION_LOGS_MAX, TransactionCommand, TransactionRefusal,
 };
@@ -60,7 +60,7 @@ impl<'a> Transactions<'a> {
     /// The node that coordinates `id`, as far as this node knows.
     pub fn coordinator_of(self, id: &str) -> Result<NodeId, BrokerError> {
         let coordinator = self.check_transaction(Operation::Describe, id)?;
-        let coordinator_group = coordinator.node.catalogue().coordinator_group(&home_name(id));
+        let coordinator_group = coordinator.node.catalogue().coordinator_group(&coordinator_name(id));
         coordinator_group
             .and_then(|coordinator_group| coordinator.leader(coordinator_group))
             .ok_or_else(no_coordinator)
@@ -82,7 +82,7 @@ impl<'a> Transactions<'a> {
         let coordinator_group = claim_coordinator(coordinator, id, deadline).await?;
         self.context.check_leads(&coordinator.node, coordinator_group)?;
         let is_known =
-            coordinator.read(coordinator_group, |state| state.home.get(id).is_some()) == Some(true);
+            coordinator.read(coordinator_group, |state| state.coordinator.get(id).is_some()) == Some(true);
         let spare = if is_known { None } else { Some(coordinator.mint(deadline).await?) };
         let (owner, time) =
             (self.context.limited_client().cloned(), coordinator.node.stamp(coordinator_group)?);
@@ -223,7 +223,7 @@ async fn claim_coordinator(
     id: &str,
     deadline: Deadline,
 ) -> Result<GroupId, BrokerError> {
-    let (node, name) = (&coordinator.node, home_name(id));
+    let (node, name) = (&coordinator.node, coordinator_name(id));
     let catalogue = node.catalogue();
     if catalogue.claim(&name).is_none() {
         let group = catalogue.coordinator_group(&name).ok_or_else(no_coordinator)?;

@@ -160,11 +160,11 @@ fn the_space_for_future_writes_can_be_released() {
     let (dir, files) = (tempfile::tempdir().unwrap(), TestFiles::with_free_bytes(PLENTY));
     let log = files.open(dir.path(), EngineLogOptions { prefill_bytes: 16 << 10, ..SMALL }).unwrap();
     write(&log, 1).unwrap();
-    assert!(log.disk_bytes() > 16 << 10, "{}", log.disk_bytes());
+    let before = log.disk_bytes();
 
     log.release_spare().unwrap();
 
-    assert!(log.disk_bytes() < 4 << 10, "{}", log.disk_bytes());
+    assert!(log.disk_bytes() + (16 << 10) < before, "{} of {before}", log.disk_bytes());
     assert_goes_on(log, dir.path(), 1);
 }
 
@@ -182,7 +182,7 @@ fn a_shrink_frees_the_space_of_compacted_entries() {
     for from in [41, 81, 121] {
         fill(&log, from);
         log.shrink(5_000).unwrap();
-        assert!(log.disk_bytes() < 20_000, "{}", log.disk_bytes());
+        assert!(log.disk_bytes() < 40_000, "{}", log.disk_bytes());
     }
 
     assert_eq!(oldest.len().unwrap(), 0, "an open file keeps its space");

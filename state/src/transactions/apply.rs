@@ -1,10 +1,10 @@
-//! Applies the commands of transactions, as their home and as a participant.
+//! Applies the commands of transactions, as their coordinator and as a participant.
 //!
 //! A `Finish` writes to several logs, and the disk may be full after some of them. The entry is then applied again, also
 //! from a checkpoint that was taken in between. That is safe, because each log has either ended the transaction or not,
 //! and all other state changes only after the last write.
 //!
-//! Not here: the rules of the home ([`super::home`]) and of permits ([`super::participant`]).
+//! Not here: the rules of the coordinator ([`super::coordinator`]) and of permits ([`super::participant`]).
 
 use tidelog_engine::log::AppendStamp;
 use tidelog_engine::replica::EntryId;
@@ -14,7 +14,7 @@ use tidelog_wire::ids::{LeaderEpoch, LogId, ProducerId, TimestampMs};
 use tidelog_wire::records::TransactionEnd;
 
 use super::command::{Decision, Permit, TRANSACTION_LOGS_MAX, TransactionCommand};
-use super::home::{Next, Phase, opening};
+use super::coordinator::{Next, Phase, opening};
 use super::refusal::TransactionRefusal;
 use crate::groups::ConsumerOffset;
 use crate::logs::{Append, Candidate, GroupProducers, Judged, Source, judge};
@@ -30,32 +30,34 @@ impl DataMachine {
     ) -> Result<Outcome, ApplyError> {
         let shared = self.transactions.clone();
         let known = |id: &str| {
-            shared.read(|state| state.home.get(id).cloned()).ok_or(TransactionRefusal::UnknownProducer)
+            shared.read(|state| state.coordinator.get(id).cloned()).ok_or(TransactionRefusal::UnknownProducer)
         };
         let changed =
             |result: Result<(), _>| result.map_or_else(Outcome::from, |()| Outcome::TransactionsChanged);
         let (next, id) = match command {
             TransactionCommand::Init { id, owner, named, timeout_ms, spare, time } => {
                 let next = match known(&id) {
-                    Ok(known) => known.init(named, timeout_ms, (spare, time)),
-                    Err(_) => shared
-                        .change(|state| state.home.create((&id, owner.as_ref()), named, (spare, timeout_ms))),
+                    Ok(known) => known.init(named, timeout_ms, spare, time),
+                    Err(_) => shared.change(|state| {
+                        state.coordinator.create(&id, owner.as_ref(), named, spare, timeout_ms)
+                    }),
                 };
                 (next.map(|next| next.owned_by(owner)), id)
             }
             TransactionCommand::Join { id, producer, joined, time } => {
-                let opening = opening((self.group, at.index), &id, producer, time);
+                let opening = opening(self.group, at.index, &id, producer, time);
                 (known(&id).and_then(|known| known.join(opening, joined)), id)
             }
             TransactionCommand::End { id, producer, end, rule, spare, time } => {
-                let repeated = shared.read(|state| state.home.former.repeated_commit(&id, producer, rule));
+                let repeated =
+                    shared.read(|state| state.coordinator.former.repeated_commit(&id, producer, rule));
                 if let Some(producer) = repeated.filter(|_| end == TransactionEnd::Committed) {
                     return Ok(Outcome::Transactional { producer, open: None });
                 }
-                (known(&id).and_then(|known| known.end((producer, end, rule), (spare, time))), id)
+                (known(&id).and_then(|known| known.end(producer, end, rule, spare, time)), id)
             }
             TransactionCommand::Abort { id, number, spare, time } => {
-                (known(&id).and_then(|known| known.abort(number, (spare, time))), id)
+                (known(&id).and_then(|known| known.abort(number, spare, time)), id)
             }
             TransactionCommand::Done { id, number } => (known(&id).map(|known| known.done(number)), id),
             TransactionCommand::Finish(decision) => {
@@ -65,17 +67,17 @@ impl DataMachine {
                 return self.finish(at, decision).map(|()| Outcome::TransactionsChanged);
             }
             TransactionCommand::EndCopied { log, producer, end, time } => {
-                return self.end_copied(at, (log, producer), (end, time));
+                return self.end_copied(at, log, producer, end, time);
             }
             TransactionCommand::Age { hour, hours_kept } => {
-                shared.change(|state| state.home.age(hour, hours_kept));
+                shared.change(|state| state.coordinator.age(hour, hours_kept));
                 return Ok(Outcome::TransactionsChanged);
             }
             TransactionCommand::Hold { token } => {
-                return Ok(changed(shared.change(|state| state.home.hold(token))));
+                return Ok(changed(shared.change(|state| state.coordinator.hold(token))));
             }
             TransactionCommand::Release { token } => {
-                return Ok(changed(shared.change(|state| state.home.release(token))));
+                return Ok(changed(shared.change(|state| state.coordinator.release(token))));
             }
         };
         self.change_id(at, id, next)
@@ -83,11 +85,11 @@ impl DataMachine {
 
     /// Stores the next state of a transactional id. Finishes this group's own part of a decided transaction first.
     fn change_id(&mut self, at: EntryId, id: String, next: Next) -> Result<Outcome, ApplyError> {
-        let mut next = match next.and_then(|next| self.transactions.read(|state| state.home.admit(&id, next)))
-        {
-            Ok(next) => next,
-            Err(refusal) => return Ok(refusal.into()),
-        };
+        let mut next =
+            match next.and_then(|next| self.transactions.read(|state| state.coordinator.admit(&id, next))) {
+                Ok(next) => next,
+                Err(refusal) => return Ok(refusal.into()),
+            };
         if let Phase::Ending { joined, decision, .. } = &next.phase {
             let (mut participants, decision) = (joined.participants(), *decision);
             if participants.remove(&self.group) {
@@ -98,7 +100,7 @@ impl DataMachine {
             }
         }
         let outcome = Outcome::Transactional { producer: next.producer, open: next.phase.open() };
-        self.transactions.change(|state| state.home.put(at.index, id, next));
+        self.transactions.change(|state| state.coordinator.put(at.index, id, next));
         Ok(outcome)
     }
 
@@ -113,7 +115,7 @@ impl DataMachine {
         if let Some(part) = part.filter(|part| part.transaction.number <= number) {
             let end = if part.transaction.number == number { decision.end } else { TransactionEnd::Aborted };
             for log in part.logs.into_keys() {
-                self.write_control(at, (log, producer), (end, time))?;
+                self.write_control(at, log, producer, end, time)?;
             }
             self.consumers.finish(&part.consumers, producer, end);
         }
@@ -130,8 +132,10 @@ impl DataMachine {
     fn end_copied(
         &mut self,
         at: EntryId,
-        (log, producer): (LogId, ProducerId),
-        outcome: (TransactionEnd, TimestampMs),
+        log: LogId,
+        producer: ProducerId,
+        end: TransactionEnd,
+        time: TimestampMs,
     ) -> Result<Outcome, ApplyError> {
         if !self.is_open(log) {
             return Ok(self.not_open(log));
@@ -139,7 +143,7 @@ impl DataMachine {
         if self.first_checksum(log, producer).is_some() {
             return Ok(TransactionRefusal::NotCopied.into());
         }
-        self.write_control(at, (log, producer), outcome).map(|()| Outcome::TransactionsChanged)
+        self.write_control(at, log, producer, end, time).map(|()| Outcome::TransactionsChanged)
     }
 
     /// The entry of `log` in the part of `producer`. `None` if no part has the log.
@@ -151,8 +155,10 @@ impl DataMachine {
     fn write_control(
         &mut self,
         at: EntryId,
-        (log, producer): (LogId, ProducerId),
-        (end, time): (TransactionEnd, TimestampMs),
+        log: LogId,
+        producer: ProducerId,
+        end: TransactionEnd,
+        time: TimestampMs,
     ) -> Result<(), ApplyError> {
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(()) };
         let offset = opened.writer.reader().end();
@@ -164,9 +170,11 @@ impl DataMachine {
         let control =
             Candidate { batch: record.to_batch(time), stamp, owner: None, producer: None, resumes: false };
         opened.write(
-            (self.group, log),
+            self.group,
+            log,
             &mut vec![control],
-            (&mut self.to_sync, &mut self.producers),
+            &mut self.to_sync,
+            &mut self.producers,
             &mut Vec::new(),
         )
     }
@@ -189,12 +197,13 @@ impl DataMachine {
     pub(crate) fn append_in_transaction(
         &mut self,
         log: LogId,
-        (permit, resumes): (&Permit, Option<bool>),
+        permit: &Permit,
+        resumes: Option<bool>,
         append: Append,
     ) -> Result<Outcome, ApplyError> {
         let (at, time, transaction) = (append.at, append.append_time, &permit.transaction);
         let Some(opened) = self.logs.get(&log) else { return Ok(self.not_open(log)) };
-        let next = match judge(append, (self.group, log), opened.writer.config(), Source::Transaction)? {
+        let next = match judge(append, self.group, log, opened.writer.config(), Source::Transaction)? {
             Judged::Valid(next) => Candidate { resumes: resumes.is_some(), ..next },
             Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
@@ -208,7 +217,7 @@ impl DataMachine {
         let first_checksum = self.first_checksum(log, producer.id);
         if first_checksum.is_none() {
             // A restore has copied an open transaction of this producer.
-            self.write_control(at, (log, producer.id), (TransactionEnd::Aborted, time))?;
+            self.write_control(at, log, producer.id, TransactionEnd::Aborted, time)?;
         }
         let joined =
             self.transactions.read(|state| state.participant.part(transaction).map(|part| part.logs.len()));
@@ -219,7 +228,7 @@ impl DataMachine {
             return Ok(TransactionRefusal::Full.into());
         }
         if let Some(known) =
-            opened.known_in_transaction((log, &self.producers), &next, resumes, first_checksum.flatten())
+            opened.known_in_transaction(log, &self.producers, &next, resumes, first_checksum.flatten())
         {
             return Ok(known);
         }
@@ -234,7 +243,8 @@ impl DataMachine {
     pub(crate) fn stage(
         &mut self,
         at: EntryId,
-        (name, claim): (String, u64),
+        name: String,
+        claim: u64,
         permit: &Permit,
         set: Vec<(LogId, ConsumerOffset)>,
     ) -> Result<Outcome, ApplyError> {
@@ -242,7 +252,7 @@ impl DataMachine {
             return Ok(refusal.into());
         }
         let transaction = &permit.transaction;
-        if let Err(refusal) = self.consumers.stage(at.index, (&name, claim), transaction.producer.id, set) {
+        if let Err(refusal) = self.consumers.stage(at.index, &name, claim, transaction.producer.id, set) {
             return Ok(Outcome::Refused(refusal));
         }
         self.transactions.change(|state| state.participant.open(transaction).consumers.insert(name));
@@ -264,13 +274,14 @@ impl OpenedLog {
     /// transaction. After an abort, even the first of those may be a late one, and then its checksum differs.
     fn known_in_transaction(
         &self,
-        (log, in_group): (LogId, &GroupProducers),
+        log: LogId,
+        in_group: &GroupProducers,
         next: &Candidate,
         resumes: Option<bool>,
         first_checksum: Option<u32>,
     ) -> Option<Outcome> {
         let producer = next.producer?;
-        let known = self.known((log, in_group), next, resumes)?;
+        let known = self.known(log, in_group, next, resumes)?;
         let Outcome::Appended { base_offset, .. } = known else { return Some(known) };
         if seeded!(AckAbortedDuplicate) {
             return Some(known);

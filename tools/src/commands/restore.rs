@@ -31,7 +31,7 @@ use tidelog_archive::BackupName;
 use tidelog_client::{Client, ClientError};
 use tidelog_wire::ids::Generation;
 
-use crate::commands::backup::Place;
+use crate::commands::backup::ArchiveFlags;
 use crate::commands::copying::{self, Copies, Removals, Scope};
 use crate::concurrently::each;
 use crate::error::{CliError, Result};
@@ -52,7 +52,7 @@ const AT_ONCE: usize = 4;
 #[command(group = ArgGroup::new("chosen").args(["channels", "generation"]).multiple(true))]
 pub(crate) struct Restore {
     #[command(flatten)]
-    place: Place,
+    place: ArchiveFlags,
     /// Restores this backup. Default: the newest state in the archive.
     #[arg(long, value_name = "NAME")]
     backup: Option<BackupName>,
@@ -107,7 +107,7 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
         } else {
             copying::check_revocations(client, catalogue).await?;
             defaults = Some(Defaults::begin(client, catalogue).await?);
-            restored.set_access(copying::restore_access((client, removals), catalogue).await?);
+            restored.set_access(copying::restore_access(client, removals, catalogue).await?);
             quotas = Some(catalogue.quotas());
         }
     }
@@ -128,11 +128,10 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     let logs: Copies = restored.partitions.iter().map(report::RestoredLog::position).collect();
     let (catalogue, positions) = (source.state.catalogue.as_ref(), &source.state.positions);
     let backed_up = source.backup.as_ref().map(|backup| backup.logs.as_slice()).unwrap_or_default();
-    restored.set_positions(
-        copying::set_positions(client, catalogue, positions, (&logs, backed_up, scope)).await?,
-    );
+    restored
+        .set_positions(copying::set_positions(client, catalogue, positions, &logs, backed_up, scope).await?);
     if let Some(quotas) = quotas {
-        restored.set_quotas(copying::restore_quotas((client, removals), quotas).await?);
+        restored.set_quotas(copying::restore_quotas(client, removals, quotas).await?);
     }
     let why_torn = until
         .map(|_| "--until ends each partition by itself, and the committed offsets are those of the checkpoints")

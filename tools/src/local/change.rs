@@ -28,7 +28,7 @@ pub(crate) async fn add_node(dir: &Path, free: NodeId, server: &Path, seconds: u
     let mut layout = Layout::existing(dir)?;
     let flags: &[&str] = if layout.begun_node().is_some() { &[] } else { &["--join"] };
     let node = layout.begin_node(free)?;
-    bring(&mut layout, node, (server, flags), seconds).await?;
+    bring(&mut layout, node, server, flags, seconds).await?;
     Ok(NodeId(node))
 }
 
@@ -70,7 +70,7 @@ pub(crate) async fn replace_node(
         drop(held);
         layout.set_replacing(node)?;
     }
-    bring(&mut layout, node, (server, &["--join"][..]), seconds).await?;
+    bring(&mut layout, node, server, &["--join"][..], seconds).await?;
     Ok(moved_to)
 }
 
@@ -83,12 +83,7 @@ pub(crate) async fn end_node(dir: &Path, node: u64) -> Result<()> {
     layout.forget_node(node)
 }
 
-async fn bring(
-    layout: &mut Layout,
-    node: u64,
-    (server, flags): (&Path, &[&str]),
-    seconds: u64,
-) -> Result<()> {
+async fn bring(layout: &mut Layout, node: u64, server: &Path, flags: &[&str], seconds: u64) -> Result<()> {
     if layout.process(node).running()?.is_none() {
         start_with(layout, node, server, flags)?;
     }
@@ -123,8 +118,8 @@ pub(crate) async fn make_node(new: &NewNode, server: &Path, seconds: u64) -> Res
     let folder = files::absolute(&new.folder)?;
     let number = new.node.get();
     let config = folder.join("config.toml");
-    let base_port = match (Known::read(&config)?, new.base_port) {
-        (Some(Known { base_port, .. }), _) | (None, Some(base_port)) => base_port,
+    let base_port = match (NodeSettings::read(&config)?, new.base_port) {
+        (Some(NodeSettings { base_port, .. }), _) | (None, Some(base_port)) => base_port,
         (None, None) => ports::free_block_in(ports::PORTS, number + 1, std::process::id().wrapping_mul(7))?,
     };
     let wrong = || CliError::NoPorts { count: 4, first: base_port, last: u16::MAX };
@@ -149,12 +144,12 @@ pub(crate) async fn make_node(new: &NewNode, server: &Path, seconds: u64) -> Res
 
 /// The settings of an existing configuration.
 #[derive(Clone, Copy, Debug, serde::Deserialize)]
-struct Known {
+struct NodeSettings {
     node: u64,
     base_port: u16,
 }
 
-impl Known {
+impl NodeSettings {
     fn read(config: &Path) -> Result<Option<Self>> {
         let Some(text) = files::read_if_there(config)? else { return Ok(None) };
         let known = toml::from_str(&text).map_err(|error| CliError::Layout {
@@ -167,5 +162,5 @@ impl Known {
 
 /// The id of the node that was created in a folder, if any.
 pub(crate) fn begun_node(folder: &Path) -> Result<Option<NodeId>> {
-    Ok(Known::read(&folder.join("config.toml"))?.map(|known| NodeId(known.node)))
+    Ok(NodeSettings::read(&folder.join("config.toml"))?.map(|known| NodeId(known.node)))
 }

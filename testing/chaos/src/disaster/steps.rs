@@ -13,7 +13,7 @@ use tidelog_wire::access::{Acl, Operation, Principal, Resource, ResourceKind};
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::check::check_running;
-use super::kafka::patiently;
+use super::kafka::retry;
 use super::model::{BATCH_BYTES, Channel, Content, DIRTY_RATIO, Fact, GROUPS, PREFIXES, Reader};
 use super::plan::{Feature, Plan, SETTINGS};
 use super::world::{World, ensure_none};
@@ -250,7 +250,7 @@ impl World<'_> {
         let replicas =
             (self.rng.bool() && self.site.nodes.len() > 1 && self.uses(Feature::OneReplica)).then_some(1);
         let partitions = self.rng.u32(1..=2);
-        self.create_with(name, (partitions, replicas), &settings).await
+        self.create_with(name, partitions, replicas, &settings).await
     }
 
     pub(super) async fn create(
@@ -259,13 +259,14 @@ impl World<'_> {
         partitions: u32,
         settings: &[(&str, &str)],
     ) -> Result<()> {
-        self.create_with(name, (partitions, None), settings).await
+        self.create_with(name, partitions, None, settings).await
     }
 
     pub(super) async fn create_with(
         &mut self,
         name: &str,
-        (partitions, replicas): (u32, Option<u32>),
+        partitions: u32,
+        replicas: Option<u32>,
         settings: &[(&str, &str)],
     ) -> Result<()> {
         self.history.note(&format!(
@@ -274,7 +275,7 @@ impl World<'_> {
         let settings: Vec<(String, String)> =
             settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let (client, known) = (&self.site.client, self.model.logs.keys().map(|log| log.generation).max());
-        let generation = patiently("creates a channel", async || {
+        let generation = retry("creates a channel", async || {
             let new = NewChannel { name: name.to_owned(), partitions, replicas, segment_bytes: None };
             let options = ChannelOptions { settings: settings.clone(), ..ChannelOptions::default() };
             match client.create_channel_with(new, options).await {
@@ -299,7 +300,7 @@ impl World<'_> {
     /// earlier channel with this name.
     async fn learn_logs(&mut self, name: &str, partitions: u32) -> Result<()> {
         let Some(channel) = self.model.now.channels.get_mut(name) else { return Ok(()) };
-        let info = patiently("opens new logs", async || {
+        let info = retry("opens new logs", async || {
             let info = self.site.client.channel(name).await.map_err(|error| error.to_string())?;
             let is_new =
                 info.generation == channel.generation && info.partitions.len().try_into() == Ok(partitions);
@@ -322,7 +323,7 @@ impl World<'_> {
         self.history.used(Feature::Deletions);
         self.history.note(&format!("delete {name}"));
         let client = &self.site.client;
-        patiently("deletes a channel", async || {
+        retry("deletes a channel", async || {
             match client.delete_channel(name, Some(channel.generation)).await {
                 Ok(_) => Ok(()),
                 // An earlier attempt may have deleted it.
@@ -342,7 +343,7 @@ impl World<'_> {
         let Some(count) = count.filter(|count| *count <= PARTITIONS_MAX) else { return Ok(()) };
         self.history.note(&format!("give {name} {count} partitions"));
         let (client, partitions) = (&self.site.client, u32::try_from(count).unwrap_or_default());
-        patiently("adds a partition", async || {
+        retry("adds a partition", async || {
             match client.configure_channel(name, Some(partitions), Vec::new(), Vec::new()).await {
                 Err(_) if client.channel(name).await.is_ok_and(|it| it.partitions.len() == count) => Ok(()),
                 done => done,
@@ -378,7 +379,7 @@ impl World<'_> {
         let reset = Vec::from_iter(value.is_none().then(|| setting.to_owned()));
         let set = Vec::from_iter(value.map(|value| (setting.to_owned(), value)));
         let client = &self.site.client;
-        patiently("changes a setting", async || {
+        retry("changes a setting", async || {
             client.configure_channel(name, None, set.clone(), reset.clone()).await
         })
         .await
@@ -398,7 +399,7 @@ impl World<'_> {
         let to = self.random_offset(log).min(self.random_offset(log));
         self.history.used(Feature::Trims);
         self.history.note(&format!("trim {channel} ({log}) to {to}"));
-        patiently("trims a log", async || self.site.client.trim(channel, log, Offset(to)).await).await?;
+        retry("trims a log", async || self.site.client.trim(channel, log, Offset(to)).await).await?;
         if let Some(log) = self.model.log_mut(log) {
             log.start = to;
         }
@@ -411,7 +412,7 @@ impl World<'_> {
         self.history.used(Feature::Cursors);
         self.history.note(&format!("set the cursor {name} of {channel} ({log}) to {offset:?}"));
         let client = &self.site.client;
-        patiently("sets a cursor", async || match offset {
+        retry("sets a cursor", async || match offset {
             Some(offset) => client.set_cursor(channel, log, name, Offset(offset)).await,
             None => client.delete_cursor(channel, log, name).await,
         })
@@ -426,12 +427,12 @@ impl World<'_> {
 
     async fn commit(&mut self, channel: &str, log: LogId) -> Result<()> {
         let group = self.rng.choice(GROUPS).unwrap_or_default();
-        let commit = (self.random_offset(log), format!("note-{}", self.unique()));
+        let (offset, metadata) = (self.random_offset(log), format!("note-{}", self.unique()));
         self.history.used(Feature::Commits);
-        self.history.note(&format!("commit {commit:?} for {group} in {channel} ({log})"));
-        self.site.kafka.commit(group, (channel, log.partition), commit.clone()).await?;
+        self.history.note(&format!("commit ({offset}, {metadata:?}) for {group} in {channel} ({log})"));
+        self.site.kafka.commit(group, channel, log.partition, offset, metadata.clone()).await?;
         if let Some(log) = self.model.log_mut(log) {
-            log.positions.insert(Reader::Group(group.to_owned()), commit);
+            log.positions.insert(Reader::Group(group.to_owned()), (offset, metadata));
         }
         Ok(())
     }
@@ -445,7 +446,7 @@ impl World<'_> {
             let is_of_user =
                 |it: &Fact| *it == fact || matches!(it, Fact::Permission(of, _) if *of == principal);
             self.model.now.facts.retain(|fact, _| !is_of_user(fact));
-            return patiently("removes a user", async || self.site.client.remove_user(user).await).await;
+            return retry("removes a user", async || self.site.client.remove_user(user).await).await;
         }
         let password = format!("password-{}", self.unique());
         self.history.used(Feature::Access);
@@ -466,7 +467,7 @@ impl World<'_> {
         self.history.note(&format!("{} {fact:?}", if is_new { "add" } else { "withdraw" }));
         self.model.now.facts.extend(is_new.then(|| (fact, Operation::list_text(&acl.operations))));
         let client = &self.site.client;
-        patiently("changes a permission", async || {
+        retry("changes a permission", async || {
             if is_new { client.allow(acl.clone()).await } else { client.withdraw(acl.clone()).await }
         })
         .await

@@ -14,7 +14,7 @@ use clap::Args;
 use tidelog_client::{ChannelOptions, NewChannel};
 use tokio::time::Instant;
 
-use super::Place;
+use super::DirFlags;
 use crate::commands::demo::on_own_cluster;
 use crate::commands::local::server_program;
 use crate::error::{CliError, Result};
@@ -22,7 +22,7 @@ use crate::local::{self, Layout, Shape};
 use crate::measure::figures::{float, rounded};
 use crate::measure::report::Report;
 use crate::measure::usage::{cpu_time, resident_kib};
-use crate::online::{self, Patience};
+use crate::online::{self, Timeouts};
 use crate::output::Output;
 use crate::values::Server;
 
@@ -45,7 +45,7 @@ pub(crate) struct Channels {
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     idle_seconds: u64,
     #[command(flatten)]
-    place: Place,
+    place: DirFlags,
     #[command(flatten)]
     server: Server,
 }
@@ -60,14 +60,14 @@ struct Usage {
 /// Runs the benchmark and stops its cluster.
 pub(crate) async fn run(channels: Channels, output: &Output) -> Result<()> {
     let (dir, keep) = (channels.place.folder()?, channels.place.keep);
-    on_own_cluster((&dir, keep), output, measure(&dir, channels), None).await
+    on_own_cluster(&dir, keep, output, measure(&dir, channels), None).await
 }
 
 async fn measure(dir: &Path, channels: Channels) -> Result<Report> {
     let server = server_program(&channels.server, None)?;
     let shape = Shape { nodes: Some(channels.nodes), groups: channels.groups, ..Shape::default() };
     let layout = local::start(dir, shape, &server, channels.server.wait_seconds).await?.layout;
-    let client = online::connect(Some(&layout.profile()), Patience::Work)?;
+    let client = online::connect(Some(&layout.profile()), Timeouts::Work)?;
     let before = usages(&layout)?;
     let new = (0..channels.channels).map(|number| NewChannel {
         name: format!("bench-{number}"),
@@ -109,6 +109,11 @@ fn usages(layout: &Layout) -> Result<Vec<Usage>> {
 fn usage(layout: &Layout, node: u64) -> Result<Usage> {
     let process = layout.process(node);
     let pid = process.running()?.ok_or_else(|| process.ended())?.pid;
-    let failed = |source| CliError::Process { node, pid, action: "read its memory and CPU time", source };
+    let failed = |error| CliError::Process {
+        node,
+        pid,
+        action: "read its memory and CPU time",
+        source: std::io::Error::other(error),
+    };
     Ok(Usage { resident_kib: resident_kib(pid).map_err(failed)?, cpu: cpu_time(pid).map_err(failed)? })
 }

@@ -53,7 +53,7 @@ pub(super) struct SavedLog {
 
 /// A channel that the archive has a trace of.
 #[derive(Default)]
-struct Found {
+struct ChannelTrace {
     name: Option<String>,
     partitions: u32,
     is_live: bool,
@@ -110,7 +110,7 @@ impl Source {
             let name =
                 wanted.new_name.as_ref().or(channel.name.as_ref()).filter(|_| chosen.contains(generation));
             let Some(name) = name else {
-                self.note_other((*generation, channel), (wanted.is_all(), is_outdated), restored);
+                self.note_other(*generation, channel, wanted.is_all(), is_outdated, restored);
                 continue;
             };
             let mut logs = Vec::new();
@@ -144,8 +144,8 @@ impl Source {
     }
 
     /// The channels of the backup, or all that a checkpoint or an object shows.
-    fn found(&self, pieces: &PieceBytes) -> BTreeMap<Generation, Found> {
-        let mut found: BTreeMap<Generation, Found> = BTreeMap::new();
+    fn found(&self, pieces: &PieceBytes) -> BTreeMap<Generation, ChannelTrace> {
+        let mut found: BTreeMap<Generation, ChannelTrace> = BTreeMap::new();
         let mut add = |log: LogId, name: Option<&str>, is_live: bool| {
             let channel = found.entry(log.generation).or_default();
             channel.partitions = channel.partitions.max(log.partition.get().saturating_add(1));
@@ -174,8 +174,10 @@ impl Source {
     /// Names a channel that is not restored, unless the operator has left it out.
     fn note_other(
         &self,
-        (generation, channel): (Generation, &Found),
-        (is_all, is_outdated): (bool, bool),
+        generation: Generation,
+        channel: &ChannelTrace,
+        is_all: bool,
+        is_outdated: bool,
         restored: &mut Restored,
     ) {
         let is_known = self.backup.is_some()
@@ -258,7 +260,7 @@ fn shows_end(logs: &[SavedLog]) -> bool {
 }
 
 /// The generations that the operator wants.
-fn choose(found: &BTreeMap<Generation, Found>, wanted: &Wanted) -> Result<BTreeSet<Generation>> {
+fn choose(found: &BTreeMap<Generation, ChannelTrace>, wanted: &Wanted) -> Result<BTreeSet<Generation>> {
     if wanted.is_all() {
         return Ok(found
             .iter()

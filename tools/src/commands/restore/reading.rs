@@ -11,7 +11,7 @@ use std::ops::{ControlFlow, Range};
 use std::path::Path;
 
 use tidelog_archive::Manifest;
-use tidelog_engine::offline::{self, Dumped, Known, LogFiles, SegmentPath};
+use tidelog_engine::offline::{self, Dumped, Durability, LogFiles, SegmentPath};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{Chain, ClusterId, Offset};
@@ -114,7 +114,8 @@ impl Reading {
     /// Sends the valid batches of the next segment, which is in the file `path`. Blocks its thread.
     pub(super) fn read(
         &mut self,
-        (cluster, manifest): (ClusterId, &Manifest),
+        cluster: ClusterId,
+        manifest: &Manifest,
         path: &Path,
         steps: &mpsc::Sender<Step>,
     ) -> Result<()> {
@@ -129,7 +130,7 @@ impl Reading {
             log: Some(manifest.segment.log),
             cluster: Some(cluster),
             is_identified: true,
-            known: Known::Nothing,
+            known: Durability::Nothing,
             consensus: true,
             segments: vec![file],
             foreign: Vec::new(),
@@ -166,7 +167,7 @@ impl Reading {
                         .filter(|split| !is_late && !split.is_empty());
                     return Ok(self.stop(offsets, Some(&batch)));
                 }
-                self.send((offsets, Some(&batch)), chain, steps)
+                self.send(offsets, Some(&batch), chain, steps)
             }
             Dumped::Removed { offsets, .. } if self.stopped_at.is_some() => {
                 Ok(self.look_ahead(offsets, None))
@@ -180,7 +181,7 @@ impl Reading {
                 if self.limit().is_some_and(|limit| end > limit) {
                     return Ok(self.stop(offsets, None));
                 }
-                self.send((offsets.start..end, None), chain, steps)
+                self.send(offsets.start..end, None, chain, steps)
             }
             // The next batch shows which offsets are lost.
             Dumped::Damage(_) => Ok(ControlFlow::Continue(())),
@@ -217,7 +218,8 @@ impl Reading {
     /// their records. Fills the gap before them first.
     fn send(
         &mut self,
-        (offsets, batch): (Range<Offset>, Option<&AnyBatch>),
+        offsets: Range<Offset>,
+        batch: Option<&AnyBatch>,
         chain: Chain,
         steps: &mpsc::Sender<Step>,
     ) -> Flow {

@@ -44,7 +44,7 @@ const FAILURE_DOUBT: Duration = Duration::from_millis(250);
 
 /// What has become of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum JobOutcome {
     Accepted,
     Released,
     Rejected,
@@ -60,7 +60,7 @@ pub(super) enum Verdict {
 pub(super) struct Ended {
     pub(super) job: Job,
     /// `None` if the job has succeeded, and the loop must accept it: see [`Supervisor::offers_accept`].
-    pub(super) verdict: Option<Verdict>,
+    pub(super) verdict: Option<JobOutcome>,
     /// The cause of the verdict, for people.
     pub(super) reason: String,
 }
@@ -135,7 +135,7 @@ impl Supervisor {
     /// Keeps the lock until the job has ended, or must be killed.
     async fn supervise(&self, job: &Job, process: &mut Process, asked: Instant) -> Cause {
         let group = process.group;
-        let mut locking = pin!(self.keep_lock(job, (process.mark, group), asked));
+        let mut locking = pin!(self.keep_lock(job, process.mark, group, asked));
         let terminating = async {
             self.stop.reached(Phase::Terminating).await;
             signal_group(group, Signal::TERM);
@@ -165,7 +165,7 @@ impl Supervisor {
     }
 
     /// Renews the lock, and moves the guard's deadline. Ends only if the job must be killed.
-    async fn keep_lock(&self, job: &Job, (mark, group): (u64, Pid), mut asked: Instant) -> Cause {
+    async fn keep_lock(&self, job: &Job, mark: u64, group: Pid, mut asked: Instant) -> Cause {
         loop {
             let renewing = async move {
                 // The worker notices the end of its guard by itself.
@@ -226,10 +226,10 @@ impl Supervisor {
     /// Repeats the acknowledgement until the leader answers, or until the worker ends.
     async fn acknowledge(&self, job: Job, kind: AcknowledgeType, report: FailureReport) -> Ended {
         let (verdict, is_failure) = match kind {
-            AcknowledgeType::Accept => (Verdict::Accepted, false),
-            AcknowledgeType::Reject => (Verdict::Rejected, true),
-            AcknowledgeType::Release { .. } => (Verdict::Released, true),
-            AcknowledgeType::Return | AcknowledgeType::Renew => (Verdict::Returned, false),
+            AcknowledgeType::Accept => (JobOutcome::Accepted, false),
+            AcknowledgeType::Reject => (JobOutcome::Rejected, true),
+            AcknowledgeType::Release { .. } => (JobOutcome::Released, true),
+            AcknowledgeType::Return | AcknowledgeType::Renew => (JobOutcome::Returned, false),
         };
         let (jobs, mut is_repeated) = (slice::from_ref(&job), false);
         let (verdict, error) = loop {
@@ -242,8 +242,8 @@ impl Supervisor {
                 Ok(()) => break (verdict, None),
                 // The earlier attempt may have ended the lock. The record comes back in any case.
                 Err(ClientError::LockLost { .. }) if is_repeated && kind == RELEASE => break (verdict, None),
-                Err(error) if !is_unanswered(&error) => break (Verdict::Lost, Some(error)),
-                Err(error) if self.stop.has_begun() => break (Verdict::Unconfirmed, Some(error)),
+                Err(error) if !is_unanswered(&error) => break (JobOutcome::Lost, Some(error)),
+                Err(error) if self.stop.has_begun() => break (JobOutcome::Unconfirmed, Some(error)),
                 Err(error) if !is_repeated => {
                     // A full standard error must hold up neither this record, nor the thread that renews other locks.
                     let text = format!("{error}; the worker keeps trying");
