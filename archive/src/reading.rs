@@ -157,7 +157,7 @@ impl ArchiveReader {
     /// [`ArchiveError::Object`], [`ArchiveError::Manifest`]: the segments cannot be listed.
     pub async fn start(&self, log: LogId, until: Offset) -> Result<Option<Offset>, ArchiveError> {
         let listing =
-            self.shared.listings.get(&self.shared.archive, (log, self.before.as_ref()), until).await?;
+            self.shared.listings.get(&self.shared.archive, log, self.before.as_ref(), until).await?;
         Ok(listing.start_before(until))
     }
 
@@ -218,7 +218,7 @@ impl Shared {
         from: Offset,
         bytes_max: usize,
     ) -> Result<ArchivedRead, ArchiveError> {
-        let listing = self.listings.get(&self.archive, (log, before), from.plus(1)).await?;
+        let listing = self.listings.get(&self.archive, log, before, from.plus(1)).await?;
         let Some((segment, after)) = listing.find(from) else {
             let is_lost = before.is_some_and(|before| from < before.start.0);
             if from == listing.end() && !listing.segments.is_empty() && !is_lost {
@@ -386,7 +386,7 @@ impl ArchiveReader {
     /// As [`ArchiveReader::read`].
     pub async fn segment_begun(&self, log: LogId, offset: Offset) -> Result<TimestampMs, ArchiveError> {
         let (shared, before) = (&self.shared, self.before.as_ref());
-        let listing = shared.listings.get(&shared.archive, (log, before), offset.plus(1)).await?;
+        let listing = shared.listings.get(&shared.archive, log, before, offset.plus(1)).await?;
         let (segment, _) = listing.find(offset).ok_or_else(|| listing.lacks(log, before, offset))?;
         Ok(shared.fetcher.manifest(segment).await?.appended.first)
     }
@@ -420,7 +420,7 @@ impl Shared {
         offsets: Range<Offset>,
         time: Option<TimestampMs>,
     ) -> SearchResult {
-        let listing = self.listings.get_new(&self.archive, (log, before), Offset::ZERO).await?;
+        let listing = self.listings.get_new(&self.archive, log, before, Offset::ZERO).await?;
         let missing = listing.first_missing(offsets.clone());
         let first = listing.segments.partition_point(|segment| segment.end <= offsets.start);
         let behind =

@@ -121,11 +121,9 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::Archive => records.archive().await.map(Answer::Archive),
         Request::Backup(step) => records.back_up(step).await.map(Answer::Backup),
         Request::ExpiringBackup { step, keep_ms } => expiring_backup(broker, step, keep_ms).await,
-        Request::Barrier { token, group, step } => broker
-            .transactions()
-            .backup_barrier(token, group, step)
-            .await
-            .map(|noted| Answer::Barrier { noted }),
+        Request::Barrier { token, group, step } => {
+            Ok(Answer::Barrier { noted: broker.transactions().backup_barrier(token, group, step).await? })
+        }
         Request::Settings { channel } => settings(broker, &channel).await.map(Answer::Settings),
         Request::ConfigureChannel { channel, partitions, set, reset } => {
             configure(broker, &channel, partitions, set, reset).await.map(done)

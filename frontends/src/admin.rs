@@ -7,7 +7,7 @@
 //! | `listener`, `stall` | TLS; limits of connections and of their time |
 //! | `guard`, `hosts` | refuses requests of other sites; limits of bodies, time and event streams; security headers |
 //! | `worker` | a thread of its own, so that pages delay neither probes nor clients |
-//! | `visitor`, `logins`, `forms` | who sends the request, and what this visitor may do |
+//! | `caller`, `logins`, `forms` | who sends the request, and what this caller may do |
 //! | `api`, `console` | translate JSON and forms into `operations` |
 //! | `operations` | calls of the broker, for the whole cluster |
 //! | `problem` | errors |
@@ -15,6 +15,7 @@
 //! `listen.metrics` is a second front-end of this kind, which has only the probes and the metrics.
 
 mod api;
+mod caller;
 mod console;
 mod forms;
 mod guard;
@@ -26,7 +27,6 @@ mod problem;
 mod stall;
 #[cfg(test)]
 mod tests;
-mod visitor;
 mod worker;
 
 use std::collections::BTreeSet;
@@ -43,9 +43,9 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
 use crate::{FrontEnd, StartError};
+use caller::WithoutLogin;
 use logins::Logins;
 use operations::BackupStore;
-use visitor::WithoutLogin;
 use worker::Worker;
 
 /// How a node serves admin HTTP.
@@ -84,7 +84,7 @@ impl Bound {
 /// What all requests of a listener share.
 #[derive(Clone)]
 pub(crate) struct AdminState {
-    /// The broker of the node, which may do everything. Handlers get theirs from the visitor.
+    /// The broker of the node, which may do everything. Handlers get theirs from the caller.
     broker: Arc<Broker>,
     purpose: Purpose,
     /// Allowed names in `Host`. `None` allows all.

@@ -53,9 +53,9 @@ use tokio::time::Instant;
 
 use crate::budget::{RequestBudget, TotalBudget};
 use crate::connections::Connections;
-use crate::entrance::{Entrance, Place};
 use crate::listeners::{ListenerName, Security};
 use crate::log_lines::Lines;
+use crate::login_limiter::{LoginLimiter, LoginPermit};
 use crate::native::NativeLimits;
 use crate::thread_shares::ThreadShares;
 use crate::{FrontEnd, StartError};
@@ -129,9 +129,9 @@ struct Shared {
     threads: ThreadShares,
     /// Places for clients that have to log in first. Half of all places, so that they cannot keep clients
     /// of other listeners out.
-    entrance: Arc<Entrance>,
+    login_limiter: Arc<LoginLimiter>,
     /// Places for clients that wait for one of those. They have no place among the connections yet.
-    queue: Arc<Entrance>,
+    queue: Arc<LoginLimiter>,
     hashing: Hashing,
     sessions: Sessions,
     share_sessions: ShareSessions,
@@ -188,8 +188,8 @@ impl KafkaFrontEnd {
             finishing: watch::Sender::new(false),
             draining: watch::Sender::new(false),
             request_budget,
-            entrance: Entrance::new(connections.div_ceil(2)),
-            queue: Entrance::queue(connections),
+            login_limiter: LoginLimiter::new(connections.div_ceil(2)),
+            queue: LoginLimiter::queue(connections),
             lines: Lines::default(),
             denials: Lines::default(),
         });
@@ -288,16 +288,16 @@ async fn take_places(
     listener: &Listener,
     from: SocketAddr,
     shared: &Shared,
-) -> Option<(OwnedSemaphorePermit, Option<Place>)> {
+) -> Option<(OwnedSemaphorePermit, Option<LoginPermit>)> {
     if listener.security == Security::Plaintext {
         return Some((shared.connections.accept()?, None));
     }
-    let entering = match shared.entrance.enter(from.ip()) {
+    let entering = match shared.login_limiter.enter(from.ip()) {
         Some(place) => place,
         None => {
             let (_waiting, mut finishing) = (shared.queue.enter(from.ip())?, shared.finishing.subscribe());
             tokio::select! {
-                place = tokio::time::timeout(QUEUE_MAX, shared.entrance.wait(from.ip())) => place.ok()?,
+                place = tokio::time::timeout(QUEUE_MAX, shared.login_limiter.wait(from.ip())) => place.ok()?,
                 _ = finishing.wait_for(|finishing| *finishing) => return None,
             }
         }

@@ -19,7 +19,7 @@ const SHARE: usize = 8;
 const NETWORK_BITS: u32 = 64;
 
 #[derive(Debug)]
-pub(crate) struct Entrance {
+pub(crate) struct LoginLimiter {
     places: usize,
     /// The places of one address.
     own_max: usize,
@@ -29,17 +29,17 @@ pub(crate) struct Entrance {
 
 /// A place. It is free again when this value is dropped.
 #[derive(Debug)]
-pub(crate) struct Place {
-    entrance: Arc<Entrance>,
+pub(crate) struct LoginPermit {
+    limiter: Arc<LoginLimiter>,
     network: IpAddr,
 }
 
-impl Entrance {
+impl LoginLimiter {
     pub(crate) fn new(places: usize) -> Arc<Self> {
         Self::with(places, places.div_ceil(SHARE))
     }
 
-    /// Places for clients that wait for a place of another entrance. One address gets half of them.
+    /// Places for clients that wait for a place of another limiter. One address gets half of them.
     pub(crate) fn queue(places: usize) -> Arc<Self> {
         Self::with(places, places.div_ceil(2))
     }
@@ -49,7 +49,7 @@ impl Entrance {
     }
 
     /// Waits for a place for a client.
-    pub(crate) async fn wait(self: &Arc<Self>, from: IpAddr) -> Place {
+    pub(crate) async fn wait(self: &Arc<Self>, from: IpAddr) -> LoginPermit {
         loop {
             // Created first, so that it misses no free place.
             let freed = self.freed.notified();
@@ -61,7 +61,7 @@ impl Entrance {
     }
 
     /// Takes a place for a client. `None` if there is none for it.
-    pub(crate) fn enter(self: &Arc<Self>, from: IpAddr) -> Option<Place> {
+    pub(crate) fn enter(self: &Arc<Self>, from: IpAddr) -> Option<LoginPermit> {
         let network = network_of(from);
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
         let own = taken.get(&network).copied().unwrap_or(0);
@@ -69,13 +69,13 @@ impl Entrance {
             return None;
         }
         taken.insert(network, own + 1);
-        Some(Place { entrance: Arc::clone(self), network })
+        Some(LoginPermit { limiter: Arc::clone(self), network })
     }
 }
 
-impl Drop for Place {
+impl Drop for LoginPermit {
     fn drop(&mut self) {
-        let mut taken = self.entrance.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = self.limiter.taken.lock().unwrap_or_else(PoisonError::into_inner);
         match taken.remove(&self.network) {
             None | Some(0 | 1) => {}
             Some(more) => {
@@ -83,7 +83,7 @@ impl Drop for Place {
             }
         }
         drop(taken);
-        self.entrance.freed.notify_waiters();
+        self.limiter.freed.notify_waiters();
     }
 }
 
@@ -102,10 +102,10 @@ mod tests {
     /// logging in.
     #[test]
     fn idle_clients_of_one_address_leave_places_for_others() {
-        let entrance = Entrance::new(64);
-        let flood = |address: &str| -> Vec<Place> {
+        let limiter = LoginLimiter::new(64);
+        let flood = |address: &str| -> Vec<LoginPermit> {
             let from = address.parse().unwrap();
-            (0..100).map_while(|_| entrance.enter(from)).collect()
+            (0..100).map_while(|_| limiter.enter(from)).collect()
         };
         let mut places = vec![flood("10.0.0.1"), flood("2001:db8::1")];
         assert!(places.iter().all(|places| places.len() == 8));
@@ -115,6 +115,6 @@ mod tests {
         places.extend((3..=8).map(|last| flood(&format!("10.0.0.{last}"))));
         assert!(flood("10.0.0.9").is_empty(), "all places are taken");
         drop(places);
-        assert!(entrance.taken.lock().unwrap().is_empty());
+        assert!(limiter.taken.lock().unwrap().is_empty());
     }
 }

@@ -51,7 +51,7 @@ struct State {
 }
 
 /// Counts a request while it is in line.
-struct Place<'a>(&'a Account);
+struct QueuedRequest<'a>(&'a Account);
 
 impl ThreadShares {
     /// The health verdict calls the waiting requests `what`.
@@ -130,7 +130,7 @@ impl Account {
     }
 
     async fn wait_in(&self, line: &tokio::sync::Mutex<()>) {
-        let _place = Place::new(self);
+        let _queued = QueuedRequest::new(self);
         let _first = line.lock().await;
         if self.has_used_slice() {
             // In this task, any second poll would end the yield.
@@ -159,7 +159,7 @@ async fn next_wake() {
     poll_fn(|_| if std::mem::replace(&mut is_woken, true) { Poll::Ready(()) } else { Poll::Pending }).await;
 }
 
-impl<'a> Place<'a> {
+impl<'a> QueuedRequest<'a> {
     fn new(account: &'a Account) -> Self {
         let mut state = account.state();
         state.waiting += 1;
@@ -170,7 +170,7 @@ impl<'a> Place<'a> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueuedRequest<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state();
         state.waiting -= 1;

@@ -372,7 +372,7 @@ async fn a_share_consumer_needs_to_read_the_group_and_the_topic() {
         Member { client: Client::connect(scene.inside()).await, id: "a", topic: ChannelUuid::default() };
     holder.topic = holder.join(GROUP, "orders").await.assignment.unwrap().topic_partitions[0].topic_id;
     native.produce(log, &cluster::numbered(0..2)).await.unwrap();
-    assert_eq!(holder.fetch(0, (1, 30_000), &[]).await.responses[0].partitions[0].acquired_records.len(), 1);
+    assert_eq!(holder.fetch(0, 1, 30_000, &[]).await.responses[0].partitions[0].acquired_records.len(), 1);
     let pair = scene.authority.issue_user("alice").unwrap();
     let client = Client::over(scene.dial(scene.certificate(), HOST, Some(&pair)).await.unwrap());
     let mut alice = Member { client, id: holder.id, topic: holder.topic };
@@ -392,7 +392,7 @@ async fn a_share_consumer_needs_to_read_the_group_and_the_topic() {
 
     let denied = ErrorCode::GROUP_AUTHORIZATION_FAILED;
     assert_eq!(alice.join(GROUP, "orders").await.error_code, denied);
-    assert_eq!(alice.fetch(0, (1, 0), &[]).await.error_code, denied);
+    assert_eq!(alice.fetch(0, 1, 0, &[]).await.error_code, denied);
     assert_eq!(alice.acknowledge(1, &[(0, 0, &[1])]).await, denied);
     let describe = ShareGroupDescribeRequest { group_ids: vec![GROUP.to_owned()], ..Default::default() };
     assert_eq!(ask!(alice.client, 1, ShareGroupDescribe, describe).groups[0].error_code, denied);
@@ -400,13 +400,13 @@ async fn a_share_consumer_needs_to_read_the_group_and_the_topic() {
     allow_reading(3, GROUP).await;
     assert_eq!(alice.join(GROUP, "orders").await.error_code, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
     let hidden = ErrorCode::UNKNOWN_TOPIC_ID;
-    assert_eq!(alice.fetch(0, (1, 0), &[]).await.responses[0].partitions[0].error_code, hidden);
+    assert_eq!(alice.fetch(0, 1, 0, &[]).await.responses[0].partitions[0].error_code, hidden);
     assert_eq!(alice.acknowledge(1, &[(0, 0, &[1])]).await, hidden);
 
     allow_reading(2, "orders").await;
     let stolen = alice.acknowledge(2, &[(0, 0, &[1])]).await;
     assert_eq!(stolen, ErrorCode::INVALID_RECORD_STATE, "another principal has its own session");
-    let fetched = alice.fetch(3, (1, 30_000), &[]).await;
+    let fetched = alice.fetch(3, 1, 30_000, &[]).await;
     assert_eq!(fetched.responses[0].partitions[0].acquired_records[0].first_offset, 1);
     let delete = DeleteGroupsRequest { groups_names: vec![GROUP.to_owned()] };
     let kept = ask!(alice.client, 2, DeleteGroups, delete).results[0].error_code;

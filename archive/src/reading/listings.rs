@@ -131,7 +131,7 @@ impl Listing {
 }
 
 #[derive(Debug)]
-struct Known {
+struct CachedListing {
     listing: Arc<Listing>,
     before: Option<(Offset, Chain)>,
     /// The highest offset for which the listing was asked.
@@ -139,7 +139,7 @@ struct Known {
     lacking: u32,
 }
 
-impl Known {
+impl CachedListing {
     /// Whether this is the listing that such a question would get.
     fn answers(&self, before: Option<&Before>) -> bool {
         let before = before.map(|before| before.start);
@@ -150,7 +150,7 @@ impl Known {
 /// The listings of all logs.
 #[derive(Debug)]
 pub(super) struct Listings {
-    known: Mutex<LruCache<LogId, Known>>,
+    known: Mutex<LruCache<LogId, CachedListing>>,
 }
 
 impl Default for Listings {
@@ -160,7 +160,7 @@ impl Default for Listings {
 }
 
 impl Listings {
-    fn known(&self) -> MutexGuard<'_, LruCache<LogId, Known>> {
+    fn known(&self) -> MutexGuard<'_, LruCache<LogId, CachedListing>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -168,7 +168,8 @@ impl Listings {
     pub(super) async fn get(
         &self,
         archive: &Archive,
-        (log, before): (LogId, Option<&Before>),
+        log: LogId,
+        before: Option<&Before>,
         until: Offset,
     ) -> Result<Arc<Listing>, ArchiveError> {
         if let Some(known) = self.known().get_mut(&log).filter(|known| known.answers(before)) {
@@ -181,14 +182,15 @@ impl Listings {
                 return Ok(Arc::clone(&known.listing));
             }
         }
-        self.get_new(archive, (log, before), until).await
+        self.get_new(archive, log, before, until).await
     }
 
     /// The segments of a log as they are now.
     pub(super) async fn get_new(
         &self,
         archive: &Archive,
-        (log, before): (LogId, Option<&Before>),
+        log: LogId,
+        before: Option<&Before>,
         until: Offset,
     ) -> Result<Arc<Listing>, ArchiveError> {
         let segments = match before {
@@ -203,7 +205,7 @@ impl Listings {
         newest.retain(|segment, _| segments.binary_search(segment).is_ok());
         let listing = Arc::new(Listing { segments, newest: Mutex::new(newest) });
         let (before, asked) = (before.map(|before| before.start), until.max(listing.end()));
-        known.put(log, Known { listing: Arc::clone(&listing), before, asked, lacking: 0 });
+        known.put(log, CachedListing { listing: Arc::clone(&listing), before, asked, lacking: 0 });
         Ok(listing)
     }
 

@@ -51,10 +51,10 @@ impl Users<'_> {
     /// Returns the keys of a user.
     #[must_use]
     pub fn find(&self, user: &str, hash: ScramHash) -> LoginKeys {
-        match (self.keys)(user, hash) {
-            Some(keys) => LoginKeys { keys, is_known: true },
-            None => LoginKeys { keys: ScramKeys::of_nobody((self.cluster)(), user, hash), is_known: false },
-        }
+        // Also for a user who exists, so that the time tells nothing.
+        let nobody = ScramKeys::of_nobody((self.cluster)(), user, hash);
+        let keys = (self.keys)(user, hash);
+        LoginKeys { is_known: keys.is_some(), keys: keys.unwrap_or(nobody) }
     }
 
     /// Returns the keys for a password in plain text. Kafka's tools may have set only those of one hash function.

@@ -62,7 +62,7 @@ impl Searches {
     }
 
     /// Keeps a search instead of the one that it continues, which had come up to `from`.
-    fn keep(&self, log: LogId, (base, from): (Offset, Offset), search: Outcomes) {
+    fn keep(&self, log: LogId, base: Offset, from: Offset, search: Outcomes) {
         let mut kept = self.lock();
         let continued =
             kept.iter().position(|(of, old)| *of == log && old.next() == from && old.reaches(base));
@@ -152,7 +152,7 @@ impl Records<'_> {
             match self.search_on(reader, search.clone(), deadline).await {
                 Ok(further) if further.next() > search.next() => {
                     // After each step, because the fetch may be dropped.
-                    searches.keep(reader.log(), (base, search.next()), further.clone());
+                    searches.keep(reader.log(), base, search.next(), further.clone());
                     search = further;
                 }
                 Err(error) if !effects.has_passed(deadline) => return Err(error),

@@ -223,7 +223,8 @@ impl Records<'_> {
         let handle = self.context.open()?;
         let reservation = self.reserve(handle, progress, group, bytes)?;
         let answer = handle.submit_next(
-            (&mut progress.admission, reservation),
+            &mut progress.admission,
+            reservation,
             group,
             command,
             self.context.limits().request,

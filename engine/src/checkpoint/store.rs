@@ -293,7 +293,7 @@ pub(crate) fn load(
         rows.push(row.name);
         match (row.verdict, read, fault) {
             (CheckpointAction::Newest | CheckpointAction::Older, Some(Ok(checkpoint)), _) => {
-                valid.push(checkpoint)
+                valid.push(checkpoint);
             }
             (CheckpointAction::PassOver, _, Some(fault)) => bad.push((*entry, fault)),
             (CheckpointAction::Refuse, _, Some(fault)) => {

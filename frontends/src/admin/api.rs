@@ -28,17 +28,17 @@ use axum::routing::{MethodFilter, on};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use super::caller::HttpCaller;
 use super::guard::has_type;
 use super::listener::LacksTls;
 use super::problem::{Problem, Refusal};
-use super::visitor::Visitor;
 use super::{AdminState, Purpose};
 use routes::{JSON, Needs, ROUTES, Route, Serve};
 use schema::Describe;
 
 /// A request that agrees with its route.
 pub(super) struct Call {
-    visitor: Visitor,
+    caller: HttpCaller,
     /// The parameters of path and query.
     parameters: Value,
     body: Value,
@@ -86,11 +86,11 @@ async fn answer(route: &'static Route, state: AdminState, request: Request) -> R
     {
         return Ok(serve(state.broker).await);
     }
-    let visitor = Visitor::from_request_parts(&mut parts, &state).await?;
+    let caller = HttpCaller::from_request_parts(&mut parts, &state).await?;
     match route.needs {
         Needs::Nothing => {}
-        Needs::Viewing => drop(visitor.viewing()?),
-        Needs::Acting => drop(visitor.acting()?),
+        Needs::Viewing => drop(caller.viewing()?),
+        Needs::Acting => drop(caller.acting()?),
     }
     let serve = match route.serve {
         Serve::Probe(serve) => return Ok(serve(state.broker).await),
@@ -101,7 +101,7 @@ async fn answer(route: &'static Route, state: AdminState, request: Request) -> R
         Some(describe) => json_body(describe, Request::from_parts(parts, body)).await?,
         None => Value::Null,
     };
-    serve(Call { visitor, parameters, body }).await
+    serve(Call { caller, parameters, body }).await
 }
 
 /// The parameters of path and query, as a checked object.
@@ -135,12 +135,12 @@ async fn json_body(describe: Describe, request: Request) -> Result<Value, Proble
     Ok(body)
 }
 
-pub(super) async fn unknown_path(visitor: Visitor) -> Problem {
-    let next = match visitor.state().purpose {
+pub(super) async fn unknown_path(caller: HttpCaller) -> Problem {
+    let next = match caller.state().purpose {
         Purpose::Everything => "/openapi.json lists all paths",
         Purpose::Probes => "this address has only /healthz, /readyz and /metrics",
     };
-    visitor.viewing().err().unwrap_or_else(|| Refusal::Missing { what: "such path".to_owned(), next }.into())
+    caller.viewing().err().unwrap_or_else(|| Refusal::Missing { what: "such path".to_owned(), next }.into())
 }
 
 pub(super) async fn unknown_method(method: Method) -> Problem {

@@ -1,4 +1,4 @@
-//! [`Visitor`]: who sends a request, and the broker that has this person's permissions.
+//! [`HttpCaller`]: who sends a request, and the broker that has this person's permissions.
 //!
 //! 1. A request with `Authorization: Basic` belongs to that user, or fails.
 //! 2. A request with the cookie of a session belongs to its user. An unknown or old cookie is ignored.
@@ -24,7 +24,7 @@ use super::listener::Connection;
 use super::logins::{SESSION_LIFETIME, Session};
 use super::problem::{Problem, Refusal};
 
-/// What a visitor without a login may do.
+/// What a caller without a login may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WithoutLogin {
     /// Nothing, because other machines reach the listener.
@@ -37,13 +37,13 @@ pub(crate) enum WithoutLogin {
 
 /// The sender of a request. As an extractor, it fails only for a wrong `Authorization`.
 #[derive(Clone)]
-pub(crate) struct Visitor {
+pub(crate) struct HttpCaller {
     state: AdminState,
     from: IpAddr,
     session: Option<Arc<Session>>,
 }
 
-impl FromRequestParts<AdminState> for Visitor {
+impl FromRequestParts<AdminState> for HttpCaller {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &AdminState) -> Result<Self, Problem> {
@@ -59,19 +59,19 @@ impl FromRequestParts<AdminState> for Visitor {
             }
             None => cookies(&parts.headers, &state.cookie).find_map(|secret| state.logins.of_browser(secret)),
         };
-        let visitor = Self { state: state.clone(), from, session };
-        parts.extensions.insert(visitor.clone());
-        Ok(visitor)
+        let caller = Self { state: state.clone(), from, session };
+        parts.extensions.insert(caller.clone());
+        Ok(caller)
     }
 }
 
-impl Visitor {
+impl HttpCaller {
     /// The name of the user. `None` without a login.
     pub(crate) fn name(&self) -> Option<&str> {
         self.session.as_ref().map(|session| session.user.as_str())
     }
 
-    /// The front-end that the visitor has reached.
+    /// The front-end that the caller has reached.
     pub(super) const fn state(&self) -> &AdminState {
         &self.state
     }
@@ -86,7 +86,7 @@ impl Visitor {
         }
     }
 
-    /// The broker for records, changes, users and permissions. It checks the visitor's permissions.
+    /// The broker for records, changes, users and permissions. It checks the caller's permissions.
     pub(crate) fn acting(&self) -> Result<Arc<Broker>, Problem> {
         match (&self.session, self.state.without_login) {
             (Some(_), _) if self.state.broker.is_cut_off() => Err(Refusal::UsersUnconfirmed.into()),
@@ -101,13 +101,13 @@ impl Visitor {
         self.state.logins.forms(self.session.as_deref()).issue()
     }
 
-    /// Uses up a token of [`Visitor::form_token`]. Fails if it is forged, used, or of another login.
+    /// Uses up a token of [`HttpCaller::form_token`]. Fails if it is forged, used, or of another login.
     pub(crate) fn check_form(&self, token: &str) -> Result<(), Problem> {
         let is_fresh = self.state.logins.forms(self.session.as_deref()).redeem(token);
         if is_fresh { Ok(()) } else { Err(Refusal::StaleForm.into()) }
     }
 
-    /// Completes when a stream to this visitor must end: the login is over, or the node stops.
+    /// Completes when a stream to this caller must end: the login is over, or the node stops.
     pub(crate) fn ended(&self) -> Later<()> {
         let (stopped, session) = (self.state.broker.stopped(), self.session.clone());
         Box::pin(async move {

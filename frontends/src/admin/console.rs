@@ -31,8 +31,8 @@ use axum::routing::get;
 use axum::{Extension, Form, Router};
 
 use super::AdminState;
+use super::caller::HttpCaller;
 use super::problem::{Problem, Refusal};
-use super::visitor::Visitor;
 use pages::{Kind, Route};
 use visit::{Fields, Outcome, Page, Visit};
 
@@ -47,7 +47,7 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ("/console/assets/icon.svg", "image/svg+xml", include_str!("console/assets/icon.svg")),
 ];
 
-/// What all visitors of a node share.
+/// What all callers of a node share.
 #[derive(Default)]
 struct Shared {
     feeds: Arc<stream::Feeds>,
@@ -58,7 +58,7 @@ type Pairs = Vec<(String, String)>;
 
 /// The routes of the console: `/`, and everything below `/console`.
 pub(super) fn router() -> Router<AdminState> {
-    let overview = |shared, visitor, query| show(shared, visitor, Path("overview".to_owned()), query);
+    let overview = |shared, caller, query| show(shared, caller, Path("overview".to_owned()), query);
     let mut router = Router::new()
         .route("/", get(overview))
         .route("/console", get(async || Redirect::to("/")))
@@ -72,36 +72,36 @@ pub(super) fn router() -> Router<AdminState> {
 }
 
 impl Shared {
-    fn visit(&self, visitor: Visitor, page: &str, fields: Fields) -> (&'static Route, Visit) {
+    fn visit(&self, caller: HttpCaller, page: &str, fields: Fields) -> (&'static Route, Visit) {
         let route = pages::find(page);
-        (route, Visit { visitor, page: route.name, fields, plots: Arc::clone(&self.plots) })
+        (route, Visit { caller, page: route.name, fields, plots: Arc::clone(&self.plots) })
     }
 }
 
 async fn show(
     Extension(shared): Extension<Arc<Shared>>,
-    visitor: Visitor,
+    caller: HttpCaller,
     Path(page): Path<String>,
     Query(query): Query<Pairs>,
 ) -> Response {
-    let (route, visit) = shared.visit(visitor, &page, Fields::of_address(query));
+    let (route, visit) = shared.visit(caller, &page, Fields::of_address(query));
     respond(route, &visit, route.render(&visit), None).await
 }
 
 async fn follow(
     Extension(shared): Extension<Arc<Shared>>,
-    visitor: Visitor,
+    caller: HttpCaller,
     Path(page): Path<String>,
     Query(query): Query<Pairs>,
 ) -> Result<Response, Problem> {
-    visitor.viewing()?;
-    let (route, visit) = shared.visit(visitor, &page, Fields::of_address(query));
+    caller.viewing()?;
+    let (route, visit) = shared.visit(caller, &page, Fields::of_address(query));
     Ok(stream::open(&shared.feeds, route, visit))
 }
 
 async fn submit(
     Extension(shared): Extension<Arc<Shared>>,
-    visitor: Visitor,
+    caller: HttpCaller,
     Path(page): Path<String>,
     form: Result<Form<Pairs>, FormRejection>,
 ) -> Response {
@@ -109,11 +109,11 @@ async fn submit(
         |error: &FormRejection| Refusal::Malformed { status: error.status(), reason: error.body_text() };
     let readable = form.as_ref().map(drop).map_err(unreadable);
     let fields = Fields::of_form(form.map(|Form(pairs)| pairs).unwrap_or_default());
-    let (route, visit) = shared.visit(visitor, &page, fields);
+    let (route, visit) = shared.visit(caller, &page, fields);
     let changed = async {
         readable?;
         let Kind::Form(change) = route.kind else { return Err(Problem::malformed("this page has no form")) };
-        visit.visitor.check_form(visit.fields.text("token"))?;
+        visit.caller.check_form(visit.fields.text("token"))?;
         change(&visit).await
     };
     match changed.await {
@@ -133,7 +133,7 @@ async fn respond(
     page: impl Future<Output = Result<Page, Problem>>,
     refused: Option<Problem>,
 ) -> Response {
-    let (verdict, page) = tokio::join!(verdict::render(&visit.visitor, route.is_overview()), page);
+    let (verdict, page) = tokio::join!(verdict::render(&visit.caller, route.is_overview()), page);
     let status = refused.as_ref().or(page.as_ref().err()).map_or(StatusCode::OK, |problem| problem.status);
     let page = match (page, refused) {
         (Ok(page), None) => page,

@@ -1,7 +1,7 @@
 //! Tokens that make each form work once, and only for the login that has loaded it.
 //!
 //! A token is a serial number and its HMAC. Only used numbers are stored. So pages may be rendered without limit,
-//! and no visitor can make the forms of another login invalid.
+//! and no caller can make the forms of another login invalid.
 //!
 //! If too many numbers are stored, the lowest one is forgotten, and all below it count as used. So a replay never
 //! succeeds, and only the oldest forms expire.
@@ -14,7 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use tidelog_tls::scram::ScramHash;
 
-/// The forms of one login, or of all visitors without one.
+/// The forms of one login, or of all callers without one.
 pub(super) struct Forms {
     key: [u8; 16],
     issued: AtomicU64,

@@ -4,7 +4,7 @@
 //! 2. It does not come from a page of another site. Browsers say that in `Sec-Fetch-Site`, older ones in `Origin`.
 //!    Another port of the same host is another site, although it gets the same cookies. Only links are allowed.
 //! 3. Probes are answered at once. Everything else runs on the worker, for at most [`ANSWER_MAX`].
-//! 4. Its body is complete within [`BODY_MAX`], before a handler sees it. It may be large only if the visitor can act.
+//! 4. Its body is complete within [`BODY_MAX`], before a handler sees it. It may be large only if the caller can act.
 //! 5. An event stream takes one of few places, and ends with the login.
 //! 6. The response forbids scripts and styles from elsewhere or inline, frames, and caches. It never allows other
 //!    origins to read it.
@@ -24,14 +24,14 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::caller::HttpCaller;
 use super::listener::{Connection, LacksTls, STREAMS_MAX};
 use super::problem::{Problem, Refusal};
-use super::visitor::Visitor;
 use super::{AdminState, Purpose, hosts};
 
 /// Largest body. A form has up to three bytes for each byte of a record.
 pub(super) const BODY_BYTES_MAX: usize = 4 << 20;
-/// Largest body of a visitor who can only log in.
+/// Largest body of a caller who can only log in.
 const LOGIN_BYTES_MAX: usize = 16 << 10;
 /// Longest wait for a body.
 const BODY_MAX: Duration = Duration::from_secs(10);
@@ -144,14 +144,14 @@ async fn answer(
     let (mut parts, body) = request.into_parts();
     let mut body = body.into_data_stream();
     let read = async {
-        let visitor = Visitor::from_request_parts(&mut parts, &state).await?;
-        let limit = match visitor.acting() {
+        let caller = HttpCaller::from_request_parts(&mut parts, &state).await?;
+        let (max, too_large) = match caller.acting() {
             Ok(_) => (BODY_BYTES_MAX, Refusal::TooLarge { max: BODY_BYTES_MAX }.into()),
             Err(problem) => (LOGIN_BYTES_MAX, problem),
         };
-        Ok::<_, Problem>((visitor, read_body(&parts.headers, &mut body, limit).await?))
+        Ok::<_, Problem>((caller, read_body(&parts.headers, &mut body, max, too_large).await?))
     };
-    let (visitor, bytes) = match read.await {
+    let (caller, bytes) = match read.await {
         Ok(read) => read,
         Err(problem) => {
             // Such a client waits with its body until it is read.
@@ -170,14 +170,15 @@ async fn answer(
         .try_acquire_owned()
         .map_err(|_| Refusal::TooManyStreams { max: STREAMS_MAX })?;
     drop(connection.stream.set(place));
-    Ok(relay(response, &visitor))
+    Ok(relay(response, &caller))
 }
 
 /// Reads at most `max` bytes, or fails with `too_large`.
 async fn read_body(
     headers: &HeaderMap,
     body: &mut BodyDataStream,
-    (max, too_large): (usize, Problem),
+    max: usize,
+    too_large: Problem,
 ) -> Result<Vec<u8>, Problem> {
     let announced =
         headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
@@ -202,11 +203,11 @@ async fn read_body(
 }
 
 /// Lets the worker produce the events of a stream, one ahead of its reader, until the login ends.
-fn relay(response: Response, visitor: &Visitor) -> Response {
+fn relay(response: Response, caller: &HttpCaller) -> Response {
     let (mut parts, body) = response.into_parts();
     // That frees the place of the stream.
     parts.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
-    let ((sender, mut receiver), ended) = (mpsc::channel(1), visitor.ended());
+    let ((sender, mut receiver), ended) = (mpsc::channel(1), caller.ended());
     tokio::spawn(async move {
         let mut events = body.into_data_stream();
         let copy = async {
@@ -247,8 +248,7 @@ mod tests {
             Ok::<_, Infallible>("x")
         });
         let mut body = Body::from_stream(drops).into_data_stream();
-        let read =
-            read_body(&HeaderMap::new(), &mut body, (100, Refusal::TooLarge { max: 100 }.into())).await;
+        let read = read_body(&HeaderMap::new(), &mut body, 100, Refusal::TooLarge { max: 100 }.into()).await;
         assert_eq!(read.unwrap_err().status, StatusCode::REQUEST_TIMEOUT);
     }
 }

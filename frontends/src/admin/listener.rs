@@ -25,7 +25,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::stall::{Impatient, Socket};
+use super::stall::{Socket, TimeoutSocket};
 
 /// Limit of open connections.
 pub(super) const CONNECTIONS_MAX: usize = 192;
@@ -154,7 +154,7 @@ async fn answer(
         .timer(TokioTimer::new())
         .header_read_timeout(HEADERS_MAX)
         .max_buf_size(HEADER_BYTES_MAX)
-        .serve_connection(TokioIo::new(Impatient::new(socket)), service);
+        .serve_connection(TokioIo::new(TimeoutSocket::new(socket)), service);
     let mut serving = pin!(serving);
     let ended = tokio::select! {
         ended = serving.as_mut() => ended,

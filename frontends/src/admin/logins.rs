@@ -24,8 +24,8 @@ use tokio::time::Instant;
 
 use super::forms::Forms;
 use super::problem::{Problem, Refusal};
-use crate::entrance::{Entrance, Place};
 use crate::log_lines::Lines;
+use crate::login_limiter::{LoginLimiter, LoginPermit};
 
 pub(super) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 pub(super) const PASSWORD_BYTES_MAX: usize = 1024;
@@ -35,7 +35,7 @@ const SESSIONS_MAX: usize = 1024;
 /// Attempts that are under way or have just failed. One address gets an eighth of them.
 const ATTEMPTS_MAX: usize = 128;
 const PENALTY: Duration = Duration::from_secs(1);
-/// Used forms that are stored for a session, and for all visitors without one.
+/// Used forms that are stored for a session, and for all callers without one.
 const USED_FORMS_MAX: usize = 1 << 10;
 const SHARED_USED_FORMS_MAX: usize = 1 << 16;
 const HASH: ScramHash = ScramHash::Sha256;
@@ -47,9 +47,9 @@ pub(super) struct Logins {
     /// Random key of the hashes in `sessions`.
     key: [u8; 16],
     sessions: Mutex<BTreeMap<Vec<u8>, Arc<Session>>>,
-    attempts: Arc<Entrance>,
+    attempts: Arc<LoginLimiter>,
     hashing: Hashing,
-    /// The forms of visitors without a login.
+    /// The forms of callers without a login.
     forms: Forms,
     failures: Lines,
 }
@@ -87,7 +87,7 @@ impl Logins {
             lifetime,
             key: SystemRandom.number()?.to_le_bytes(),
             sessions: Mutex::default(),
-            attempts: Entrance::new(ATTEMPTS_MAX),
+            attempts: LoginLimiter::new(ATTEMPTS_MAX),
 
             forms: Forms::new(SystemRandom.number()?, SHARED_USED_FORMS_MAX),
             failures: Lines::default(),
@@ -107,7 +107,7 @@ impl Logins {
     ) -> Result<String, Problem> {
         let keys = self.check(self.enter(from)?, from, &user, password).await?;
         let secret = format!("{:032x}", SystemRandom.number().map_err(Problem::bug)?);
-        self.begin(self.id("cookie", &secret), (user, from), keys)?;
+        self.begin(self.id("cookie", &secret), user, from, keys)?;
         Ok(secret)
     }
 
@@ -130,7 +130,7 @@ impl Logins {
             return Ok(session);
         }
         let keys = self.check(place, from, &user, password).await?;
-        self.begin(id, (user, from), keys)
+        self.begin(id, user, from, keys)
     }
 
     pub(super) fn end(&self, session: &Arc<Session>) {
@@ -152,14 +152,14 @@ impl Logins {
             .ok_or_else(|| Problem::bug("the thread that hashes a password has ended"))
     }
 
-    fn enter(&self, from: IpAddr) -> Result<Place, Refusal> {
+    fn enter(&self, from: IpAddr) -> Result<LoginPermit, Refusal> {
         self.attempts.enter(from).ok_or(Refusal::TooManyLogins)
     }
 
     /// Returns the keys of the user if the password is right.
     async fn check(
         self: &Arc<Self>,
-        place: Place,
+        place: LoginPermit,
         from: IpAddr,
         user: &str,
         password: String,
@@ -189,7 +189,8 @@ impl Logins {
     fn begin(
         self: &Arc<Self>,
         id: Vec<u8>,
-        (user, from): (String, IpAddr),
+        user: String,
+        from: IpAddr,
         keys: ScramKeys,
     ) -> Result<Arc<Session>, Problem> {
         let forms = Forms::new(SystemRandom.number().map_err(Problem::bug)?, USED_FORMS_MAX);

@@ -1,9 +1,9 @@
 //! What the API and the console both do: one function for each operation, for the whole cluster.
 //!
-//! Each function takes the [`Visitor`], and chooses the broker for viewing or for acting itself. So a caller
+//! Each function takes the [`HttpCaller`], and chooses the broker for viewing or for acting itself. So a handler
 //! cannot forget a login. The broker checks the permissions, and finds the node that must answer.
 //!
-//! A change of a channel names the generation that the visitor saw. So an old form never hits a channel that
+//! A change of a channel names the generation that the caller saw. So an old form never hits a channel that
 //! was created again.
 
 mod access;
@@ -38,24 +38,24 @@ pub(crate) use replicas::*;
 pub(crate) use share_groups::*;
 pub(crate) use transactions::*;
 
+use super::caller::HttpCaller;
 use super::problem::Problem;
-use super::visitor::Visitor;
 
 /// The verdict for the cluster.
-pub(crate) async fn verdict(visitor: &Visitor) -> Result<Arc<Health>, Problem> {
-    Ok(visitor.viewing()?.monitoring().health().await?)
+pub(crate) async fn verdict(caller: &HttpCaller) -> Result<Arc<Health>, Problem> {
+    Ok(caller.viewing()?.monitoring().health().await?)
 }
 
 /// Acknowledges a loss, so that the verdict no longer shows it.
-pub(crate) async fn acknowledge_loss(visitor: &Visitor, loss: u64) -> Result<(), Problem> {
-    call(&*visitor.acting()?, Request::Health(HealthRequest::Acknowledge { loss })).await.map(drop)
+pub(crate) async fn acknowledge_loss(caller: &HttpCaller, loss: u64) -> Result<(), Problem> {
+    call(&*caller.acting()?, Request::Health(HealthRequest::Acknowledge { loss })).await.map(drop)
 }
 
-/// A page of events. Without a login it names no user, unless the visitor could list the users anyway.
-pub(crate) async fn events(visitor: &Visitor, request: EventsRequest) -> Result<EventPage, Problem> {
-    let mut page = visitor.viewing()?.monitoring().events(request).await?;
+/// A page of events. Without a login it names no user, unless the caller could list the users anyway.
+pub(crate) async fn events(caller: &HttpCaller, request: EventsRequest) -> Result<EventPage, Problem> {
+    let mut page = caller.viewing()?.monitoring().events(request).await?;
     let may_list = |broker: Arc<Broker>| broker.check(Operation::Describe, ResourceKind::Cluster, "").is_ok();
-    if visitor.name().is_none() && !visitor.acting().is_ok_and(may_list) {
+    if caller.name().is_none() && !caller.acting().is_ok_and(may_list) {
         for event in &mut page.events {
             event.actor = event.actor.as_ref().map(|_| "(log in to see who)".to_owned());
             if event.kind == EventKind::Access {
@@ -67,8 +67,8 @@ pub(crate) async fn events(visitor: &Visitor, request: EventsRequest) -> Result<
 }
 
 /// Rates and latencies of the last hour, the oldest first.
-pub(crate) async fn history(visitor: &Visitor) -> Result<Vec<Sample>, Problem> {
-    let answer = visitor.viewing()?.monitoring().usage(UsageRequest::History).await?;
+pub(crate) async fn history(caller: &HttpCaller) -> Result<Vec<Sample>, Problem> {
+    let answer = caller.viewing()?.monitoring().usage(UsageRequest::History).await?;
     let UsageAnswer::History(samples) = answer else {
         return Err(Problem::unexpected(&Answer::Usage(answer)));
     };

@@ -17,13 +17,13 @@ pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
 /// A socket whose writes fail after [`STALL_MAX`] without progress.
-pub(super) struct Impatient {
+pub(super) struct TimeoutSocket {
     socket: Box<dyn Socket>,
     /// Runs while a write waits.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
-impl Impatient {
+impl TimeoutSocket {
     pub(super) fn new(socket: Box<dyn Socket>) -> Self {
         Self { socket, stalled: None }
     }
@@ -41,7 +41,7 @@ impl Impatient {
     }
 }
 
-impl AsyncRead for Impatient {
+impl AsyncRead for TimeoutSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -51,7 +51,7 @@ impl AsyncRead for Impatient {
     }
 }
 
-impl AsyncWrite for Impatient {
+impl AsyncWrite for TimeoutSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -85,7 +85,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_reader_is_served_until_it_stops_reading() {
         let (near, mut far) = tokio::io::duplex(10);
-        let (mut socket, began) = (Impatient::new(Box::new(near)), Instant::now());
+        let (mut socket, began) = (TimeoutSocket::new(Box::new(near)), Instant::now());
         let reading = async {
             for _ in 0..5 {
                 tokio::time::sleep(STALL_MAX / 2).await;

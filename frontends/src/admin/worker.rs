@@ -1,7 +1,7 @@
 //! The thread that answers the requests of admin HTTP, except probes.
 //!
 //! A page about 10,000 partitions takes a processor for many milliseconds. On a network thread that would delay
-//! `/healthz` and the appends of clients. With one thread of their own, all visitors together take at most one
+//! `/healthz` and the appends of clients. With one thread of their own, all callers together take at most one
 //! processor.
 
 use std::io;

@@ -77,7 +77,7 @@ pub(crate) struct RequestBudget {
 struct State {
     used: usize,
     used_by: BTreeMap<Owner, usize>,
-    waiting: BTreeMap<Place, Waiter>,
+    waiting: BTreeMap<QueuePosition, Waiter>,
     /// The virtual time of fair queuing: the bytes that each waiting request would have got if all
     /// had been served at once.
     clock: u64,
@@ -91,7 +91,7 @@ struct State {
 }
 
 /// The place of a request in the queue: the virtual time of its end, and the number of its arrival.
-type Place = (u64, u64);
+type QueuePosition = (u64, u64);
 
 #[derive(Debug)]
 struct Waiter {
@@ -186,7 +186,7 @@ struct Claim {
     budget: Arc<RequestBudget>,
     owner: Owner,
     bytes: usize,
-    place: Place,
+    place: QueuePosition,
 }
 
 impl Drop for Claim {

@@ -52,8 +52,8 @@ use super::throttling::{Throttle, is_unanswered};
 use super::{Listener, Shared, apis};
 use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, ResponseBudget, Stalled};
 use crate::connections::ShareInUse;
-use crate::entrance::Place;
 use crate::listeners::Security;
+use crate::login_limiter::LoginPermit;
 use tidelog_broker::{Broker, Later, Meter, Principal, ProducePipeline, TransactionSession, ZoneReads};
 
 /// Longest time between two requests. Kafka's limit is the same.
@@ -202,7 +202,7 @@ pub(super) struct Arrival {
     pub(super) listener: Arc<Listener>,
     pub(super) shared: Arc<Shared>,
     /// Its place among the clients that have not logged in.
-    pub(super) entering: Option<Place>,
+    pub(super) entering: Option<LoginPermit>,
     /// The end of the time for TLS and login together.
     pub(super) login_until: Instant,
 }
@@ -412,7 +412,7 @@ async fn read_requests<R: Socket>(
             queue.send(Outgoing::FirstByte(sender)).await.map_err(|_| End::Gone)?;
             sent.await.map_err(|_| End::Gone)
         };
-        let admission = throttle.admit(&client.meter, (&mut read, bytes), begin_answer, is_crowded).await?;
+        let admission = throttle.admit(&client.meter, &mut read, bytes, begin_answer, is_crowded).await?;
         let Ok(slot) = queue.reserve().await else { return Ok(()) };
         let share = async {
             let may_write = client.broker.may_write();

@@ -67,7 +67,8 @@ impl ShareSessions {
     pub(super) fn open(
         &self,
         broker: &Broker,
-        (group, member): (&str, &str),
+        group: &str,
+        member: &str,
     ) -> Result<Arc<ShareSession>, BrokerError> {
         let (worker, principal) = (broker.queues().session(group, member)?, broker.limited_client());
         let key = (principal.cloned(), group.to_owned(), member.to_owned());
@@ -91,7 +92,8 @@ impl ShareSessions {
     pub(super) fn resume(
         &self,
         broker: &Broker,
-        (group, member): (&str, &str),
+        group: &str,
+        member: &str,
         epoch: i32,
     ) -> Result<Arc<ShareSession>, Refused> {
         let unknown = || {

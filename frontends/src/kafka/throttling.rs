@@ -102,7 +102,8 @@ impl Throttle {
     pub(super) async fn admit<R: Socket>(
         &mut self,
         meter: &Meter,
-        (read, bytes): (&mut FrameReader<R>, usize),
+        read: &mut FrameReader<R>,
+        bytes: usize,
         begin_answer: impl Future<Output = Result<(), End>>,
         is_crowded: Option<impl Fn() -> bool>,
     ) -> Result<Admission, End> {
@@ -117,23 +118,25 @@ impl Throttle {
             admitted
         } else if api != ApiKey::Produce {
             None
-        } else if let Some(patience) = producer_timeout(head) {
-            let (arrived, hold_max) = (Instant::now(), patience + OVERDUE_MAX);
+        } else if let Some(client_timeout) = producer_timeout(head) {
+            let (arrived, hold_max) = (Instant::now(), client_timeout + OVERDUE_MAX);
             let continued = self.backlog.filter(|(_, last)| arrived.duration_since(*last) <= BACKLOG_GAP_MAX);
             let began = continued.map_or(arrived, |(began, _)| began);
             // librdkafka waits for twice its timeout. A client that is still there has sent the request later.
             let backlog = arrived.duration_since(began);
-            let backlog = if backlog < patience * 5 / 2 { backlog } else { Duration::ZERO };
-            let turn =
-                timeout(hold_max, meter.admit_timed_produce(Some(&client_id), bytes, patience, backlog))
-                    .await;
+            let backlog = if backlog < client_timeout * 5 / 2 { backlog } else { Duration::ZERO };
+            let turn = timeout(
+                hold_max,
+                meter.admit_timed_produce(Some(&client_id), bytes, client_timeout, backlog),
+            )
+            .await;
             let (admitted, waited) = (turn.map_err(|_| Broken::OverQuota(hold_max))?, arrived.elapsed());
             self.held = self.held.saturating_add(waited);
             if admitted.is_some() && waited >= BACKLOG_WAIT_MIN {
                 self.backlog = Some((began, Instant::now()));
             }
             // After a short wait, the check would cost more time than the quota.
-            if waited >= RESET_WAIT && self.held >= patience / 2 {
+            if waited >= RESET_WAIT && self.held >= client_timeout / 2 {
                 begin_answer.await?;
                 check_connected(read).await?;
             }
@@ -289,7 +292,7 @@ mod tests {
             let is_crowded = is_crowded.map(|is_crowded| move || is_crowded);
             let mut read = FrameReader::new(&frame[4..], TIMEOUT_DEFAULT);
             let mut throttle = Throttle::new(watch::Sender::new(false));
-            throttle.admit(&meter, (&mut read, frame.len() - 4), async { Ok(()) }, is_crowded).await
+            throttle.admit(&meter, &mut read, frame.len() - 4, async { Ok(()) }, is_crowded).await
         };
         assert!(matches!(admit(Some(true)).now_or_never(), Some(Ok(Admission::Released))));
         let mut waiting = Box::pin(admit(Some(false)));

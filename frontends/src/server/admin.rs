@@ -30,7 +30,8 @@ impl Http {
     pub(super) fn start(
         broker: &Arc<Broker>,
         configuration: &Configuration,
-        (endpoints, sockets): (&Endpoints, HttpSockets),
+        endpoints: &Endpoints,
+        sockets: HttpSockets,
         tls: Option<HostCredentials>,
     ) -> Result<Self, StartError> {
         if let Some(tls) = &tls {

@@ -51,7 +51,8 @@ impl ProfileWriter {
         data_dir: &Path,
         client: &PemPaths,
         handle: &NodeHandle,
-        (native, admin): (String, String),
+        native: String,
+        admin: String,
     ) -> Result<Self, ServerError> {
         let relative = |path: &Path| path.strip_prefix(data_dir).unwrap_or(path).to_owned();
         let identity = handle.identity();

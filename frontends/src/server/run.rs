@@ -305,7 +305,7 @@ async fn start(
     );
     let broker = Arc::new(broker);
     broker.access().attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
-    let admin = Http::start(&broker, configuration, (&endpoints, http), prepared.admin_credentials.clone())?;
+    let admin = Http::start(&broker, configuration, &endpoints, http, prepared.admin_credentials.clone())?;
 
     let config = node_config(configuration, &prepared, &endpoints, metrics)?;
     systemd.enter(Phase::Recovering(Arc::downgrade(&broker)));
@@ -383,8 +383,10 @@ fn announce(
     let identity = handle.identity();
     let data_dir = &configuration.settings.data_dir;
     let admin = configuration.registered_admin(endpoints.admin);
-    let own = || (endpoints.native.to_string(), admin.clone());
-    let begin = |client| ProfileWriter::begin(Arc::clone(storage), data_dir, client, handle, own());
+    let native = endpoints.native.to_string();
+    let begin = |client| {
+        ProfileWriter::begin(Arc::clone(storage), data_dir, client, handle, native.clone(), admin.clone())
+    };
     let profile = client.as_ref().map(begin).transpose()?;
     let addresses = notices::write_addresses(storage.as_ref(), configuration, endpoints)?;
     tracing::info!(

@@ -52,7 +52,8 @@ impl Member {
     pub(crate) fn request(
         &self,
         epoch: i32,
-        (max_records, max_wait_ms): (i32, i32),
+        max_records: i32,
+        max_wait_ms: i32,
         ranges: &[Range<'_>],
     ) -> ShareFetchRequest {
         ShareFetchRequest {
@@ -69,10 +70,11 @@ impl Member {
     pub(crate) async fn fetch(
         &mut self,
         epoch: i32,
-        limits: (i32, i32),
+        max_records: i32,
+        max_wait_ms: i32,
         ranges: &[Range<'_>],
     ) -> ShareFetchResponse {
-        let request = self.request(epoch, limits, ranges);
+        let request = self.request(epoch, max_records, max_wait_ms, ranges);
         ask!(self.client, 2, ShareFetch, request)
     }
 

@@ -10,7 +10,6 @@ const ACCEPT: &[i8] = &[1];
 const RELEASE: &[i8] = &[2];
 const OPEN: i32 = 0;
 const CLOSE: i32 = -1;
-const NOTHING: (i32, i32) = (0, 0);
 
 /// One node with a topic of one partition, which takes delayed records. [`GROUP`] has its first 10 records ready.
 struct Scene {
@@ -46,7 +45,7 @@ impl Scene {
 
 /// Locks up to `count` records. Returns the offset and the delivery count of each.
 async fn lock(member: &mut Member, epoch: i32, count: i32) -> Vec<(i64, i16)> {
-    locked(&member.fetch(epoch, (count, 30_000), &[]).await)
+    locked(&member.fetch(epoch, count, 30_000, &[]).await)
 }
 
 fn locked(answer: &ShareFetchResponse) -> Vec<(i64, i16)> {
@@ -66,18 +65,18 @@ fn locked(answer: &ShareFetchResponse) -> Vec<(i64, i16)> {
 async fn a_share_session_counts_its_requests_on_all_connections_until_it_is_closed() {
     let scene = Scene::start().await;
     let (mut one, mut second) = (scene.member("a").await, scene.member("a").await);
-    assert_eq!(one.fetch(1, NOTHING, &[]).await.error_code, ErrorCode::SHARE_SESSION_NOT_FOUND);
-    assert_eq!(one.fetch(OPEN, NOTHING, &[(0, 0, ACCEPT)]).await.error_code, ErrorCode::INVALID_REQUEST);
+    assert_eq!(one.fetch(1, 0, 0, &[]).await.error_code, ErrorCode::SHARE_SESSION_NOT_FOUND);
+    assert_eq!(one.fetch(OPEN, 0, 0, &[(0, 0, ACCEPT)]).await.error_code, ErrorCode::INVALID_REQUEST);
     assert_eq!(lock(&mut one, OPEN, 3).await, [(0, 1), (1, 1), (2, 1)]);
 
     for wrong in [OPEN, 2, -2] {
         assert_eq!(one.acknowledge(wrong, &[(1, 1, ACCEPT)]).await, ErrorCode::INVALID_SHARE_SESSION_EPOCH);
     }
     assert_eq!(second.acknowledge(1, &[(0, 0, ACCEPT)]).await, ErrorCode::NONE);
-    assert_eq!(one.fetch(1, NOTHING, &[]).await.error_code, ErrorCode::INVALID_SHARE_SESSION_EPOCH);
+    assert_eq!(one.fetch(1, 0, 0, &[]).await.error_code, ErrorCode::INVALID_SHARE_SESSION_EPOCH);
 
-    assert_eq!(locked(&one.fetch(OPEN, NOTHING, &[]).await), [], "a reopened session keeps its locks");
-    assert_eq!(locked(&one.fetch(CLOSE, (5, 0), &[(2, 2, ACCEPT)]).await), []);
+    assert_eq!(locked(&one.fetch(OPEN, 0, 0, &[]).await), [], "a reopened session keeps its locks");
+    assert_eq!(locked(&one.fetch(CLOSE, 5, 0, &[(2, 2, ACCEPT)]).await), []);
     assert_eq!(one.acknowledge(1, &[(1, 1, ACCEPT)]).await, ErrorCode::SHARE_SESSION_NOT_FOUND);
     assert_eq!(lock(&mut one, OPEN, 1).await, [(1, 2)], "the only record that was not accepted");
     assert_eq!(one.acknowledge(CLOSE, &[]).await, ErrorCode::NONE);
@@ -93,14 +92,14 @@ async fn locks_end_with_the_connection_that_has_opened_the_session() {
     assert_eq!(lock(&mut opener, OPEN, 10).await.len(), 10);
     assert_eq!(second.acknowledge(1, &[(1, 9, ACCEPT)]).await, ErrorCode::NONE);
     drop(second);
-    assert_eq!(locked(&other.fetch(OPEN, (10, 200), &[]).await), []);
+    assert_eq!(locked(&other.fetch(OPEN, 10, 200, &[]).await), []);
 
     // A worker that dies usually waits for further records.
-    opener.client.send(2, &Request::ShareFetch(opener.request(2, (10, 30_000), &[]))).await;
+    opener.client.send(2, &Request::ShareFetch(opener.request(2, 10, 30_000, &[]))).await;
     drop(opener);
-    assert_eq!(locked(&other.fetch(1, (10, 20_000), &[]).await), [(0, 2)], "before the lock expires");
+    assert_eq!(locked(&other.fetch(1, 10, 20_000, &[]).await), [(0, 2)], "before the lock expires");
     assert_eq!(scene.produce(numbered(10..11)).await.base_offset, 10);
-    assert_eq!(locked(&other.fetch(2, (10, 30_000), &[(0, 0, ACCEPT)]).await), [(10, 1)]);
+    assert_eq!(locked(&other.fetch(2, 10, 30_000, &[(0, 0, ACCEPT)]).await), [(10, 1)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,7 +127,7 @@ async fn acknowledgements_with_a_foreign_record_or_a_malformed_range_change_noth
     }
     assert_eq!(other.acknowledge(1, &[(2, 2, ACCEPT)]).await, ErrorCode::NONE);
     let in_any_order = [(2, 2, RELEASE), (0, 1, &[2, 1])];
-    let again = one.fetch(epochs.start, (2, 30_000), &in_any_order).await;
+    let again = one.fetch(epochs.start, 2, 30_000, &in_any_order).await;
     assert_eq!(locked(&again), [(0, 2)], "a finished record is no error, and stays finished");
     assert_eq!(lock(&mut one, epochs.start + 1, 1).await, [(3, 1)]);
 }
@@ -246,9 +245,9 @@ async fn a_share_fetch_counts_for_the_quota_of_consumers() {
     let scene = Scene::start().await;
     assert_eq!(scene.produce(numbered(10..1000)).await.error_code, ErrorCode::NONE);
     let mut member = scene.member("a").await;
-    assert_eq!(member.fetch(OPEN, (1, 30_000), &[]).await.throttle_time_ms, 0);
+    assert_eq!(member.fetch(OPEN, 1, 30_000, &[]).await.throttle_time_ms, 0);
     quotas::set_rates(scene.address, Some(1.0)).await;
-    let throttled = member.fetch(1, (1000, 30_000), &[]).await;
+    let throttled = member.fetch(1, 1000, 30_000, &[]).await;
     assert!(throttled.throttle_time_ms > 0 && (1..999).contains(&locked(&throttled).len()), "{throttled:?}");
     assert_eq!(member.acknowledge(2, &[(0, 0, ACCEPT)]).await, ErrorCode::NONE, "in spite of the debt");
 }
@@ -260,12 +259,12 @@ async fn a_session_with_too_many_failed_partitions_must_be_opened_again_and_keep
     let mut member = scene.member("a").await;
     assert_eq!(lock(&mut member, OPEN, 1).await, [(0, 1)]);
     for (epoch, invented) in [(1, 1..=1_000), (2, 1_001..=1_001)] {
-        let mut request = member.request(epoch, (1, 0), &[]);
+        let mut request = member.request(epoch, 1, 0, &[]);
         let partition = |partition_index| SharePartition { partition_index, ..Default::default() };
         request.topics[0].partitions.extend(invented.map(partition));
         assert_eq!(ask!(member.client, 2, ShareFetch, request).error_code, ErrorCode::NONE);
     }
-    assert_eq!(member.fetch(3, (1, 0), &[]).await.error_code, ErrorCode::SHARE_SESSION_NOT_FOUND);
-    assert_eq!(member.fetch(OPEN, (1, 0), &[]).await.responses[0].partitions.len(), 1);
+    assert_eq!(member.fetch(3, 1, 0, &[]).await.error_code, ErrorCode::SHARE_SESSION_NOT_FOUND);
+    assert_eq!(member.fetch(OPEN, 1, 0, &[]).await.responses[0].partitions.len(), 1);
     assert_eq!(member.acknowledge(1, &[(0, 0, ACCEPT)]).await, ErrorCode::NONE);
 }

@@ -2,8 +2,6 @@
 
 use super::*;
 
-const NO_MEMBER: (&str, i32) = ("", -1);
-
 fn fetch_request(require_stable: bool) -> OffsetFetchRequest {
     let topics = vec![OffsetFetchRequestTopic { name: TOPIC.to_owned(), partition_indexes: vec![0, 1] }];
     OffsetFetchRequest {
@@ -30,8 +28,8 @@ async fn staged_offsets_count_once_their_transaction_commits() {
     let (_node, address) = one_node().await;
     let (mut producer, mut consumer) =
         (Producer::start(address, "shop", OLD).await, Client::connect(address).await);
-    assert_eq!(producer.stage(5, NO_MEMBER).await, ErrorCode::INVALID_TXN_STATE, "the group was not added");
-    assert_eq!([producer.add_group().await, producer.stage(5, NO_MEMBER).await], [GOOD; 2]);
+    assert_eq!(producer.stage(5).await, ErrorCode::INVALID_TXN_STATE, "the group was not added");
+    assert_eq!([producer.add_group().await, producer.stage(5).await], [GOOD; 2]);
     assert_eq!(committed(&mut consumer, false).await, (GOOD, -1));
 
     consumer.send(7, &Request::OffsetFetch(fetch_request(true))).await;
@@ -42,7 +40,7 @@ async fn staged_offsets_count_once_their_transaction_commits() {
     assert_eq!(result(&waited), (GOOD, 5));
 
     producer.versions = NEW;
-    assert_eq!(producer.stage(9, NO_MEMBER).await, GOOD, "the request adds the group");
+    assert_eq!(producer.stage(9).await, GOOD, "the request adds the group");
     assert_eq!(committed(&mut consumer, true).await, (ErrorCode::UNSTABLE_OFFSET_COMMIT, -1));
     assert_eq!(producer.end(ABORT).await, GOOD);
     assert_eq!(committed(&mut consumer, true).await, (GOOD, 5));
@@ -57,9 +55,9 @@ async fn a_later_plain_commit_replaces_a_staged_offset_also_if_it_changes_nothin
     let partitions = vec![OffsetCommitRequestPartition { committed_offset: 5, ..Default::default() }];
     let topics = vec![OffsetCommitRequestTopic { name: TOPIC.to_owned(), partitions }];
     let plain = OffsetCommitRequest { group_id: GROUP.to_owned(), topics, ..Default::default() };
-    assert_eq!([producer.stage(5, NO_MEMBER).await, producer.end(COMMIT).await], [GOOD; 2]);
+    assert_eq!([producer.stage(5).await, producer.end(COMMIT).await], [GOOD; 2]);
 
-    assert_eq!(producer.stage(9, NO_MEMBER).await, GOOD);
+    assert_eq!(producer.stage(9).await, GOOD);
     assert_eq!(ask!(consumer, 8, OffsetCommit, plain).topics[0].partitions[0].error_code, GOOD);
     assert_eq!(producer.end(COMMIT).await, GOOD);
     assert_eq!(committed(&mut consumer, true).await, (GOOD, 5));
@@ -83,9 +81,9 @@ async fn only_a_current_member_stages_offsets_unless_the_producer_names_none() {
     })
     .await;
 
-    assert_eq!([producer.stage(1, NO_MEMBER).await, producer.stage(2, ("member", epoch)).await], [GOOD; 2]);
-    assert_eq!(producer.stage(3, ("removed", epoch)).await, ErrorCode::UNKNOWN_MEMBER_ID);
-    assert_eq!(producer.stage(4, ("member", epoch + 1)).await, ErrorCode::ILLEGAL_GENERATION);
+    assert_eq!([producer.stage(1).await, producer.stage_as(2, "member", epoch).await], [GOOD; 2]);
+    assert_eq!(producer.stage_as(3, "removed", epoch).await, ErrorCode::UNKNOWN_MEMBER_ID);
+    assert_eq!(producer.stage_as(4, "member", epoch + 1).await, ErrorCode::ILLEGAL_GENERATION);
     assert_eq!(producer.end(COMMIT).await, GOOD);
     assert_eq!(committed(&mut producer.client, true).await, (GOOD, 2));
 }
@@ -97,8 +95,8 @@ async fn a_new_connection_must_repeat_its_offsets_and_gets_the_error_after_which
     let (_node, address) = one_node().await;
     for first_answer in [GOOD, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION] {
         let mut producer = Producer::start(address, "shop", OLD).await;
-        assert_eq!([producer.add_group().await, producer.stage(5, NO_MEMBER).await], [GOOD, first_answer]);
-        assert_eq!([producer.stage(5, NO_MEMBER).await, producer.end(COMMIT).await], [GOOD; 2]);
+        assert_eq!([producer.add_group().await, producer.stage(5).await], [GOOD, first_answer]);
+        assert_eq!([producer.stage(5).await, producer.end(COMMIT).await], [GOOD; 2]);
     }
 }
 
@@ -112,9 +110,9 @@ async fn other_offsets_are_no_repetition() {
         [GOOD; 3]
     );
     let mut other = producer.at(address).await;
-    let late = [other.stage(5, NO_MEMBER).await, other.stage(6, NO_MEMBER).await];
+    let late = [other.stage(5).await, other.stage(6).await];
     assert_eq!(late, [ErrorCode::UNKNOWN_TOPIC_OR_PARTITION; 2]);
-    assert_eq!(other.stage(5, NO_MEMBER).await, GOOD);
+    assert_eq!(other.stage(5).await, GOOD);
 }
 
 /// Regression: a raft group remembers 4,096 producers. A forgotten one passed as new, and its late offsets were staged.
@@ -132,6 +130,6 @@ async fn late_offsets_are_refused_after_their_producer_was_forgotten() {
         futures_util::future::join_all(others).await;
     }
     assert_eq!(producer.add_group().await, GOOD);
-    let late = producer.at(address).await.stage(5, NO_MEMBER).await;
+    let late = producer.at(address).await.stage(5).await;
     assert_eq!(late, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
 }

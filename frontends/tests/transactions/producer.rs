@@ -114,10 +114,11 @@ impl Producer {
     }
 
     /// Stages an offset of partition 0, as the `member` with this generation.
-    pub(super) async fn stage(
+    pub(super) async fn stage_as(
         &mut self,
         committed_offset: i64,
-        (member, generation_id): (&str, i32),
+        member: &str,
+        generation_id: i32,
     ) -> ErrorCode {
         let partitions = vec![TxnOffsetCommitRequestPartition { committed_offset, ..Default::default() }];
         let request = TxnOffsetCommitRequest {
@@ -138,6 +139,11 @@ impl Producer {
                 code => return code,
             }
         }
+    }
+
+    /// As `stage_as`, for a consumer that is no member of the group.
+    pub(super) async fn stage(&mut self, committed_offset: i64) -> ErrorCode {
+        self.stage_as(committed_offset, "", -1).await
     }
 
     /// Ends the transaction, and continues with the epoch in the answer.

@@ -50,7 +50,7 @@ async fn a_batch_outside_of_its_transaction_changes_no_log() {
             [thief.send(0, 1, 1).await, thief.add(&[0]).await[0], thief.end(COMMIT).await],
             [foreign; 3]
         );
-        assert_eq!([thief.add_group().await, thief.stage(1, ("", -1)).await], [foreign; 2]);
+        assert_eq!([thief.add_group().await, thief.stage(1).await], [foreign; 2]);
     }
 
     let run = ProducerEpoch { id: ProducerId(producer.run.0), epoch: producer.run.1 };
@@ -73,7 +73,7 @@ async fn a_new_run_aborts_the_transaction_of_a_zombie_and_fences_it() {
     let (stale, fenced) = (ErrorCode::INVALID_PRODUCER_EPOCH, ErrorCode::PRODUCER_FENCED);
     for (versions, ended) in [(Versions { produce: 3, end: 1 }, stale), (OLD, fenced), (NEW, fenced)] {
         zombie.versions = versions;
-        assert_eq!([zombie.send(0, 1, 1).await, zombie.stage(1, ("", -1)).await], [stale; 2], "{versions:?}");
+        assert_eq!([zombie.send(0, 1, 1).await, zombie.stage(1).await], [stale; 2], "{versions:?}");
         assert_eq!([zombie.end(COMMIT).await, zombie.end(ABORT).await], [ended; 2], "{versions:?}");
     }
     assert_eq!([zombie.add(&[0]).await[0], zombie.add_group().await], [fenced; 2]);

@@ -181,7 +181,7 @@ impl NodeHandle {
         command: Command,
         within: Duration,
     ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + use<> {
-        self.submit_next((&mut Admission::default(), None), group, command, within)
+        self.submit_next(&mut Admission::default(), None, group, command, within)
     }
 
     /// As [`NodeHandle::submit`], for one of several commands that share `admission`. If one append is admitted, the
@@ -191,7 +191,8 @@ impl NodeHandle {
     /// As [`NodeHandle::submit`].
     pub fn submit_next(
         &self,
-        (admission, reservation): (&mut Admission, Option<Reservation>),
+        admission: &mut Admission,
+        reservation: Option<Reservation>,
         group: GroupId,
         command: Command,
         within: Duration,

@@ -58,32 +58,32 @@ pub(super) async fn readiness(broker: Arc<Broker>) -> Response {
 }
 
 pub(super) async fn metrics(call: Call) -> Answered {
-    call.visitor.viewing()?.check(Operation::Describe, ResourceKind::Cluster, "")?;
+    call.caller.viewing()?.check(Operation::Describe, ResourceKind::Cluster, "")?;
     // All who may see the cluster get the same page.
-    let page = call.visitor.state().broker.monitoring().metrics_page(LOG_LINES.lost()).await;
+    let page = call.caller.state().broker.monitoring().metrics_page(LOG_LINES.lost()).await;
     Ok(([(header::CONTENT_TYPE, PROMETHEUS)], page).into_response())
 }
 
 pub(super) async fn openapi(call: Call) -> Answered {
-    Ok(shown(super::openapi::document(call.visitor.state())))
+    Ok(shown(super::openapi::document(call.caller.state())))
 }
 
 pub(super) async fn describe_session(call: Call) -> Answered {
-    Ok(shown(answers::Session { user: call.visitor.name().map(str::to_owned) }))
+    Ok(shown(answers::Session { user: call.caller.name().map(str::to_owned) }))
 }
 
 pub(super) async fn log_in(call: Call) -> Answered {
     let requests::Login { user, password } = call.body()?;
-    let cookie = call.visitor.log_in(&user, &password).await?;
+    let cookie = call.caller.log_in(&user, &password).await?;
     Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
 }
 
 pub(super) async fn log_out(call: Call) -> Answered {
-    Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, call.visitor.log_out())]).into_response())
+    Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, call.caller.log_out())]).into_response())
 }
 
 pub(super) async fn cluster(call: Call) -> Answered {
-    let broker = call.visitor.viewing()?;
+    let broker = call.caller.viewing()?;
     broker.check(Operation::Describe, ResourceKind::Cluster, "")?;
     broker
         .cluster()
@@ -93,26 +93,26 @@ pub(super) async fn cluster(call: Call) -> Answered {
 }
 
 pub(super) async fn health(call: Call) -> Answered {
-    operations::verdict(&call.visitor).await.map(|health| shown(&*health))
+    operations::verdict(&call.caller).await.map(|health| shown(&*health))
 }
 
 pub(super) async fn acknowledge_loss(call: Call) -> Answered {
     let requests::LossPath { loss } = call.parameters()?;
-    operations::acknowledge_loss(&call.visitor, loss).await.map(done)
+    operations::acknowledge_loss(&call.caller, loss).await.map(done)
 }
 
 pub(super) async fn list_events(call: Call) -> Answered {
     let requests::EventsQuery { after, count, wait_ms } = call.parameters()?;
     let request = EventsRequest { after, count: count.unwrap_or(EVENTS_DEFAULT), wait_ms };
-    operations::events(&call.visitor, request).await.map(shown)
+    operations::events(&call.caller, request).await.map(shown)
 }
 
 pub(super) async fn history(call: Call) -> Answered {
-    Ok(shown(answers::History { samples: operations::history(&call.visitor).await? }))
+    Ok(shown(answers::History { samples: operations::history(&call.caller).await? }))
 }
 
 pub(super) async fn list_backups(call: Call) -> Answered {
-    operations::backups(&call.visitor).await.map(shown)
+    operations::backups(&call.caller).await.map(shown)
 }
 
 pub(super) async fn list_channels(call: Call) -> Answered {
@@ -124,46 +124,46 @@ pub(super) async fn list_channels(call: Call) -> Answered {
         replicas: info.replicas,
         usage,
     };
-    let channels = operations::channels(&call.visitor).await?.into_iter().map(listed).collect();
+    let channels = operations::channels(&call.caller).await?.into_iter().map(listed).collect();
     Ok(shown(answers::Channels { channels }))
 }
 
 pub(super) async fn create_channel(call: Call) -> Answered {
     let draft: ChannelDraft = call.body()?;
     let name = draft.name.clone();
-    let generation = operations::create_channel(&call.visitor, draft).await?;
+    let generation = operations::create_channel(&call.caller, draft).await?;
     Ok(created(answers::CreatedChannel { name, generation }))
 }
 
 pub(super) async fn describe_channel(call: Call) -> Answered {
     let requests::ChannelPath { channel } = call.parameters()?;
-    operations::channel(&call.visitor, &channel).await.map(shown)
+    operations::channel(&call.caller, &channel).await.map(shown)
 }
 
 pub(super) async fn configure_channel(call: Call) -> Answered {
     let requests::ChannelPath { channel } = call.parameters()?;
-    operations::configure_channel(&call.visitor, &channel, call.body()?).await.map(done)
+    operations::configure_channel(&call.caller, &channel, call.body()?).await.map(done)
 }
 
 pub(super) async fn delete_channel(call: Call) -> Answered {
     let requests::DeletionQuery { channel, generation } = call.parameters()?;
-    operations::delete_channel(&call.visitor, &channel, generation).await.map(done)
+    operations::delete_channel(&call.caller, &channel, generation).await.map(done)
 }
 
 pub(super) async fn trim(call: Call) -> Answered {
     let requests::PartitionPath { channel, partition } = call.parameters()?;
     let requests::Trim { generation, to } = call.body()?;
-    let log_start = operations::trim(&call.visitor, &channel, LogId { generation, partition }, to).await?;
+    let log_start = operations::trim(&call.caller, &channel, LogId { generation, partition }, to).await?;
     Ok(shown(answers::Trimmed { log_start }))
 }
 
 pub(super) async fn compare_replicas(call: Call) -> Answered {
     let requests::ReplicasQuery { channel, first, count } = call.parameters()?;
     let count = count.unwrap_or(COMPARED_MAX);
-    let found = operations::compare_replicas(&call.visitor, &channel, first, count).await?;
+    let found = operations::compare_replicas(&call.caller, &channel, first, count).await?;
     // A chain can confirm a guess of the records, so it needs what reading them needs.
     let may_read = call
-        .visitor
+        .caller
         .acting()
         .is_ok_and(|broker| broker.check(Operation::Read, ResourceKind::Channel, &channel).is_ok());
     let replica = |ComparedReplica { node, end, chain }| {
@@ -200,7 +200,7 @@ pub(super) async fn produce(call: Call) -> Answered {
     let headers = headers.into_iter().map(header).collect::<Result<_, Problem>>()?;
     let (key, value) = (bytes(key, "key")?, bytes(value, "value")?);
     let record = NewRecord { generation, partition, key, value, headers };
-    operations::produce(&call.visitor, &channel, record).await.map(created)
+    operations::produce(&call.caller, &channel, record).await.map(created)
 }
 
 pub(super) async fn browse(call: Call) -> Answered {
@@ -222,20 +222,20 @@ pub(super) async fn browse(call: Call) -> Answered {
             IsolationName::Committed => Isolation::Committed,
         },
     };
-    let (LogId { generation, .. }, page) = operations::browse(&call.visitor, &asked.channel, query).await?;
+    let (LogId { generation, .. }, page) = operations::browse(&call.caller, &asked.channel, query).await?;
     let Browsed { records, from, next, log_start, high_watermark } = page;
     let records = records.into_iter().map(answers::Record::from).collect();
     Ok(shown(answers::Records { generation, records, from, next, log_start, high_watermark }))
 }
 
 pub(super) async fn list_share_groups(call: Call) -> Answered {
-    operations::share_groups(&call.visitor).await.map(shown)
+    operations::share_groups(&call.caller).await.map(shown)
 }
 
 pub(super) async fn describe_share_group(call: Call) -> Answered {
     let requests::ShareGroupPath { group: name } = call.parameters()?;
     let operations::ShareGroupDetail { subscriptions, queues, members, settings } =
-        operations::share_group(&call.visitor, &name).await?;
+        operations::share_group(&call.caller, &name).await?;
     let queue =
         |NamedQueue { channel, log, state }| answers::Queue { channel, partition: log.partition, state };
     let queues = queues.into_iter().map(queue).collect();
@@ -244,9 +244,10 @@ pub(super) async fn describe_share_group(call: Call) -> Answered {
 
 pub(super) async fn list_dead_letters(call: Call) -> Answered {
     let requests::DeadLettersQuery { group, channel, partition, offset, count } = call.parameters()?;
-    let (from, count) = ((channel.as_str(), partition, offset), count.unwrap_or(RECORDS_DEFAULT));
-    let queues = operations::share_group(&call.visitor, &group).await?.queues;
-    let page = operations::dead_letters(&call.visitor, (&group, &queues), from, count).await?;
+    let from = operations::PageStart { channel: &channel, partition, offset };
+    let count = count.unwrap_or(RECORDS_DEFAULT);
+    let queues = operations::share_group(&call.caller, &group).await?.queues;
+    let page = operations::dead_letters(&call.caller, &group, &queues, from, count).await?;
     let letters = page.letters.into_iter().map(|(record, info)| {
         let DeadLetterInfo { deliveries, reason, written_at, report, .. } = info;
         answers::DeadLetter { record, deliveries, reason, written_at, report }
@@ -261,22 +262,22 @@ pub(super) async fn list_dead_letters(call: Call) -> Answered {
 pub(super) async fn retry_dead_letters(call: Call) -> Answered {
     let requests::ShareGroupPath { group } = call.parameters()?;
     let requests::Selection { record } = call.body()?;
-    operations::settle_dead_letters(&call.visitor, &group, record, DeadLetterAction::Retry).await.map(shown)
+    operations::settle_dead_letters(&call.caller, &group, record, DeadLetterAction::Retry).await.map(shown)
 }
 
 pub(super) async fn discard_dead_letters(call: Call) -> Answered {
     let requests::ShareGroupPath { group } = call.parameters()?;
     let requests::Selection { record } = call.body()?;
-    operations::settle_dead_letters(&call.visitor, &group, record, DeadLetterAction::Discard).await.map(shown)
+    operations::settle_dead_letters(&call.caller, &group, record, DeadLetterAction::Discard).await.map(shown)
 }
 
 pub(super) async fn list_groups(call: Call) -> Answered {
-    operations::groups(&call.visitor).await.map(shown)
+    operations::groups(&call.caller).await.map(shown)
 }
 
 pub(super) async fn describe_group(call: Call) -> Answered {
     let requests::GroupPath { group: name } = call.parameters()?;
-    let GroupDetail { info, lag, channels } = operations::group(&call.visitor, &name).await?;
+    let GroupDetail { info, lag, channels } = operations::group(&call.caller, &name).await?;
     let lags = lag.iter().flat_map(|lag| &lag.partitions);
     let lags: BTreeMap<_, _> = lags.map(|lag| ((lag.channel.as_str(), lag.partition), lag)).collect();
     let partition = |ConsumerPartitionInfo { log, committed, member }: &ConsumerPartitionInfo| {
@@ -301,7 +302,7 @@ pub(super) async fn describe_group(call: Call) -> Answered {
 
 pub(super) async fn delete_group(call: Call) -> Answered {
     let requests::GroupPath { group } = call.parameters()?;
-    operations::delete_group(&call.visitor, &group).await.map(done)
+    operations::delete_group(&call.caller, &group).await.map(done)
 }
 
 pub(super) async fn preview_reset(call: Call) -> Answered {
@@ -315,28 +316,28 @@ pub(super) async fn preview_reset(call: Call) -> Answered {
             return Err(Problem::malformed("`to=time` and `to=offset` need `at`, and the others have none"));
         }
     };
-    operations::preview_reset(&call.visitor, &group, Reset { to, channel, partition }).await.map(shown)
+    operations::preview_reset(&call.caller, &group, Reset { to, channel, partition }).await.map(shown)
 }
 
 pub(super) async fn apply_reset(call: Call) -> Answered {
     let requests::GroupPath { group } = call.parameters()?;
     let ResetPreview { partitions, .. } = call.body()?;
-    operations::apply_reset(&call.visitor, &group, &partitions).await.map(done)
+    operations::apply_reset(&call.caller, &group, &partitions).await.map(done)
 }
 
 pub(super) async fn list_users(call: Call) -> Answered {
-    Ok(shown(answers::Users { users: operations::users(&call.visitor).await? }))
+    Ok(shown(answers::Users { users: operations::users(&call.caller).await? }))
 }
 
 pub(super) async fn set_user(call: Call) -> Answered {
     let requests::UserPath { user } = call.parameters()?;
     let requests::Password { password } = call.body()?;
-    operations::set_user(&call.visitor, &user, &password).await.map(done)
+    operations::set_user(&call.caller, &user, &password).await.map(done)
 }
 
 pub(super) async fn remove_user(call: Call) -> Answered {
     let requests::UserPath { user } = call.parameters()?;
-    operations::remove_user(&call.visitor, &user).await.map(done)
+    operations::remove_user(&call.caller, &user).await.map(done)
 }
 
 pub(super) async fn list_permissions(call: Call) -> Answered {
@@ -345,16 +346,16 @@ pub(super) async fn list_permissions(call: Call) -> Answered {
         operations: operations.into_iter().map(|operation| operation.name().to_owned()).collect(),
         resource: resource.to_string(),
     };
-    let permissions = operations::permissions(&call.visitor).await?.into_iter().map(rule).collect();
+    let permissions = operations::permissions(&call.caller).await?.into_iter().map(rule).collect();
     Ok(shown(answers::Permissions { permissions }))
 }
 
 pub(super) async fn allow(call: Call) -> Answered {
-    operations::allow(&call.visitor, rule(call.body()?)?).await.map(done)
+    operations::allow(&call.caller, rule(call.body()?)?).await.map(done)
 }
 
 pub(super) async fn withdraw(call: Call) -> Answered {
-    operations::withdraw(&call.visitor, rule(call.body()?)?).await.map(done)
+    operations::withdraw(&call.caller, rule(call.body()?)?).await.map(done)
 }
 
 fn rule(Permission { principal, operations: names, resource }: Permission) -> Result<Acl, Problem> {
@@ -367,18 +368,18 @@ pub(super) async fn list_quotas(call: Call) -> Answered {
         let [user, client_id] = entity.texts().map(|text| text.map(str::to_owned));
         Quota { user, client_id, producer_byte_rate: produce, consumer_byte_rate: consume }
     };
-    let quotas = operations::quotas(&call.visitor).await?.into_iter().map(quota).collect();
+    let quotas = operations::quotas(&call.caller).await?.into_iter().map(quota).collect();
     Ok(shown(answers::Quotas { quotas }))
 }
 
 pub(super) async fn set_quota(call: Call) -> Answered {
     let Quota { user, client_id, producer_byte_rate: produce, consumer_byte_rate: consume } = call.body()?;
     let entity = Entity::of_texts(user.as_deref(), client_id.as_deref());
-    operations::set_quota(&call.visitor, entity, Rates { produce, consume }).await.map(done)
+    operations::set_quota(&call.caller, entity, Rates { produce, consume }).await.map(done)
 }
 
 pub(super) async fn remove_quota(call: Call) -> Answered {
     let requests::QuotaQuery { user, client_id } = call.parameters()?;
     let entity = Entity::of_texts(user.as_deref(), client_id.as_deref());
-    operations::remove_quota(&call.visitor, entity).await.map(done)
+    operations::remove_quota(&call.caller, entity).await.map(done)
 }

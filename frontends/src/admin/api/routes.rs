@@ -47,7 +47,7 @@ const fn json<T: JsonSchema>() -> Content {
     Content::Json(of::<T>())
 }
 
-/// What a visitor must be able to do. The broker then checks the permissions.
+/// What a caller must be able to do. The broker then checks the permissions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Needs {
     Nothing,

@@ -3,7 +3,7 @@
 use maud::{DOCTYPE, Markup, html};
 
 use super::pages::{Route, SECTIONS};
-use super::verdict::Verdict;
+use super::verdict::RenderedVerdict;
 use super::visit::{Page, Visit, link};
 use super::widgets::{self, DOCUMENTATION};
 use super::{contents, text};
@@ -31,10 +31,10 @@ const DONE: [(&str, &str); 16] = [
     ("acknowledged", "The loss is acknowledged."),
 ];
 
-pub(super) fn document(route: &Route, visit: &Visit, verdict: &Verdict, page: &Page) -> Markup {
+pub(super) fn document(route: &Route, visit: &Visit, verdict: &RenderedVerdict, page: &Page) -> Markup {
     let here = visit.link_with(&[]);
     let query = here.find('?').and_then(|at| here.get(at..)).unwrap_or_default();
-    let may_view = visit.visitor.viewing().is_ok();
+    let may_view = visit.caller.viewing().is_ok();
     let source = may_view.then(|| format!("/console/live/{}{query}", route.name));
     let has_full_verdict = route.is_overview() && may_view;
     let done = DONE.iter().find(|(name, _)| *name == visit.fields.text("done"));
@@ -64,7 +64,7 @@ pub(super) fn document(route: &Route, visit: &Visit, verdict: &Verdict, page: &P
                 }
                 footer {
                     span { "tidelog " (env!("CARGO_PKG_VERSION")) }
-                    @if let Ok(broker) = visit.visitor.viewing() { span { "served by node " (broker.node()) } }
+                    @if let Ok(broker) = visit.caller.viewing() { span { "served by node " (broker.node()) } }
                     a href={ (DOCUMENTATION) "/operations/console.md" } { "Documentation" }
                     a href="/openapi.json" { "API" }
                     a href="/metrics" { "Metrics" }
@@ -86,10 +86,10 @@ fn top(route: &Route, visit: &Visit, here: &str) -> Markup {
             }
             div.session {
                 span #indicator data-time=(text::time(now)) { "As of " (text::formatted(now, "%H:%M:%S")) " UTC" }
-                @if let Some(user) = visit.visitor.name() {
+                @if let Some(user) = visit.caller.name() {
                     span { (contents::name(user)) }
                     form method="post" action=(link("logout", &[])) {
-                        (widgets::hidden("token", &visit.visitor.form_token()))
+                        (widgets::hidden("token", &visit.caller.form_token()))
                         button { "Log out" }
                     }
                 } @else if route.name != "login" {

@@ -132,16 +132,16 @@ impl Route {
 
     pub(super) async fn render(&self, visit: &Visit) -> Result<Page, Problem> {
         if self.name != "login" {
-            visit.visitor.viewing()?;
+            visit.caller.viewing()?;
         }
         let is_live = matches!(self.kind, Kind::Urgent | Kind::Live);
         within(if is_live { LIVE_SECONDS_MAX } else { STILL_SECONDS_MAX }, (self.show)(visit)).await
     }
 }
 
-/// What a visitor gets instead of a page that has failed.
+/// What a caller gets instead of a page that has failed.
 pub(super) fn failure(visit: &Visit, problem: &Problem) -> Page {
-    let (here, is_logged_in) = (visit.link_with(&[]), visit.visitor.name().is_some());
+    let (here, is_logged_in) = (visit.link_with(&[]), visit.caller.name().is_some());
     let page = if problem.login_helps && !is_logged_in {
         login::page(visit, &here).with_refusal(widgets::Tone::Neutral.notice(&problem.message))
     } else {

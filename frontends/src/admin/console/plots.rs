@@ -74,7 +74,7 @@ struct Window {
     labels: Vec<i64>,
 }
 
-/// The plots that were drawn last. All visitors get the same, and they change only every few seconds.
+/// The plots that were drawn last. All callers get the same, and they change only every few seconds.
 #[derive(Default)]
 pub(super) struct Cache(Mutex<Option<(Vec<Sample>, TimestampMs, Markup)>>);
 

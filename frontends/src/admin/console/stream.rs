@@ -124,7 +124,7 @@ impl Stream {
     }
 
     fn feed(&self, what: String) -> Arc<Feed> {
-        self.feeds.join((self.visit.visitor.name().map(str::to_owned), what))
+        self.feeds.join((self.visit.caller.name().map(str::to_owned), what))
     }
 
     async fn follow_verdict(&self) -> Result<Infallible, Gone> {
@@ -134,7 +134,7 @@ impl Stream {
         loop {
             ticks.tick().await;
             let render = async {
-                let verdict = verdict::render(&self.visit.visitor, in_full).await;
+                let verdict = verdict::render(&self.visit.caller, in_full).await;
                 (vec![("verdict", verdict.region.0.into())], TICK)
             };
             let regions = changed(&mut sent, fresh(&feed, Box::pin(render)).await);

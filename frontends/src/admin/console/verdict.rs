@@ -10,9 +10,9 @@ use tidelog_wire::protocol::{Finding, Health, Level, LossBudget, NextStep, Prese
 use super::text;
 use super::visit::{link, region, within};
 use super::widgets::{self, Tone, prose};
+use crate::admin::caller::HttpCaller;
 use crate::admin::operations;
 use crate::admin::problem::Problem;
-use crate::admin::visitor::Visitor;
 
 /// Longest wait for the verdict. A stream must send it before the script gives up, after 5 s.
 const WAIT_SECONDS: u64 = 3;
@@ -20,15 +20,15 @@ const WAIT_SECONDS: u64 = 3;
 const OPEN_FINDINGS_MAX: usize = 4;
 
 /// The verdict as HTML.
-pub(super) struct Verdict {
+pub(super) struct RenderedVerdict {
     /// The level, for the title of the page.
     pub(super) level: &'static str,
     pub(super) region: Markup,
 }
 
-pub(super) async fn render(visitor: &Visitor, in_full: bool) -> Verdict {
-    let health = within(WAIT_SECONDS, operations::verdict(visitor)).await;
-    let inner = match (&health, visitor.viewing()) {
+pub(super) async fn render(caller: &HttpCaller, in_full: bool) -> RenderedVerdict {
+    let health = within(WAIT_SECONDS, operations::verdict(caller)).await;
+    let inner = match (&health, caller.viewing()) {
         (Ok(health), _) if in_full => full(health),
         (Ok(health), _) => line(health),
         (Err(problem), Ok(broker)) if in_full && !problem.login_helps => {
@@ -41,7 +41,7 @@ pub(super) async fn render(visitor: &Visitor, in_full: bool) -> Verdict {
             strip(Tone::Neutral, "unknown", &html! { "Log in to see the health of the cluster." })
         }
     };
-    Verdict {
+    RenderedVerdict {
         level: health.map_or("unknown", |health| health.level.name()),
         region: region("verdict", inner),
     }

@@ -9,12 +9,12 @@ use axum::http::{HeaderValue, StatusCode};
 use maud::{Markup, PreEscaped};
 
 use super::plots;
+use crate::admin::caller::HttpCaller;
 use crate::admin::problem::Problem;
-use crate::admin::visitor::Visitor;
 
 /// One request for a page.
 pub(super) struct Visit {
-    pub(super) visitor: Visitor,
+    pub(super) caller: HttpCaller,
     /// The name of the page in its address.
     pub(super) page: &'static str,
     pub(super) fields: Fields,

@@ -262,7 +262,7 @@ pub(super) enum Button<'a> {
 pub(super) fn form(visit: &Visit, fields: &Markup, button: Button<'_>, cancel: &str) -> Markup {
     html! {
         form.card.form method="post" action=(link(visit.page, &[])) {
-            (hidden("token", &visit.visitor.form_token()))
+            (hidden("token", &visit.caller.form_token()))
             (fields)
             div.actions {
                 @match button {

@@ -6,20 +6,20 @@ use tidelog_wire::access::{Acl, InvalidAccess, Operation};
 use tidelog_wire::protocol::{AccessRequest, Answer, Request};
 
 use super::call;
+use crate::admin::caller::HttpCaller;
 use crate::admin::logins::PASSWORD_BYTES_MAX;
 use crate::admin::problem::Problem;
-use crate::admin::visitor::Visitor;
 
 /// The names of all users.
-pub(crate) async fn users(visitor: &Visitor) -> Result<Vec<String>, Problem> {
-    let answer = access(&*visitor.acting()?, AccessRequest::Users).await?;
+pub(crate) async fn users(caller: &HttpCaller) -> Result<Vec<String>, Problem> {
+    let answer = access(&*caller.acting()?, AccessRequest::Users).await?;
     let Answer::Users(users) = answer else { return Err(Problem::unexpected(&answer)) };
     Ok(users)
 }
 
 /// Adds a user, or changes a password. The logins with the old one end.
-pub(crate) async fn set_user(visitor: &Visitor, name: &str, password: &str) -> Result<(), Problem> {
-    let broker = visitor.acting()?;
+pub(crate) async fn set_user(caller: &HttpCaller, name: &str, password: &str) -> Result<(), Problem> {
+    let broker = caller.acting()?;
     if !Principal::is_name(name) {
         return Err(Problem::malformed(
             "the name of a user has 1 to 128 visible ASCII characters except `*` and `,`",
@@ -32,22 +32,22 @@ pub(crate) async fn set_user(visitor: &Visitor, name: &str, password: &str) -> R
     let answer = access(&broker, AccessRequest::SaltCluster).await?;
     let Answer::SaltCluster(cluster) = answer else { return Err(Problem::unexpected(&answer)) };
     let (user, password) = (name.to_owned(), password.to_owned());
-    let keys = visitor.state().logins.hash(move || scram::user_keys(cluster, &user, &password)).await?;
+    let keys = caller.state().logins.hash(move || scram::user_keys(cluster, &user, &password)).await?;
     access(&broker, AccessRequest::SetUser { name: name.to_owned(), keys: Box::new(keys) }).await.map(drop)
 }
 
 /// Removes a user and the permissions of this user.
-pub(crate) async fn remove_user(visitor: &Visitor, name: &str) -> Result<(), Problem> {
+pub(crate) async fn remove_user(caller: &HttpCaller, name: &str) -> Result<(), Problem> {
     // The broker does not report a missing user, so that a client can repeat the request.
-    if !users(visitor).await?.iter().any(|user| user == name) {
+    if !users(caller).await?.iter().any(|user| user == name) {
         return Err(Problem::missing(format!("user `{name}`")));
     }
-    access(&*visitor.acting()?, AccessRequest::RemoveUser { name: name.to_owned() }).await.map(drop)
+    access(&*caller.acting()?, AccessRequest::RemoveUser { name: name.to_owned() }).await.map(drop)
 }
 
 /// All rules.
-pub(crate) async fn permissions(visitor: &Visitor) -> Result<Vec<Acl>, Problem> {
-    let answer = access(&*visitor.acting()?, AccessRequest::Acls).await?;
+pub(crate) async fn permissions(caller: &HttpCaller) -> Result<Vec<Acl>, Problem> {
+    let answer = access(&*caller.acting()?, AccessRequest::Acls).await?;
     let Answer::Acls(rules) = answer else { return Err(Problem::unexpected(&answer)) };
     Ok(rules)
 }
@@ -63,17 +63,17 @@ pub(crate) fn parse_rule(principal: &str, operations: &str, resource: &str) -> R
 }
 
 /// Allows a principal operations, in addition to what it may do already.
-pub(crate) async fn allow(visitor: &Visitor, rule: Acl) -> Result<(), Problem> {
-    access(&*visitor.acting()?, AccessRequest::Allow(rule)).await.map(drop)
+pub(crate) async fn allow(caller: &HttpCaller, rule: Acl) -> Result<(), Problem> {
+    access(&*caller.acting()?, AccessRequest::Allow(rule)).await.map(drop)
 }
 
 /// Takes operations away from a rule. Fails if there is no rule for this principal and resource.
-pub(crate) async fn withdraw(visitor: &Visitor, rule: Acl) -> Result<(), Problem> {
+pub(crate) async fn withdraw(caller: &HttpCaller, rule: Acl) -> Result<(), Problem> {
     let is_same = |known: &Acl| known.principal == rule.principal && known.resource == rule.resource;
-    if !permissions(visitor).await?.iter().any(is_same) {
+    if !permissions(caller).await?.iter().any(is_same) {
         return Err(Problem::missing(format!("rule for {} on {}", rule.principal, rule.resource)));
     }
-    access(&*visitor.acting()?, AccessRequest::Withdraw(rule)).await.map(drop)
+    access(&*caller.acting()?, AccessRequest::Withdraw(rule)).await.map(drop)
 }
 
 async fn access(broker: &Broker, request: AccessRequest) -> Result<Answer, Problem> {

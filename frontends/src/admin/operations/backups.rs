@@ -1,7 +1,7 @@
 //! The backups in the store of this node. The list needs no majority.
 //!
 //! It reads only the manifests, so it does not show whether segments are missing: `tidelog backup list` does.
-//! One thread at a time asks the store, and all visitors share the result.
+//! One thread at a time asks the store, and all callers share the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use tidelog_wire::ids::TimestampMs;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use crate::admin::caller::HttpCaller;
 use crate::admin::problem::{Problem, Refusal};
-use crate::admin::visitor::Visitor;
 
 /// Most backups in the list.
 const BACKUPS_MAX: usize = 1000;
@@ -76,11 +76,11 @@ pub(crate) struct BackupContents {
 /// The store of a node, and what it has answered.
 pub(crate) struct BackupStore {
     url: String,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<BackupCache>>,
 }
 
 #[derive(Default)]
-struct Known {
+struct BackupCache {
     archive: Option<Archive>,
     list: Option<(Instant, Backups)>,
     complete: BTreeMap<BackupName, (Instant, BackupContents)>,
@@ -93,10 +93,10 @@ impl BackupStore {
 }
 
 /// Lists the backups. Needs `describe` on the cluster.
-pub(crate) async fn backups(visitor: &Visitor) -> Result<Backups, Problem> {
-    let broker = visitor.viewing()?;
+pub(crate) async fn backups(caller: &HttpCaller) -> Result<Backups, Problem> {
+    let broker = caller.viewing()?;
     broker.check(Operation::Describe, ResourceKind::Cluster, "")?;
-    let Some(store) = &visitor.state().store else { return Ok(Backups::default()) };
+    let Some(store) = &caller.state().store else { return Ok(Backups::default()) };
     let id = broker
         .identity()
         .zip(broker.origin())
@@ -114,7 +114,7 @@ pub(crate) async fn backups(visitor: &Visitor) -> Result<Backups, Problem> {
     listed.map_err(|reason| Refusal::Store { url: store.url.clone(), reason }.into())
 }
 
-impl Known {
+impl BackupCache {
     async fn list(&mut self, url: String, id: ArchiveId) -> Result<Backups, ArchiveError> {
         if let Some((_, list)) = self.list.as_ref().filter(|(at, _)| at.elapsed() < LIST_KEPT) {
             return Ok(list.clone());

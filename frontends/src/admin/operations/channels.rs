@@ -13,8 +13,8 @@ use tidelog_wire::protocol::{
 };
 
 use super::call;
+use crate::admin::caller::HttpCaller;
 use crate::admin::problem::Problem;
-use crate::admin::visitor::Visitor;
 
 /// A channel in the list.
 #[derive(Clone, Debug)]
@@ -61,9 +61,9 @@ pub(crate) struct ChannelChange {
     pub(crate) settings: BTreeMap<String, Option<String>>,
 }
 
-/// The channels that the visitor may see, by name.
-pub(crate) async fn channels(visitor: &Visitor) -> Result<Vec<ListedChannel>, Problem> {
-    let broker = visitor.viewing()?;
+/// The channels that the caller may see, by name.
+pub(crate) async fn channels(caller: &HttpCaller) -> Result<Vec<ListedChannel>, Problem> {
+    let broker = caller.viewing()?;
     let mut metadata = broker.cluster().metadata(None)?;
     broker.cluster().add_expected_leaders(&mut metadata);
     let mut usage = usage(&broker).await;
@@ -72,8 +72,8 @@ pub(crate) async fn channels(visitor: &Visitor) -> Result<Vec<ListedChannel>, Pr
 }
 
 /// One channel with its partitions and settings.
-pub(crate) async fn channel(visitor: &Visitor, name: &str) -> Result<ChannelDetail, Problem> {
-    let broker = visitor.viewing()?;
+pub(crate) async fn channel(caller: &HttpCaller, name: &str) -> Result<ChannelDetail, Problem> {
+    let broker = caller.viewing()?;
     let info = find_channel(&broker, name, None).await?;
     let settings = async {
         if broker.check(Operation::DescribeConfigs, ResourceKind::Channel, name).is_err() {
@@ -90,18 +90,18 @@ pub(crate) async fn channel(visitor: &Visitor, name: &str) -> Result<ChannelDeta
 }
 
 /// Creates a channel, and returns its generation once it takes records.
-pub(crate) async fn create_channel(visitor: &Visitor, draft: ChannelDraft) -> Result<Generation, Problem> {
+pub(crate) async fn create_channel(caller: &HttpCaller, draft: ChannelDraft) -> Result<Generation, Problem> {
     let ChannelDraft { name, partitions, replicas, settings } = draft;
     let channels = vec![NewChannel { name, partitions, replicas, segment_bytes: None }];
     let options = ChannelOptions { start: ChannelStart::Continue, settings: settings.into_iter().collect() };
-    let answer = call(&*visitor.acting()?, Request::CreateChannels { channels, options }).await?;
+    let answer = call(&*caller.acting()?, Request::CreateChannels { channels, options }).await?;
     let Answer::ChannelsCreated(mut created) = answer else { return Err(Problem::unexpected(&answer)) };
     Ok(created.pop().ok_or_else(|| Problem::bug("no channel"))??.generation)
 }
 
 /// Changes the settings of a channel, and then its number of partitions.
 pub(crate) async fn configure_channel(
-    visitor: &Visitor,
+    caller: &HttpCaller,
     name: &str,
     change: ChannelChange,
 ) -> Result<(), Problem> {
@@ -110,22 +110,22 @@ pub(crate) async fn configure_channel(
         (name, value.map_or(SettingChange::Reset, SettingChange::Set))
     };
     let changes = settings.into_iter().map(change).collect();
-    Ok(visitor.acting()?.channels().configure_channel(name, Some(generation), partitions, &changes).await?)
+    Ok(caller.acting()?.channels().configure_channel(name, Some(generation), partitions, &changes).await?)
 }
 
 /// Deletes a channel with all its records.
 pub(crate) async fn delete_channel(
-    visitor: &Visitor,
+    caller: &HttpCaller,
     name: &str,
     generation: Generation,
 ) -> Result<(), Problem> {
     let request = Request::DeleteChannel { name: name.to_owned(), generation: Some(generation) };
-    call(&*visitor.acting()?, request).await.map(drop)
+    call(&*caller.acting()?, request).await.map(drop)
 }
 
 /// Deletes the records of one partition before the offset `to`. Returns the new log start.
-pub(crate) async fn trim(visitor: &Visitor, name: &str, log: LogId, to: Offset) -> Result<Offset, Problem> {
-    let broker = visitor.acting()?;
+pub(crate) async fn trim(caller: &HttpCaller, name: &str, log: LogId, to: Offset) -> Result<Offset, Problem> {
+    let broker = caller.acting()?;
     let log = log_of(&find_channel(&broker, name, Some(log.generation)).await?, log.partition)?;
     let answer = call(&broker, Request::Trim { log, to }).await?;
     let Answer::Trimmed { log_start } = answer else { return Err(Problem::unexpected(&answer)) };

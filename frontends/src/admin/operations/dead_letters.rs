@@ -16,8 +16,8 @@ use tidelog_wire::protocol::{
 use super::call;
 use super::channels::find_channel;
 use super::share_groups::{NamedQueue, share_group};
+use crate::admin::caller::HttpCaller;
 use crate::admin::problem::{Problem, Refusal};
-use crate::admin::visitor::Visitor;
 
 /// Most retries in one request. A leader refuses it unless the queue has space for all.
 const RETRIES_MAX: usize = 256;
@@ -32,13 +32,21 @@ pub(crate) struct QueuedRecord {
     pub(crate) offset: Offset,
 }
 
+/// Where a page of dead letters begins.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PageStart<'a> {
+    pub(crate) channel: &'a str,
+    pub(crate) partition: Partition,
+    pub(crate) offset: Offset,
+}
+
 /// A page of dead letters, ordered by channel, partition and offset.
 #[derive(Debug)]
 pub(crate) struct DeadLetterPage {
     pub(crate) letters: Vec<(QueuedRecord, DeadLetterInfo)>,
     /// The first one of the next page.
     pub(crate) next: Option<QueuedRecord>,
-    /// `false` if it skips a queue whose leader has not answered, or whose channel the visitor may not read.
+    /// `false` if it skips a queue whose leader has not answered, or whose channel the caller may not read.
     pub(crate) complete: bool,
 }
 
@@ -60,12 +68,13 @@ impl NamedQueue {
 
 /// Up to `count` dead letters in these `queues` of a group, from a channel, a partition and an offset on.
 pub(crate) async fn dead_letters(
-    visitor: &Visitor,
-    (group, queues): (&str, &[NamedQueue]),
-    (channel, partition, offset): (&str, Partition, Offset),
+    caller: &HttpCaller,
+    group: &str,
+    queues: &[NamedQueue],
+    PageStart { channel, partition, offset }: PageStart<'_>,
     count: u32,
 ) -> Result<DeadLetterPage, Problem> {
-    let broker = visitor.acting()?;
+    let broker = caller.acting()?;
     broker.check(Operation::Read, ResourceKind::ConsumerGroup, group)?;
     let (mut letters, mut complete, count) = (Vec::new(), true, narrow(count.into()));
     for queue in queues.iter().filter(|queue| queue.dead_letters() != Some(0)) {
@@ -79,7 +88,7 @@ pub(crate) async fn dead_letters(
         }
         let mut from = if (name, own) == (channel, partition) { offset } else { Offset::ZERO };
         while letters.len() <= count {
-            let page = read(&broker, (group, queue.log), (from, count + 1 - letters.len()), true).await?;
+            let page = read(&broker, group, queue.log, from, count + 1 - letters.len(), true).await?;
             let Some(last) = page.last() else { break };
             from = last.offset.plus(1);
             let record =
@@ -91,19 +100,18 @@ pub(crate) async fn dead_letters(
     Ok(DeadLetterPage { letters, next, complete })
 }
 
-/// Retries or discards `only` one dead letter of a group, or all in the channels that the visitor may see. A queue that
+/// Retries or discards `only` one dead letter of a group, or all in the channels that the caller may see. A queue that
 /// fails stops no other one. The error is that of the first.
 pub(crate) async fn settle_dead_letters(
-    visitor: &Visitor,
+    caller: &HttpCaller,
     group: &str,
     only: Option<QueuedRecord>,
     action: DeadLetterAction,
 ) -> Result<SettledLetters, Problem> {
-    let (broker, mut settled) = (visitor.acting()?, SettledLetters::default());
+    let (broker, mut settled) = (caller.acting()?, SettledLetters::default());
     if let Some(QueuedRecord { channel, generation, partition, offset }) = only {
         find_channel(&broker, &channel, Some(generation)).await?;
-        settle(&broker, (group, LogId { generation, partition }), (vec![offset], action), &mut settled)
-            .await?;
+        settle(&broker, group, LogId { generation, partition }, vec![offset], action, &mut settled).await?;
         if settled.done + settled.gone == 0 {
             let what = format!("dead letter at offset {offset}");
             return Err(Refusal::Missing { what, next: "somebody may have retried or discarded it" }.into());
@@ -111,12 +119,12 @@ pub(crate) async fn settle_dead_letters(
         return Ok(settled);
     }
     broker.check(Operation::Read, ResourceKind::ConsumerGroup, group)?;
-    let (mut queues, mut failure) = (share_group(visitor, group).await?.queues, None);
+    let (mut queues, mut failure) = (share_group(caller, group).await?.queues, None);
     queues.retain(|queue| queue.dead_letters() != Some(0));
     // Leaders that have not answered come last, because each may take seconds of the request's time.
     queues.sort_by_key(|queue| queue.state.is_none());
     for queue in &queues {
-        let result = settle_all(&broker, (group, queue.log), action, &mut settled).await;
+        let result = settle_all(&broker, group, queue.log, action, &mut settled).await;
         failure = failure.or(result.err());
     }
     let SettledLetters { done, gone } = settled;
@@ -130,29 +138,31 @@ pub(crate) async fn settle_dead_letters(
 /// Settles the dead letters of one queue in the order of their offsets. So it meets no record twice.
 async fn settle_all(
     broker: &Broker,
-    queue: (&str, LogId),
+    group: &str,
+    log: LogId,
     action: DeadLetterAction,
     settled: &mut SettledLetters,
 ) -> Result<(), Problem> {
     let count = if action == DeadLetterAction::Retry { RETRIES_MAX } else { DEAD_LETTERS_PER_REQUEST_MAX };
     // Workers that keep failing must not prolong the loop.
-    let answer =
-        call(broker, Request::OffsetAt { log: queue.1, at: OffsetSpec::Latest, any_replica: false }).await?;
+    let answer = call(broker, Request::OffsetAt { log, at: OffsetSpec::Latest, any_replica: false }).await?;
     let Answer::Offset { offset: end } = answer else { return Err(Problem::unexpected(&answer)) };
     let mut from = Offset::ZERO;
     while from < end {
-        let page = read(broker, queue, (from, count), false).await?;
+        let page = read(broker, group, log, from, count, false).await?;
         let Some(last) = page.last() else { break };
         from = last.offset.plus(1);
-        settle(broker, queue, (page.iter().map(|info| info.offset).collect(), action), settled).await?;
+        settle(broker, group, log, page.iter().map(|info| info.offset).collect(), action, settled).await?;
     }
     Ok(())
 }
 
 async fn settle(
     broker: &Broker,
-    (group, log): (&str, LogId),
-    (offsets, action): (Vec<Offset>, DeadLetterAction),
+    group: &str,
+    log: LogId,
+    offsets: Vec<Offset>,
+    action: DeadLetterAction,
     settled: &mut SettledLetters,
 ) -> Result<(), Problem> {
     let answer =
@@ -166,8 +176,10 @@ async fn settle(
 
 async fn read(
     broker: &Broker,
-    (group, log): (&str, LogId),
-    (from, count): (Offset, usize),
+    group: &str,
+    log: LogId,
+    from: Offset,
+    count: usize,
     with_reports: bool,
 ) -> Result<Vec<DeadLetterInfo>, Problem> {
     let (group, count) = (group.to_owned(), u32::try_from(count).unwrap_or(u32::MAX));

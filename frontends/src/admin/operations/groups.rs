@@ -18,8 +18,8 @@ use tidelog_wire::protocol::{
 
 use super::call;
 use super::channels::{find_channel, log_of};
+use crate::admin::caller::HttpCaller;
 use crate::admin::problem::{Problem, Refusal};
-use crate::admin::visitor::Visitor;
 
 /// Partitions whose leaders are asked at the same time.
 const ASKED_AT_ONCE: usize = 16;
@@ -31,7 +31,7 @@ pub(crate) struct GroupDetail {
     pub(crate) info: ConsumerGroupInfo,
     /// Its lag, for each partition. `None` if it is unknown.
     pub(crate) lag: Option<GroupLagDetail>,
-    /// The names of the channels in `info`, as far as the visitor may see them.
+    /// The names of the channels in `info`, as far as the caller may see them.
     pub(crate) channels: BTreeMap<Generation, String>,
 }
 
@@ -80,16 +80,16 @@ pub(crate) struct ResetStep {
     pub(crate) to: Offset,
 }
 
-/// The consumer groups that the visitor may see, with their lag.
-pub(crate) async fn groups(visitor: &Visitor) -> Result<GroupLags, Problem> {
-    let answer = Box::pin(visitor.viewing()?.monitoring().usage(UsageRequest::Groups)).await?;
+/// The consumer groups that the caller may see, with their lag.
+pub(crate) async fn groups(caller: &HttpCaller) -> Result<GroupLags, Problem> {
+    let answer = Box::pin(caller.viewing()?.monitoring().usage(UsageRequest::Groups)).await?;
     let UsageAnswer::Groups(groups) = answer else { return Err(Problem::unexpected(&Answer::Usage(answer))) };
     Ok(groups)
 }
 
 /// One consumer group with its members and its lag.
-pub(crate) async fn group(visitor: &Visitor, name: &str) -> Result<GroupDetail, Problem> {
-    let broker = visitor.viewing()?;
+pub(crate) async fn group(caller: &HttpCaller, name: &str) -> Result<GroupDetail, Problem> {
+    let broker = caller.viewing()?;
     let lag = Box::pin(broker.monitoring().usage(UsageRequest::Group { name: name.to_owned() }));
     let (info, lag) = tokio::join!(describe(&broker, name), lag);
     let info = info?.ok_or_else(|| no_group(name))?;
@@ -103,11 +103,11 @@ pub(crate) async fn group(visitor: &Visitor, name: &str) -> Result<GroupDetail, 
 
 /// Computes the offsets of a reset, and changes nothing. With a channel, the group need not exist.
 pub(crate) async fn preview_reset(
-    visitor: &Visitor,
+    caller: &HttpCaller,
     name: &str,
     reset: Reset,
 ) -> Result<ResetPreview, Problem> {
-    let broker = visitor.viewing()?;
+    let broker = caller.viewing()?;
     let group = describe(&broker, name).await?;
     let (members, known) = group.map_or((0, Vec::new()), |group| (group.members.len(), group.partitions));
     let committed: BTreeMap<_, _> = known.into_iter().map(|known| (known.log, known.committed)).collect();
@@ -141,8 +141,8 @@ pub(crate) async fn preview_reset(
 }
 
 /// Sets the offsets of a preview. Fails while the group has members, and if a channel was created again.
-pub(crate) async fn apply_reset(visitor: &Visitor, name: &str, steps: &[ResetStep]) -> Result<(), Problem> {
-    let broker = visitor.acting()?;
+pub(crate) async fn apply_reset(caller: &HttpCaller, name: &str, steps: &[ResetStep]) -> Result<(), Problem> {
+    let broker = caller.acting()?;
     let mut by_channel: BTreeMap<(&str, Generation), Vec<&ResetStep>> = BTreeMap::new();
     for step in steps {
         by_channel.entry((&step.channel, step.generation)).or_default().push(step);
@@ -179,8 +179,8 @@ pub(crate) async fn apply_reset(visitor: &Visitor, name: &str, steps: &[ResetSte
 }
 
 /// Deletes a consumer group with its offsets. Fails while it has members.
-pub(crate) async fn delete_group(visitor: &Visitor, name: &str) -> Result<(), Problem> {
-    let broker = visitor.acting()?;
+pub(crate) async fn delete_group(caller: &HttpCaller, name: &str) -> Result<(), Problem> {
+    let broker = caller.acting()?;
     // The broker does not report a missing group, so that a client can repeat the request.
     describe(&broker, name).await?.ok_or_else(|| no_group(name))?;
     call(&broker, Request::Consumers(ConsumerRequest::Delete { name: name.to_owned() })).await.map(drop)

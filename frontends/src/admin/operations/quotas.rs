@@ -4,36 +4,36 @@ use tidelog_wire::protocol::{AccessRequest, Request};
 use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
 
 use super::call;
+use crate::admin::caller::HttpCaller;
 use crate::admin::problem::Problem;
-use crate::admin::visitor::Visitor;
 
 /// All quotas, ascending by entity.
-pub(crate) async fn quotas(visitor: &Visitor) -> Result<Vec<(Entity, Rates)>, Problem> {
-    Ok(visitor.acting()?.access().quotas().await?)
+pub(crate) async fn quotas(caller: &HttpCaller) -> Result<Vec<(Entity, Rates)>, Problem> {
+    Ok(caller.acting()?.access().quotas().await?)
 }
 
 /// The rates of one entity. Fails if it has none.
-pub(crate) async fn quota(visitor: &Visitor, entity: &Entity) -> Result<Rates, Problem> {
-    let found = quotas(visitor).await?.into_iter().find(|(known, _)| known == entity);
+pub(crate) async fn quota(caller: &HttpCaller, entity: &Entity) -> Result<Rates, Problem> {
+    let found = quotas(caller).await?.into_iter().find(|(known, _)| known == entity);
     found.map(|(_, rates)| rates).ok_or_else(|| Problem::missing("such quota"))
 }
 
 /// Replaces both rates of an entity. One of them must be set.
-pub(crate) async fn set_quota(visitor: &Visitor, entity: Entity, rates: Rates) -> Result<(), Problem> {
+pub(crate) async fn set_quota(caller: &HttpCaller, entity: Entity, rates: Rates) -> Result<(), Problem> {
     if rates.is_empty() {
         return Err(Problem::malformed("a quota needs at least one rate"));
     }
-    replace(visitor, entity, rates).await
+    replace(caller, entity, rates).await
 }
 
 /// Removes both rates of an entity. Fails if it has none.
-pub(crate) async fn remove_quota(visitor: &Visitor, entity: Entity) -> Result<(), Problem> {
-    quota(visitor, &entity).await?;
-    replace(visitor, entity, Rates::default()).await
+pub(crate) async fn remove_quota(caller: &HttpCaller, entity: Entity) -> Result<(), Problem> {
+    quota(caller, &entity).await?;
+    replace(caller, entity, Rates::default()).await
 }
 
-async fn replace(visitor: &Visitor, entity: Entity, rates: Rates) -> Result<(), Problem> {
+async fn replace(caller: &HttpCaller, entity: Entity, rates: Rates) -> Result<(), Problem> {
     let change = Box::new(QuotaChange::replace(entity, rates));
     let request = Request::Access(AccessRequest::ChangeQuota { change, dry_run: false });
-    call(&*visitor.acting()?, request).await.map(drop)
+    call(&*caller.acting()?, request).await.map(drop)
 }

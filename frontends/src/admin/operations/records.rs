@@ -11,8 +11,8 @@ use tidelog_wire::records::{BatchBuilder, BuilderLimits};
 
 use super::call;
 use super::channels::{find_channel, log_of};
+use crate::admin::caller::HttpCaller;
 use crate::admin::problem::Problem;
-use crate::admin::visitor::Visitor;
 
 /// Largest batch. A larger one could not be forwarded to the leader.
 const BATCH_BYTES_MAX: usize = 2 << 20;
@@ -20,7 +20,7 @@ const BATCH_BYTES_MAX: usize = 2 << 20;
 /// A record to append.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NewRecord {
-    /// The generation that the visitor saw.
+    /// The generation that the caller saw.
     pub(crate) generation: Generation,
     /// `None`: as Kafka's clients choose it, by the key, or at random without one.
     pub(crate) partition: Option<Partition>,
@@ -54,11 +54,11 @@ pub(crate) struct RecordQuery {
 
 /// Appends one record with the current time. On return a majority has persisted it.
 pub(crate) async fn produce(
-    visitor: &Visitor,
+    caller: &HttpCaller,
     channel: &str,
     record: NewRecord,
 ) -> Result<Appended, Problem> {
-    let broker = visitor.acting()?;
+    let broker = caller.acting()?;
     let info = find_channel(&broker, channel, Some(record.generation)).await?;
     let count = u32::try_from(info.partitions.len()).unwrap_or(u32::MAX).max(1);
     let partition = match (record.partition, &record.key) {
@@ -81,12 +81,12 @@ pub(crate) async fn produce(
 
 /// A page of the records of one partition, and the log that has them.
 pub(crate) async fn browse(
-    visitor: &Visitor,
+    caller: &HttpCaller,
     channel: &str,
     query: RecordQuery,
 ) -> Result<(LogId, Browsed), Problem> {
     let (broker, RecordQuery { generation, partition, from, count, search, isolation }) =
-        (visitor.acting()?, query);
+        (caller.acting()?, query);
     let log = log_of(&find_channel(&broker, channel, generation).await?, partition)?;
     // During an upgrade, the leader may know only the request for all records.
     let hides = isolation == Isolation::Committed && broker.transactions().are_supported();

@@ -19,8 +19,8 @@ use tidelog_wire::protocol::{Answer, OffsetSpec, PartitionInfo, Request};
 use tokio::time::{Instant, timeout_at};
 
 use super::channels::find_channel;
+use crate::admin::caller::HttpCaller;
 use crate::admin::problem::Problem;
-use crate::admin::visitor::Visitor;
 
 /// Most partitions in one comparison.
 pub(crate) const COMPARED_MAX: u32 = 100;
@@ -73,12 +73,12 @@ pub(crate) struct ComparedReplica {
 /// Compares `count` partitions from number `first` on, at most [`COMPARED_MAX`]. Needs `read` on the channel,
 /// because a chain can confirm a guess of the records.
 pub(crate) async fn compare_replicas(
-    visitor: &Visitor,
+    caller: &HttpCaller,
     name: &str,
     first: u32,
     count: u32,
 ) -> Result<Comparison, Problem> {
-    let broker = visitor.viewing()?;
+    let broker = caller.viewing()?;
     broker.check(Operation::Read, ResourceKind::Channel, name)?;
     let info = find_channel(&broker, name, None).await?;
     let (first, count) = (narrow(first.into()), narrow(count.min(COMPARED_MAX).into()));

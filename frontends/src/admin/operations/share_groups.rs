@@ -8,10 +8,10 @@ use tidelog_wire::protocol::{
 
 use super::call;
 use super::groups::channel_names;
+use crate::admin::caller::HttpCaller;
 use crate::admin::problem::Problem;
-use crate::admin::visitor::Visitor;
 
-/// One share group, as far as the visitor may see its channels.
+/// One share group, as far as the caller may see its channels.
 #[derive(Clone, Debug)]
 pub(crate) struct ShareGroupDetail {
     /// Its sums and its stuck queues, by channel.
@@ -32,18 +32,18 @@ pub(crate) struct NamedQueue {
     pub(crate) state: Option<QueueInfo>,
 }
 
-/// The subscriptions of share groups that the visitor may see, with the sums of their queues.
-pub(crate) async fn share_groups(visitor: &Visitor) -> Result<QueueUsage, Problem> {
-    let answer = Box::pin(visitor.viewing()?.monitoring().usage(UsageRequest::Queues)).await?;
+/// The subscriptions of share groups that the caller may see, with the sums of their queues.
+pub(crate) async fn share_groups(caller: &HttpCaller) -> Result<QueueUsage, Problem> {
+    let answer = Box::pin(caller.viewing()?.monitoring().usage(UsageRequest::Queues)).await?;
     let UsageAnswer::Queues(all) = answer else { return Err(Problem::unexpected(&Answer::Usage(answer))) };
     Ok(all)
 }
 
 /// One share group with its queues, members and settings.
-pub(crate) async fn share_group(visitor: &Visitor, name: &str) -> Result<ShareGroupDetail, Problem> {
-    let broker = visitor.viewing()?;
+pub(crate) async fn share_group(caller: &HttpCaller, name: &str) -> Result<ShareGroupDetail, Problem> {
+    let broker = caller.viewing()?;
     let described = call(&broker, Request::Queues(QueueRequest::Describe { group: name.to_owned() }));
-    let (described, usage) = tokio::join!(described, share_groups(visitor));
+    let (described, usage) = tokio::join!(described, share_groups(caller));
     let answer = described?;
     let Answer::Queues(QueueAnswer::Described(info)) = answer else {
         return Err(Problem::unexpected(&answer));

@@ -12,13 +12,13 @@ use tidelog_wire::protocol::{
 };
 
 use super::call;
+use crate::admin::caller::HttpCaller;
 use crate::admin::problem::Problem;
-use crate::admin::visitor::Visitor;
 
 /// Longest wait for another node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// The names of the channels that a visitor may see.
+/// The names of the channels that a caller may see.
 pub(crate) type ChannelNames = BTreeMap<Generation, String>;
 
 /// The oldest open transaction of each partition.
@@ -31,8 +31,8 @@ pub(crate) struct HeldPartitions {
 }
 
 /// Asks all nodes which of their partitions an open transaction holds back.
-pub(crate) async fn held_partitions(visitor: &Visitor) -> Result<HeldPartitions, Problem> {
-    let broker = visitor.viewing()?;
+pub(crate) async fn held_partitions(caller: &HttpCaller) -> Result<HeldPartitions, Problem> {
+    let broker = caller.viewing()?;
     broker.check(Operation::Describe, ResourceKind::Cluster, "")?;
     let (nodes, mut held, mut whole) = (broker.cluster().metadata(Some(&[]))?.nodes.len(), Vec::new(), 0);
     for (_, answer) in broker.call_all(Request::Transactions(TransactionRequest::Held), ANSWER_WITHIN).await {
@@ -50,10 +50,10 @@ pub(crate) async fn held_partitions(visitor: &Visitor) -> Result<HeldPartitions,
 
 /// One transactional id.
 pub(crate) async fn transaction(
-    visitor: &Visitor,
+    caller: &HttpCaller,
     id: &str,
 ) -> Result<(TransactionInfo, ChannelNames), Problem> {
-    let broker = visitor.viewing()?;
+    let broker = caller.viewing()?;
     let answer =
         call(&broker, Request::Transactions(TransactionRequest::Describe { id: id.to_owned() })).await?;
     let Answer::Transactions(TransactionAnswer::Described(info)) = answer else {

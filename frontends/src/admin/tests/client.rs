@@ -18,9 +18,9 @@ use tokio_rustls::TlsConnector;
 
 use super::super::api::routes::{Content, Route};
 use super::super::api::schema;
+use super::super::caller::HttpCaller;
 use super::super::problem::ErrorBody;
 use super::super::stall::Socket;
-use super::super::visitor::Visitor;
 use super::*;
 
 /// The host in the certificate.
@@ -44,8 +44,8 @@ pub(super) fn serve() -> Served {
 
 /// Pages that do only what all pages of the console do: a form, and a stream that is faster than any reader.
 fn pages() -> Router<AdminState> {
-    let form = async |visitor: Visitor| visitor.form_token();
-    let send = async |visitor: Visitor, token: String| visitor.check_form(&token);
+    let form = async |caller: HttpCaller| caller.form_token();
+    let send = async |caller: HttpCaller, token: String| caller.check_form(&token);
     let stream = async || {
         let events =
             futures_util::stream::repeat(Ok::<_, Infallible>(bytes::Bytes::from(vec![b':'; 64 << 10])));
@@ -74,7 +74,7 @@ impl Served {
         Self::start(node.broker(LIMITS), "127.0.0.1", AdminSettings::default())
     }
 
-    /// On a loopback address, for anonymous visitors who may do everything.
+    /// On a loopback address, for anonymous callers who may do everything.
     pub(super) fn anonymous(node: &TestNode) -> Self {
         let settings = AdminSettings { has_anonymous_clients: true, ..AdminSettings::default() };
         Self::start(node.broker(LIMITS), "127.0.0.1", settings)

@@ -35,15 +35,15 @@ async fn beyond_loopback_everything_but_the_health_check_needs_tls_and_a_login()
     assert!(without_tls.is_err());
     let served = Served::open(&node);
     served.set_user("alice", "secret", &[("describe", "cluster")]).await;
-    let visitor = served.client();
+    let caller = served.client();
     for route in ROUTES.iter().filter(|route| !matches!(route.operation, "alive" | "log_in")) {
-        let answer = visitor.json(route.method, &path(route), json!({})).await;
+        let answer = caller.json(route.method, &path(route), json!({})).await;
         assert_eq!(answer.refusal(), "401 E2250", "{}", route.operation);
         assert!(answer.header("www-authenticate").is_some());
     }
-    visitor.read("/healthz").await;
-    visitor.basic("alice", "secret").read("/metrics").await;
-    let login = visitor.json("POST", "/v1/session", json!({ "user": "alice", "password": "secret" })).await;
+    caller.read("/healthz").await;
+    caller.basic("alice", "secret").read("/metrics").await;
+    let login = caller.json("POST", "/v1/session", json!({ "user": "alice", "password": "secret" })).await;
     let cookie = login.cookie.unwrap();
     assert!(cookie.starts_with(&format!("__Host-tidelog-0-{}=", served.address.port())), "{cookie}");
     assert!(cookie.ends_with("; HttpOnly; SameSite=Strict; Secure"), "{cookie}");
@@ -70,7 +70,7 @@ async fn on_loopback_only_records_changes_and_users_need_a_login() {
 }
 
 #[tokio::test]
-async fn an_anonymous_visitor_has_the_permissions_of_an_anonymous_kafka_client() {
+async fn an_anonymous_caller_has_the_permissions_of_an_anonymous_kafka_client() {
     let node = TestNode::start().await;
     // Without any administrator.
     let effects = tidelog_broker::Effects::system();
@@ -96,7 +96,7 @@ async fn a_wrong_password_is_answered_like_an_unknown_user_and_changes_nothing()
     let client = served.client();
     client.basic("alice", "secret").read("/v1/users").await;
     let wrong = client.basic("alice", "guess").json("POST", "/v1/channels", orders()).await;
-    assert_eq!(wrong.refusal(), "401 E2251", "and not the permissions of an anonymous visitor");
+    assert_eq!(wrong.refusal(), "401 E2251", "and not the permissions of an anonymous caller");
     let unknown = client.json("POST", "/v1/session", json!({ "user": "bob", "password": "secret" })).await;
     assert_eq!((&unknown.body, unknown.cookie), (&wrong.body, None));
     assert_eq!(client.with("Authorization: Basic !").get("/v1/users").await.refusal(), "401 E2250");
@@ -143,7 +143,7 @@ async fn a_missing_permission_is_named_and_changes_nothing() {
 }
 
 /// Regression: on a loopback address, the list of users needed a login. But the events named users and their
-/// permissions to every visitor.
+/// permissions to every caller.
 #[tokio::test]
 async fn events_name_users_and_permissions_only_after_a_login() {
     let node = TestNode::start().await;
@@ -159,7 +159,7 @@ async fn events_name_users_and_permissions_only_after_a_login() {
     assert!(redacted.contains("created channel `orders`"), "{redacted}");
 }
 
-/// Regression: a visitor who could not read a channel got its chains. A chain confirms a guess of the records.
+/// Regression: a caller who could not read a channel got its chains. A chain confirms a guess of the records.
 #[tokio::test]
 async fn only_a_reader_of_a_channel_sees_its_chains() {
     let node = TestNode::start().await;

@@ -9,7 +9,7 @@ use super::console::{HOSTILE, create, submit};
 use super::*;
 
 #[tokio::test]
-async fn a_visitor_sees_the_queues_and_settings_that_its_permissions_allow() {
+async fn a_caller_sees_the_queues_and_settings_that_its_permissions_allow() {
     let node = TestNode::start().await;
     let served = Served::local(&node);
     let (jobs, salaries) = (create(&served, "jobs", 2).await[1], create(&served, "salaries", 1).await[0]);

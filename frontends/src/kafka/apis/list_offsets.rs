@@ -46,7 +46,9 @@ pub(super) async fn answer(
     let mut found =
         broker.records().list_offsets_with(&valid, isolation(request.isolation_level)).await.into_iter();
     let mut responses = queries.into_iter().map(|query| match query? {
-        Some(query) => Ok(response(broker, query, found.next().unwrap_or(Ok(None)).map_err(code)?)),
+        Some((log, query)) => {
+            Ok(response(broker, log, query, found.next().unwrap_or(Ok(None)).map_err(code)?))
+        }
         None => Ok(ListOffsetsPartitionResponse::default()),
     });
     let topics = request.topics.into_iter().map(|topic| {
@@ -75,7 +77,8 @@ const fn query_of(time: i64) -> Option<OffsetQuery> {
 
 fn response(
     broker: &Broker,
-    (log, query): (LogId, OffsetQuery),
+    log: LogId,
+    query: OffsetQuery,
     found: FoundOffset,
 ) -> ListOffsetsPartitionResponse {
     let Some((at, time)) = found else { return ListOffsetsPartitionResponse::default() };

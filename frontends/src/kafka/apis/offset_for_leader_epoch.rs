@@ -22,7 +22,7 @@ pub(super) async fn answer(
     for asked in request.topics {
         let mut partitions = Vec::with_capacity(asked.partitions.len());
         for partition in &asked.partitions {
-            let found = epoch_end(broker, (&asked.topic, partition), &behind).await;
+            let found = epoch_end(broker, &asked.topic, partition, &behind).await;
             let result = found.unwrap_or_else(|error_code| OffsetForLeaderPartitionResult {
                 error_code,
                 ..OffsetForLeaderPartitionResult::default()
@@ -51,7 +51,8 @@ async fn catch_up(broker: &Broker, request: &OffsetForLeaderEpochRequest) -> BTr
 
 async fn epoch_end(
     broker: &Broker,
-    (topic, asked): (&str, &OffsetForLeaderPartition),
+    topic: &str,
+    asked: &OffsetForLeaderPartition,
     behind: &BTreeMap<LogId, BrokerError>,
 ) -> Result<OffsetForLeaderPartitionResult, ErrorCode> {
     let code = |error: BrokerError| errors::of_read(&error, true);

@@ -145,7 +145,7 @@ async fn execute(
         }
         Request::GuestFetch { name } => {
             let log = broker.channels().find_log(ChannelRef::Name(name), 0, Operation::Read)?;
-            fetch(broker, (log, None), true, Isolation::Uncommitted).await?;
+            fetch(broker, log, None, true, Isolation::Uncommitted).await?;
         }
         Request::Create { channel, settings } => {
             let settings = settings.iter().map(|(setting, value)| (setting.name(), value.as_str()));

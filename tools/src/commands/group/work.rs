@@ -246,7 +246,7 @@ impl Shift<'_> {
         let (accepted, taken) = supervisor.worker.accept_and_take(slice::from_ref(&job), free).await;
         match accepted {
             Ok(()) => {
-                self.note(Some(Ended { job, verdict: Some(JobOutcome::Accepted), reason: String::new() }))
+                self.note(Some(Ended { job, verdict: Some(JobOutcome::Accepted), reason: String::new() }));
             }
             Err(_) => drop(self.running.spawn(supervisor.accept(job))),
         }

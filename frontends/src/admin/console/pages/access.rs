@@ -14,7 +14,7 @@ use crate::admin::problem::Problem;
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let (users, rules) =
-        tokio::join!(operations::users(&visit.visitor), operations::permissions(&visit.visitor));
+        tokio::join!(operations::users(&visit.caller), operations::permissions(&visit.caller));
     let (mut users, mut rules, matches) = (users?, rules?, widgets::matcher(visit));
     users.retain(|user| matches(&format!("user:{user}")));
     rules.retain(|rule| matches(&format!("{} {}", rule.principal, rule.resource)));
@@ -76,7 +76,7 @@ fn rule_table(visit: &Visit, rules: &[Acl]) -> Markup {
 }
 
 fn form_page(visit: &Visit, title: &str, fields: &Markup, button: Button<'_>) -> Result<Page, Problem> {
-    visit.visitor.acting()?;
+    visit.caller.acting()?;
     let list = link("access", &[]);
     Ok(Page::new(title)
         .fixed(heading(&[("Users and permissions", list.clone())], title, &html! {}))
@@ -118,13 +118,13 @@ pub(super) async fn set_user(visit: &Visit) -> Result<Outcome, Problem> {
         return Err(Problem::malformed("the two passwords differ"));
     }
     // Otherwise the form for a new user would lock out the clients of an existing one.
-    if !new.is_empty() && operations::users(&visit.visitor).await?.iter().any(|user| user == new) {
+    if !new.is_empty() && operations::users(&visit.caller).await?.iter().any(|user| user == new) {
         return Err(Problem::malformed(format!(
             "the user `{new}` exists: choose another name, or change the password"
         )));
     }
     let name = if new.is_empty() { fields.text("name") } else { new };
-    operations::set_user(&visit.visitor, name, fields.text("password")).await?;
+    operations::set_user(&visit.caller, name, fields.text("password")).await?;
     done("user-set")
 }
 
@@ -133,13 +133,13 @@ pub(super) async fn remove_user_form(visit: &Visit) -> Result<Page, Problem> {
     let fields = html! {
         (hidden("name", name))
         (Tone::Bad.notice("This removes the user with all permissions of this user. Open connections and logins end."))
-        @if visit.visitor.name() == Some(name) { (Tone::Warn.notice("You are logged in as this user.")) }
+        @if visit.caller.name() == Some(name) { (Tone::Warn.notice("You are logged in as this user.")) }
     };
     form_page(visit, &format!("Remove the user {name}"), &fields, Button::Danger("Remove the user"))
 }
 
 pub(super) async fn remove_user(visit: &Visit) -> Result<Outcome, Problem> {
-    operations::remove_user(&visit.visitor, visit.fields.text("name")).await?;
+    operations::remove_user(&visit.caller, visit.fields.text("name")).await?;
     done("user-removed")
 }
 
@@ -181,7 +181,7 @@ pub(super) async fn allow_form(visit: &Visit) -> Result<Page, Problem> {
 }
 
 pub(super) async fn allow(visit: &Visit) -> Result<Outcome, Problem> {
-    operations::allow(&visit.visitor, rule(visit)?).await?;
+    operations::allow(&visit.caller, rule(visit)?).await?;
     done("allowed")
 }
 
@@ -189,7 +189,7 @@ pub(super) async fn withdraw_form(visit: &Visit) -> Result<Page, Problem> {
     let (principal, resource) = (visit.fields.text("principal"), visit.fields.text("resource"));
     let is_meant =
         |rule: &Acl| rule.principal.to_string() == principal && rule.resource.to_string() == resource;
-    let rule = operations::permissions(&visit.visitor).await?.into_iter().find(is_meant);
+    let rule = operations::permissions(&visit.caller).await?.into_iter().find(is_meant);
     let rule = rule.ok_or_else(|| Problem::missing("such permission"))?;
     let fields = html! {
         (hidden("principal", principal)) (hidden("resource", resource))
@@ -200,6 +200,6 @@ pub(super) async fn withdraw_form(visit: &Visit) -> Result<Page, Problem> {
 }
 
 pub(super) async fn withdraw(visit: &Visit) -> Result<Outcome, Problem> {
-    operations::withdraw(&visit.visitor, rule(visit)?).await?;
+    operations::withdraw(&visit.caller, rule(visit)?).await?;
     done("withdrawn")
 }

@@ -22,8 +22,8 @@ const DELETING: [&str; 4] = ["retention", "cleanup", "delete", "compaction"];
 
 /// The channel of a form. Asks for the login first, before the operator types anything.
 async fn channel(visit: &Visit) -> Result<ChannelDetail, Problem> {
-    visit.visitor.acting()?;
-    operations::channel(&visit.visitor, visit.fields.text("name")).await
+    visit.caller.acting()?;
+    operations::channel(&visit.caller, visit.fields.text("name")).await
 }
 
 /// A page with a form about one channel.
@@ -48,7 +48,7 @@ fn assignments<'a>(visit: &'a Visit, field: &str) -> Result<Vec<(&'a str, &'a st
 }
 
 pub(super) async fn create_form(visit: &Visit) -> Result<Page, Problem> {
-    visit.visitor.acting()?;
+    visit.caller.acting()?;
     let replicas = [("", "default"), ("1", "1"), ("3", "3"), ("5", "5")];
     let settings = Field::new(
         "settings",
@@ -78,7 +78,7 @@ pub(super) async fn create(visit: &Visit) -> Result<Outcome, Problem> {
         replicas: fields.optional("replicas")?,
         settings: settings.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect(),
     };
-    operations::create_channel(&visit.visitor, draft).await?;
+    operations::create_channel(&visit.caller, draft).await?;
     Ok(Outcome::Go(link("channel", &[("name", name), ("done", "created")])))
 }
 
@@ -131,7 +131,7 @@ pub(super) async fn configure(visit: &Visit) -> Result<Outcome, Problem> {
             change.settings.insert(field.to_owned(), (!new.is_empty()).then(|| new.to_owned()));
         }
     }
-    operations::configure_channel(&visit.visitor, name, change).await?;
+    operations::configure_channel(&visit.caller, name, change).await?;
     Ok(Outcome::Go(link("channel", &[("name", name), ("done", "configured")])))
 }
 
@@ -176,7 +176,7 @@ pub(super) async fn delete(visit: &Visit) -> Result<Outcome, Problem> {
     if visit.fields.text("confirmation").trim() != name {
         return Err(Problem::malformed("the confirmation differs from the name of the channel"));
     }
-    operations::delete_channel(&visit.visitor, name, Generation(visit.fields.number("generation")?)).await?;
+    operations::delete_channel(&visit.caller, name, Generation(visit.fields.number("generation")?)).await?;
     Ok(Outcome::Go(link("channels", &[("done", "deleted")])))
 }
 
@@ -213,7 +213,7 @@ pub(super) async fn produce(visit: &Visit) -> Result<Outcome, Problem> {
         value: (!is_tombstone).then(|| fields.text("value").replace("\r\n", "\n").into_bytes()),
         headers: headers.map(|(name, value)| (name.into(), Some(value.into()))).collect(),
     };
-    let appended = operations::produce(&visit.visitor, name, record).await?;
+    let appended = operations::produce(&visit.caller, name, record).await?;
     let (partition, offset) = (appended.partition.to_string(), appended.offset.to_string());
     let place = [("generation", fields.text("generation")), ("partition", &partition), ("offset", &offset)];
     Ok(Outcome::Go(link("record", &[&[("name", name)], &place[..], &[("done", "produced")]].concat())))

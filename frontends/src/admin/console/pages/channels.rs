@@ -45,8 +45,7 @@ fn state(info: &ChannelInfo, health: Option<&Health>) -> Markup {
 }
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
-    let (all, health) =
-        tokio::join!(operations::channels(&visit.visitor), operations::verdict(&visit.visitor));
+    let (all, health) = tokio::join!(operations::channels(&visit.caller), operations::verdict(&visit.caller));
     let (mut found, health, matches) = (all?, health.ok(), widgets::matcher(visit));
     let health = health.as_deref();
     let only_troubled = !visit.fields.text("troubled").is_empty();
@@ -100,12 +99,12 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
 pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     let name = visit.fields.text("name");
     let (channel, health) =
-        tokio::join!(operations::channel(&visit.visitor, name), operations::verdict(&visit.visitor));
+        tokio::join!(operations::channel(&visit.caller, name), operations::verdict(&visit.caller));
     let (ChannelDetail { info, usage, settings, starts }, health) = (channel?, health.ok());
     let pager = Pager::new(visit, "page", info.partitions.len(), PARTITION_ROWS);
     let [first, count] =
         [pager.rows.start, pager.rows.len()].map(|number| u32::try_from(number).unwrap_or(u32::MAX));
-    let compared = operations::compare_replicas(&visit.visitor, name, first, count).await;
+    let compared = operations::compare_replicas(&visit.caller, name, first, count).await;
     let rate = |bytes, records| {
         html! { (known(bytes, text::byte_rate)) @if let Some(records) = records { span.faint { " · " (text::count(records)) " records/s" } } }
     };

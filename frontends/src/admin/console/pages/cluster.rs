@@ -20,8 +20,8 @@ const PART_SECONDS_MAX: u64 = 2;
 /// Never fails: each part says by itself what is unknown.
 pub(super) async fn overview(visit: &Visit) -> Result<Page, Problem> {
     let (health, history, events) = tokio::join!(
-        within(PART_SECONDS_MAX + 1, operations::verdict(&visit.visitor)),
-        within(PART_SECONDS_MAX, operations::history(&visit.visitor)),
+        within(PART_SECONDS_MAX + 1, operations::verdict(&visit.caller)),
+        within(PART_SECONDS_MAX, operations::history(&visit.caller)),
         newest_events(visit, RECENT_EVENTS),
     );
     let missing = |title, problem: &Problem| {
@@ -50,7 +50,7 @@ pub(super) async fn overview(visit: &Visit) -> Result<Page, Problem> {
 
 pub(super) async fn newest_events(visit: &Visit, count: u32) -> Result<EventPage, Problem> {
     let request = EventsRequest { after: None, count, wait_ms: 0 };
-    within(PART_SECONDS_MAX, operations::events(&visit.visitor, request)).await
+    within(PART_SECONDS_MAX, operations::events(&visit.caller, request)).await
 }
 
 fn nodes(health: &Health) -> Markup {
@@ -118,7 +118,7 @@ pub(super) async fn events(visit: &Visit) -> Result<Page, Problem> {
     let before: Option<u64> = visit.fields.optional("before")?;
     let after = before.map(|before| before.saturating_sub(u64::from(EVENTS_PER_ANSWER_MAX) + 1));
     let request = EventsRequest { after, count: EVENTS_PER_ANSWER_MAX, wait_ms: 0 };
-    let page = operations::events(&visit.visitor, request).await?;
+    let page = operations::events(&visit.caller, request).await?;
     let (kind, matches) = (visit.fields.text("kind"), widgets::matcher(visit));
     let is_wanted = |event: &&Event| {
         before.is_none_or(|before| event.number < before)
@@ -151,8 +151,8 @@ pub(super) async fn events(visit: &Visit) -> Result<Page, Problem> {
 }
 
 pub(super) async fn acknowledge_form(visit: &Visit) -> Result<Page, Problem> {
-    visit.visitor.acting()?;
-    let (loss, health) = (visit.fields.number::<u64>("loss")?, operations::verdict(&visit.visitor).await?);
+    visit.caller.acting()?;
+    let (loss, health) = (visit.fields.number::<u64>("loss")?, operations::verdict(&visit.caller).await?);
     let finding = health.findings.iter().find(|finding| finding.loss == Some(loss));
     let finding = finding.ok_or_else(|| Problem::missing(format!("open loss with the number {loss}")))?;
     let fields = html! {
@@ -169,6 +169,6 @@ pub(super) async fn acknowledge_form(visit: &Visit) -> Result<Page, Problem> {
 }
 
 pub(super) async fn acknowledge(visit: &Visit) -> Result<Outcome, Problem> {
-    operations::acknowledge_loss(&visit.visitor, visit.fields.number("loss")?).await?;
+    operations::acknowledge_loss(&visit.caller, visit.fields.number("loss")?).await?;
     Ok(Outcome::Go(link("overview", &[("done", "acknowledged")])))
 }

@@ -34,9 +34,12 @@ pub(super) async fn list(visit: &Visit, queues: &[NamedQueue]) -> Markup {
     let group = visit.fields.text("name");
     let read = async {
         let (partition, offset) = (visit.fields.optional("partition")?, visit.fields.optional("offset")?);
-        let from =
-            (visit.fields.text("channel"), Partition(partition.unwrap_or(0)), Offset(offset.unwrap_or(0)));
-        operations::dead_letters(&visit.visitor, (group, queues), from, SHOWN_MAX).await
+        let from = operations::PageStart {
+            channel: visit.fields.text("channel"),
+            partition: Partition(partition.unwrap_or(0)),
+            offset: Offset(offset.unwrap_or(0)),
+        };
+        operations::dead_letters(&visit.caller, group, queues, from, SHOWN_MAX).await
     };
     let has_none = queues.iter().all(|queue| queue.dead_letters() == Some(0));
     let page = if has_none { None } else { Some(within(SECONDS_MAX, Box::pin(read)).await) };
@@ -116,9 +119,9 @@ fn chosen(Visit { fields, .. }: &Visit) -> Result<Option<QueuedRecord>, Problem>
 
 /// A form that asks for a confirmation.
 async fn confirmation(visit: &Visit, action: DeadLetterAction) -> Result<Page, Problem> {
-    visit.visitor.acting()?;
+    visit.caller.acting()?;
     let (name, only) = (visit.fields.text("name"), chosen(visit)?);
-    let queues = operations::share_group(&visit.visitor, name).await?.queues;
+    let queues = operations::share_group(&visit.caller, name).await?.queues;
     let (noun, which) = match &only {
         Some(QueuedRecord { channel, partition, offset, .. }) => (
             "the dead letter",
@@ -153,7 +156,7 @@ async fn confirmation(visit: &Visit, action: DeadLetterAction) -> Result<Page, P
 
 async fn settle(visit: &Visit, action: DeadLetterAction) -> Result<Outcome, Problem> {
     let name = visit.fields.text("name");
-    let settled = operations::settle_dead_letters(&visit.visitor, name, chosen(visit)?, action).await?;
+    let settled = operations::settle_dead_letters(&visit.caller, name, chosen(visit)?, action).await?;
     let done = match (action, settled.gone) {
         (DeadLetterAction::Retry, 0) => "retried",
         (DeadLetterAction::Retry, _) => "retried-or-gone",

@@ -29,7 +29,7 @@ fn busy(members: usize) -> Markup {
 }
 
 pub(super) async fn reset_form(visit: &Visit) -> Result<Page, Problem> {
-    visit.visitor.acting()?;
+    visit.caller.acting()?;
     let (fields, name) = (&visit.fields, visit.fields.text("name"));
     let field = |name, label| Field::new(name, label, "").value(fields.text(name));
     let choice = html! {
@@ -50,7 +50,7 @@ pub(super) async fn reset_form(visit: &Visit) -> Result<Page, Problem> {
         let channel = Some(fields.text("channel").trim().to_owned()).filter(|channel| !channel.is_empty());
         let (to, partition) =
             (position(fields.text("to"), text::now())?, fields.optional("partition")?.map(Partition));
-        operations::preview_reset(&visit.visitor, name, Reset { to, channel, partition }).await
+        operations::preview_reset(&visit.caller, name, Reset { to, channel, partition }).await
     };
     Ok(page.fixed(
         previewed.await.map_or_else(|problem| widgets::problem(&problem), |found| preview(visit, &found)),
@@ -131,15 +131,15 @@ pub(super) async fn reset(visit: &Visit) -> Result<Outcome, Problem> {
     if steps.is_empty() {
         return Err(Problem::malformed("the form has no offsets: look at a preview first"));
     }
-    operations::apply_reset(&visit.visitor, name, &steps).await?;
+    operations::apply_reset(&visit.caller, name, &steps).await?;
     Ok(Outcome::Go(link("group", &[("name", name), ("done", "reset")])))
 }
 
 pub(super) async fn delete_form(visit: &Visit) -> Result<Page, Problem> {
-    visit.visitor.acting()?;
+    visit.caller.acting()?;
     let name = visit.fields.text("name");
     let (info, page) =
-        (operations::group(&visit.visitor, name).await?.info, page(name, "Delete the consumer group"));
+        (operations::group(&visit.caller, name).await?.info, page(name, "Delete the consumer group"));
     if !info.members.is_empty() {
         return Ok(page.fixed(busy(info.members.len())));
     }
@@ -158,6 +158,6 @@ pub(super) async fn delete_form(visit: &Visit) -> Result<Page, Problem> {
 }
 
 pub(super) async fn delete(visit: &Visit) -> Result<Outcome, Problem> {
-    operations::delete_group(&visit.visitor, visit.fields.text("name")).await?;
+    operations::delete_group(&visit.caller, visit.fields.text("name")).await?;
     Ok(Outcome::Go(link("groups", &[("done", "group-deleted")])))
 }

@@ -16,7 +16,7 @@ use crate::admin::problem::Problem;
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let (lags, queues) =
-        tokio::join!(operations::groups(&visit.visitor), operations::share_groups(&visit.visitor));
+        tokio::join!(operations::groups(&visit.caller), operations::share_groups(&visit.caller));
     let GroupLags { mut groups, complete } = lags?;
     let matches = widgets::matcher(visit);
     groups.retain(|group| matches(&group.name));
@@ -64,7 +64,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
 
 pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     let name = visit.fields.text("name");
-    let group = operations::group(&visit.visitor, name).await?;
+    let group = operations::group(&visit.caller, name).await?;
     let lag = group.lag.as_ref().map(|detail| &detail.lag);
     let facts = widgets::facts(&[
         ("State", html! { (group.info.state) }),

@@ -15,7 +15,7 @@ pub(super) fn page(visit: &Visit, next: &str) -> Page {
     let user = visit.fields.typed("user").unwrap_or_default();
     let form = html! {
         form.card.form method="post" action=(link("login", &[])) {
-            (hidden("token", &visit.visitor.form_token()))
+            (hidden("token", &visit.caller.form_token()))
             (hidden("next", next))
             (Field::new("user", "User", "").required().input("text", "username", user))
             (Field::new("password", "Password", "").required().input("password", "current-password", ""))
@@ -27,7 +27,7 @@ pub(super) fn page(visit: &Visit, next: &str) -> Page {
 }
 
 pub(super) async fn log_in(visit: &Visit) -> Result<Outcome, Problem> {
-    let cookie = visit.visitor.log_in(visit.fields.text("user"), visit.fields.text("password")).await?;
+    let cookie = visit.caller.log_in(visit.fields.text("user"), visit.fields.text("password")).await?;
     // Anybody can write a link with `next`, so it must not lead to another site.
     let is_ours =
         |next: &&str| next.starts_with("/console/") && next.bytes().all(|byte| byte.is_ascii_graphic());
@@ -41,5 +41,5 @@ pub(super) async fn logout_form(visit: &Visit) -> Result<Page, Problem> {
 }
 
 pub(super) async fn log_out(visit: &Visit) -> Result<Outcome, Problem> {
-    Ok(Outcome::GoWithCookie("/".to_owned(), visit.visitor.log_out()))
+    Ok(Outcome::GoWithCookie("/".to_owned(), visit.caller.log_out()))
 }

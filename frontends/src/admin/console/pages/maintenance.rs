@@ -51,7 +51,7 @@ fn history(title: &str, events: Result<EventPage, Problem>, kinds: &[EventKind])
     }
 }
 
-/// The names of channels by generation, as far as the visitor may see them.
+/// The names of channels by generation, as far as the caller may see them.
 struct Names(BTreeMap<Generation, String>);
 
 impl Names {
@@ -61,7 +61,7 @@ impl Names {
             !report.damaged.is_empty() || report.transfers.iter().any(|transfer| transfer.repaired.is_some())
         };
         let channels = if reports(health).any(names_logs) {
-            visit.visitor.viewing()?.cluster().metadata(None)?.channels
+            visit.caller.viewing()?.cluster().metadata(None)?.channels
         } else {
             Vec::new()
         };
@@ -80,7 +80,7 @@ impl Names {
 
 pub(super) async fn repairs(visit: &Visit) -> Result<Page, Problem> {
     let (health, events) =
-        tokio::join!(operations::verdict(&visit.visitor), newest_events(visit, EVENTS_SEARCHED));
+        tokio::join!(operations::verdict(&visit.caller), newest_events(visit, EVENTS_SEARCHED));
     let health = health?;
     let names = Names::for_reports(visit, &health)?;
     Ok(Page::new("Repairs")
@@ -171,8 +171,8 @@ fn damaged(visit: &Visit, health: &Health, names: &Names) -> Markup {
 
 pub(super) async fn backups(visit: &Visit) -> Result<Page, Problem> {
     let (health, stored, events) = tokio::join!(
-        operations::verdict(&visit.visitor),
-        within(3, operations::backups(&visit.visitor)),
+        operations::verdict(&visit.caller),
+        within(3, operations::backups(&visit.caller)),
         newest_events(visit, EVENTS_SEARCHED),
     );
     let health = health?;

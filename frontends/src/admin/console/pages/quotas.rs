@@ -11,7 +11,7 @@ use crate::admin::operations;
 use crate::admin::problem::Problem;
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
-    let (mut quotas, matches) = (operations::quotas(&visit.visitor).await?, widgets::matcher(visit));
+    let (mut quotas, matches) = (operations::quotas(&visit.caller).await?, widgets::matcher(visit));
     quotas.retain(|(entity, _)| matches(&entity.to_string()));
     let actions = html! { a.button href=(link("set-quota", &[])) { "Add a quota" } };
     Ok(Page::new("Quotas")
@@ -67,7 +67,7 @@ fn hidden_entity(visit: &Visit) -> Markup {
 }
 
 fn form_page(visit: &Visit, title: &str, fields: &Markup, button: Button<'_>) -> Result<Page, Problem> {
-    visit.visitor.acting()?;
+    visit.caller.acting()?;
     let list = link("quotas", &[]);
     Ok(Page::new(title)
         .fixed(heading(&[("Quotas", list.clone())], title, &html! {}))
@@ -94,7 +94,7 @@ pub(super) async fn set_form(visit: &Visit) -> Result<Page, Problem> {
         };
         return form_page(visit, "Add a quota", &fields, Button::Primary("Add the quota"));
     }
-    let rates = operations::quota(&visit.visitor, &entity).await?;
+    let rates = operations::quota(&visit.caller, &entity).await?;
     let fields = html! { (hidden_entity(visit)) (rate_fields(visit, rates)) };
     form_page(visit, &format!("Change the quota of {entity}"), &fields, Button::Primary("Change the quota"))
 }
@@ -102,25 +102,25 @@ pub(super) async fn set_form(visit: &Visit) -> Result<Page, Problem> {
 pub(super) async fn set(visit: &Visit) -> Result<Outcome, Problem> {
     let (chosen, new) = (chosen(visit), entity(visit, ["new_user", "new_client_id"]));
     // Otherwise the form for a new quota would remove a rate that it does not show.
-    if operations::quotas(&visit.visitor).await?.iter().any(|(known, _)| *known == new) {
+    if operations::quotas(&visit.caller).await?.iter().any(|(known, _)| *known == new) {
         return Err(Problem::malformed("this quota exists: change it in the list"));
     }
     let rate = |direction: Direction| visit.fields.optional::<u64>(direction.key());
     let rates = Rates { produce: rate(Direction::Produce)?, consume: rate(Direction::Consume)? };
-    operations::set_quota(&visit.visitor, if chosen == Entity::default() { new } else { chosen }, rates)
+    operations::set_quota(&visit.caller, if chosen == Entity::default() { new } else { chosen }, rates)
         .await?;
     Ok(Outcome::Go(link("quotas", &[("done", "quota-set")])))
 }
 
 pub(super) async fn remove_form(visit: &Visit) -> Result<Page, Problem> {
     let entity = chosen(visit);
-    operations::quota(&visit.visitor, &entity).await?;
+    operations::quota(&visit.caller, &entity).await?;
     let warning = Tone::Warn.notice("Its clients get the next quota that matches them, or no limit.");
     let fields = html! { (hidden_entity(visit)) (warning) };
     form_page(visit, &format!("Remove the quota of {entity}"), &fields, Button::Danger("Remove the quota"))
 }
 
 pub(super) async fn remove(visit: &Visit) -> Result<Outcome, Problem> {
-    operations::remove_quota(&visit.visitor, chosen(visit)).await?;
+    operations::remove_quota(&visit.caller, chosen(visit)).await?;
     Ok(Outcome::Go(link("quotas", &[("done", "quota-removed")])))
 }

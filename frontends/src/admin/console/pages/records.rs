@@ -68,7 +68,7 @@ struct Read {
 
 impl<'a> Reading<'a> {
     async fn new(visit: &'a Visit) -> Result<Self, Problem> {
-        let (fields, channel, broker) = (&visit.fields, visit.fields.text("name"), visit.visitor.acting()?);
+        let (fields, channel, broker) = (&visit.fields, visit.fields.text("name"), visit.caller.acting()?);
         broker.check(Operation::Read, ResourceKind::Channel, channel)?;
         let info = operations::find_channel(&broker, channel, None).await?;
         let partition_count = u32::try_from(info.partitions.len()).unwrap_or(u32::MAX);
@@ -108,7 +108,7 @@ impl<'a> Reading<'a> {
                 RecordQuery { generation, partition, from, count, search, isolation: isolation(self.visit) };
             asked.push(within(
                 PARTITION_SECONDS_MAX,
-                operations::browse(&self.visit.visitor, self.channel, query),
+                operations::browse(&self.visit.caller, self.channel, query),
             ));
         }
         let (mut pages, mut missing, mut problem) = (Vec::new(), Vec::new(), None);
@@ -311,7 +311,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         search: None,
         isolation: isolation(visit),
     };
-    let (log, page) = operations::browse(&visit.visitor, name, query).await?;
+    let (log, page) = operations::browse(&visit.caller, name, query).await?;
     let record = page.records.first().filter(|record| record.offset == offset);
     let record = record
         .ok_or_else(|| Problem::missing(format!("record at offset {offset} of partition {partition}")))?;

@@ -86,7 +86,7 @@ pub(super) fn list(visit: &Visit, QueueUsage { mut subscriptions, complete }: Qu
 
 pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     let name = visit.fields.text("name");
-    let group = operations::share_group(&visit.visitor, name).await?;
+    let group = operations::share_group(&visit.caller, name).await?;
     let letters = dead_letters::list(visit, &group.queues).await;
     Ok(Page::new(name)
         .fixed(widgets::heading(&[("Groups", link("groups", &[]))], name, &html! {}))

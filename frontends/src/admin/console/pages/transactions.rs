@@ -11,7 +11,7 @@ use crate::admin::operations::{self, HeldPartitions};
 use crate::admin::problem::Problem;
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
-    let HeldPartitions { held, channels, complete } = operations::held_partitions(&visit.visitor).await?;
+    let HeldPartitions { held, channels, complete } = operations::held_partitions(&visit.caller).await?;
     let matches = widgets::matcher(visit);
     let named = held.iter().filter_map(|open| Some((channels.get(&open.log.generation)?.as_str(), open)));
     let held: Vec<_> =
@@ -64,7 +64,7 @@ fn row(channel: &str, open: &OpenRecords) -> Markup {
 pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     let id = visit.fields.text("name");
     let (TransactionInfo { summary, logs, consumer_groups }, channels) =
-        operations::transaction(&visit.visitor, id).await?;
+        operations::transaction(&visit.caller, id).await?;
     let or_none = |value: Option<String>| html! { (value.as_deref().unwrap_or("none")) };
     let facts = widgets::facts(&[
         ("State", html! { (summary.status.name()) }),

@@ -35,9 +35,9 @@ use crate::kafka::share_sessions::{CLOSE, OPEN, ShareSession};
 const RECORD_LIMIT_FROM: i16 = 2;
 const RECORD_LIMIT: i8 = 1;
 
-type Place = (ChannelUuid, i32);
+type TopicPartition = (ChannelUuid, i32);
 /// The answers so far.
-type Partitions = BTreeMap<Place, ShareFetchPartitionResponse>;
+type Partitions = BTreeMap<TopicPartition, ShareFetchPartitionResponse>;
 
 /// Answers a fetch. Returns the response with the budget for its records.
 pub(in crate::kafka::apis) async fn answer(
@@ -78,9 +78,9 @@ async fn fetch(
     let (broker, epoch) = (&client.broker, request.share_session_epoch);
     let (group, member, lock) = member(broker, &request.group_id, &request.member_id)?;
     let session = if epoch == OPEN {
-        open(client, (group, member), &request.topics)?
+        open(client, group, member, &request.topics)?
     } else {
-        client.shared.share_sessions.resume(broker, (group, member), epoch)?
+        client.shared.share_sessions.resume(broker, group, member, epoch)?
     };
     let mut partitions = named(&request.topics);
     update(&session, &partitions, request)?;
@@ -129,7 +129,7 @@ pub(super) async fn acknowledge(
     let (broker, epoch, mut partitions) =
         (&client.broker, request.share_session_epoch, named(&request.topics));
     let resumed = member(broker, &request.group_id, &request.member_id).and_then(|(group, member, lock)| {
-        Ok((group, lock, client.shared.share_sessions.resume(broker, (group, member), epoch)?))
+        Ok((group, lock, client.shared.share_sessions.resume(broker, group, member, epoch)?))
     });
     let (group, lock, session) = match resumed {
         Ok(resumed) => resumed,
@@ -220,21 +220,33 @@ fn of_request(error: &BrokerError) -> Refused {
     )
 }
 
-fn open(client: &Client, member: (&str, &str), topics: &[ShareTopic]) -> Result<Arc<ShareSession>, Refused> {
+fn open(
+    client: &Client,
+    group: &str,
+    member: &str,
+    topics: &[ShareTopic],
+) -> Result<Arc<ShareSession>, Refused> {
     if topics.iter().flat_map(|topic| &topic.partitions).any(|one| !one.acknowledgement_batches.is_empty()) {
         return Err((
             ErrorCode::INVALID_REQUEST,
             "the first request of a session has no acknowledgements".to_owned(),
         ));
     }
-    let session =
-        client.shared.share_sessions.open(&client.broker, member).map_err(|error| of_request(&error))?;
+    let session = client
+        .shared
+        .share_sessions
+        .open(&client.broker, group, member)
+        .map_err(|error| of_request(&error))?;
     *client.share_session.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&session));
     Ok(session)
 }
 
 /// The logs of sorted `places`. Notes the errors of the others.
-fn logs_of(broker: &Broker, places: &[Place], partitions: &mut Partitions) -> BTreeMap<LogId, Place> {
+fn logs_of(
+    broker: &Broker,
+    places: &[TopicPartition],
+    partitions: &mut Partitions,
+) -> BTreeMap<LogId, TopicPartition> {
     let mut logs = BTreeMap::new();
     for places in places.chunk_by(|one, next| one.0 == next.0) {
         let Some((topic, _)) = places.first() else { continue };
@@ -250,7 +262,7 @@ fn logs_of(broker: &Broker, places: &[Place], partitions: &mut Partitions) -> BT
 }
 
 /// Acknowledgements that wait for their result.
-type Acknowledging = Vec<(Place, Option<LogId>, Later<Result<(), BrokerError>>)>;
+type Acknowledging = Vec<(TopicPartition, Option<LogId>, Later<Result<(), BrokerError>>)>;
 
 fn begin(
     broker: &Broker,
@@ -260,7 +272,7 @@ fn begin(
     pending: &mut PendingAcknowledgements<'_>,
 ) -> Acknowledging {
     // A request may name a partition twice, and has one result for it.
-    let mut batches: BTreeMap<Place, Vec<&AcknowledgementBatch>> = BTreeMap::new();
+    let mut batches: BTreeMap<TopicPartition, Vec<&AcknowledgementBatch>> = BTreeMap::new();
     for topic in topics {
         for one in topic.partitions.iter().filter(|one| !one.acknowledgement_batches.is_empty()) {
             batches
@@ -269,7 +281,7 @@ fn begin(
                 .extend(&one.acknowledgement_batches);
         }
     }
-    let begin = |(place, batches): (Place, Vec<_>)| {
+    let begin = |(place, batches): (TopicPartition, Vec<_>)| {
         let log = broker.channels().find_log(ChannelRef::Uuid(place.0), place.1, Operation::Read);
         let sent = log.clone().and_then(|log| {
             Ok(broker.queues().acknowledge_with_take(group, worker, log, ranges(&batches)?, pending))
@@ -349,7 +361,7 @@ fn note(
     }
 }
 
-fn entry(partitions: &mut Partitions, place: Place) -> &mut ShareFetchPartitionResponse {
+fn entry(partitions: &mut Partitions, place: TopicPartition) -> &mut ShareFetchPartitionResponse {
     partitions
         .entry(place)
         .or_insert_with(|| ShareFetchPartitionResponse { partition_index: place.1, ..Default::default() })
