@@ -43,6 +43,13 @@ struct State {
     changes: u64,
 }
 
+impl Drop for State {
+    /// `lru` would close the files in the order of their hashes, which differs between runs.
+    fn drop(&mut self) {
+        self.files.clear();
+    }
+}
+
 /// The open files of an engine.
 #[derive(Debug)]
 pub(crate) struct OpenFiles(Mutex<State>);
