@@ -79,7 +79,6 @@ proptest! {
 
 /// A killed process leaves entries in the cache. They must be synced before they are used. The
 /// simulator must detect a build without that sync.
-#[cfg(feature = "defects")]
 #[test]
 fn without_the_sync_of_the_recovered_tail_a_second_crash_takes_entries_back() {
     let disk = new_disk();

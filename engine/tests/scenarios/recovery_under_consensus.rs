@@ -357,7 +357,6 @@ fn a_broken_header_above_the_checkpoint_is_cut_with_all_behind_it() {
 
 /// The deliberate defect works: without the sync of the kept data, a checkpoint covers bytes that a
 /// power cut then loses.
-#[cfg(feature = "defects")]
 #[test]
 fn skipping_the_sync_of_the_recovered_tail_loses_what_a_checkpoint_vouched_for() {
     use tidelog_engine::defects::{Defect, play};

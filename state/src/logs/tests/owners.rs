@@ -176,7 +176,6 @@ fn ever_new_transactional_producers_replace_only_finished_ones_of_their_principa
     assert_eq!(world.producer_ids(), [1, 2, 37, 38, 39]);
 }
 
-#[cfg(feature = "defects")]
 #[test]
 fn each_seeded_defect_of_producers_fails_its_test() {
     use tidelog_engine::defects::{Defect, play};

@@ -104,7 +104,6 @@ fn a_state_that_a_restart_would_change_is_not_written() {
     assert_eq!(world.machines.catalogue().load.get(&DATA_GROUP), Some(&0), "from the checkpoint");
 }
 
-#[cfg(feature = "defects")]
 mod seeded {
     use super::*;
     use tidelog_engine::defects::{Defect, play};
