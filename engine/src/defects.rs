@@ -1,10 +1,10 @@
-//! Seeded defects: bugs that the simulator must find, in this crate and in those above it.
+//! Seeded defects: bugs that the simulator or a test must find, in this crate and in those above it.
 //!
 //! 1. Each defect is a branch on [`seeded!`](crate::seeded) at the place where such a bug could occur. Some bugs
 //!    had two places.
 //! 2. A test activates one defect with [`play`]. A simulation run uses one thread, so the active defect is
 //!    thread-local.
-//! 3. A checker must report it. This proves that the checkers work.
+//! 3. A checker or a test must report it. This proves that they work. `testing/sim/src/defects.rs` says which.
 //!
 //! Servers are built without the feature `defects`. Then `seeded!` is the constant `false`: the compiler checks
 //! each branch, and removes it.
@@ -33,32 +33,9 @@ macro_rules! seeded {
     };
 }
 
-/// How many seeds the simulation may need to find a defect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Search {
-    /// 500. The gate tests these defects.
-    Quick,
-    /// 2,000. Only a longer command tests these defects.
-    Long,
-    /// None. The enumeration of crash states tests these defects instead.
-    Never,
-}
-
-impl Search {
-    /// The number of seeds.
-    #[must_use]
-    pub const fn seeds_max(self) -> u64 {
-        match self {
-            Self::Quick => 500,
-            Self::Long => 2_000,
-            Self::Never => 0,
-        }
-    }
-}
-
-/// Defines the defects: a description, the name, and how long the simulation may search.
+/// Defines the defects, and the list of all of them.
 macro_rules! defects {
-    ($($(#[$description:meta])+ $name:ident: $search:ident,)+) => {
+    ($($(#[$description:meta])+ $name:ident,)+) => {
         /// A seeded defect.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Defect {
@@ -68,246 +45,236 @@ macro_rules! defects {
         impl Defect {
             /// All defects.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
-
-            /// How many seeds the simulation may need to find this defect.
-            #[must_use]
-            pub const fn search(self) -> Search {
-                match self {
-                    $(Self::$name => Search::$search,)+
-                }
-            }
         }
     };
 }
 
 defects! {
     /// A leader counts its own disk as a quorum.
-    AckBeforeQuorum: Quick,
+    AckBeforeQuorum,
     /// The raft log skips a requested sync.
-    SkipSync: Quick,
+    SkipSync,
     /// The raft log does not sync the tail that its recovery kept.
-    SkipRecoveredTailSync: Quick,
+    SkipRecoveredTailSync,
     /// The recovery of a log does not sync the data that it keeps.
-    SkipKeptDataSync: Never,
+    SkipKeptDataSync,
     /// A replica sends its vote without persisting it.
-    SkipVoteWrite: Quick,
+    SkipVoteWrite,
     /// After a restart, the last entry of the checkpoint is applied a second time.
-    ApplyTwice: Quick,
+    ApplyTwice,
     /// A batch for a deleted generation is appended to the newest log of its partition.
-    IgnoreGeneration: Quick,
+    IgnoreGeneration,
     /// A follower applies entries that are not committed yet.
-    ServeUncommitted: Quick,
+    ServeUncommitted,
     /// A restart does not restore the producer state from the checkpoint.
-    DropProducerState: Quick,
+    DropProducerState,
     /// A replica that lost persisted state still takes part in its group.
-    RunLostReplica: Quick,
+    RunLostReplica,
     /// Producers expire as soon as the log's time says so, without the extra wait.
-    ExpireProducersEarly: Quick,
+    ExpireProducersEarly,
     /// A node reports ready as soon as its replicas know a leader, even if they lack records.
-    ReadyWithoutData: Quick,
+    ReadyWithoutData,
     /// A group still counts deleted cursors.
-    MiscountCursors: Quick,
+    MiscountCursors,
     /// Apply panics when a cursor is deleted.
-    PanicInApply: Quick,
+    PanicInApply,
     /// A batch is appended without a look at its producer.
-    AppendUnchecked: Quick,
+    AppendUnchecked,
     /// A log accepts any first sequence number of a producer that it does not know.
-    AcceptAnyFirstSequence: Quick,
+    AcceptAnyFirstSequence,
     /// Apply loses the outcome of an append.
-    LoseOutcome: Quick,
+    LoseOutcome,
     /// Retention removes records that it should keep.
-    RemoveYoungSegment: Quick,
+    RemoveYoungSegment,
     /// A default overrides the channel's own value, and that of a longer prefix.
-    PreferDefaults: Quick,
+    PreferDefaults,
     /// A leader with a wrong clock removes young records.
-    ExpireByOwnClock: Quick,
+    ExpireByOwnClock,
     /// Of two clocks that differ, the lower one is the time of the cluster.
-    FollowLowerClock: Quick,
+    FollowLowerClock,
     /// A leader whose clock is ahead stamps records with it.
-    StampByOwnClock: Quick,
+    StampByOwnClock,
     /// The time of the cluster follows a jump of all clocks, and a queue takes each time below its mark for due.
-    FollowClockJump: Quick,
+    FollowClockJump,
     /// The nodes remove old segments before the archive has them.
-    RemoveUnarchived: Quick,
+    RemoveUnarchived,
     /// Compaction removes a tombstone together with the older records of its key.
-    RemoveTombstonesEarly: Quick,
+    RemoveTombstonesEarly,
     /// Each replica compacts as much as it can, not up to the goal of its group.
-    CompactBeyondGoal: Quick,
+    CompactBeyondGoal,
     /// Scrubs verify only the newest segment of each log.
-    ScrubOnlyNewest: Quick,
+    ScrubOnlyNewest,
     /// The placement respects zones only for the meta group.
-    SpreadOnlyMetaGroup: Quick,
+    SpreadOnlyMetaGroup,
 
     /// A replica that ends during a fetch forgets the fetch, its lock and the staged files.
-    ForgetFetch: Long,
+    ForgetFetch,
     /// A replica is replaced because the disk refused to read its checkpoint for a moment.
-    ReplaceAfterRefusedRead: Quick,
+    ReplaceAfterRefusedRead,
     /// A node that lost its raft log takes its checkpoints for those of an earlier incarnation.
-    MistakeLossForOldFiles: Long,
+    MistakeLossForOldFiles,
     /// A node with a new disk waits for the data of a group that was only on the old one.
-    WaitForLostGroup: Long,
+    WaitForLostGroup,
     /// A replica that restarts within a running node numbers its reads from 0 again.
-    RepeatReadNumbers: Long,
-    /// A checkpoint of one group deletes the logs of a group that has lost its checkpoints.
-    DeleteLogsWithoutCheckpoint: Long,
+    RepeatReadNumbers,
     /// A node does not start if the checkpoints of one group cannot be listed.
-    StopForOneGroup: Long,
+    StopForOneGroup,
     /// A checkpoint of one group deletes logs of a halted replica that no checkpoint names yet.
-    DeleteLogsOfHaltedReplica: Long,
+    DeleteLogsOfHaltedReplica,
     /// New channels are placed in a group that has lost its only replica.
-    PlaceOnLostGroup: Long,
+    PlaceOnLostGroup,
     /// A node can be removed although a group that never had a leader needs it.
-    RemoveNodeOfUnstartedGroup: Long,
+    RemoveNodeOfUnstartedGroup,
     /// A node ends if the disk refuses to read the raft log while a replica restarts.
-    EndAfterRefusedRead: Long,
+    EndAfterRefusedRead,
     /// A node that asks again for its new replica of the meta group is refused forever.
-    RefuseRepeatedReplacement: Long,
+    RefuseRepeatedReplacement,
     /// A replaced replica can start again while its successor is starting.
-    RestartReplacedReplica: Quick,
+    RestartReplacedReplica,
     /// The search for unapplied membership changes ends where the entries in memory begin.
-    SearchOnlyOldEntries: Long,
+    SearchOnlyOldEntries,
     /// A replacement deletes the data of its predecessor before the group has accepted it.
-    ReplaceBeforeAccepted: Long,
+    ReplaceBeforeAccepted,
     /// A refused write to a log ends the node at the next sync of this log.
-    EndAfterRefusedWrite: Long,
+    EndAfterRefusedWrite,
     /// Each node of a new cluster starts with the newest apply rules that it knows.
-    BeginWithNewestRules: Quick,
+    BeginWithNewestRules,
     /// A node gives up all of its replicas if the raft log of one group is damaged.
-    GiveUpAllReplicas: Quick,
+    GiveUpAllReplicas,
     /// A node ends if it has no free file descriptor or disk space for a checkpoint.
-    EndAfterRefusedCheckpoint: Quick,
+    EndAfterRefusedCheckpoint,
     /// A failed repair stops the checkpoints of its group forever.
-    HoldCheckpointsForever: Long,
+    HoldCheckpointsForever,
     /// A replica that lost segments never gets them back from the other nodes.
-    LeaveDamage: Quick,
+    LeaveDamage,
     /// A replica whose staged snapshot is lost tries to install it forever.
-    RetryLostStaging: Long,
+    RetryLostStaging,
     /// A replica that a disk error has halted restarts only with its node.
-    LeaveHaltedReplica: Quick,
+    LeaveHaltedReplica,
     /// A second machine can join with the id of a node that is restarting.
-    AcceptSecondMachine: Long,
+    AcceptSecondMachine,
     /// A removed replica ends before a majority has persisted its removal.
-    ReportMembersEarly: Long,
+    ReportMembersEarly,
     /// A channel with a requested number of replicas gets groups that follow the cluster size.
-    IgnoreReplicaCount: Quick,
+    IgnoreReplicaCount,
     /// A member of a new group starts empty if a crash came before its first checkpoint.
-    StartWithoutFirstCheckpoint: Long,
+    StartWithoutFirstCheckpoint,
     /// The files of a cancelled fetch stay pinned forever.
-    KeepCancelledFetch: Long,
+    KeepCancelledFetch,
     /// A start that finishes one installation deletes the files of another one.
-    DeleteFilesOfOtherInstall: Long,
+    DeleteFilesOfOtherInstall,
     /// A replica does not start because of a damaged entry that its checkpoint covers.
-    HaltForCoveredDamage: Quick,
+    HaltForCoveredDamage,
     /// A replica that has lost state gives itself up although its group has no majority without it.
-    GiveUpWithoutMajority: Quick,
+    GiveUpWithoutMajority,
     /// An empty node founds a cluster without the hosts that do not answer.
-    FoundWithoutSilentHosts: Quick,
+    FoundWithoutSilentHosts,
     /// An empty node replaces its old directory although a group has no majority without that.
-    ReplaceNeededDirectory: Quick,
+    ReplaceNeededDirectory,
     /// The replicas of a retired directory run on, and take records.
-    RunRetiredReplicas: Quick,
+    RunRetiredReplicas,
 
     /// A producer continues in a log with any batch, also with one that has overtaken its oldest one.
-    ResumeWithAnyBatch: Quick,
+    ResumeWithAnyBatch,
     /// A coordinator acknowledges a commit as soon as it has proposed it.
-    AckCommitEarly: Quick,
+    AckCommitEarly,
     /// A coordinator returns offsets without asking a quorum whether it still leads.
-    ReadOffsetsUnconfirmed: Quick,
+    ReadOffsetsUnconfirmed,
     /// A new coordinator begins without the members of its groups.
-    ForgetMembers: Quick,
+    ForgetMembers,
     /// Members get their answers before the change of their group is durable.
-    AnswerBeforeSave: Quick,
+    AnswerBeforeSave,
     /// A classic group accepts commits of members that it has removed.
-    AcceptRemovedMember: Quick,
+    AcceptRemovedMember,
     /// A partition goes to its next member before the last one has released it.
-    AssignBeforeRelease: Quick,
+    AssignBeforeRelease,
     /// A node that is cut off decides by the permissions that it knows.
-    ServeWhileCutOff: Quick,
+    ServeWhileCutOff,
 
     /// A coordinator sends `Finish` before its decision is committed.
-    FinishBeforeDecision: Quick,
+    FinishBeforeDecision,
     /// A coordinator proposes `Done` before its participants have finished.
-    DoneBeforeFinish: Quick,
+    DoneBeforeFinish,
     /// A new leader of a coordinator does not repeat `Finish`.
-    ForgetEnding: Long,
+    ForgetEnding,
     /// The `EndTxn` of a zombie returns the epoch of its successor.
-    TellZombieEpoch: Quick,
+    TellZombieEpoch,
     /// A commit after a timeout passes as a repetition of the abort.
-    RepeatAnyEnd: Quick,
+    RepeatAnyEnd,
     /// Only the leader of a participant checks that a transaction is open, and apply does not.
-    AppendAfterFinish: Long,
+    AppendAfterFinish,
     /// A repeated `Finish` ends the next transaction of its producer.
-    FinishAnyNumber: Long,
+    FinishAnyNumber,
     /// A participant aborts after the timeout without asking the coordinator.
-    AbortWithoutAsking: Long,
+    AbortWithoutAsking,
     /// The transactions that a node finds at its start get no timers.
-    LoseTimersAtStart: Long,
+    LoseTimersAtStart,
     /// Checkpoints and snapshots lack the open transactions of the logs.
-    RestoreWithoutOpen: Quick,
+    RestoreWithoutOpen,
     /// A producer expires while it has an open transaction.
-    ExpireOpenProducer: Long,
+    ExpireOpenProducer,
     /// An `EndTxn` of the old protocol ends whichever transaction is open.
-    EndAnyNumber: Quick,
+    EndAnyNumber,
     /// A batch is acknowledged as a duplicate of one in a finished transaction.
-    AckAbortedDuplicate: Long,
+    AckAbortedDuplicate,
     /// A late batch of an aborted transaction joins the next one.
-    AcceptLateBatch: Long,
+    AcceptLateBatch,
     /// Late offsets of a finished transaction join the next one.
-    AcceptLateOffsets: Long,
+    AcceptLateOffsets,
     /// A committed fetch includes the batch at the last stable offset.
-    ReadStableOffset: Quick,
+    ReadStableOffset,
     /// A batch counts as committed if the list of the newest aborts lacks it.
-    SkipSearch: Quick,
+    SkipSearch,
     /// A batch counts as committed if the search for its outcome fails.
-    ServeUnsearched: Long,
+    ServeUnsearched,
     /// Consumers see the offsets of open transactions.
-    ShowStagedOffsets: Quick,
+    ShowStagedOffsets,
     /// A participant refuses `Finish` if one of its logs was deleted.
-    RefuseFinish: Quick,
+    RefuseFinish,
     /// A log takes the batches of all principals with one producer id for those of one producer.
-    IgnoreProducerOwner: Long,
+    IgnoreProducerOwner,
     /// A new producer evicts another one at once, although that may still retry.
-    EvictActiveProducer: Long,
+    EvictActiveProducer,
     /// Any former producer of an evicted transactional id can continue.
-    ForgetFencing: Long,
+    ForgetFencing,
     /// Compaction lets an aborted record replace a committed one.
-    CompactAborted: Quick,
+    CompactAborted,
     /// Compaction passes the last stable offset.
-    CompactOpen: Quick,
+    CompactOpen,
     /// The raft log refers to frames that are not synced.
-    ReferBeforeSync: Quick,
+    ReferBeforeSync,
     /// Frames are written ahead of entries that change their log.
-    WriteAheadOfAnything: Long,
+    WriteAheadOfAnything,
     /// A repair replaces files that the raft log refers to.
-    RepairOverReferences: Long,
+    RepairOverReferences,
     /// A checkpoint omits the waiting records of a queue.
-    CheckpointWithoutWaiting: Quick,
+    CheckpointWithoutWaiting,
     /// Apply takes a change of a queue that was decided for another state.
-    IgnoreRevision: Quick,
+    IgnoreRevision,
     /// An acknowledgement is confirmed before its entry is committed.
-    ConfirmBeforeCommit: Quick,
+    ConfirmBeforeCommit,
     /// Records are delivered before their locks are committed.
-    DeliverBeforeCommit: Quick,
+    DeliverBeforeCommit,
     /// The timer of an earlier lock ends a later one.
-    KeepOldTimer: Quick,
+    KeepOldTimer,
     /// A late release ends the lock of another worker.
-    ReleaseAnyLock: Quick,
+    ReleaseAnyLock,
     /// A batch of dead letters is repeated under a new producer.
-    NewSequenceForLetter: Long,
+    NewSequenceForLetter,
     /// Dead records are finished while their letters are still on the way.
-    FinishWithoutLetter: Quick,
+    FinishWithoutLetter,
     /// The mark of delayed records covers all records with the same time.
-    MarkWithoutOffset: Quick,
+    MarkWithoutOffset,
     /// A queue delivers a delayed record at once if it is due, without moving its mark.
-    SkipByClock: Quick,
+    SkipByClock,
     /// The queue of an added partition or a recreated channel begins at the end of its log.
-    LaterLogAtEnd: Quick,
+    LaterLogAtEnd,
     /// A queue passes the jobs that compaction has removed, and does not count them.
-    SkipCompactedJobs: Long,
+    SkipCompactedJobs,
     /// `delete.unused.ms` deletes a channel whose queues have unfinished jobs.
-    DeleteUnusedJobs: Long,
+    DeleteUnusedJobs,
     /// Dead letters are written although their principal has lost its rights.
-    LettersWithoutRights: Long,
+    LettersWithoutRights,
 }
 
 thread_local! {
@@ -325,6 +292,17 @@ pub fn play(defect: Option<Defect>) {
 pub fn play_on(defect: Defect, node: NodeId) {
     PLAYED.set(Some(defect));
     ONLY_ON.set(Some(node));
+}
+
+/// Runs a test with `defect`. The test must stay on the current thread.
+///
+/// # Panics
+/// If the test passes.
+pub fn assert_caught(defect: Defect, test: fn()) {
+    play(Some(defect));
+    let result = std::panic::catch_unwind(test);
+    play(None);
+    assert!(result.is_err(), "the test passes with {defect:?}");
 }
 
 /// Whether this defect is active on the current thread. Only for `seeded!`.

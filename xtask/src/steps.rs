@@ -173,8 +173,7 @@ pub(crate) fn crash_states(workspace: &Workspace, quick: bool, arguments: &[OsSt
     workspace.run(&program.arguments(quick.then_some("--quick")).arguments(arguments))
 }
 
-/// Switches on one seeded defect at a time, until the simulation detects it. The tests do the same
-/// with the crash states.
+/// Switches on one seeded defect at a time, until the simulation detects it. Tests catch the others.
 pub(crate) fn defects(workspace: &Workspace) -> Result<()> {
     workspace.run(&built(workspace, "tidelog-sim")?.arguments(["--defects"]))
 }

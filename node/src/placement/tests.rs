@@ -8,6 +8,7 @@ mod zones;
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
+use tidelog_engine::defects::{Defect, assert_caught};
 use tidelog_state::channels::NewChannel;
 use tidelog_state::cluster::{NodeRecord, NodeState, Replication};
 use tidelog_state::command::MetaCommand;
@@ -334,6 +335,11 @@ fn a_group_that_never_started_keeps_its_failed_node() {
     assert_eq!(refuse_removal(&model.catalogue, NodeId(2), &model.alive), None);
 }
 
+#[test]
+fn the_removal_of_a_node_that_a_new_group_needs_is_caught() {
+    assert_caught(Defect::RemoveNodeOfUnstartedGroup, a_group_that_never_started_keeps_its_failed_node);
+}
+
 /// A leader with an older catalogue does not remove the replicas that its predecessor added.
 #[test]
 fn a_replica_from_a_newer_catalogue_stays() {
@@ -411,6 +417,11 @@ fn a_replacement_starts_only_once_its_group_has_added_it() {
     assert_eq!(starts(&model), []);
     model.settle();
     assert_eq!(starts(&model), [(group, successor, StartAs::Blank)]);
+}
+
+#[test]
+fn a_replacement_that_starts_early_is_caught() {
+    assert_caught(Defect::ReplaceBeforeAccepted, a_replacement_starts_only_once_its_group_has_added_it);
 }
 
 /// An initial node joined before its first registration. Its replica may still have data, so the new one

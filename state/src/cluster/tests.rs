@@ -6,6 +6,7 @@ use crate::channels::NewChannel;
 use crate::command::MetaCommand;
 use crate::machine::catalogue::tests::{catalogue, create, creation, node};
 use crate::outcome::{Outcome, Refusal};
+use tidelog_engine::defects::{Defect, assert_caught};
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex};
 
 fn joined(number: u64, incarnation: u128) -> MetaCommand {
@@ -35,6 +36,11 @@ fn nothing_is_placed_on_a_group_that_lost_its_last_copy() {
         create(&mut catalogue, with(number)).unwrap();
         assert!(!catalogue.channel(&format!("one-{number}")).unwrap().groups.contains(&died[0]));
     }
+}
+
+#[test]
+fn a_channel_on_a_lost_group_is_caught() {
+    assert_caught(Defect::PlaceOnLostGroup, nothing_is_placed_on_a_group_that_lost_its_last_copy);
 }
 
 /// Past bug: the meta group has a replica on every node and at most 64 members. One more node was

@@ -1,23 +1,78 @@
-//! Seeded defects: deliberate bugs that the checkers must find.
+//! What catches each seeded defect.
 //!
-//! A checker that never reports a violation may be unable to. So the simulation runs with each bug
-//! of [`Defect`], seed after seed, until a checker reports it. If that takes more than
-//! [`Search::seeds_max`] seeds, the simulation does not cover this kind of bug.
+//! A checker that never reports a violation may be unable to. So the simulation runs with a bug of
+//! [`Defect`], seed after seed, until a checker reports it. If random runs reach a bug too rarely, a
+//! test runs with it instead. A new defect does not compile until [`catcher`] has chosen one of the two.
 
 use serde::Serialize;
-use tidelog_engine::defects::{Defect, Search};
+use tidelog_engine::defects::Defect;
 
-use crate::run::play_all;
+use crate::run::{has_focus, play_all};
+use crate::settings::Focus;
 
-/// The defects to test: all of them, or only those that the gate tests because they are found soon.
+/// A search fails after it has simulated this many seeds.
+pub const SEEDS_MAX: usize = 500;
+
+/// What proves that a defect is noticed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Catcher {
+    /// `cargo xtask defects` simulates the seeds with this focus, or all seeds.
+    Search(Option<Focus>),
+    /// A test in this file activates the defect, and expects its effect. The gate runs it.
+    Test(&'static str),
+}
+
+/// What catches `defect`.
 #[must_use]
-pub fn chosen(all: bool) -> Vec<Defect> {
-    let is_chosen = |defect: &Defect| match defect.search() {
-        Search::Quick => true,
-        Search::Long => all,
-        Search::Never => false,
-    };
-    Defect::ALL.iter().copied().filter(is_chosen).collect()
+#[rustfmt::skip]
+pub const fn catcher(defect: Defect) -> Catcher {
+    use Catcher::{Search, Test};
+    use Defect::*;
+    match defect {
+        AckBeforeQuorum | SkipSync | SkipRecoveredTailSync | SkipVoteWrite | ApplyTwice | IgnoreGeneration
+        | ServeUncommitted | DropProducerState | RunLostReplica | ExpireProducersEarly | ReadyWithoutData
+        | MiscountCursors | PanicInApply | AppendUnchecked | AcceptAnyFirstSequence | LoseOutcome
+        | RemoveYoungSegment | PreferDefaults | ExpireByOwnClock | FollowLowerClock | StampByOwnClock
+        | FollowClockJump | RemoveUnarchived | RemoveTombstonesEarly | CompactBeyondGoal | ScrubOnlyNewest
+        | ReplaceAfterRefusedRead | RestartReplacedReplica | BeginWithNewestRules | GiveUpAllReplicas
+        | EndAfterRefusedCheckpoint | LeaveDamage | LeaveHaltedReplica | IgnoreReplicaCount
+        | HaltForCoveredDamage | GiveUpWithoutMajority | FoundWithoutSilentHosts | ReplaceNeededDirectory
+        | RunRetiredReplicas | IgnoreProducerOwner | EvictActiveProducer | ReferBeforeSync
+        | WriteAheadOfAnything => Search(None),
+        StopForOneGroup | EndAfterRefusedRead
+        | EndAfterRefusedWrite => Search(Some(Focus::RefusedOperations)),
+        WaitForLostGroup => Search(Some(Focus::OnlyReplicas)),
+        AcceptSecondMachine => Search(Some(Focus::SecondMachine)),
+        RetryLostStaging | DeleteFilesOfOtherInstall => Search(Some(Focus::Installations)),
+        DeleteLogsOfHaltedReplica => Search(Some(Focus::SingleNode)),
+        HoldCheckpointsForever => Search(Some(Focus::Repairs)),
+        AckCommitEarly | ReadOffsetsUnconfirmed | ForgetMembers | AnswerBeforeSave | AcceptRemovedMember
+        | AssignBeforeRelease => Search(Some(Focus::Groups)),
+        ServeWhileCutOff => Search(Some(Focus::CutOff)),
+        ResumeWithAnyBatch => Search(Some(Focus::Recreation)),
+        SpreadOnlyMetaGroup => Search(Some(Focus::Zones)),
+        FinishBeforeDecision | DoneBeforeFinish | ForgetEnding | TellZombieEpoch | RepeatAnyEnd
+        | AppendAfterFinish | FinishAnyNumber | AbortWithoutAsking | LoseTimersAtStart | RestoreWithoutOpen
+        | ExpireOpenProducer | EndAnyNumber | AckAbortedDuplicate | AcceptLateBatch | AcceptLateOffsets
+        | ReadStableOffset | SkipSearch | ServeUnsearched | ShowStagedOffsets | RefuseFinish | ForgetFencing
+        | CompactAborted | CompactOpen => Search(Some(Focus::Transactions)),
+        CheckpointWithoutWaiting | IgnoreRevision | ConfirmBeforeCommit | DeliverBeforeCommit | KeepOldTimer
+        | ReleaseAnyLock | NewSequenceForLetter | FinishWithoutLetter | MarkWithoutOffset | SkipByClock
+        | LaterLogAtEnd | SkipCompactedJobs | LettersWithoutRights => Search(Some(Focus::Queues)),
+
+        SkipKeptDataSync => Test("engine/tests/scenarios/recovery_under_consensus.rs"),
+        ReportMembersEarly => Test("consensus/src/core/tests/members.rs"),
+        SearchOnlyOldEntries => Test("consensus/src/core/tests/memory.rs"),
+        RepeatReadNumbers => Test("consensus/src/core/tests/stalls.rs"),
+        PlaceOnLostGroup => Test("state/src/cluster/tests.rs"),
+        RemoveNodeOfUnstartedGroup | ReplaceBeforeAccepted => Test("node/src/placement/tests.rs"),
+        StartWithoutFirstCheckpoint => Test("node/src/runtime/replicas/beginning.rs"),
+        MistakeLossForOldFiles => Test("node/src/runtime/start/tests.rs"),
+        RefuseRepeatedReplacement => Test("testing/sim/tests/nodes/lost_replicas.rs"),
+        DeleteUnusedJobs => Test("testing/sim/tests/nodes/queues.rs"),
+        ForgetFetch | KeepCancelledFetch => Test("testing/sim/tests/nodes/staging.rs"),
+        RepairOverReferences => Test("testing/sim/tests/nodes/write_once.rs"),
+    }
 }
 
 /// Name of a defect on the command line.
@@ -31,24 +86,26 @@ pub fn name(defect: Defect) -> String {
 pub struct Detection {
     /// Name of the defect.
     pub defect: String,
-    /// Number of seeds until a checker found it. `None` if no checker did.
-    pub after: Option<u64>,
+    /// The first seed in which a checker found it. `None` if no checker did.
+    pub seed: Option<u64>,
     /// The violated property.
     pub checker: Option<&'static str>,
     /// Description of the violation.
     pub seen: Option<String>,
 }
 
-/// Simulates seeds with `defect`, starting at 1, until a checker finds it.
+/// Simulates the seeds of `focus` with `defect`, starting at 1, until a checker finds it.
 #[must_use]
-pub fn detect(defect: Defect, threads: usize) -> Detection {
-    let summary = play_all(&(1..=defect.search().seeds_max()), None, Some(defect), threads);
+pub fn detect(defect: Defect, focus: Option<Focus>, threads: usize) -> Detection {
+    let seeds = (1..=u64::MAX).filter(|seed| has_focus(*seed, focus));
+    let last = seeds.take(SEEDS_MAX).last().unwrap_or_default();
+    let summary = play_all(&(1..=last), focus, Some(defect), threads);
     // Seeds start in order, so all seeds before the first violation were simulated completely.
     let first = summary.violations.into_iter().next();
-    let (after, violation) = first.map_or((None, None), |(seed, violation)| (Some(seed), Some(violation)));
+    let (seed, violation) = first.map_or((None, None), |(seed, violation)| (Some(seed), Some(violation)));
     Detection {
         defect: name(defect),
-        after,
+        seed,
         checker: violation.as_ref().map(|violation| violation.property),
         seen: violation.map(|violation| violation.seen),
     }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use tidelog_engine::defects::Defect;
-use tidelog_sim::defects;
+use tidelog_sim::defects::{self, Catcher, SEEDS_MAX};
 use tidelog_sim::run::{Summary, play, play_all};
 use tidelog_sim::settings::{Focus, Settings};
 
@@ -37,12 +37,9 @@ struct Arguments {
     /// Print the log lines of all nodes of the seed to standard error.
     #[arg(long, requires = "seed")]
     log: bool,
-    /// Check that the simulation finds each seeded defect.
+    /// Check that the simulation finds each seeded defect that is not left to a test.
     #[arg(long, conflicts_with_all = ["seed", "defect"])]
     defects: bool,
-    /// With `--defects`: also test the defects that may need up to 2000 seeds.
-    #[arg(long, requires = "defects")]
-    all: bool,
     /// Print the summary as JSON.
     #[arg(long)]
     json: bool,
@@ -69,8 +66,8 @@ fn seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
 }
 
 fn defect(text: &str) -> Result<Defect, String> {
-    let known = || defects::chosen(true).into_iter().map(defects::name).collect::<Vec<_>>().join(", ");
-    let found = defects::chosen(true).into_iter().find(|defect| defects::name(*defect) == text);
+    let known = || Defect::ALL.iter().copied().map(defects::name).collect::<Vec<_>>().join(", ");
+    let found = Defect::ALL.iter().copied().find(|defect| defects::name(*defect) == text);
     found.ok_or_else(|| format!("`{text}` is not a defect: choose one of {}", known()))
 }
 
@@ -162,17 +159,14 @@ fn print(summary: &Summary, seconds: f64, out: &mut impl Write) -> io::Result<()
 
 fn find_defects(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> {
     let mut detections = Vec::new();
-    for defect in defects::chosen(arguments.all) {
-        let detection = defects::detect(defect, arguments.threads);
+    for defect in Defect::ALL.iter().copied() {
+        let Catcher::Search(focus) = defects::catcher(defect) else { continue };
+        let detection = defects::detect(defect, focus, arguments.threads);
         if !arguments.json {
-            match (detection.after, detection.checker) {
-                (Some(after), Some(checker)) => {
-                    writeln!(out, "{:28} found after {after:4} seeds by {checker}", detection.defect)?;
-                }
-                _ => {
-                    let seeds = defect.search().seeds_max();
-                    writeln!(out, "{:28} NOT FOUND within {seeds} seeds", detection.defect)?;
-                }
+            let name = &detection.defect;
+            match detection.seed.zip(detection.checker) {
+                Some((seed, checker)) => writeln!(out, "{name:28} found in seed {seed:5} by {checker}")?,
+                None => writeln!(out, "{name:28} NOT FOUND within {SEEDS_MAX} seeds")?,
             }
             out.flush()?;
         }
@@ -181,7 +175,7 @@ fn find_defects(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> 
     if arguments.json {
         writeln!(out, "{}", serde_json::to_string(&detections)?)?;
     }
-    Ok(if detections.iter().all(|detection| detection.after.is_some()) { End::Held } else { End::Broken })
+    Ok(if detections.iter().all(|detection| detection.seed.is_some()) { End::Held } else { End::Broken })
 }
 
 #[expect(

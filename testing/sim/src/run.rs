@@ -118,6 +118,11 @@ impl Summary {
     }
 }
 
+/// Whether a seed has this focus. `None` matches all seeds.
+pub(crate) fn has_focus(seed: u64, focus: Option<Focus>) -> bool {
+    focus.is_none() || Settings::of(seed).focus == focus
+}
+
 /// Simulates `seeds` on `threads` threads, or only those with a certain focus. With a seeded defect, it
 /// stops at the first violation.
 #[must_use]
@@ -127,7 +132,6 @@ pub fn play_all(
     defect: Option<Defect>,
     threads: usize,
 ) -> Summary {
-    let is_chosen = |seed| focus.is_none_or(|focus| Settings::of(seed).focus == Some(focus));
     let next = AtomicU64::new(*seeds.start());
     let stop = AtomicBool::new(false);
     let (first, last) = (*seeds.start(), *seeds.end());
@@ -140,7 +144,7 @@ pub fn play_all(
                     if seed > *seeds.end() {
                         return;
                     }
-                    if !is_chosen(seed) {
+                    if !has_focus(seed, focus) {
                         continue;
                     }
                     let report = play(seed, defect, false);

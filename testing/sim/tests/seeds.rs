@@ -1,6 +1,8 @@
 //! Runs the simulator: a seed determines its run, and some seeds have no violation.
 
+use tidelog_engine::defects::Defect;
 use tidelog_sim::coverage::Seen;
+use tidelog_sim::defects::{Catcher, catcher};
 use tidelog_sim::run::{SeedReport, play, play_all};
 use tidelog_sim::settings::{Focus, Settings};
 
@@ -54,4 +56,14 @@ fn transactions_of_a_run_with_faults_are_atomic() {
         Focus::Transactions,
         &[Seen::TransactionCommitted, Seen::TransactionAborted, Seen::AbortedHidden],
     );
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "reads the sources of tests")]
+fn each_defect_that_no_search_covers_is_in_its_test() {
+    for defect in Defect::ALL {
+        let Catcher::Test(file) = catcher(*defect) else { continue };
+        let source = std::fs::read_to_string(format!("{}/../../{file}", env!("CARGO_MANIFEST_DIR")));
+        assert!(source.expect(file).contains(&format!("Defect::{defect:?}")), "{file} lacks {defect:?}");
+    }
 }

@@ -1,6 +1,7 @@
 //! Membership changes: replicas are added, filled, promoted and removed, with messages lost.
 
 use raft::eraftpb::MessageType;
+use tidelog_engine::defects::{Defect, assert_caught};
 use tidelog_wire::ids::{NodeId, ReplicaId, Term};
 
 use super::super::*;
@@ -496,4 +497,12 @@ fn after_a_majority_persisted_a_removal_the_leader_and_the_removed_replica_may_b
         cluster.start(3);
         cluster.run_until("one of the two leads", |cluster| cluster.leader().is_some());
     }
+}
+
+#[test]
+fn an_early_report_of_the_members_is_caught() {
+    assert_caught(
+        Defect::ReportMembersEarly,
+        after_a_majority_persisted_a_removal_the_leader_and_the_removed_replica_may_be_lost,
+    );
 }

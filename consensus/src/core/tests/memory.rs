@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use raft::eraftpb::{ConfState, Entry, HardState};
 use raft::{GetEntriesContext, Storage as _};
+use tidelog_engine::defects::{Defect, assert_caught};
 use tidelog_wire::ids::{RaftIndex, Term};
 
 use super::super::EntryId;
@@ -59,6 +60,11 @@ fn a_read_that_starts_on_disk_continues_in_memory() {
     assert_eq!(read(1, 6), entries);
     assert_eq!(read(2, 5), entries[1..4]);
     assert_eq!(read(1, 4), entries[..3]);
+}
+
+#[test]
+fn a_read_that_ends_on_disk_is_caught() {
+    assert_caught(Defect::SearchOnlyOldEntries, a_read_that_starts_on_disk_continues_in_memory);
 }
 
 /// Otherwise raft would take entries that this replica does not have for durable.

@@ -1,5 +1,7 @@
 //! Faults of one node: a pause, a slow disk, links that work in one direction only, a return.
 
+use tidelog_engine::defects::{Defect, assert_caught};
+
 use super::super::*;
 use super::cluster::{Cluster, GROUP};
 use super::members::node;
@@ -74,6 +76,11 @@ fn a_read_of_a_restarted_replica_is_not_confused_with_an_older_one() {
     cluster.run_until("the read is answered", |cluster| cluster.replies.contains_key(&Token(3)));
     let (acknowledged, answer) = (cluster.acked[&Token(2)].0, cluster.replies[&Token(3)]);
     assert!(matches!(answer, Answer::ReadIndex(index) if index.get() >= acknowledged), "{answer:?}");
+}
+
+#[test]
+fn repeated_numbers_of_reads_are_caught() {
+    assert_caught(Defect::RepeatReadNumbers, a_read_of_a_restarted_replica_is_not_confused_with_an_older_one);
 }
 
 #[test]

@@ -124,6 +124,7 @@ fn holds_nothing(start: &ReplicaStart) -> bool {
 #[cfg(test)]
 mod tests {
     use tidelog_consensus::raft_log::{Span, TermRun};
+    use tidelog_engine::defects::{Defect, assert_caught};
     use tidelog_engine::replica::Members;
     use tidelog_state::machine::Catalogue;
     use tidelog_wire::ids::{NodeId, RaftIndex, Term};
@@ -199,5 +200,13 @@ mod tests {
             let begun = lost.begin(GROUP, REPLICA, Some(&placement));
             assert!(begun.first.is_none() && begun.start.is_blank());
         }
+    }
+
+    #[test]
+    fn an_initial_member_that_starts_blank_is_caught() {
+        assert_caught(
+            Defect::StartWithoutFirstCheckpoint,
+            an_initial_member_without_its_first_checkpoint_gets_it_after_a_crash,
+        );
     }
 }

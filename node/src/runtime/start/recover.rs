@@ -145,7 +145,7 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
     notes.dedup();
     // The logs of a replica without its checkpoint may be all that is left of it. No checkpoint names
     // them, so the engine would delete them.
-    if starts.iter().any(ReplicaStart::lacks_checkpoint) && !seeded!(DeleteLogsWithoutCheckpoint) {
+    if starts.iter().any(ReplicaStart::lacks_checkpoint) {
         engine.keep_unopened();
     }
     let core = core(config, identity, starts, &raft_log)?;

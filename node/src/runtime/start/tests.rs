@@ -9,6 +9,7 @@ use raft::eraftpb::HardState;
 use tidelog_consensus::core::{CheckpointFacts, Members, ReplicaStart};
 use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, SimLog, SimLogOptions};
 use tidelog_consensus::votes::Vote;
+use tidelog_engine::defects::{Defect, assert_caught};
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::{Engine, EntryId};
 use tidelog_engine::storage::sim_disk::SimDisk;
@@ -109,4 +110,9 @@ fn a_catalogue_that_cannot_be_opened_hides_no_loss() {
     for group in [GroupId::META, GROUP] {
         assert!(matches!(disk.find(&mut machines, group), GroupStart::Forgotten(ReplicaId(1), _)), "{group}");
     }
+}
+
+#[test]
+fn a_hidden_loss_is_caught() {
+    assert_caught(Defect::MistakeLossForOldFiles, a_catalogue_that_cannot_be_opened_hides_no_loss);
 }

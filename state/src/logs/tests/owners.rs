@@ -178,7 +178,7 @@ fn ever_new_transactional_producers_replace_only_finished_ones_of_their_principa
 
 #[test]
 fn each_seeded_defect_of_producers_fails_its_test() {
-    use tidelog_engine::defects::{Defect, play};
+    use tidelog_engine::defects::{Defect, assert_caught};
 
     use crate::transactions::tests::transactional_ids;
     let cases: [(Defect, fn()); 5] = [
@@ -195,10 +195,7 @@ fn each_seeded_defect_of_producers_fails_its_test() {
         (Defect::ForgetFencing, transactional_ids::a_fenced_producer_stays_fenced_when_its_id_is_evicted),
     ];
     for (defect, test) in cases {
-        play(Some(defect));
-        let result = std::panic::catch_unwind(test);
-        play(None);
-        assert!(result.is_err(), "{defect:?}");
+        assert_caught(defect, test);
     }
 }
 

@@ -95,7 +95,7 @@ impl Cluster {
     }
 
     /// Fills the raft log until node 2, which must be cut off, can catch up only with a snapshot.
-    async fn leave_behind(&self, group: GroupId, log: LogId) {
+    pub(crate) async fn leave_behind(&self, group: GroupId, log: LogId) {
         let status = |number| self.node(number).status(group).unwrap();
         let deadline = self.now() + TIMEOUT;
         while status(0).first.min(status(1).first).get() <= status(2).last.get() + 1 {

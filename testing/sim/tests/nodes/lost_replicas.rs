@@ -4,7 +4,9 @@ use std::future::poll_fn;
 use std::path::Path;
 
 use tidelog_consensus::core::{GroupStatus, Role};
+use tidelog_engine::defects::{Defect, play};
 use tidelog_engine::storage::{OpenMode, Position};
+use tidelog_node::placement::is_settled;
 use tidelog_node::runtime::Confirmation;
 use tidelog_sim::node::DATA;
 use tidelog_state::logs::LogCommand;
@@ -28,6 +30,31 @@ impl Cluster {
         let length = disk.storage().open(&path, OpenMode::Read).unwrap().len().unwrap();
         disk.flip_bit(&path, Position(length - 1), 0).unwrap();
         disk.drop_caches();
+    }
+
+    /// Deletes the checkpoints of a group on a stopped node.
+    fn remove_checkpoints(&self, number: u64, group: GroupId) {
+        let disk = &self.nodes[usize::try_from(number).unwrap()].disk;
+        let dir = Path::new(DATA).join("checkpoints").join(group.to_string());
+        for path in disk.files().iter().filter(|path| path.starts_with(&dir)) {
+            disk.storage().remove(path).unwrap();
+        }
+    }
+
+    /// Starts four nodes, and returns the one that becomes a learner of the meta group.
+    async fn begin_with_meta_learner(&mut self) -> u64 {
+        for number in 0..4 {
+            self.start(number).await;
+        }
+        let role = |number| self.node(number).status(GroupId::META).map(|status| status.role);
+        let learner = || (0..4).find(|number| role(*number) == Some(Role::Learner));
+        let is_ready = |node: &NodeHandle| {
+            let catalogue = node.catalogue();
+            catalogue.nodes().count() == 4 && catalogue.group(GroupId::META).is_some_and(is_settled)
+        };
+        self.wait("one node is a learner", |all| learner().is_some() && all.handles().iter().all(is_ready))
+            .await;
+        learner().unwrap()
     }
 
     /// Returns in the step in which `holds` becomes true, before the nodes go on.
@@ -118,4 +145,34 @@ fn a_replica_is_replaced_if_a_reused_segment_is_damaged_before_the_installation(
         };
         cluster.wait("it has all records, undamaged", is_whole).await;
     });
+}
+
+/// Regression: a node requested a new replica of the meta group, and was killed before it got the id. When it asked
+/// again, the cluster had forgotten the lost replica and refused. So the node never got a catalogue.
+#[test]
+fn a_node_that_asks_again_for_its_replica_of_the_meta_group_gets_it() {
+    for defect in [None, Some(Defect::RefuseRepeatedReplacement)] {
+        play(defect);
+        Cluster::of_size(1, 4).with_ordered_messages().play(async |cluster| {
+            // A lost voter stays until its successor has caught up. A lost learner leaves at once.
+            let number = cluster.begin_with_meta_learner().await;
+            let own = |cluster: &Cluster| cluster.node(number).status(GroupId::META);
+            let lost = own(cluster).unwrap().replica;
+            cluster.kill(number);
+            cluster.remove_checkpoints(number, GroupId::META);
+            let other = cluster.handles().remove(0);
+            cluster.start(number).await;
+            // The node learns the id only after the group has added the new replica.
+            cluster.stop_at("the node has asked", |_| other.catalogue().is_lost(GroupId::META, lost)).await;
+            cluster.kill(number);
+            let is_known = || other.catalogue().group(GroupId::META).unwrap().replicas.contains_key(&lost);
+            cluster.wait("the cluster forgets the lost replica", |_| !is_known()).await;
+            cluster.start(number).await;
+
+            cluster.pause(TIMEOUT).await;
+            let runs = own(cluster).is_some_and(|status| status.replica > lost && status.leader.is_some());
+            assert_eq!(runs, defect.is_none(), "{defect:?}");
+        });
+    }
+    play(None);
 }

@@ -19,6 +19,7 @@ mod merges;
 mod producers;
 mod queues;
 mod retention;
+mod staging;
 mod stopping_disks;
 mod volumes;
 mod write_once;
