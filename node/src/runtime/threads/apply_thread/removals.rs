@@ -5,7 +5,7 @@
 //! accept appends again. So the leader proposes two entries that only request a checkpoint.
 //!
 //! Every replica counts them, so a new leader continues. A replica that lags may apply both before it takes one
-//! checkpoint. It gets more entries if its disk becomes full (`crate::runtime::cluster::full_groups`).
+//! checkpoint. It gets more entries if its disk becomes full (`crate::maintenance::full_groups`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
