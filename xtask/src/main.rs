@@ -41,10 +41,7 @@ const TASKS: &[(&str, &str)] = &[
         "run the gate, the longer checks or the named ones: --list [--json], --shard K/N, --seed N, --install",
     ),
     ("format", "check that rustfmt would change nothing"),
-    (
-        "tidy [--mend]",
-        "check rules of the tree that no compiler checks; --mend writes the index of error pages",
-    ),
+    ("tidy", "check rules of the tree that no compiler checks"),
     ("deny", "check licences, banned crates and sources of all dependencies"),
     ("advisories", "check all dependencies against today's security advisories"),
     ("features", "check that a server gets no seeded defects and no other feature for tests"),
@@ -189,11 +186,7 @@ fn run(workspace: &Workspace, name: &str, mut options: pico_args::Arguments) -> 
             let seed = options.opt_value_from_str("--seed")?;
             steps::test(workspace, seed.unwrap_or(steps::GATE_TEST_SEED), &options.finish())
         }
-        "tidy" => {
-            let mend = options.contains("--mend");
-            reject_remaining(options)?;
-            steps::tidy(workspace, mend)
-        }
+
         "simulation" => {
             let seeds: Option<String> = options.opt_value_from_str("--seeds")?;
             reject_remaining(options)?;
@@ -224,6 +217,7 @@ fn run_line(workspace: &Workspace, line: &str) -> Result<()> {
 fn task_without_options(name: &str) -> Result<Task> {
     Ok(match name {
         "format" => steps::format,
+        "tidy" => steps::tidy,
         "deny" => steps::deny,
         "advisories" => steps::advisories,
         "features" => steps::features,

@@ -38,12 +38,9 @@ pub(crate) fn format(workspace: &Workspace) -> Result<()> {
     workspace.run(&cargo(["fmt", "--all", "--check"]))
 }
 
-/// Checks the rules of [`mod@tidy`]. If `mend` is set, writes the index of the error pages first.
-pub(crate) fn tidy(workspace: &Workspace, mend: bool) -> Result<()> {
-    let mut tree = Tree::read(&workspace.root)?;
-    if mend {
-        tree.write(&workspace.root, tidy::book::SUMMARY, tidy::codes::summary(&tree))?;
-    }
+/// Checks the rules of [`mod@tidy`].
+pub(crate) fn tidy(workspace: &Workspace) -> Result<()> {
+    let tree = Tree::read(&workspace.root)?;
     let findings = tidy::check(&tree);
     for finding in &findings {
         println!("{finding}");
@@ -116,10 +113,17 @@ pub(crate) fn docs(workspace: &Workspace) -> Result<()> {
     )
 }
 
-/// Renders `docs/` to `TARGET/book`. [`mod@tidy`] checks the links.
+/// Renders `docs/` to `TARGET/book`, from a copy whose table of contents also lists the error pages. [`mod@tidy`] checks
+/// the links.
+#[expect(clippy::disallowed_methods, reason = "mdBook reads the table of contents from a file")]
 pub(crate) fn book(workspace: &Workspace) -> Result<()> {
-    let mdbook = Program::new(MDBOOK.install(workspace)?);
-    workspace.run(&mdbook.arguments(["build", "--dest-dir"]).arguments([workspace.target.join("book")]))
+    let copy = workspace.folder("book-source".as_ref())?;
+    workspace.run(&Program::new("cp").arguments(["-R", "book.toml", "docs"]).arguments([&copy]))?;
+    let (path, contents) =
+        (copy.join(tidy::book::SUMMARY), tidy::book::contents(&Tree::read(&workspace.root)?));
+    std::fs::write(&path, contents).map_err(|source| Failure::Write { path, source })?;
+    let build = Program::new(MDBOOK.install(workspace)?).arguments(["build", "--dest-dir"]);
+    workspace.run(&build.arguments([workspace.target.join("book"), copy]))
 }
 
 /// Builds the programs, because some tests start them. Then runs the tests. `seed` determines the cases of the property

@@ -9,11 +9,11 @@
 //! | `layers` | a crate depends only on the crates that ARCHITECTURE.md allows |
 //! | `broker` | a module of the broker uses only those below it, and at most 5 files have `impl Broker` |
 //! | `locks` | the engine takes its locks and atomics from `engine/src/locks.rs` |
-//! | `codes` | one variant uses each error code, and the code has a page and a line in docs/SUMMARY.md |
+//! | `codes` | one variant uses each error code, and the code has a page |
 //! | `invariants` | docs/design/invariants.md has each invariant of a log or a group, with a test that exists |
 //! | `formats` | the layouts and limits in docs/formats equal those of the source, and its pages mention every golden file |
 //! | `links` | each link into the repository has its file and its heading, and each page that the source names exists |
-//! | `book` | docs/SUMMARY.md lists every page, and no link is dead in the rendered book |
+//! | `book` | docs/SUMMARY.md lists every page but those of errors, and no link is dead in the rendered book |
 //! | `words` | no file contains a marker of unfinished work or a path of one machine |
 //! | `tests` | no test is ignored, and none sleeps |
 //!
@@ -21,7 +21,7 @@
 
 pub(crate) mod book;
 mod broker;
-pub(crate) mod codes;
+mod codes;
 mod constants;
 mod files;
 mod formats;

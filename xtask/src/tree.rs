@@ -35,15 +35,6 @@ impl Tree {
         Ok(tree)
     }
 
-    /// Writes `text` to the file at `path`, on disk and in this tree.
-    #[expect(clippy::disallowed_methods, reason = "the tasks write generated files only here")]
-    pub(crate) fn write(&mut self, root: &Path, path: &str, text: String) -> Result<()> {
-        std::fs::write(root.join(path), &text)
-            .map_err(|source| Failure::Write { path: root.join(path), source })?;
-        self.insert(path, text.into_bytes());
-        Ok(())
-    }
-
     /// Adds a file. If it is not UTF-8, it has a path but no text.
     pub(crate) fn insert(&mut self, path: &str, bytes: Vec<u8>) {
         self.paths.insert(path.to_owned());

@@ -3,7 +3,7 @@
 //! mdBook renders only the pages that the table of contents lists, and copies nothing from outside of
 //! `docs/`. So every page must be listed, and a relative link must lead to such a page or to a picture.
 //!
-//! Not here: whether a target exists ([`super::links`]), and the list of errors ([`super::codes`]).
+//! Not here: whether a target exists ([`super::links`]).
 
 use std::collections::BTreeSet;
 
@@ -11,15 +11,25 @@ use super::Report;
 use super::links::{self, REPOSITORY};
 use crate::tree::Tree;
 
-/// The table of contents.
+/// The table of contents, without the error pages. Its last line is their overview.
 pub(crate) const SUMMARY: &str = "docs/SUMMARY.md";
+
+/// The table of contents that mdBook gets: [`SUMMARY`], and then the title of each error page.
+pub(crate) fn contents(tree: &Tree) -> String {
+    let mut contents = tree.text(SUMMARY).unwrap_or_default().to_owned();
+    for (path, text) in tree.texts("md").filter(|(path, _)| path.starts_with("docs/errors/E")) {
+        let title = text.lines().next().unwrap_or_default().trim_start_matches("# ");
+        contents.push_str(&format!("  - [{title}]({})\n", path.trim_start_matches("docs/")));
+    }
+    contents
+}
 
 pub(super) fn check(tree: &Tree, report: &mut Report) {
     if !tree.contains("book.toml") {
         return;
     }
-    let summary = links::of_page(SUMMARY, tree.text(SUMMARY).unwrap_or_default());
-    let listed: BTreeSet<String> = summary.into_iter().filter_map(|link| link.path).collect();
+    let listed: BTreeSet<String> =
+        links::of_page(SUMMARY, &contents(tree)).into_iter().filter_map(|link| link.path).collect();
     let files: BTreeSet<&str> = tree.paths().filter(|path| is_in_book(path)).collect();
     for (path, text) in tree.texts("md").filter(|(path, _)| is_in_book(path)) {
         if !listed.contains(path) {

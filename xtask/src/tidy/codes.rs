@@ -1,4 +1,4 @@
-//! Each error code has one variant and one page, and the table of contents of the book lists all pages.
+//! Each error code has one variant and one page.
 //!
 //! The display text of an error starts with its code: `"E0102 {path}: …"`. Such a string literal in
 //! shipped source *defines* the code. Source and documents may mention only defined codes. Tests
@@ -6,13 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use super::book::SUMMARY;
 use super::{Report, is_test, numbered, without_inline_tests};
 use crate::tree::Tree;
 
 const PAGES: &str = "docs/errors/";
-/// The line of the table of contents above the list of the pages, which is its end.
-const INDEX_START: &str = "- [Error codes](errors/README.md)\n";
 /// The sections of a page, in their order.
 const SECTIONS: [&str; 3] = ["## Cause", "## Risk to data", "## What to do"];
 /// The first two digits of each crate's codes.
@@ -73,7 +70,7 @@ fn in_range(path: &str, code: &str) -> bool {
     })
 }
 
-/// Checks that each page has a defined code, a title, all sections, and a line in the table of contents.
+/// Checks that each page has a defined code, a title and all sections.
 fn pages(tree: &Tree, defined: &BTreeMap<String, (String, usize)>, report: &mut Report) {
     for (path, text) in tree.texts("md") {
         let Some(code) = path.strip_prefix(PAGES).and_then(|name| name.strip_suffix(".md")) else { continue };
@@ -91,28 +88,6 @@ fn pages(tree: &Tree, defined: &BTreeMap<String, (String, usize)>, report: &mut 
             report.add(path, 0, format!("the sections must be {}", SECTIONS.join(", ")));
         }
     }
-    if !pages_of(tree).is_empty() && tree.text(SUMMARY) != Some(&summary(tree)) {
-        report.add(SUMMARY, 0, "the list of errors does not match the pages; run `cargo xtask tidy --mend`");
-    }
-}
-
-/// The file names and titles of the pages, sorted by code.
-fn pages_of(tree: &Tree) -> Vec<(&str, &str)> {
-    tree.texts("md")
-        .filter_map(|(path, text)| Some((path.strip_prefix(PAGES)?, text)))
-        .filter(|(name, _)| *name != "README.md")
-        .map(|(name, text)| (name, text.lines().next().unwrap_or_default().trim_start_matches("# ")))
-        .collect()
-}
-
-/// The table of contents with the correct list of the pages.
-pub(crate) fn summary(tree: &Tree) -> String {
-    let kept = tree.text(SUMMARY).unwrap_or_default().split(INDEX_START).next().unwrap_or_default();
-    let mut text = format!("{kept}{INDEX_START}");
-    for (name, title) in pages_of(tree) {
-        text.push_str(&format!("  - [{title}](errors/{name})\n"));
-    }
-    text
 }
 
 /// Checks that every mentioned code is defined.

@@ -18,10 +18,7 @@ fn valid_tree() -> Tree {
         ("engine/tests/crash.rs", "assert!(text.starts_with(\"E0102 \"));\n"),
         ("docs/errors/E0102.md", "# E0102: damaged\n\n## Cause\n\n## Risk to data\n\n## What to do\n"),
         ("docs/errors/README.md", "# Errors\n"),
-        (
-            "docs/SUMMARY.md",
-            "# Summary\n\n- [Error codes](errors/README.md)\n  - [E0102: damaged](errors/E0102.md)\n",
-        ),
+        ("docs/SUMMARY.md", "# Summary\n\n- [Error codes](errors/README.md)\n"),
     ])
 }
 
@@ -196,14 +193,9 @@ fn a_code_of_another_crate_is_found() {
 }
 
 #[test]
-fn a_page_without_a_code_index_line_or_sections_is_found() {
+fn a_page_without_a_code_title_or_sections_is_found() {
     let findings = with("docs/errors/E0104.md", "# E0104\n");
-    for expected in [
-        "no error uses E0104",
-        "must start with `# E0104: `",
-        "sections must be",
-        "run `cargo xtask tidy --mend`",
-    ] {
+    for expected in ["no error uses E0104", "must start with `# E0104: `", "sections must be"] {
         assert!(findings.iter().any(|finding| finding.contains(expected)), "{expected}: {findings:#?}");
     }
 }
@@ -301,14 +293,10 @@ fn an_ignored_or_sleeping_test_is_found() {
 #[test]
 fn the_index_is_generated_from_the_pages() {
     let mut tree = valid_tree();
-    tree.insert("engine/src/recovery/table.rs", b"\"E0105 \"".to_vec());
-    tree.insert(
-        "docs/errors/E0105.md",
-        b"# E0105: full\n\n## Cause\n\n## Risk to data\n\n## What to do\n".to_vec(),
+    tree.insert("docs/errors/E0105.md", b"# E0105: full\n\n## Cause\n".to_vec());
+    let errors = "  - [E0102: damaged](errors/E0102.md)\n  - [E0105: full](errors/E0105.md)\n";
+    assert_eq!(
+        super::book::contents(&tree),
+        format!("# Summary\n\n- [Error codes](errors/README.md)\n{errors}")
     );
-    assert_eq!(check(&tree).len(), 1, "the index lacks E0105");
-    let text = super::codes::summary(&tree);
-    assert!(text.starts_with("# Summary\n\n- [Error codes]"), "the text above the index stays: {text}");
-    tree.insert("docs/SUMMARY.md", text.into_bytes());
-    assert_eq!(check(&tree), []);
 }
