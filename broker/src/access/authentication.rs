@@ -72,10 +72,10 @@ impl Hashing {
         Self { threads: Arc::new(Semaphore::new(threads)), effects }
     }
 
-    /// Whether the user exists, and has this password. The caller limits the time.
-    pub async fn matches(&self, login: &LoginKeys, password: String) -> bool {
+    /// Whether the user exists, and has this password. The caller limits the time. `None` as for [`Hashing::run`].
+    pub async fn matches(&self, login: &LoginKeys, password: String) -> Option<bool> {
         let keys = login.keys.clone();
-        self.run(move || keys.matches_password(&password)).await == Some(true) && login.is_known
+        Some(self.run(move || keys.matches_password(&password)).await? && login.is_known)
     }
 
     /// Hashes a password when it is the caller's turn. `None` if the thread has ended without a result.

@@ -39,6 +39,7 @@ const PENALTY: Duration = Duration::from_secs(1);
 const USED_FORMS_MAX: usize = 1 << 10;
 const SHARED_USED_FORMS_MAX: usize = 1 << 16;
 const HASH: ScramHash = ScramHash::Sha256;
+const HASHING_ENDED: &str = "the thread that hashes a password has ended";
 
 /// The logins of one listener.
 pub(super) struct Logins {
@@ -146,10 +147,7 @@ impl Logins {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
-        self.hashing
-            .run(work)
-            .await
-            .ok_or_else(|| Problem::bug("the thread that hashes a password has ended"))
+        self.hashing.run(work).await.ok_or_else(|| Problem::bug(HASHING_ENDED))
     }
 
     fn enter(&self, from: IpAddr) -> Result<LoginPermit, Refusal> {
@@ -168,9 +166,13 @@ impl Logins {
         let found = users.ok_or(Refusal::UsersUnconfirmed)?.find_any(user);
         let ((answer, answered), logins) = (oneshot::channel(), Arc::clone(self));
         tokio::spawn(async move {
-            let is_right =
-                password.len() <= PASSWORD_BYTES_MAX && logins.hashing.matches(&found, password).await;
-            let matched = if is_right { Ok(found.keys) } else { Err(Refusal::WrongPassword.into()) };
+            let fits = password.len() <= PASSWORD_BYTES_MAX;
+            let is_right = if fits { logins.hashing.matches(&found, password).await } else { Some(false) };
+            let matched = match is_right {
+                Some(true) => Ok(found.keys),
+                Some(false) => Err(Refusal::WrongPassword.into()),
+                None => Err(Problem::bug(HASHING_ENDED)),
+            };
             let has_failed = matched.is_err();
             let place = has_failed.then_some(place);
             drop(answer.send(matched));

@@ -135,7 +135,7 @@ impl Login {
             Self::Chosen(Mechanism::Plain) => {
                 let (name, password) = plain::parse(message)?;
                 let found = users.find_any(&name);
-                let is_right = hashing.matches(&found, password).await;
+                let is_right = hashing.matches(&found, password).await == Some(true);
                 (name, found, is_right.then(String::new))
             }
             Self::Chosen(Mechanism::Scram(hash)) => {

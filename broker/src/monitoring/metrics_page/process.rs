@@ -2,6 +2,7 @@
 //!
 //! Linux has them in `/proc`. Without it, the page lacks them.
 
+use std::fs;
 use std::time::Duration;
 
 use procfs::{CurrentSI as _, KernelStats};
@@ -25,6 +26,8 @@ pub(super) struct Process {
 
 /// May block.
 pub(super) fn read() -> Option<Process> {
+    // First, because `process` is an open file itself.
+    let open_files = open_files();
     let process = procfs::process::Process::myself().ok()?;
     let (stat, booted) = (process.stat().ok()?, KernelStats::current().ok()?.btime);
     let time = |ticks: u64| Duration::from_millis(ticks.saturating_mul(1_000) / procfs::ticks_per_second());
@@ -34,8 +37,19 @@ pub(super) fn read() -> Option<Process> {
         resident_bytes: process.statm().ok()?.resident.saturating_mul(procfs::page_size()),
         virtual_bytes: stat.vsize,
         threads: stat.num_threads.unsigned_abs(),
-        open_files: process.fd_count().ok().map(wide),
+        open_files,
     })
+}
+
+/// Not `fd_count` of `procfs`, which also counts the files that it opens for the count.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "this folder describes the real process, and only the page reads it"
+)]
+fn open_files() -> Option<u64> {
+    // From Linux 6.2 on, the size of the folder is the number of its entries.
+    let counted = fs::metadata("/proc/self/fd").ok().map(|folder| folder.len()).filter(|files| *files > 0);
+    counted.or_else(|| Some(wide(fs::read_dir("/proc/self/fd").ok()?.count())))
 }
 
 impl Process {
