@@ -59,6 +59,13 @@ impl TestNode {
         Self::start_as_one_of(1).await
     }
 
+    /// As [`TestNode::start`], with a broker that has the usual [`LIMITS`].
+    pub async fn start_with_broker() -> (Self, Arc<Broker>) {
+        let node = Self::start().await;
+        let broker = node.broker(LIMITS);
+        (node, broker)
+    }
+
     /// Starts the first of three nodes. The others never come, so no group has a leader.
     pub async fn start_without_quorum() -> Self {
         Self::start_as_one_of(3).await

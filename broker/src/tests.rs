@@ -34,6 +34,13 @@ async fn channel(broker: &Broker, name: &str) -> LogId {
     LogId { generation, partition: Partition(0) }
 }
 
+/// A node, its own broker, and the first log of a new channel.
+async fn node_with_channel(name: &str) -> (TestNode, Arc<Broker>, LogId) {
+    let (node, broker) = TestNode::start_with_broker().await;
+    let log = channel(&broker, name).await;
+    (node, broker, log)
+}
+
 /// Appends `batch` as a restore does.
 async fn copy(
     broker: &Arc<Broker>,
@@ -107,9 +114,7 @@ async fn waiting(
 
 #[tokio::test]
 async fn an_acknowledged_batch_is_fetched_as_it_was_sent() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     let batch = batch_of(&["paid", "shipped"]);
     let acknowledged = broker.records().produce(log, batch.clone()).await.unwrap();
     assert_eq!((acknowledged.base_offset, acknowledged.last_offset), (Offset(0), Offset(1)));
@@ -123,9 +128,7 @@ async fn an_acknowledged_batch_is_fetched_as_it_was_sent() {
 /// answers backwards.
 #[tokio::test]
 async fn batches_are_proposed_in_the_order_of_calls_however_late_they_are_awaited() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     let batches = ["a", "b", "c", "d", "e"].map(|value| batch_of(&[value]));
     let mut answers: Vec<_> =
         batches.iter().map(|batch| broker.records().produce(log, batch.clone())).collect();
@@ -139,9 +142,7 @@ async fn batches_are_proposed_in_the_order_of_calls_however_late_they_are_awaite
 
 #[tokio::test]
 async fn a_stale_generation_is_told_which_one_is_current() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let old = channel(&broker, "orders").await;
+    let (_node, broker, old) = node_with_channel("orders").await;
     broker.channels().delete_channel("orders", None).await.unwrap();
     let error = broker.records().produce(old, batch_of(&["x"])).await.unwrap_err();
     assert!(matches!(error, BrokerError::UnknownLog { .. }), "{error}");
@@ -153,9 +154,7 @@ async fn a_stale_generation_is_told_which_one_is_current() {
 
 #[tokio::test]
 async fn what_does_not_exist_is_an_error_that_says_what_there_is() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     let beyond = LogId { partition: Partition(2), ..log };
     let text = broker.records().produce(beyond, batch_of(&["x"])).await.unwrap_err().to_string();
     assert!(text.contains("the channel has 2 partitions"), "{text}");
@@ -173,17 +172,14 @@ async fn what_does_not_exist_is_an_error_that_says_what_there_is() {
 /// leader waited for another node to take over, and then reported a failure.
 #[tokio::test]
 async fn a_transfer_to_the_leader_itself_is_complete() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     let transfer = broker.cluster().transfer_leader(GROUP, NodeId(0));
     assert_eq!(tokio::time::timeout(PROMPT, transfer).await, Ok(Ok(())));
 }
 
 #[tokio::test]
 async fn offsets_outside_of_the_log_are_refused_with_its_bounds() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     for value in ["a", "b", "c"] {
         broker.records().produce(log, batch_of(&[value])).await.unwrap();
     }
@@ -201,9 +197,7 @@ async fn offsets_outside_of_the_log_are_refused_with_its_bounds() {
 /// the old time into the header of the batch, so a lookup by time skipped the newer record.
 #[tokio::test]
 async fn a_record_is_found_by_its_time_although_the_header_has_an_earlier_one() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     for codec in [Codec::None, Codec::Gzip] {
         let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
         for time in [1_000, 5_000] {
@@ -238,9 +232,7 @@ async fn a_batch_above_the_limit_and_bytes_that_are_no_batch_are_not_appended() 
 
 #[tokio::test]
 async fn a_waiting_fetch_is_woken_by_the_batch_it_waits_for() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     let fetching = waiting(&broker, fetch(log, 0)).await;
     let started = tokio::time::Instant::now();
     broker.records().produce(log, batch_of(&["late"])).await.unwrap();
@@ -250,9 +242,7 @@ async fn a_waiting_fetch_is_woken_by_the_batch_it_waits_for() {
 
 #[tokio::test]
 async fn a_fetch_that_waited_in_vain_is_answered_empty_after_its_time() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     let started = tokio::time::Instant::now();
     let found = fetched(&broker, FetchRequest { max_wait_ms: 30, ..fetch(log, 0) }).await.unwrap();
     assert_eq!((found.batches.len(), found.next_offset), (0, Offset(0)));
@@ -261,9 +251,7 @@ async fn a_fetch_that_waited_in_vain_is_answered_empty_after_its_time() {
 
 #[tokio::test]
 async fn a_node_that_stops_answers_waiting_fetches_and_takes_nothing_new() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     let fetching = waiting(&broker, fetch(log, 0)).await;
     broker.begin_stop();
     let found = tokio::time::timeout(PROMPT, fetching).await.expect("the stop ends the fetch");
@@ -275,9 +263,7 @@ async fn a_node_that_stops_answers_waiting_fetches_and_takes_nothing_new() {
 
 #[tokio::test]
 async fn a_fetch_keeps_to_its_bytes_but_always_gives_one_batch() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     for value in ["a", "b", "c"] {
         broker.records().produce(log, batch_of(&[value])).await.unwrap();
     }
@@ -374,9 +360,7 @@ async fn a_damaged_range_costs_its_offsets_and_no_others() {
 /// up to 30 s later.
 #[tokio::test]
 async fn a_fetch_that_waits_on_a_log_that_ends_is_told_at_once() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     let fetching = waiting(&broker, fetch(log, 0)).await;
     broker.channels().delete_channel("orders", None).await.unwrap();
     let error = tokio::time::timeout(PROMPT, fetching).await.unwrap().unwrap().unwrap_err();
@@ -387,8 +371,7 @@ async fn a_fetch_that_waits_on_a_log_that_ends_is_told_at_once() {
 /// channel.
 #[tokio::test]
 async fn a_fetch_that_wakes_after_the_removal_of_its_log_is_told_of_the_deletion() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (node, broker) = TestNode::start_with_broker().await;
     let (log, other) = (channel(&broker, "orders").await, channel(&broker, "other").await);
     let reader = node.handle().reader(log).unwrap();
     let mut fetching = Box::pin(fetched(&broker, FetchRequest { max_wait_ms: 30_000, ..fetch(log, 0) }));
@@ -409,8 +392,7 @@ async fn a_fetch_that_wakes_after_the_removal_of_its_log_is_told_of_the_deletion
 /// dead letters whose letters only the archive had.
 #[tokio::test]
 async fn a_log_that_closes_during_a_lookup_has_no_start() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     let (reader, _) = broker.reader(channel(&broker, "orders").await, false).await.unwrap();
     assert_eq!(broker.records().start_of(&reader), Ok(Offset(0)));
     broker.channels().delete_channel("orders", None).await.unwrap();
@@ -421,9 +403,7 @@ async fn a_log_that_closes_during_a_lookup_has_no_start() {
 /// channel was deleted.
 #[tokio::test]
 async fn a_fetch_returns_what_it_read_before_its_channel_was_deleted() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     broker.records().produce(log, batch_of(&["x"])).await.unwrap();
     let fetching = waiting(&broker, FetchRequest { min_bytes: 1 << 20, ..fetch(log, 0) }).await;
     broker.channels().delete_channel("orders", None).await.unwrap();
@@ -476,8 +456,7 @@ async fn what_the_cluster_should_look_like_is_told_without_a_majority_too_and_sa
 
 #[tokio::test]
 async fn producer_ids_are_never_handed_out_twice() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     assert_ne!(
         broker.channels().init_producer().await.unwrap(),
         broker.channels().init_producer().await.unwrap()
@@ -486,9 +465,7 @@ async fn producer_ids_are_never_handed_out_twice() {
 
 #[tokio::test]
 async fn cursors_are_read_by_name_or_all() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     broker.records().produce(log, batch_of(&["a", "b"])).await.unwrap();
     for (name, offset) in [("reader", 1), ("writer", 2)] {
         broker.channels().set_cursor(log, name.to_owned(), Some(Offset(offset))).await.unwrap();
@@ -506,8 +483,7 @@ async fn cursors_are_read_by_name_or_all() {
 #[tokio::test]
 async fn an_idle_node_takes_a_request_for_many_partitions() {
     const PARTITIONS: u32 = 1_000;
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     let generation = broker
         .channels()
         .create_channel(NewChannel { partitions: PARTITIONS, ..new("wide") })

@@ -306,9 +306,7 @@ fn methods() -> Vec<String> {
 /// A front-end that gives each connection its own broker cannot forget a check, whatever it calls.
 #[tokio::test]
 async fn every_method_that_touches_data_needs_a_permission() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
-    let log = channel(&own, "orders").await;
+    let (_node, own, log) = node_with_channel("orders").await;
     let uuid = own.cluster().metadata(None).unwrap().channels[0].uuid;
     let eve = own.serve_as(Principal::User("eve".to_owned()));
     let tried = [read(&eve, log, uuid).await, change(&eve, log).await].concat();
@@ -327,8 +325,7 @@ async fn every_method_that_touches_data_needs_a_permission() {
 /// operation, or a wrong kind, is found.
 #[tokio::test]
 async fn every_method_needs_the_right_permission() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     for (kind, resource) in [
         (ResourceKind::ConsumerGroup, "group:*"),
         (ResourceKind::Transaction, "transaction:*"),
@@ -357,8 +354,7 @@ async fn every_method_needs_the_right_permission() {
 
 #[tokio::test]
 async fn a_connection_follows_the_rules_as_they_change() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let (orders, salaries) = (channel(&own, "orders-eu").await, channel(&own, "salaries").await);
     let alice = own.serve_as(Principal::User("alice".to_owned()));
     let names = || -> Vec<String> {
@@ -390,8 +386,7 @@ async fn a_connection_follows_the_rules_as_they_change() {
 /// In one request, each channel has a result of its own.
 #[tokio::test]
 async fn only_the_allowed_channels_of_a_request_are_created() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     change_access(&own, AccessRequest::Allow(acl("client:*", "create", "channel:mine-*"))).await;
     let client = own.serve_as(Principal::Client("app".to_owned()));
     let channels = ["a", "mine-1", "b", "mine-2"].map(new).to_vec();
@@ -410,8 +405,7 @@ async fn only_the_allowed_channels_of_a_request_are_created() {
 /// stayed logged in, some of them as administrators.
 #[tokio::test]
 async fn a_login_ends_with_its_password() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     let name = || "alice".to_owned();
     let set = |user: &str, password| AccessRequest::SetUser {
         name: user.to_owned(),
@@ -453,8 +447,7 @@ async fn a_login_ends_with_its_password() {
 /// Story: a restore failed at the first user, because the new cluster accepted only salts with its own id.
 #[tokio::test]
 async fn the_first_user_decides_to_which_cluster_all_salts_belong() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (node, broker) = TestNode::start_with_broker().await;
     let lost = ClusterId(CLUSTER_ID.0 + 1);
     let add = |cluster, user: &str, password| AccessRequest::AddUser {
         name: user.to_owned(),
@@ -488,8 +481,7 @@ async fn the_first_user_decides_to_which_cluster_all_salts_belong() {
 /// Kafka's tools choose a random salt, which may have the length of ours.
 #[tokio::test]
 async fn a_user_with_the_salt_of_another_program_is_restored_and_decides_no_salts() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     let keys = scram::ScramKeys::derive(ScramHash::Sha256, "sesame", &[7; 32], 4096.try_into().unwrap());
     let keys = Box::new(tidelog_wire::access::UserKeys { sha256: Some(keys.into()), sha512: None });
     change_access(&broker, AccessRequest::AddUser { name: "alice".to_owned(), keys }).await;
@@ -507,8 +499,7 @@ async fn a_user_with_the_salt_of_another_program_is_restored_and_decides_no_salt
 /// knew only its last checkpoint, and accepted both until it had heard of the others.
 #[tokio::test]
 async fn a_restarted_node_allows_nothing_until_it_knows_the_newest_rules() {
-    let mut node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (mut node, own) = TestNode::start_with_broker().await;
     let keys = Box::new(scram::user_keys(CLUSTER_ID, "alice", "sesame"));
     change_access(&own, AccessRequest::SetUser { name: "alice".to_owned(), keys }).await;
     change_access(&own, AccessRequest::Allow(acl("user:alice", "read", "channel:orders"))).await;
@@ -533,9 +524,7 @@ async fn a_restarted_node_allows_nothing_until_it_knows_the_newest_rules() {
 /// Story: a fetch that waited for records returned them, although the permission was withdrawn meanwhile.
 #[tokio::test]
 async fn a_waiting_fetch_returns_nothing_after_its_permission_is_withdrawn() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
-    let log = channel(&own, "orders").await;
+    let (_node, own, log) = node_with_channel("orders").await;
     let rule = || acl("user:alice", "read", "channel:orders");
     change_access(&own, AccessRequest::Allow(rule())).await;
     let alice = own.serve_as(Principal::User("alice".to_owned()));
@@ -563,9 +552,7 @@ async fn a_waiting_fetch_returns_nothing_after_its_permission_is_withdrawn() {
 /// and missing ones differed.
 #[tokio::test]
 async fn a_client_without_permissions_cannot_tell_channels_apart() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
-    let deleted = channel(&own, "orders").await;
+    let (_node, own, deleted) = node_with_channel("orders").await;
     own.channels().delete_channel("orders", None).await.unwrap();
     channel(&own, "orders").await;
     let eve = own.serve_as(Principal::User("eve".to_owned()));

@@ -29,9 +29,7 @@ fn large(records: usize, bytes: usize) -> Bytes {
 
 #[tokio::test]
 async fn pages_begin_and_end_inside_of_batches_and_skip_no_record() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     assert_eq!(page(&broker, log, BrowseFrom::Newest, 5, None).await, Browsed::default());
     for values in [["a0", "b1", "a2"], ["b3", "a4", "b5"]] {
         broker.records().produce(log, batch_of(&values)).await.unwrap();
@@ -55,9 +53,7 @@ async fn pages_begin_and_end_inside_of_batches_and_skip_no_record() {
 
 #[tokio::test]
 async fn large_records_are_shortened_and_a_search_ends_early() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     // 10 MB each, in batches of some kilobytes.
     let batch = large(20, 100_000);
     for _ in 0..3 {

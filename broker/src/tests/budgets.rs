@@ -79,8 +79,7 @@ async fn join(client: &Broker, group: &str, member: &str, bytes: usize) -> JoinG
 /// Story: one user committed offsets until the raft group was full. No other user could begin a consumer group.
 #[tokio::test]
 async fn a_user_gets_three_quarters_of_the_offsets_and_its_groups_go_on() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     own.channels().create_channel(NewChannel { partitions: 250, ..new("orders") }).await.unwrap();
     let [eve, bob] = tenants(&own).await;
     let mut codes = Vec::new();
@@ -96,8 +95,7 @@ async fn a_user_gets_three_quarters_of_the_offsets_and_its_groups_go_on() {
 /// Story: one user joined with large subscriptions and left. For half an hour, no other user could join a group.
 #[tokio::test]
 async fn a_user_gets_three_quarters_of_the_memory_for_members() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let [eve, bob] = tenants(&own).await;
     let mut codes = Vec::new();
     for number in 0..5 {
@@ -112,8 +110,7 @@ async fn a_user_gets_three_quarters_of_the_memory_for_members() {
 /// smaller lost its running groups at their next rebalance.
 #[tokio::test]
 async fn a_group_rebalances_after_another_user_has_made_its_share_smaller() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let [eve, bob] = tenants(&own).await;
     let sync = async |joined: &JoinGroupResponse| {
         let member_id = joined.member_id.clone();
@@ -144,8 +141,7 @@ async fn a_group_rebalances_after_another_user_has_made_its_share_smaller() {
 /// names. So a member could grow step by step, beyond its share and all limits.
 #[tokio::test]
 async fn a_member_of_a_user_at_its_share_cannot_grow_in_small_steps() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let [eve, bob] = tenants(&own).await;
     change_access(&own, AccessRequest::Allow(acl("user:eve", "describe", "channel:eve-*"))).await;
     let options = JoinOptions { id_required: false, may_skip: false };
@@ -179,8 +175,7 @@ async fn a_member_of_a_user_at_its_share_cannot_grow_in_small_steps() {
 /// Story: one user opened 531 transactions with 1,000 partitions each. For an hour, no other user could begin one.
 #[tokio::test]
 async fn a_user_gets_three_quarters_of_the_space_for_open_transactions() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let generation = own
         .channels()
         .create_channel(NewChannel { partitions: 2_000, ..new("orders") })
@@ -206,8 +201,7 @@ async fn a_user_gets_three_quarters_of_the_space_for_open_transactions() {
 
 #[tokio::test]
 async fn a_user_cannot_create_or_add_all_partitions_of_the_cluster() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let [eve, bob] = tenants(&own).await;
     eve.channels().create_channel(new("eve-first")).await.unwrap();
     let large = (0..10).map(|number| NewChannel { partitions: 3_750, ..new(&format!("eve-{number}")) });
@@ -236,8 +230,7 @@ fn request_for(partitions: std::ops::Range<i32>, records: &Bytes) -> Vec<Partiti
 /// Story: one user sent more than the disk could take. The node then refused the appends of all users alike.
 #[tokio::test]
 async fn a_flood_of_small_or_large_batches_leaves_space_for_the_appends_of_another_user() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let (log, [eve, bob]) = (channel(&own, "orders").await, tenants(&own).await);
     for (bytes, flood, modest) in [(1, 1_000, 40), (1_000_000, 100, 8)] {
         let batch = batch_of(&[&"x".repeat(bytes)]);
@@ -251,8 +244,7 @@ async fn a_flood_of_small_or_large_batches_leaves_space_for_the_appends_of_anoth
 
 #[tokio::test]
 async fn a_lone_user_may_fill_a_connection_with_appends() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let (log, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
     let produced = join_all((0..256).map(|_| eve.records().produce(log, batch_of(&["x"])))).await;
     assert_eq!(produced.into_iter().find_map(Result::err), None);
@@ -260,8 +252,7 @@ async fn a_lone_user_may_fill_a_connection_with_appends() {
 
 #[tokio::test]
 async fn a_batch_that_is_larger_than_the_share_passes_if_its_user_has_no_other() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let [eve, bob] = tenants(&own).await;
     let admit = |client: &Broker, bytes| {
         client.records().admit_append(own.open().unwrap(), &mut Admission::default(), GroupId(1), bytes)
@@ -273,8 +264,7 @@ async fn a_batch_that_is_larger_than_the_share_passes_if_its_user_has_no_other()
 
 #[tokio::test]
 async fn a_wide_request_passes_as_a_whole_and_stops_no_other_user_or_administrator() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     own.channels().create_channel(NewChannel { partitions: 400, ..new("orders") }).await.unwrap();
     let [eve, bob] = tenants(&own).await.map(|client| client.records().pipeline());
     let wide = eve.produce(request_for(0..400, &batch_of(&["eve"])), LIMITS.request).await;
@@ -298,8 +288,7 @@ fn stalled(own: &Broker, client: &Broker, count: usize) -> Vec<Option<Reservatio
 /// of another user timed out.
 #[tokio::test]
 async fn the_batches_of_a_wide_request_wait_for_space_and_its_producer_can_retry_the_late_ones() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     own.channels().create_channel(NewChannel { partitions: 100, ..new("orders") }).await.unwrap();
     let [eve, _] = tenants(&own).await;
     let producer = eve.transactions().init("eve-0", 600_000, None).await.unwrap();
@@ -333,8 +322,7 @@ async fn the_batches_of_a_wide_request_wait_for_space_and_its_producer_can_retry
 /// Regression: three producers of librdkafka with `acks=0` filled their share for a moment, and lost records on a healthy node.
 #[tokio::test]
 async fn a_client_that_cannot_retry_waits_for_space_where_another_one_is_refused() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
     let (pipeline, full) = (eve.records().pipeline(), stalled(&own, &eve, 258));
     let send = async || pipeline.produce(request_for(0..1, &batch_of(&["x"])), LIMITS.request).await.await;
@@ -347,8 +335,7 @@ async fn a_client_that_cannot_retry_waits_for_space_where_another_one_is_refused
 /// Regression: the limit of bytes and the deadline of the request refused batches with `acks=0`, and nobody sent them again.
 #[tokio::test]
 async fn a_client_that_cannot_retry_waits_for_bytes_beyond_its_deadline() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
     let full = eve
         .records()
@@ -364,8 +351,7 @@ async fn a_client_that_cannot_retry_waits_for_bytes_beyond_its_deadline() {
 
 #[tokio::test]
 async fn a_wide_request_of_an_administrator_waits_for_space_too() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     own.channels().create_channel(NewChannel { partitions: 1_000, ..new("orders") }).await.unwrap();
     let (pipeline, request) = (own.records().pipeline(), || request_for(0..1_000, &batch_of(&["x"])));
     drop(pipeline.produce(request(), Duration::ZERO).await);
@@ -376,8 +362,7 @@ async fn a_wide_request_of_an_administrator_waits_for_space_too() {
 /// Such a user is never refused.
 #[tokio::test]
 async fn a_user_is_named_if_its_wide_request_fills_its_share_for_seconds() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     own.channels().create_channel(NewChannel { partitions: 100, ..new("orders") }).await.unwrap();
     let [eve, _] = tenants(&own).await;
     let pipeline = eve.records().pipeline();
@@ -400,8 +385,7 @@ async fn a_user_is_named_if_its_wide_request_fills_its_share_for_seconds() {
 /// A client that does not read its answers has futures that nobody polls.
 #[tokio::test]
 async fn an_append_frees_its_share_although_nobody_takes_the_answer() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let (log, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
     let mut unread = Vec::new();
     for _ in 0..4 {
@@ -413,8 +397,7 @@ async fn an_append_frees_its_share_although_nobody_takes_the_answer() {
 /// Regression: with `timeout_ms` 0, a user freed its share at once, and its entries filled the node.
 #[tokio::test]
 async fn an_append_keeps_its_share_although_its_client_gives_up() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let (log, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
     for _ in 0..300 {
         drop(eve.records().produce(log, batch_of(&["given up"])));
@@ -425,8 +408,7 @@ async fn an_append_keeps_its_share_although_its_client_gives_up() {
 
 #[tokio::test]
 async fn a_user_gets_three_quarters_of_the_open_transactions_of_a_raft_group() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     own.channels().create_channel(NewChannel { partitions: 16, ..new("orders") }).await.unwrap();
     let [eve, bob] = tenants(&own).await;
     let open = async |client: &Arc<Broker>, id: String, partition: i32| {

@@ -28,8 +28,7 @@ async fn log_with(own: &Broker, setting: &str, value: &str) -> (LogId, Chain) {
 /// Regression: an import needed only `write`, and ignored all settings of the channel.
 #[tokio::test]
 async fn only_the_restore_of_an_administrator_passes_the_limits_of_a_channel() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let (shop, batch) = (writer(&own).await, batch_of(&[&"x".repeat(2000)]));
     for (setting, value) in [
         ("max.message.bytes", "1024"),
@@ -55,8 +54,7 @@ async fn only_the_restore_of_an_administrator_passes_the_limits_of_a_channel() {
 
 #[tokio::test]
 async fn a_writer_imports_no_append_times_of_its_own() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let shop = writer(&own).await;
     let (log, chain) = log_with(&own, "message.timestamp.type", "LogAppendTime").await;
     let request = Request::Import { log, base: Offset(0), chain, after: None };
@@ -70,8 +68,7 @@ async fn a_writer_imports_no_append_times_of_its_own() {
 /// then counted as a duplicate, and the chains seemed to prove it.
 #[tokio::test]
 async fn only_an_administrator_names_the_chain_behind_a_batch() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let shop = writer(&own).await;
     change_access(&own, AccessRequest::Allow(acl("user:shop", "alter-configs", "channel:*"))).await;
     let (log, chain) = log_with(&own, "retention.ms", "-1").await;
@@ -90,8 +87,7 @@ async fn only_an_administrator_names_the_chain_behind_a_batch() {
 /// Regression: a user with a quota wrote and read at any rate through the admin API.
 #[tokio::test]
 async fn the_records_of_the_admin_api_wait_for_the_quota() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let (shop, log) = (writer(&own).await, channel(&own, "orders").await);
     let browse =
         Request::BrowseCommitted(BrowseRequest { log, from: BrowseFrom::Newest, count: 1, search: None });
@@ -113,8 +109,7 @@ async fn the_records_of_the_admin_api_wait_for_the_quota() {
 /// Regression: a repeated restore brought back a removed user, with the old password and permissions.
 #[tokio::test]
 async fn a_repeated_restore_completes_an_interrupted_one_and_undoes_no_removal() {
-    let mut node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (mut node, own) = TestNode::start_with_broker().await;
     let user =
         |name: &str| ArchivedAccess::User { name: name.to_owned(), keys: user_keys(CLUSTER, name, "old") };
     let rule = |user, operations| acl(user, operations, "channel:payroll");

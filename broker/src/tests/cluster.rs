@@ -6,7 +6,6 @@ mod nodes;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_consensus::core::ProposeError;
@@ -15,30 +14,10 @@ use tidelog_wire::ids::{LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::protocol::{ChannelStart, FetchRequest, NewChannel, OffsetSpec};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
-use crate::{Broker, BrokerError, Limits, NewSettings, ResponseBudget};
+use super::Counted;
+use crate::test_node::LIMITS;
+use crate::{Broker, BrokerError, NewSettings};
 use nodes::{Cluster, TIMEOUT};
-
-const LIMITS: Limits = Limits {
-    batch_bytes: 1 << 20,
-    fetch_bytes: 1 << 20,
-    fetch_wait: Duration::from_secs(30),
-    request: Duration::from_secs(30),
-    segment_bytes: 1 << 20,
-    groups: crate::GroupSettings::DEFAULT,
-    transaction_timeout: Duration::from_secs(3600),
-    delayed_cached: crate::DELAYED_CACHED,
-    unfinished_records: crate::UNFINISHED_MAX,
-    admins_when_cut_off: true,
-};
-
-/// A budget without a limit.
-struct Unlimited;
-
-impl ResponseBudget for Unlimited {
-    async fn grow(&mut self, _: usize) {}
-
-    fn shrink(&mut self, _: usize) {}
-}
 
 fn broker(cluster: &Cluster, number: usize) -> Arc<Broker> {
     let handle = cluster.node(number).clone();
@@ -113,7 +92,7 @@ async fn a_request_to_a_node_that_does_not_lead_names_the_leader() {
     .await;
     refused(&cluster, log, "produce", async |broker| broker.records().produce(log, first()).await).await;
     refused(&cluster, log, "fetch", async |broker| {
-        broker.records().fetch(&fetch(log, 0, false), &mut Unlimited).await
+        broker.records().fetch(&fetch(log, 0, false), &mut Counted::default()).await
     })
     .await;
     refused(&cluster, log, "offset", async |broker| {
@@ -176,14 +155,14 @@ async fn a_replica_answers_for_what_it_has_and_hands_over_its_leadership() {
     }
     until(&cluster, "the answers of a follower", async || {
         let (_, follower) = leader_and_follower(&cluster, log).await;
-        let found = follower.records().fetch(&fetch(log, 0, true), &mut Unlimited).await.unwrap();
+        let found = follower.records().fetch(&fetch(log, 0, true), &mut Counted::default()).await.unwrap();
         assert_eq!((found.batches.len(), found.next_offset), (1, Offset(1)));
         assert_eq!(follower.records().offset_at(log, OffsetSpec::Latest, true).await, Ok(Offset(1)));
         // A leader refuses this offset.
-        let ahead = follower.records().fetch(&fetch(log, 9, true), &mut Unlimited).await.ok()?;
+        let ahead = follower.records().fetch(&fetch(log, 9, true), &mut Counted::default()).await.ok()?;
         assert_eq!((ahead.batches.len(), ahead.next_offset, ahead.high_watermark), (0, Offset(9), Offset(1)));
         follower.begin_stop();
-        let stopping = follower.records().fetch(&fetch(log, 0, true), &mut Unlimited).await;
+        let stopping = follower.records().fetch(&fetch(log, 0, true), &mut Counted::default()).await;
         assert_eq!(stopping, Err(ProposeError::Stopping.into()));
         Some(())
     })

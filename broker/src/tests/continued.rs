@@ -30,8 +30,7 @@ async fn create_at(
 /// Consumers that had read everything, a part or nothing all receive the first record.
 #[tokio::test]
 async fn a_channel_that_is_created_again_continues_its_offsets() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     let log = created_again(&broker).await;
     for at in [OffsetSpec::Earliest, OffsetSpec::Latest] {
         assert_eq!(broker.records().offset_at(log, at, false).await, Ok(Offset(3)));
@@ -54,8 +53,7 @@ async fn a_channel_that_is_created_again_continues_its_offsets() {
 
 #[tokio::test]
 async fn cursors_continue_at_the_first_offset_of_the_new_log() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     let log = created_again(&broker).await;
     broker.records().produce(log, batch_of(&["d"])).await.unwrap();
     let at = |name: &str, offset| CursorInfo { name: name.to_owned(), offset: Offset(offset) };
@@ -67,8 +65,7 @@ async fn cursors_continue_at_the_first_offset_of_the_new_log() {
 /// After a trim, records are missing. A consumer that was behind must learn of it.
 #[tokio::test]
 async fn a_fetch_below_a_trimmed_log_is_still_an_error() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     let log = created_again(&broker).await;
     broker.records().produce(log, batch_of(&["d"])).await.unwrap();
     broker.records().produce(log, batch_of(&["e"])).await.unwrap();
@@ -79,8 +76,7 @@ async fn a_fetch_below_a_trimmed_log_is_still_an_error() {
 
 #[tokio::test]
 async fn a_start_offset_replaces_the_end_of_the_previous_generation() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     let mut log = created_again(&broker).await;
     for start in [0, 70] {
         broker.channels().delete_channel("orders", None).await.unwrap();
@@ -96,8 +92,7 @@ async fn a_start_offset_replaces_the_end_of_the_previous_generation() {
 /// The new log is still empty when the node restarts.
 #[tokio::test]
 async fn an_empty_log_keeps_its_first_offset_over_restarts() {
-    let mut node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (mut node, broker) = TestNode::start_with_broker().await;
     let log = created_again(&broker).await;
     drop(broker);
     node.restart_after(|_| {}).await;
@@ -109,8 +104,7 @@ async fn an_empty_log_keeps_its_first_offset_over_restarts() {
 /// offset and the same leader epoch. So the consumer saw no difference, and skipped it.
 #[tokio::test]
 async fn a_leader_epoch_of_the_source_ends_with_the_restored_records() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     let (source, base, chain) = (channel(&broker, "orders").await, Offset(0), tidelog_wire::ids::Chain(0));
     let of_source = broker.channels().leader_epoch(source).unwrap();
     let restored = broker
@@ -132,8 +126,7 @@ async fn a_leader_epoch_of_the_source_ends_with_the_restored_records() {
 /// records of it, so the client was told that the logs diverge, and waited after its first fetch.
 #[tokio::test]
 async fn a_consumer_within_restored_records_does_not_diverge() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     let (source, base, chain) = (channel(&broker, "orders").await, Offset(0), tidelog_wire::ids::Chain(0));
     let start = ChannelStart::Restored(vec![(base, chain); 2]);
     let restored =
@@ -156,9 +149,7 @@ async fn only_an_administrator_copies_batches_of_transactions() {
 
     use crate::test_node::{acl, change_access};
 
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
-    let log = channel(&own, "orders").await;
+    let (_node, own, log) = node_with_channel("orders").await;
     change_access(&own, AccessRequest::Allow(acl("user:alice", "write", "channel:orders"))).await;
     let alice = own.serve_as(Principal::User("alice".to_owned()));
     let (producer, end) = (ProducerEpoch { id: ProducerId(7), epoch: 0 }, TransactionEnd::Aborted);

@@ -44,9 +44,7 @@ async fn committed(broker: &Broker, log: LogId) -> (Vec<u64>, u64) {
 
 #[tokio::test]
 async fn an_operator_finds_the_transaction_that_holds_a_partition_back_and_aborts_it() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     broker.records().produce(log, batch_of(&["before"])).await.unwrap();
     let producer = begin_transaction(&broker, "stuck", "orders", "open").await;
     let later = begin_transaction(&broker, "later", "orders", "committed").await;
@@ -81,8 +79,7 @@ async fn an_operator_finds_the_transaction_that_holds_a_partition_back_and_abort
 
 #[tokio::test]
 async fn a_late_abort_neither_claims_success_nor_hits_the_next_transaction() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     channel(&broker, "orders").await;
     let producer = begin_transaction(&broker, "billing", "orders", "first").await;
     let first = number(&broker, "billing").await;
@@ -98,9 +95,7 @@ async fn a_late_abort_neither_claims_success_nor_hits_the_next_transaction() {
 /// one knew nothing of that, and acknowledged the commit.
 #[tokio::test]
 async fn a_transaction_that_a_recovery_has_cut_off_from_its_coordinator_cannot_be_committed() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (node, broker, log) = node_with_channel("orders").await;
     let first = begin_transaction(&broker, "billing", "orders", "first").await;
     let session = TransactionSession::default();
     let commit = TransactionEnd::Committed;
@@ -137,8 +132,7 @@ async fn a_transaction_that_a_recovery_has_cut_off_from_its_coordinator_cannot_b
 
 #[tokio::test]
 async fn only_a_copied_transaction_can_be_aborted_in_one_log() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     let (orders, restored) = (channel(&broker, "orders").await, channel(&broker, "restored").await);
     let producer = begin_transaction(&broker, "billing", "orders", "open").await;
     let batch = transactional_batch_of(producer, "copied");
@@ -160,8 +154,7 @@ async fn only_a_copied_transaction_can_be_aborted_in_one_log() {
 
 #[tokio::test]
 async fn a_client_sees_only_its_transactional_ids_and_channels() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let (orders, salaries) = (channel(&own, "orders").await, channel(&own, "salaries").await);
     begin_transaction(&own, "billing", "salaries", "x").await;
     begin_transaction(&own, "payroll", "orders", "x").await;
@@ -179,9 +172,7 @@ async fn a_client_sees_only_its_transactional_ids_and_channels() {
 /// Consumers commit the offset behind their last record, which is before the control batch.
 #[tokio::test]
 async fn control_batches_and_aborted_records_at_the_end_of_a_log_are_no_lag() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     for outcome in [TransactionEnd::Committed, TransactionEnd::Aborted] {
         let producer = begin_transaction(&broker, "shop", "orders", "x").await;
         end(&broker, "shop", producer, outcome).await.unwrap();

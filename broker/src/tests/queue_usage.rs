@@ -79,9 +79,7 @@ async fn no_finding(broker: &Broker, kind: FindingKind) {
 /// Regression: a group had given up all its records, and neither the verdict nor a metric of the group showed it.
 #[tokio::test]
 async fn dead_letters_are_a_notice_and_a_metric_until_they_are_retried_or_discarded() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "jobs").await;
+    let (_node, broker, log) = node_with_channel("jobs").await;
     broker.records().produce(log, batch_of(&["a", "b"])).await.unwrap();
     broker.queues().subscribe("mailer", "jobs", vec![(log, Offset::ZERO)]).await.unwrap();
     reject(&broker, log, 0).await;
@@ -112,9 +110,7 @@ async fn dead_letters_are_a_notice_and_a_metric_until_they_are_retried_or_discar
 /// Regression: a queue without workers stored no removal, so no event reported it.
 #[tokio::test]
 async fn removed_jobs_are_a_notice_also_before_a_worker_comes() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "jobs").await;
+    let (node, broker, log) = node_with_channel("jobs").await;
     for values in [&["a", "b"][..], &["c"]] {
         broker.records().produce(log, batch_of(values)).await.unwrap();
     }
@@ -153,9 +149,7 @@ async fn removed_jobs_are_a_notice_also_before_a_worker_comes() {
 
 #[tokio::test]
 async fn an_abandoned_queue_is_stuck_until_a_worker_comes_but_the_cluster_stays_healthy() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "jobs").await;
+    let (node, broker, log) = node_with_channel("jobs").await;
     append_before(&node, log, 2).await;
     broker.queues().subscribe("mailer", "jobs", vec![(log, Offset::ZERO)]).await.unwrap();
     assert_eq!(subscription(&broker).await.stuck, [], "a new group has time to start its workers");
@@ -184,9 +178,7 @@ async fn an_abandoned_queue_is_stuck_until_a_worker_comes_but_the_cluster_stays_
 
 #[tokio::test]
 async fn a_missing_dead_letter_channel_is_a_finding_until_its_command_is_run() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "jobs").await;
+    let (_node, broker, log) = node_with_channel("jobs").await;
     broker.records().produce(log, batch_of(&["poison"])).await.unwrap();
     let target = [(crate::queues::DEAD_LETTERS.to_owned(), Some("failed".to_owned()))];
     broker.queues().configure("mailer", target.into(), false).await.unwrap();
@@ -209,8 +201,7 @@ async fn a_missing_dead_letter_channel_is_a_finding_until_its_command_is_run() {
 
 #[tokio::test]
 async fn the_oldest_subscriptions_keep_their_series_and_the_others_are_added_up() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     broker.monitoring().start_sampling(1);
     let log = channel(&broker, "jobs").await;
     broker.records().produce(log, batch_of(&["a", "b", "c"])).await.unwrap();

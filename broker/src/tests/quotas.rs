@@ -22,8 +22,7 @@ async fn allow_writing(own: &Broker, user: &str) {
 
 #[tokio::test]
 async fn a_new_connection_waits_for_the_debt_of_its_user_until_the_quota_changes_or_the_node_stops() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     assert!(!connect(&own, "ann").has_quotas());
     allow_writing(&own, "ann").await;
     allow_writing(&own, "bob").await;
@@ -49,8 +48,7 @@ async fn a_new_connection_waits_for_the_debt_of_its_user_until_the_quota_changes
 /// Otherwise all waiting consumers would read at the same moment, and then pause for long.
 #[tokio::test]
 async fn a_fetch_pays_as_much_as_its_predecessor_in_advance_and_gets_the_surplus_back() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     set_quota(&own, "ann", Rates { produce: None, consume: Some(1 << 40) }).await;
     let ann = connect(&own, "ann");
     ann.settle_fetch(&mut ann.admit_fetch(None, None).await.unwrap(), None, LARGE);
@@ -67,8 +65,7 @@ async fn a_fetch_pays_as_much_as_its_predecessor_in_advance_and_gets_the_surplus
 /// blocked all clients of a bucket.
 #[tokio::test]
 async fn a_request_costs_nothing_without_a_permission_or_if_it_does_not_arrive() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     allow_writing(&own, "ann").await;
     set_quota(&own, "*", SLOW).await;
     assert!(connect(&own, "eve").admit_produce(None, LARGE).await.is_none());
@@ -83,8 +80,7 @@ async fn a_request_costs_nothing_without_a_permission_or_if_it_does_not_arrive()
 /// Regression: after an answer without records, a consumer went to the end of the queue, and never got its turn.
 #[tokio::test]
 async fn a_fetch_gets_the_place_of_a_predecessor_that_gave_up() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     set_quota(&own, "ann", SLOW).await;
     let [gone, early, late] = ["ann"; 3].map(|user| connect(&own, user));
     gone.settle_fetch(&mut gone.admit_fetch(None, None).await.unwrap(), None, LARGE);
@@ -103,8 +99,7 @@ async fn a_fetch_gets_the_place_of_a_predecessor_that_gave_up() {
 /// Regression: the throttle time left out the requests that waited. Java producers timed out, and wrote duplicates.
 #[tokio::test]
 async fn the_throttle_time_of_a_producer_lasts_until_its_next_turn() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     allow_writing(&own, "ann").await;
     set_quota(&own, "ann", SLOW).await;
     let [first, second] = ["ann"; 2].map(|user| connect(&own, user));
@@ -120,8 +115,7 @@ async fn the_throttle_time_of_a_producer_lasts_until_its_next_turn() {
 /// time of each from its turn on the connection, appended one at that moment, and then also its repetition.
 #[tokio::test]
 async fn no_request_begins_while_the_backlog_of_its_connection_times_out() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     allow_writing(&own, "ann").await;
     set_quota(&own, "ann", SLOW).await;
     let (ann, timeout) = (connect(&own, "ann"), Duration::from_secs(30));

@@ -33,9 +33,7 @@ fn keyed(keys: &[Option<&str>]) -> Bytes {
 /// from before. The thread that applies entries reported the change first and published the catalogue later.
 #[tokio::test]
 async fn settings_change_while_records_arrive() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     let large = batch_of(&["x".repeat(300).as_str()]);
     broker.records().produce(log, large.clone()).await.unwrap();
     assert_eq!(shown(&broker, "max.message.bytes").await, ("1048576".to_owned(), false, true));
@@ -58,9 +56,7 @@ async fn settings_change_while_records_arrive() {
 /// The error lists the records, because some clients then resend the others.
 #[tokio::test]
 async fn a_compacted_channel_takes_only_records_with_a_key() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     let append = [("cleanup.policy".to_owned(), SettingChange::Append("compact".to_owned()))].into();
     broker.channels().change_settings("orders", &append, false).await.unwrap();
     assert_eq!(shown(&broker, "cleanup.policy").await, ("compact,delete".to_owned(), true, true));
@@ -74,9 +70,7 @@ async fn a_compacted_channel_takes_only_records_with_a_key() {
 
 #[tokio::test]
 async fn records_get_the_time_of_their_append_if_the_channel_asks_for_it() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     assert!(!broker.channels().stamps_append_time(log));
     set(&broker, "message.timestamp.type", "LogAppendTime").await.unwrap();
     assert!(broker.channels().stamps_append_time(log));
@@ -92,8 +86,7 @@ async fn records_get_the_time_of_their_append_if_the_channel_asks_for_it() {
 /// A promise that is accepted and then not kept would surprise its user later.
 #[tokio::test]
 async fn a_value_whose_promise_the_nodes_do_not_keep_is_refused_by_name() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     channel(&broker, "orders").await;
     let refused = [
         ("min.insync.replicas", "2"),
@@ -124,8 +117,7 @@ async fn a_value_whose_promise_the_nodes_do_not_keep_is_refused_by_name() {
 
 #[tokio::test]
 async fn a_setting_without_effect_is_stored_and_marked() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     channel(&broker, "orders").await;
     set(&broker, "compression.type", "lz4").await.unwrap();
     assert_eq!(shown(&broker, "compression.type").await, ("lz4".to_owned(), true, false));
@@ -145,8 +137,7 @@ async fn a_setting_without_effect_is_stored_and_marked() {
 /// MirrorMaker sends the settings of every topic in each round.
 #[tokio::test]
 async fn a_change_that_changes_nothing_needs_no_raft_entry() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (node, broker) = TestNode::start_with_broker().await;
     channel(&broker, "orders").await;
     set(&broker, "retention.ms", "1000").await.unwrap();
     let mut catalogue = node.handle().watch_catalogue();
@@ -158,9 +149,7 @@ async fn a_change_that_changes_nothing_needs_no_raft_entry() {
 #[tokio::test]
 async fn a_record_whose_time_is_too_far_from_the_clock_is_refused() {
     const HOUR: i64 = 3_600_000;
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (node, broker, log) = node_with_channel("orders").await;
     let now = node.handle().append_time().get();
     // The record in question is neither the first nor the last one.
     let refused_by = async |time: i64| {
@@ -215,8 +204,7 @@ async fn a_channel_raises_its_limit_for_batches_and_the_budget_covers_them() {
 /// with the defaults could never be limited to less than 128 MiB.
 #[tokio::test]
 async fn segments_follow_a_later_size_limit() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     channel(&broker, "orders").await;
     set(&broker, "retention.bytes", "1000000").await.unwrap();
     assert_eq!(shown(&broker, "segment.bytes").await, ("125000".to_owned(), false, true));
@@ -227,9 +215,7 @@ async fn segments_follow_a_later_size_limit() {
 /// The defaults count for channels that exist, and for later ones. They need a permission for the cluster.
 #[tokio::test]
 async fn the_settings_of_a_beginning_count_for_all_its_channels() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     let max = |value: &str| [("max.message.bytes".to_owned(), SettingChange::Set(value.to_owned()))].into();
     broker.channels().change_settings("ord*", &max("200"), false).await.unwrap();
     assert_eq!(shown(&broker, "max.message.bytes").await, ("200".to_owned(), false, true));
@@ -245,9 +231,7 @@ async fn the_settings_of_a_beginning_count_for_all_its_channels() {
 
 #[tokio::test]
 async fn partitions_are_added_to_a_channel_with_records() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     broker.records().produce(log, batch_of(&["a"])).await.unwrap();
     for _ in 0..2 {
         broker.channels().set_partitions("orders", 5).await.unwrap();

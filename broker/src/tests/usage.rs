@@ -70,8 +70,7 @@ pub(super) async fn samples(broker: &Broker, prefix: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn a_channel_counts_its_traffic_and_starts_anew_when_it_is_created_again() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     let (log, batch) = (channel(&broker, "orders").await, batch_of(&["paid", "shipped"]));
     broker.records().produce(log, batch.clone()).await.unwrap();
     for _ in 0..2 {
@@ -99,8 +98,7 @@ async fn a_channel_counts_its_traffic_and_starts_anew_when_it_is_created_again()
 
 #[tokio::test]
 async fn the_newest_channels_share_one_series() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     broker.monitoring().start_sampling(1);
     for name in ["oldest", "b", "a"] {
         broker.records().produce(channel(&broker, name).await, batch_of(&["x"])).await.unwrap();
@@ -112,9 +110,7 @@ async fn the_newest_channels_share_one_series() {
 
 #[tokio::test]
 async fn the_age_of_a_lag_is_that_of_the_oldest_unread_record_that_is_left() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (node, broker, log) = node_with_channel("orders").await;
     for hours in [9, 5, 2] {
         append_before(&node, log, hours).await;
     }
@@ -139,9 +135,7 @@ async fn the_age_of_a_lag_is_that_of_the_oldest_unread_record_that_is_left() {
 
 #[tokio::test]
 async fn samples_give_the_trend_of_a_lag_and_the_last_hour() {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
-    let log = channel(&broker, "orders").await;
+    let (_node, broker, log) = node_with_channel("orders").await;
     commit(&broker, "billing", log, 0).await;
     for _ in 0..2 {
         broker.records().produce(log, batch_of(&["x"])).await.unwrap();
@@ -160,8 +154,7 @@ async fn samples_give_the_trend_of_a_lag_and_the_last_hour() {
 
 #[tokio::test]
 async fn a_client_sees_only_its_channels_and_consumer_groups() {
-    let node = TestNode::start().await;
-    let own = node.broker(LIMITS);
+    let (_node, own) = TestNode::start_with_broker().await;
     let (orders, salaries) = (channel(&own, "orders").await, channel(&own, "salaries").await);
     for (name, log) in [("billing", orders), ("billing", salaries), ("payroll", salaries)] {
         commit(&own, name, log, 0).await;
@@ -218,8 +211,7 @@ fn attach_expiring_certificates(broker: &Broker) {
 #[tokio::test]
 async fn the_operators_page_lists_all_metrics_with_the_texts_of_the_code() {
     let page = include_str!("../../../docs/operations/metrics.md");
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (_node, broker) = TestNode::start_with_broker().await;
     attach_expiring_certificates(&broker);
     broker.counts().observe_request("native", "Produce", PROMPT);
     broker.counts().observe_throttle(tidelog_wire::quotas::Direction::Produce, "enforced", PROMPT);

@@ -9,8 +9,9 @@ use tidelog_engine::storage::{OpenMode, Position, Storage};
 use tidelog_wire::ids::{Chain, LeaderEpoch, Offset, TimestampMs};
 
 use crate::world::{
-    CONFIG, LOG, append, batch, embedded_engine, engine, entry, formatted, log_files, make_checkpoint, open,
-    read_all, read_file, segment_path, shared,
+    CONFIG, LOG, append, append_durably, batch, embedded_engine, empty_embedded, empty_replica, engine,
+    entry, formatted, log_files, make_checkpoint, open, read_all, read_file, replica_with, segment_path,
+    shared,
 };
 
 /// Appended batches are read back byte for byte, except for offset and epoch, from any offset.
@@ -42,9 +43,7 @@ fn batches_come_back_whole_from_any_offset_across_segments() {
 /// A reader that follows the log needs the disk only for the first read of each segment, and for the rest of a sealed one.
 #[test]
 fn a_cached_read_gives_what_an_ordinary_one_gives() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
+    let (disk, _engine, mut writer) = empty_replica(1);
     let (reader, mut next, mut missed) = (writer.reader(), Offset::ZERO, 0);
     for round in 0..50 {
         append(&mut writer, 2 * round + 1..=2 * round + 2);
@@ -93,10 +92,7 @@ fn a_cached_read_leaves_each_problem_to_an_ordinary_one() {
         }),
     ];
     for (name, cause) in problems {
-        let disk = formatted(1);
-        let engine = engine(&disk);
-        let (mut writer, _) = open(&engine, None);
-        append(&mut writer, 1..=3);
+        let (disk, engine, writer) = replica_with(1, 1..=3);
         let reader = writer.reader();
         let [_, next] = [(); 2].map(|()| reader.read(Offset::ZERO, 1).unwrap().next);
         assert!(reader.read_cached(next, 1 << 20).is_some(), "the first of two readers");
@@ -124,9 +120,7 @@ fn many_at_once_leave_the_same_bytes_as_one_at_a_time() {
 /// The chain depends only on the batches, so every replica has the same chain at the same offset.
 #[test]
 fn the_chain_is_known_at_every_batch_end() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
+    let (_disk, _engine, mut writer) = empty_replica(1);
     let appended = append(&mut writer, 1..=50);
     let reader = writer.reader();
     assert_eq!(reader.chain_at(Offset::ZERO).unwrap(), Chain::ZERO);
@@ -139,10 +133,7 @@ fn the_chain_is_known_at_every_batch_end() {
 
 #[test]
 fn a_time_leads_to_the_first_batch_that_is_not_older() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=50);
+    let (_disk, _engine, writer) = replica_with(1, 1..=50);
     let reader = writer.reader();
     for number in 1..=50_u64 {
         let time = TimestampMs(i64::try_from(1_000 * number).unwrap());
@@ -156,9 +147,7 @@ fn a_time_leads_to_the_first_batch_that_is_not_older() {
 /// The append time never falls within a log, whatever the clocks of successive leaders.
 #[test]
 fn append_time_never_falls() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
+    let (_disk, _engine, mut writer) = empty_replica(1);
     let (first, mut stamp) = entry(9);
     assert_eq!(writer.append(&first, stamp).unwrap().append_time, TimestampMs(90));
     stamp.append_time = TimestampMs(20);
@@ -168,9 +157,7 @@ fn append_time_never_falls() {
 /// A waiting reader is woken once, by the append that it waits for, and not after it was dropped.
 #[test]
 fn readers_are_woken_by_what_they_wait_for() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
+    let (_disk, engine, mut writer) = empty_replica(1);
     let reader = writer.reader();
     let woken = Arc::new(AtomicUsize::new(0));
     let wake = |woken: &Arc<AtomicUsize>| {
@@ -197,10 +184,7 @@ fn readers_are_woken_by_what_they_wait_for() {
 /// A batch larger than a segment gets its own segment.
 #[test]
 fn a_large_batch_gets_a_segment_of_its_own() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=1);
+    let (disk, _engine, mut writer) = replica_with(1, 1..=1);
     let (_, stamp) = entry(2);
     let large = batch(2, 1, 100_000);
     writer.append(&large, stamp).unwrap();
@@ -232,9 +216,7 @@ fn a_batch_refused_by_a_full_disk_is_appended_later_as_if_nothing_had_been() {
     let (mut writer, _) = open(&engine(&undisturbed), None);
     append(&mut writer, 1..=40);
     for free in (0..16_000).step_by(331) {
-        let disk = formatted(1);
-        let engine = engine(&disk);
-        let (mut writer, _) = open(&engine, None);
+        let (disk, _engine, mut writer) = empty_replica(1);
         disk.set_free_bytes(free);
         let mut refused = 0;
         for index in 1..=40 {
@@ -286,11 +268,8 @@ fn a_reopened_segment_is_indexed_while_it_is_written() {
 #[test]
 fn a_batch_with_a_wrong_count_affects_only_itself() {
     for bit in 0..8 {
-        let disk = formatted(3);
-        let (log, _) = shared(&disk);
-        for number in 0..4 {
-            log.append_durable(&batch(number, 2, 100), TimestampMs(5)).unwrap();
-        }
+        let (disk, log) = empty_embedded(3);
+        append_durably(&log, 0..4, 2, 100, TimestampMs(5));
         let file = read_file(&disk, &segment_path(0));
         let second = 80 + u64::from(u32::from_le_bytes(file[84..88].try_into().unwrap()));
         // Low byte of lastOffsetDelta, after the frame header.
@@ -311,11 +290,8 @@ fn a_batch_with_a_wrong_count_affects_only_itself() {
 /// that batch returned neither data nor an error.
 #[test]
 fn a_batch_that_reaches_into_the_next_segment_is_named_not_passed_over() {
-    let disk = formatted(3);
-    let (log, _) = shared(&disk);
-    for number in 0..12 {
-        log.append_durable(&batch(number, 4, 400), TimestampMs(5)).unwrap();
-    }
+    let (disk, log) = empty_embedded(3);
+    append_durably(&log, 0..12, 4, 400, TimestampMs(5));
     drop(log);
     disk.crash(Crash::ProcessOnly);
     let bases: Vec<u64> =
@@ -342,8 +318,7 @@ fn a_batch_that_reaches_into_the_next_segment_is_named_not_passed_over() {
 /// reported as damaged too, because the search after the marker began one byte too late.
 #[test]
 fn a_batch_behind_a_mark_is_not_named_with_the_damage_before_it() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(7);
     for number in 0..3 {
         log.append_durable(&batch(number, 2, 100), TimestampMs(5)).unwrap();
         log.idle().unwrap();
@@ -365,9 +340,7 @@ fn refused_and_broken_bytes_of_one_segment_are_told_apart() {
     let disk = formatted(3);
     let config = LogConfig { segment_bytes: 1 << 20, ..CONFIG };
     let (log, _) = embedded_engine(&disk).open_log(LOG, config).unwrap();
-    for number in 0..60 {
-        log.append_durable(&batch(number, 1, 1_000), TimestampMs(5)).unwrap();
-    }
+    append_durably(&log, 0..60, 1, 1_000, TimestampMs(5));
     let (path, whole) = (segment_path(0), read_file(&disk, &segment_path(0)));
     let frame = 48 + u64::try_from(batch(0, 1, 1_000).bytes().len()).unwrap();
     let refused = 80 + 10 * frame + 200;
@@ -393,11 +366,8 @@ fn refused_and_broken_bytes_of_one_segment_are_told_apart() {
 /// some offsets of the batch itself were missing from it.
 #[test]
 fn damage_begins_where_a_batch_begins_that_says_too_few_records() {
-    let disk = formatted(3);
-    let (log, _) = shared(&disk);
-    for number in 0..4 {
-        log.append_durable(&batch(number, 2, 100), TimestampMs(5)).unwrap();
-    }
+    let (disk, log) = empty_embedded(3);
+    append_durably(&log, 0..4, 2, 100, TimestampMs(5));
     let file = read_file(&disk, &segment_path(0));
     let second = 80 + u64::from(u32::from_le_bytes(file[84..88].try_into().unwrap()));
     disk.flip_bit(&segment_path(0), Position(second + 48 + 26), 0).unwrap();

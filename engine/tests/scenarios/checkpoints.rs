@@ -8,8 +8,8 @@ use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, SimDis
 use tidelog_wire::ids::{LogId, Offset, Partition, RaftIndex};
 
 use crate::world::{
-    CONFIG, GROUP, LOG, append, checkpoint, data, engine, formatted, log_files, make_checkpoint, open,
-    options,
+    CONFIG, GROUP, LOG, append, checkpoint, data, empty_replica, engine, formatted, log_files,
+    make_checkpoint, options, replica_with,
 };
 
 fn file(index: u64) -> std::path::PathBuf {
@@ -19,9 +19,7 @@ fn file(index: u64) -> std::path::PathBuf {
 /// Of three checkpoints the two newest are kept. The raft log may be compacted up to the older one.
 #[test]
 fn the_two_newest_checkpoints_are_kept() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
+    let (disk, engine, mut writer) = empty_replica(1);
     assert!(engine.load_checkpoint(GROUP).unwrap().is_none());
     for index in 1..=3 {
         append(&mut writer, index..=index);
@@ -41,9 +39,7 @@ fn the_two_newest_checkpoints_are_kept() {
 /// start refuses.
 #[test]
 fn a_bad_checkpoint_falls_back_to_the_older_one() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
+    let (disk, engine, mut writer) = empty_replica(1);
     for index in 1..=2 {
         append(&mut writer, index..=index);
         make_checkpoint(&engine, index, &writer);
@@ -61,10 +57,7 @@ fn a_bad_checkpoint_falls_back_to_the_older_one() {
 #[test]
 fn a_power_cut_while_writing_leaves_a_valid_checkpoint() {
     for seed in 0..200 {
-        let disk = formatted(seed);
-        let first = engine(&disk);
-        let (mut writer, _) = open(&first, None);
-        append(&mut writer, 1..=3);
+        let (disk, first, mut writer) = replica_with(seed, 1..=3);
         make_checkpoint(&first, 3, &writer);
         append(&mut writer, 4..=6);
         writer.sync_target().run().unwrap();
@@ -84,10 +77,7 @@ fn a_power_cut_while_writing_leaves_a_valid_checkpoint() {
 /// they were pinned. The installation of its snapshot failed.
 #[test]
 fn nothing_that_a_kept_checkpoint_names_is_unlinked() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=40);
+    let (disk, engine, mut writer) = replica_with(1, 1..=40);
     make_checkpoint(&engine, 40, &writer);
     let files = log_files(&disk).len();
     writer.set_log_start(Offset(60)).unwrap();
@@ -111,10 +101,7 @@ fn nothing_that_a_kept_checkpoint_names_is_unlinked() {
 /// restarts in between.
 #[test]
 fn a_removed_log_is_unlinked_even_after_a_restart() {
-    let disk = formatted(1);
-    let first = engine(&disk);
-    let (mut writer, _) = open(&first, None);
-    append(&mut writer, 1..=5);
+    let (disk, first, writer) = replica_with(1, 1..=5);
     make_checkpoint(&first, 5, &writer);
     let mut without = checkpoint(6, &writer);
     without.logs.clear();

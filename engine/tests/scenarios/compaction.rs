@@ -16,7 +16,8 @@ use tidelog_wire::ids::{LeaderEpoch, Offset, ProducerId, RaftIndex, TimestampMs}
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
 
 use crate::world::{
-    Content, LOG, data, engine, formatted, log_files, make_checkpoint, open, segment_path, verify_segment,
+    Content, LOG, data, empty_replica, engine, formatted, log_files, make_checkpoint, open, segment_path,
+    verify_segment,
 };
 
 mod headers;
@@ -57,9 +58,7 @@ fn written() -> (SimDisk, LogState) {
 }
 
 fn written_with(has_producers: bool) -> (SimDisk, LogState) {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
+    let (disk, engine, mut writer) = empty_replica(1);
     for index in 1..=LAST {
         let append_time = TimestampMs(i64::try_from(10 * index).unwrap());
         let stamp = AppendStamp {

@@ -18,8 +18,8 @@ use tidelog_engine::storage::{DirEntry, DirectoryLock, File, FileFacts, OpenMode
 use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 
 use crate::world::{
-    CONFIG, LOG, append, batch, checkpoint, data, engine, entry, formatted, make_checkpoint, open, options,
-    read_all, shared,
+    CONFIG, LOG, append, batch, checkpoint, data, empty_embedded, entry, formatted, make_checkpoint, open,
+    options, read_all, replica_with, shared,
 };
 
 const NOW: TimestampMs = TimestampMs(5);
@@ -194,10 +194,7 @@ fn a_file_is_never_synced_by_two_at_once() {
 /// ended the process, because a fenced segment cannot be filled. Now the caller gets an error.
 #[test]
 fn a_segment_whose_sync_failed_is_not_ended() {
-    let disk = formatted(7);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=3);
+    let (disk, _engine, mut writer) = replica_with(7, 1..=3);
     disk.inject(Fault::next(Operation::Sync, Failure::Io).on_path(".seg"));
     assert!(writer.sync_target().run().is_err());
     let end = writer.state().end;
@@ -209,10 +206,7 @@ fn a_segment_whose_sync_failed_is_not_ended() {
 /// if opening fails.
 #[test]
 fn a_log_that_is_being_opened_is_not_opened_by_another() {
-    let disk = formatted(7);
-    let first = engine(&disk);
-    let (mut writer, _) = open(&first, None);
-    append(&mut writer, 1..=3);
+    let (disk, first, writer) = replica_with(7, 1..=3);
     let state = make_checkpoint(&first, 3, &writer);
     drop((writer, first));
 
@@ -236,10 +230,7 @@ fn a_log_that_is_being_opened_is_not_opened_by_another() {
 /// Its files were unlinked although it had a writer.
 #[test]
 fn a_log_that_is_opened_while_orphans_are_removed_keeps_its_files() {
-    let disk = formatted(7);
-    let first = engine(&disk);
-    let (mut writer, _) = open(&first, None);
-    append(&mut writer, 1..=3);
+    let (disk, first, writer) = replica_with(7, 1..=3);
     writer.sync_target().run().unwrap();
     let state = writer.state();
     let mut without = checkpoint(3, &writer);
@@ -382,8 +373,7 @@ fn a_trim_blocks_nothing_while_it_syncs_and_unlinks() {
 /// callback that called the log caused a deadlock. Now callbacks run at the end of the call.
 #[test]
 fn a_callback_may_append_to_sync_and_trim_the_log_it_waited_for() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
+    let (_disk, log) = empty_embedded(7);
     let back = Arc::new(AtomicU64::new(0));
     let ask = |number| {
         let (log, back) = (log.clone(), Arc::clone(&back));

@@ -12,7 +12,7 @@ use tidelog_wire::ids::{ClusterId, Generation, Incarnation, LogId, NodeId, Offse
 
 use crate::world::{
     CONFIG, LOG, append, data, engine, entry, formatted, log_files, make_checkpoint, open, options, read_all,
-    read_file, segment_path,
+    read_file, replica_with, segment_path,
 };
 
 const NEW: NewIdentity = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(2) };
@@ -47,10 +47,7 @@ fn directories_without_any_file_do_not_keep_a_directory_from_being_formatted() {
 
 /// A log with a checkpoint, in a directory on another disk.
 fn on_its_own_disk() -> (SimDisk, tidelog_engine::replica::LogState) {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=40);
+    let (disk, engine, writer) = replica_with(1, 1..=40);
     let state = make_checkpoint(&engine, 40, &writer);
     drop((writer, engine));
     disk.crash(Crash::ProcessOnly);
@@ -107,10 +104,7 @@ fn a_staged_segment_is_adopted_on_another_disk() {
 /// had a name, and reported everything as durable.
 #[test]
 fn a_sync_of_a_deleted_segment_fails_and_one_of_a_trimmed_segment_does_not() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=60);
+    let (disk, engine, mut writer) = replica_with(1, 1..=60);
     let before = writer.sync_target();
     writer.set_log_start(Offset(50)).unwrap();
     engine.write_checkpoint(&crate::world::checkpoint(60, &writer)).unwrap();
@@ -159,10 +153,7 @@ fn more_logs_take_records_than_files_may_be_open() {
 /// sync the same file successfully, for example during the installation of a snapshot.
 #[test]
 fn no_checkpoint_is_written_after_the_sync_of_an_idle_file_has_failed() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=3);
+    let (disk, engine, writer) = replica_with(1, 1..=3);
     let checkpoint = crate::world::checkpoint(3, &writer);
     disk.inject(Fault::next(Operation::Sync, Failure::Io).on_path(".seg"));
     assert!(!engine.storage().close_idle(), "the file stays open");
@@ -175,10 +166,7 @@ fn no_checkpoint_is_written_after_the_sync_of_an_idle_file_has_failed() {
 /// file helps then too.
 #[test]
 fn an_append_without_a_handle_closes_an_idle_file_and_goes_on() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=3);
+    let (disk, engine, mut writer) = replica_with(1, 1..=3);
     let other = LogId { generation: Generation(9), partition: Partition(0) };
     let (mut another, _) = engine.open_log(other, CONFIG, None).unwrap();
     disk.inject(Fault::next(Operation::Create, Failure::NoHandles).on_path("logs/9"));

@@ -14,7 +14,8 @@ use tidelog_engine::storage::{OpenMode, Position, Storage};
 use tidelog_wire::ids::{GroupId, LogId, Offset, Partition, TimestampMs};
 
 use crate::world::{
-    CONFIG, LOG, batch, embedded_engine, formatted, log_files, read_all, read_file, segment_path, shared,
+    CONFIG, LOG, append_durably, batch, embedded_engine, empty_embedded, formatted, log_files, read_all,
+    read_file, segment_path, shared,
 };
 
 const NOW: TimestampMs = TimestampMs(5);
@@ -23,8 +24,7 @@ const NOW: TimestampMs = TimestampMs(5);
 /// are assigned again.
 #[test]
 fn crash_before_sync_loses_only_the_unsynced_batch() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(7);
     log.append_durable(&batch(1, 1, 10), NOW).unwrap();
     let lost = log.append(&batch(2, 1, 10), NOW).unwrap();
     assert_eq!(log.reader().end(), Offset(1), "readers see only durable records");
@@ -39,8 +39,7 @@ fn crash_before_sync_loses_only_the_unsynced_batch() {
 /// A few syncs serve many waiting threads, and each gets its correct result.
 #[test]
 fn one_sync_serves_all_threads_that_wait() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(7);
     let appended = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for thread in 0..8 {
@@ -64,8 +63,7 @@ fn one_sync_serves_all_threads_that_wait() {
 /// A failed sync fences the log. From then on nothing is acknowledged as durable.
 #[test]
 fn a_failed_sync_fences_and_is_not_retried() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(7);
     log.append_durable(&batch(1, 1, 10), NOW).unwrap();
     disk.inject(Fault::next(Operation::Sync, Failure::Io).on_path(".seg"));
     assert!(matches!(log.append_durable(&batch(2, 1, 10), NOW), Err(EmbeddedError::Sync(_))));
@@ -79,11 +77,8 @@ fn a_failed_sync_fences_and_is_not_retried() {
 /// tail. The log stays open.
 #[test]
 fn damage_below_the_synced_mark_is_corruption() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
-    for number in 0..3 {
-        log.append_durable(&batch(number, 2, 10), NOW).unwrap();
-    }
+    let (disk, log) = empty_embedded(7);
+    append_durably(&log, 0..3, 2, 10, NOW);
     drop(log);
     disk.crash(Crash::ProcessOnly);
     disk.flip_bit(&segment_path(0), Position(80 + 48 + 70), 2).unwrap();
@@ -106,8 +101,7 @@ fn damage_below_the_synced_mark_is_corruption() {
 #[test]
 fn a_marker_proves_that_the_last_group_was_durable() {
     for marked in [false, true] {
-        let disk = formatted(7);
-        let (log, _) = shared(&disk);
+        let (disk, log) = empty_embedded(7);
         log.append_durable(&batch(1, 2, 10), NOW).unwrap();
         let last = log.append_durable(&batch(2, 2, 10), NOW).unwrap();
         if marked {
@@ -134,8 +128,7 @@ fn a_marker_proves_that_the_last_group_was_durable() {
 /// The file ends with preallocated zeros. Recovery does not treat them as damage.
 #[test]
 fn prefilled_zeros_are_not_a_torn_tail() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(7);
     log.append_durable(&batch(1, 1, 10), NOW).unwrap();
     let file = read_file(&disk, &segment_path(0));
     assert!(file.ends_with(&[0; 512]), "{} bytes without zeros at the end", file.len());
@@ -148,11 +141,8 @@ fn prefilled_zeros_are_not_a_torn_tail() {
 /// A trim is durable before anything is unlinked, and survives a restart.
 #[test]
 fn a_trim_survives_a_restart() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
-    for number in 0..60 {
-        log.append_durable(&batch(number, 1, 300), NOW).unwrap();
-    }
+    let (disk, log) = empty_embedded(7);
+    append_durably(&log, 0..60, 1, 300, NOW);
     let files = log_files(&disk).len();
     for to in [20, 30, 41] {
         log.trim(Offset(to)).unwrap();
@@ -171,8 +161,7 @@ fn a_trim_survives_a_restart() {
 /// A purge leaves a header without frames. Offsets and chain continue.
 #[test]
 fn after_a_purge_offsets_and_chain_go_on() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(7);
     let last = log.append_durable(&batch(1, 3, 10), NOW).unwrap();
     for _ in 0..3 {
         log.trim(Offset(3)).unwrap();
@@ -191,8 +180,7 @@ fn after_a_purge_offsets_and_chain_go_on() {
 /// reason, when the other one checked.
 #[test]
 fn each_reader_is_woken_by_what_it_sees_itself() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
+    let (_disk, log) = empty_embedded(7);
     let woken = [AtomicU64::new(0), AtomicU64::new(0)].map(Arc::new);
     let wait = |number: usize, visible, offset| {
         let woken = Arc::clone(&woken[number]);
@@ -216,8 +204,7 @@ fn each_reader_is_woken_by_what_it_sees_itself() {
 /// waiting readers were not woken.
 #[test]
 fn who_waits_is_woken_by_the_end_of_a_segment_even_without_a_next_one() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(7);
     log.append(&batch(1, 1, 3_000), NOW).unwrap();
     let woken = Arc::new(AtomicU64::new(0));
     let counts = Arc::clone(&woken);
@@ -238,9 +225,7 @@ fn a_removed_log_gives_its_files_back_though_it_was_trimmed() {
     let disk = formatted(7);
     let engine = embedded_engine(&disk);
     let (log, _) = engine.open_log(LOG, CONFIG).unwrap();
-    for number in 0..40 {
-        log.append_durable(&batch(number, 1, 500), NOW).unwrap();
-    }
+    append_durably(&log, 0..40, 1, 500, NOW);
     log.trim(Offset(5)).unwrap();
     assert!(!log_files(&disk).is_empty());
     drop(log);
@@ -256,11 +241,8 @@ fn a_removed_log_gives_its_files_back_though_it_was_trimmed() {
 /// decoded, and no log opened any more.
 #[test]
 fn what_a_trim_records_after_a_restart_on_a_sealed_segment_can_be_read() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
-    for number in 0..20 {
-        log.append_durable(&batch(number, 1, 500), NOW).unwrap();
-    }
+    let (disk, log) = empty_embedded(7);
+    append_durably(&log, 0..20, 1, 500, NOW);
     log.trim(Offset(1)).unwrap();
     drop(log);
     // The next segment is missing, as after a crash just before its creation.
@@ -281,8 +263,7 @@ fn what_a_trim_records_after_a_restart_on_a_sealed_segment_can_be_read() {
 /// quarantine, the next start assigned these offsets again.
 #[test]
 fn a_file_in_which_nothing_verifies_says_nothing_about_the_log() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(7);
     log.append_durable(&batch(1, 2, 100), NOW).unwrap();
     drop(log);
     disk.crash(Crash::ProcessOnly);
@@ -302,11 +283,8 @@ fn a_file_in_which_nothing_verifies_says_nothing_about_the_log() {
 /// the offsets again.
 #[test]
 fn damage_shown_only_by_a_quarantined_file_is_remembered() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
-    for number in 0..20 {
-        log.append_durable(&batch(number, 1, 500), NOW).unwrap();
-    }
+    let (disk, log) = empty_embedded(7);
+    append_durably(&log, 0..20, 1, 500, NOW);
     drop(log);
     disk.crash(Crash::ProcessOnly);
     let mut files: Vec<_> = log_files(&disk).into_iter().map(|(path, _)| path).collect();
@@ -360,8 +338,7 @@ fn a_last_segment_with_many_holes_is_read_twice_and_not_once_for_each() {
 /// that its batch was not in the log.
 #[test]
 fn when_zeros_cannot_be_written_ahead_the_batch_is_not_called_unwritten() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(7);
     // The first write is that of the batch.
     disk.inject(Fault { after: 1, ..Fault::next(Operation::Write, Failure::Io).on_path(".seg") });
     let told = log.append_durable(&batch(1, 1, 10), NOW);
@@ -378,9 +355,7 @@ fn a_trim_that_failed_does_not_take_effect_with_another_logs_trim() {
     let engine = embedded_engine(&disk);
     let logs = [LOG, other].map(|log| engine.open_log(log, CONFIG).unwrap().0);
     for log in &logs {
-        for number in 0..60 {
-            log.append_durable(&batch(number, 1, 300), NOW).unwrap();
-        }
+        append_durably(log, 0..60, 1, 300, NOW);
     }
     disk.inject(Fault::next(Operation::Create, Failure::Io).on_path("checkpoints"));
     assert!(matches!(logs[0].trim(Offset(40)), Err(EmbeddedError::Checkpoint(_))));
@@ -395,8 +370,7 @@ fn a_trim_that_failed_does_not_take_effect_with_another_logs_trim() {
 /// error, and the next start had purged the log.
 #[test]
 fn a_purge_that_cannot_end_its_segment_records_nothing() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(7);
     log.append_durable(&batch(1, 3, 10), NOW).unwrap();
     disk.inject(Fault::next(Operation::Write, Failure::Io).on_path(".seg"));
     assert!(matches!(log.trim(Offset(3)), Err(EmbeddedError::Log(_))));
@@ -409,8 +383,7 @@ fn a_purge_that_cannot_end_its_segment_records_nothing() {
 /// next idle call wrote another one.
 #[test]
 fn one_mark_is_enough_across_restarts() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(7);
     log.append_durable(&batch(1, 1, 10), NOW).unwrap();
     log.idle().unwrap();
     drop(log);
@@ -426,11 +399,8 @@ fn one_mark_is_enough_across_restarts() {
 #[test]
 fn one_damaged_checkpoint_of_log_starts_does_no_harm() {
     for trims in 1..4 {
-        let disk = formatted(7);
-        let (log, _) = shared(&disk);
-        for number in 0..60 {
-            log.append_durable(&batch(number, 1, 300), NOW).unwrap();
-        }
+        let (disk, log) = empty_embedded(7);
+        append_durably(&log, 0..60, 1, 300, NOW);
         for to in 1..=trims {
             log.trim(Offset(10 * to)).unwrap();
         }
@@ -460,11 +430,8 @@ fn one_damaged_checkpoint_of_log_starts_does_no_harm() {
 /// was moved away, the log assigned its offsets again.
 #[test]
 fn a_trim_of_a_log_whose_end_is_refused_keeps_where_it_ended() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
-    for number in 0..6 {
-        log.append_durable(&batch(number, 1, 1_500), NOW).unwrap();
-    }
+    let (disk, log) = empty_embedded(7);
+    append_durably(&log, 0..6, 1, 1_500, NOW);
     log.trim(Offset(1)).unwrap();
     drop(log);
     disk.crash(Crash::ProcessOnly);

@@ -15,8 +15,9 @@ use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_wire::ids::{Generation, LogId, Offset, RaftIndex, TimestampMs};
 
 use crate::world::{
-    CONFIG, GROUP, LOG, append, batch, checkpoint, data, embedded_engine, engine, entry, formatted,
-    log_files, make_checkpoint, open, read_all, read_file, segment_path, shared,
+    CONFIG, GROUP, LOG, append, batch, checkpoint, data, embedded_engine, empty_embedded, empty_replica,
+    engine, entry, formatted, log_files, make_checkpoint, open, read_all, read_file, replica_with,
+    segment_path,
 };
 
 const NEXT_GENERATION: LogId = LogId { generation: Generation(8), ..LOG };
@@ -46,10 +47,7 @@ fn assert_removed(reader: &LogReader) {
 /// lost file.
 #[test]
 fn readers_of_a_removed_log_are_told_also_when_its_writer_went_first() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=30);
+    let (_disk, engine, writer) = replica_with(1, 1..=30);
     let reader = writer.reader();
     let (woken, callback) = waker();
     let _waiting = reader.on_advance(reader.end(), callback);
@@ -70,10 +68,7 @@ fn readers_of_a_removed_log_are_told_also_when_its_writer_went_first() {
 /// Regression: a writer continued to append to a removed log, into files without a name.
 #[test]
 fn a_writer_of_a_removed_log_is_refused() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=3);
+    let (_disk, engine, mut writer) = replica_with(1, 1..=3);
     engine.remove_log(LOG).unwrap();
     let (batch, stamp) = entry(4);
     assert!(matches!(writer.append(&batch, stamp), Err(AppendError::Removed { log: LOG })));
@@ -103,10 +98,7 @@ fn handles_of_a_removed_embedded_log_are_refused() {
 /// then reported a disk failure, which stops a node.
 #[test]
 fn a_sync_job_of_a_removed_log_has_nothing_to_fail_at() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=30);
+    let (disk, engine, writer) = replica_with(1, 1..=30);
     let job = writer.sync_target();
     drop(writer);
     engine.remove_log(LOG).unwrap();
@@ -121,10 +113,7 @@ fn a_sync_job_of_a_removed_log_has_nothing_to_fail_at() {
 /// since.
 #[test]
 fn handles_of_an_earlier_opening_are_refused() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=3);
+    let (_disk, engine, writer) = replica_with(1, 1..=3);
     let (reader, job) = (writer.reader(), writer.sync_target());
     let (woken, callback) = waker();
     let _waiting = reader.on_advance(reader.end(), callback);
@@ -151,10 +140,7 @@ fn copy(disk: &SimDisk, bytes: &[u8], to: &std::path::Path) {
 /// operator has to examine it, and no offset is assigned before.
 #[test]
 fn a_file_of_an_earlier_generation_is_quarantined() {
-    let disk = formatted(1);
-    let first = engine(&disk);
-    let (mut writer, _) = open(&first, None);
-    append(&mut writer, 1..=5);
+    let (disk, first, writer) = replica_with(1, 1..=5);
     drop((writer, first));
     let dir = data().join("logs/8/3");
     disk.storage().create_dir(&dir).unwrap();
@@ -179,10 +165,7 @@ fn a_file_of_an_earlier_generation_is_quarantined() {
 /// Frames of the previous generation follow those of the current one. Their tag differs.
 #[test]
 fn frames_of_an_earlier_generation_are_cut() {
-    let disk = formatted(1);
-    let first = engine(&disk);
-    let (mut writer, _) = open(&first, None);
-    append(&mut writer, 1..=5);
+    let (disk, first, writer) = replica_with(1, 1..=5);
     let mut next = next_generation(&first);
     append(&mut next, 1..=3);
     let old = read_file(&disk, &segment_path(0));
@@ -206,10 +189,7 @@ fn frames_of_an_earlier_generation_are_cut() {
 /// can be restored to that generation.
 #[test]
 fn a_pin_of_an_earlier_generation_keeps_only_its_files() {
-    let disk = formatted(1);
-    let first = engine(&disk);
-    let (mut writer, _) = open(&first, None);
-    append(&mut writer, 1..=30);
+    let (disk, first, writer) = replica_with(1, 1..=30);
     make_checkpoint(&first, 30, &writer);
     let pin = first.pin(vec![(LOG, Offset(0))]);
     drop(writer);
@@ -245,10 +225,7 @@ fn a_pin_of_an_earlier_generation_keeps_only_its_files() {
 /// The log start is raised into the middle of a segment and of a batch while readers are open.
 #[test]
 fn a_trim_inside_a_segment_refuses_what_is_below_and_serves_the_rest() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=5);
+    let (disk, _engine, mut writer) = replica_with(1, 1..=5);
     let reader = writer.reader();
     assert_eq!(reader.read(Offset(2), 1).unwrap().next, Offset(4), "this read stores a position hint");
     writer.set_log_start(Offset(5)).unwrap();
@@ -266,9 +243,7 @@ fn a_trim_inside_a_segment_refuses_what_is_below_and_serves_the_rest() {
 /// A purge removes every file. Offsets, chain and readers continue.
 #[test]
 fn a_purged_log_goes_on_under_its_readers() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
+    let (disk, engine, mut writer) = empty_replica(1);
     let last = append(&mut writer, 1..=5).pop().unwrap();
     let reader = writer.reader();
     let (woken, callback) = waker();
@@ -297,8 +272,7 @@ fn a_purged_log_goes_on_under_its_readers() {
 /// An embedded log without handles may be opened again at once.
 #[test]
 fn a_log_is_free_when_its_last_handle_is_dropped() {
-    let disk = formatted(1);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(1);
     log.append_durable(&batch(1, 1, 10), TimestampMs(1)).unwrap();
     drop(log);
     let engine = embedded_engine(&disk);

@@ -8,7 +8,7 @@ use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position, Storage};
 use tidelog_wire::ids::{Offset, TimestampMs};
 
-use crate::world::{batch, data, formatted, read_all, read_file, segment_path, shared};
+use crate::world::{batch, data, empty_embedded, formatted, read_all, read_file, segment_path, shared};
 
 const SEALED: &[u8] = include_bytes!("../../testdata/format-1/sealed-segment.bin");
 const ACTIVE: &[u8] = include_bytes!("../../testdata/format-1/active-segment.bin");
@@ -16,8 +16,7 @@ const ACTIVE: &[u8] = include_bytes!("../../testdata/format-1/active-segment.bin
 /// The first segment has three batches and a marker. The second has two batches, a marker and
 /// preallocated zeros.
 fn written() -> SimDisk {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(7);
     log.append_durable(&batch(1, 2, 100), TimestampMs(10)).unwrap();
     log.idle().unwrap();
     log.append_durable(&batch(2, 1, 1_500), TimestampMs(20)).unwrap();

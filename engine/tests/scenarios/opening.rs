@@ -13,18 +13,16 @@ use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 
 use crate::world::{
-    CONFIG, LOG, append, batch, data, embedded_engine, engine, entry, formatted, found_late, log_files,
-    make_checkpoint, open, options, read_all, read_file, segment_path, shared,
+    CONFIG, LOG, append, append_durably, batch, data, embedded_engine, empty_embedded, empty_replica, engine,
+    entry, formatted, found_late, log_files, make_checkpoint, open, options, read_all, read_file,
+    replica_with, segment_path, shared,
 };
 
 const NOW: TimestampMs = TimestampMs(5);
 
 /// A log with the entries 1..=60 in several segments, with a checkpoint, closed.
 fn checkpointed() -> (SimDisk, LogState) {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=60);
+    let (disk, engine, writer) = replica_with(1, 1..=60);
     let state = make_checkpoint(&engine, 60, &writer);
     (disk, state)
 }
@@ -65,9 +63,7 @@ fn below_the_checkpoint_nothing_is_opened_at_a_start() {
 fn embedded_only_the_last_two_segments_are_opened_at_a_start() {
     let disk = formatted(1);
     let (log, _) = embedded_engine(&disk).open_log(LOG, CONFIG).unwrap();
-    for number in 0..60 {
-        log.append_durable(&batch(number, 1, 300), TimestampMs(5)).unwrap();
-    }
+    append_durably(&log, 0..60, 1, 300, TimestampMs(5));
     drop(log);
     let all = bases(&disk);
     refuse_sealed(&disk, &all[..all.len() - 2]);
@@ -119,9 +115,7 @@ fn a_foreign_segment_is_refused_before_a_byte_of_it_is_served() {
 fn a_segment_of_another_history_is_not_served() {
     let (disk, state) = checkpointed();
     let (base, next) = (bases(&disk)[1], bases(&disk)[2]);
-    let other = formatted(1);
-    let elsewhere = engine(&other);
-    let (mut writer, _) = open(&elsewhere, None);
+    let (other, elsewhere, mut writer) = empty_replica(1);
     for index in 1..=60 {
         let (_, stamp) = entry(index);
         writer.append(&batch(index + 1_000, 2, 97), stamp).unwrap();
@@ -251,10 +245,7 @@ fn without_a_handle_a_sync_of_the_directory_is_put_off_and_fences_nothing() {
         let fault = Fault::next(Operation::SyncDir, Failure::NoHandles).on_path("logs/7/3");
         Fault { lasting: Lasting::Always, ..fault }
     };
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=3);
+    let (disk, _engine, mut writer) = replica_with(1, 1..=3);
     disk.inject(none_left());
     let put_off = writer.sync_target().run().unwrap_err();
     assert!(put_off.to_string().starts_with("E0134"), "{put_off}");
@@ -264,8 +255,7 @@ fn without_a_handle_a_sync_of_the_directory_is_put_off_and_fences_nothing() {
     writer.sync_target().run().unwrap();
     assert_eq!(writer.reader().durable_end(), Offset(10));
     // Embedded: a durable append, the end of a segment, and a purge.
-    let disk = formatted(1);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(1);
     disk.inject(none_left());
     let put_off = log.append_durable(&batch(1, 1, 2_000), NOW).unwrap_err();
     assert!(matches!(put_off, EmbeddedError::Sync(SyncError::NotYet { .. })), "{put_off}");

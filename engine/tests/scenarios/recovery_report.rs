@@ -15,8 +15,8 @@ use tidelog_wire::ids::{Offset, TimestampMs};
 
 use crate::recovery_rows::{bases, crashed, read_around, refuse, reopen};
 use crate::world::{
-    CONFIG, LOG, append, batch, data, embedded_engine, formatted, open, options, read_file, segment_path,
-    shared,
+    CONFIG, LOG, append, append_durably, data, embedded_engine, empty_embedded, formatted, open, options,
+    read_file, segment_path, shared,
 };
 
 /// A clock that advances by one at each read.
@@ -265,11 +265,8 @@ fn nothing_is_unaccounted_for(disk: &SimDisk, embedded: bool, state: &LogState) 
 
 /// An embedded log of a few segments, optionally closed cleanly.
 fn embedded_log(orderly: bool) -> SimDisk {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
-    for number in 0..60 {
-        log.append_durable(&batch(number, 2, 100), TimestampMs(5)).unwrap();
-    }
+    let (disk, log) = empty_embedded(7);
+    append_durably(&log, 0..60, 2, 100, TimestampMs(5));
     if orderly {
         log.idle().unwrap();
     }

@@ -10,15 +10,12 @@ use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 use crate::world::{
     CONFIG, Content, LOG, append, batch, engine, entry, formatted, found_late, log_files, make_checkpoint,
-    open, read_all, segment_path,
+    open, read_all, replica_with, segment_path,
 };
 
 /// A log with entries 1..=`last` and a checkpoint at `at`, after a crash.
 fn crashed(at: u64, last: u64, crash: Crash) -> (SimDisk, LogState) {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=at);
+    let (disk, engine, mut writer) = replica_with(1, 1..=at);
     let state = make_checkpoint(&engine, at, &writer);
     append(&mut writer, at + 1..=last);
     disk.crash(crash);
@@ -27,10 +24,7 @@ fn crashed(at: u64, last: u64, crash: Crash) -> (SimDisk, LogState) {
 
 /// The files of a log with entries 1..=`last` that never crashed.
 fn undisturbed(last: u64) -> Vec<(std::path::PathBuf, Content)> {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=last);
+    let (disk, _engine, _writer) = replica_with(1, 1..=last);
     log_files(&disk)
 }
 
@@ -379,10 +373,7 @@ fn skipping_the_sync_of_the_recovered_tail_loses_what_a_checkpoint_vouched_for()
 #[test]
 fn what_a_lost_checkpoint_said_of_a_log_its_files_say_too() {
     for at in [1, 7, 30, 60] {
-        let disk = formatted(1);
-        let before = engine(&disk);
-        let (mut writer, _) = open(&before, None);
-        append(&mut writer, 1..at);
+        let (disk, before, mut writer) = replica_with(1, 1..at);
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         assert_eq!(builder.push(TimestampMs(0), None, Some(b"once"), &[]), Ok(Pushed::Taken));
         let once = builder.build(Some(Claim { id: ProducerId(9), epoch: 0, first_sequence: 4 })).unwrap();

@@ -15,7 +15,7 @@ use tidelog_wire::ids::{Offset, TimestampMs};
 
 use crate::world::{
     LOG, append, batch, embedded_engine, engine, entry, formatted, log_files, make_checkpoint, open,
-    read_all, read_file, segment_path, verify_segment,
+    read_all, read_file, replica_with, segment_path, verify_segment,
 };
 
 const NOW: TimestampMs = TimestampMs(5);
@@ -185,10 +185,7 @@ fn a_segment_that_fills_up_over(harm: impl Fn(&SimDisk), mend: impl Fn(&SimDisk)
     append(&mut writer, 1..=40);
     let sealed = read_file(&twin, &segment_path(0));
 
-    let disk = formatted(1);
-    let first = engine(&disk);
-    let (mut writer, _) = open(&first, None);
-    append(&mut writer, 1..=3);
+    let (disk, first, writer) = replica_with(1, 1..=3);
     let state = make_checkpoint(&first, 3, &writer);
     drop((writer, first));
     harm(&disk);
@@ -246,10 +243,7 @@ fn a_segment_that_was_left_without_a_footer_is_sealed_when_a_snapshot_wants_it()
     append(&mut writer, 1..=40);
     drop(writer);
 
-    let disk = formatted(1);
-    let first = engine(&disk);
-    let (mut writer, _) = open(&first, None);
-    append(&mut writer, 1..=3);
+    let (disk, first, writer) = replica_with(1, 1..=3);
     let state = make_checkpoint(&first, 3, &writer);
     drop((writer, first));
     let engine = engine(&disk);

@@ -8,7 +8,7 @@ use tidelog_wire::ids::{GroupId, Offset};
 
 use crate::world::{
     LOG, append, checkpoint, data, engine, formatted, log_files, make_checkpoint, open, read_all, read_file,
-    segment_path, verify_segment,
+    replica_with, segment_path, verify_segment,
 };
 
 fn staging() -> PathBuf {
@@ -40,10 +40,7 @@ fn adopt(replica: &Engine, manifest: &[SegmentFile]) {
 /// A replica that copies the files of another one up to a checkpoint continues with the same bytes.
 #[test]
 fn a_log_moves_by_copying_its_files() {
-    let source_disk = formatted(1);
-    let source = engine(&source_disk);
-    let (mut writer, _) = open(&source, None);
-    append(&mut writer, 1..=50);
+    let (source_disk, source, mut writer) = replica_with(1, 1..=50);
     let state = make_checkpoint(&source, 50, &writer);
     append(&mut writer, 51..=70);
     let manifest = source.segment_files(LOG, &state).unwrap();
@@ -70,10 +67,7 @@ fn a_log_moves_by_copying_its_files() {
 /// A staged file with any different byte is refused.
 #[test]
 fn a_staged_file_that_differs_is_refused() {
-    let source_disk = formatted(1);
-    let source = engine(&source_disk);
-    let (mut writer, _) = open(&source, None);
-    append(&mut writer, 1..=30);
+    let (_source_disk, source, writer) = replica_with(1, 1..=30);
     let state = make_checkpoint(&source, 30, &writer);
     let manifest = source.segment_files(LOG, &state).unwrap();
     assert!(manifest.len() > 1);
@@ -92,10 +86,7 @@ fn a_staged_file_that_differs_is_refused() {
 /// Damaged data is not sent to other nodes.
 #[test]
 fn a_damaged_log_is_not_served() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=30);
+    let (disk, engine, writer) = replica_with(1, 1..=30);
     let state = make_checkpoint(&engine, 30, &writer);
     let (path, whole) = log_files(&disk).remove(0);
     // Index and footer can be computed from the frames, so they are rewritten first.
@@ -115,10 +106,7 @@ fn a_damaged_log_is_not_served() {
 /// same bytes.
 #[test]
 fn a_replaced_file_is_quarantined_unless_the_snapshot_contains_its_bytes() {
-    let source_disk = formatted(1);
-    let source = engine(&source_disk);
-    let (mut writer, _) = open(&source, None);
-    append(&mut writer, 1..=6);
+    let (_source_disk, source, writer) = replica_with(1, 1..=6);
     let state = make_checkpoint(&source, 6, &writer);
     let manifest = source.segment_files(LOG, &state).unwrap();
     let pieces = |disk: &SimDisk| -> Vec<PathBuf> {
@@ -127,10 +115,7 @@ fn a_replaced_file_is_quarantined_unless_the_snapshot_contains_its_bytes() {
     };
     // The replica fell behind, or has its own history, or has a damaged file.
     for (entries, harm) in [(3, None), (60, None), (3, Some(Position(150)))] {
-        let disk = formatted(2);
-        let replica = engine(&disk);
-        let (mut own, _) = open(&replica, None);
-        append(&mut own, 1..=entries);
+        let (disk, replica, own) = replica_with(2, 1..=entries);
         own.sync_target().run().unwrap();
         drop(own);
         if let Some(at) = harm {
@@ -152,10 +137,7 @@ fn a_replaced_file_is_quarantined_unless_the_snapshot_contains_its_bytes() {
 /// group treated the log as unknown and unlinked these files.
 #[test]
 fn files_that_an_installation_puts_in_place_stay_when_another_group_checkpoints() {
-    let source_disk = formatted(1);
-    let source = engine(&source_disk);
-    let (mut writer, _) = open(&source, None);
-    append(&mut writer, 1..=50);
+    let (_source_disk, source, writer) = replica_with(1, 1..=50);
     let state = make_checkpoint(&source, 50, &writer);
     let manifest = source.segment_files(LOG, &state).unwrap();
     let mut of_another = checkpoint(50, &writer);

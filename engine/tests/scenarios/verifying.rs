@@ -7,7 +7,8 @@ use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation, SimD
 use tidelog_wire::ids::Offset;
 
 use crate::world::{
-    GROUP, LOG, append, engine, formatted, log_files, make_checkpoint, open, read_file, segment_path,
+    GROUP, LOG, append, empty_replica, engine, formatted, log_files, make_checkpoint, open, read_file,
+    replica_with, segment_path,
 };
 
 /// Verifies the log in small pieces. Returns the bad ranges and the number of pieces.
@@ -32,10 +33,7 @@ fn bases(disk: &SimDisk) -> Vec<u64> {
 /// other.
 #[test]
 fn all_damage_of_a_log_is_found_and_is_in_the_next_checkpoint() {
-    let disk = formatted(4);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=120);
+    let (disk, engine, writer) = replica_with(4, 1..=120);
     let state = make_checkpoint(&engine, 120, &writer);
     let segments = bases(&disk);
     let harmed: Vec<u64> = segments[..segments.len() - 1].iter().copied().step_by(2).collect();
@@ -61,10 +59,7 @@ fn all_damage_of_a_log_is_found_and_is_in_the_next_checkpoint() {
 /// A trim made the log forget damage in a segment that it kept.
 #[test]
 fn damage_before_the_log_start_is_known_until_its_segment_is_removed() {
-    let disk = formatted(4);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=120);
+    let (disk, engine, mut writer) = replica_with(4, 1..=120);
     disk.flip_bit(&segment_path(0), Position(80 + 48 + 70), 2).unwrap();
     let damaged = vec![Offset(0)..Offset(2); 1];
     verify(&writer.reader(), 500);
@@ -83,10 +78,7 @@ fn damage_before_the_log_start_is_known_until_its_segment_is_removed() {
 /// Unreadable bytes may become readable again. They are reported but not marked as damaged.
 #[test]
 fn what_the_disk_refuses_is_named_and_not_called_damaged() {
-    let disk = formatted(5);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=20);
+    let (disk, _engine, writer) = replica_with(5, 1..=20);
     disk.spoil(&segment_path(0), 80 + 48 + 70..80 + 48 + 71).unwrap();
     let (bad, _) = verify(&writer.reader(), 1 << 20);
     assert!(bad.iter().any(|bad| bad.refused.is_some() && bad.offsets.contains(&Offset(0))), "{bad:?}");
@@ -97,10 +89,7 @@ fn what_the_disk_refuses_is_named_and_not_called_damaged() {
 /// only after the next start.
 #[test]
 fn a_damaged_footer_is_written_again_while_the_log_is_used() {
-    let disk = formatted(6);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=40);
+    let (disk, engine, writer) = replica_with(6, 1..=40);
     make_checkpoint(&engine, 40, &writer);
     let whole = read_file(&disk, &segment_path(0));
     let last = u64::try_from(whole.len()).unwrap() - 1;
@@ -113,10 +102,7 @@ fn a_damaged_footer_is_written_again_while_the_log_is_used() {
 /// active one. The replica could then export no snapshot.
 #[test]
 fn a_header_that_follows_from_the_frames_is_written_again() {
-    let disk = formatted(6);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=40);
+    let (disk, engine, writer) = replica_with(6, 1..=40);
     make_checkpoint(&engine, 40, &writer);
     let whole = log_files(&disk);
     let damage_all = |positions: std::ops::Range<u64>| {
@@ -170,10 +156,7 @@ fn a_scrub_reads_the_disk_and_not_the_page_cache() {
 /// up. An error that has passed costs nothing.
 #[test]
 fn only_what_the_disk_still_refuses_is_given_up() {
-    let disk = formatted(8);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=20);
+    let (disk, _engine, writer) = replica_with(8, 1..=20);
     let reader = writer.reader();
     assert!(!reader.give_up_unreadable(Offset(0)));
     disk.spoil(&segment_path(0), 80 + 48 + 70..80 + 48 + 71).unwrap();
@@ -183,9 +166,7 @@ fn only_what_the_disk_still_refuses_is_given_up() {
 
 #[test]
 fn damaged_checkpoints_are_found_while_the_node_runs() {
-    let disk = formatted(9);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
+    let (disk, engine, mut writer) = empty_replica(9);
     for index in 1..=3 {
         append(&mut writer, index..=index);
         make_checkpoint(&engine, index, &writer);

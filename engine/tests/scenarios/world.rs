@@ -84,6 +84,23 @@ pub(crate) fn open(engine: &Engine, state: Option<&LogState>) -> (LogWriter, Log
     engine.open_log(LOG, CONFIG, state).unwrap()
 }
 
+/// A new disk with its engine, and the writer of the empty log.
+pub(crate) fn empty_replica(seed: u64) -> (SimDisk, Arc<Engine>, LogWriter) {
+    replica_with(seed, [])
+}
+
+/// As [`empty_replica`], after these entries are appended.
+pub(crate) fn replica_with(
+    seed: u64,
+    indexes: impl IntoIterator<Item = u64>,
+) -> (SimDisk, Arc<Engine>, LogWriter) {
+    let disk = formatted(seed);
+    let engine = engine(&disk);
+    let (mut writer, _) = open(&engine, None);
+    append(&mut writer, indexes);
+    (disk, engine, writer)
+}
+
 /// All findings about the log, from its opening and later.
 pub(crate) fn found_late(engine: &Engine) -> LogRecovery {
     engine.report().logs.into_iter().find(|log| log.log == LOG).unwrap()
@@ -175,6 +192,26 @@ pub(crate) fn try_shared(disk: &SimDisk) -> Option<BatchLog> {
 
 pub(crate) fn shared(disk: &SimDisk) -> (BatchLog, LogRecovery) {
     embedded_engine(disk).open_log(LOG, CONFIG).unwrap()
+}
+
+/// A new disk with an empty embedded log.
+pub(crate) fn empty_embedded(seed: u64) -> (SimDisk, BatchLog) {
+    let disk = formatted(seed);
+    let (log, _) = shared(&disk);
+    (disk, log)
+}
+
+/// Appends and syncs one [`batch`] for each number.
+pub(crate) fn append_durably(
+    log: &BatchLog,
+    numbers: impl Iterator<Item = u64>,
+    count: u32,
+    bytes: usize,
+    now: TimestampMs,
+) {
+    for number in numbers {
+        log.append_durable(&batch(number, count, bytes), now).unwrap();
+    }
 }
 
 pub(crate) fn read_file(disk: &SimDisk, path: &Path) -> Vec<u8> {

@@ -24,9 +24,7 @@ use super::nodes::{Cluster, TIMEOUT};
 async fn three_with_records() -> (Cluster, LogId, BTreeMap<GroupId, Vec<ReplicaId>>) {
     let cluster = Cluster::bootstrap_with(3, |config| config.tuning.checkpoints.bytes = 20_000).await;
     let log = cluster.create_channel("flights", 1).await;
-    for number in 0..20 {
-        cluster.append(log, &format!("record {number}")).await;
-    }
+    cluster.append_numbered(log, 20).await;
     cluster.records(log, &[0, 1, 2]).await;
     let voters = cluster.voters_are(&[0, 1, 2]).await;
     (cluster, log, voters)
@@ -252,9 +250,7 @@ async fn two_nodes_bootstrapped_again_and_the_third_with_the_old_state_refuse_ea
 async fn a_single_node_without_its_raft_log_serves_reads_and_continues_after_the_loss_is_accepted() {
     let mut cluster = Cluster::bootstrap(1).await;
     let log = cluster.create_channel("flights", 1).await;
-    for number in 0..20 {
-        cluster.append(log, &format!("record {number}")).await;
-    }
+    cluster.append_numbered(log, 20).await;
     cluster.stop(0).await;
     let (storage, now): (Arc<dyn Storage>, _) = (Arc::new(OsStorage), TimestampMs(1));
     let refused = unsafe_recovery::accept_loss(&storage, &cluster.data(0), now).unwrap_err().to_string();

@@ -294,9 +294,7 @@ async fn damaged_bytes_are_fetched_from_another_replica_while_writes_go_on() {
     const DAMAGED: usize = 1;
     let mut cluster = three_on(&FaultyDisk::for_each_of(3)).await;
     let log = cluster.create_channel("flights", 1).await;
-    for number in 0..200 {
-        cluster.append(log, &format!("record {number}")).await;
-    }
+    cluster.append_numbered(log, 200).await;
     cluster.caught_up(DAMAGED, log, Offset(200)).await;
     cluster.stop(DAMAGED).await;
     let dir = cluster.data_dir(DAMAGED).join("logs").join(log.generation.to_string());

@@ -58,9 +58,7 @@ async fn is_active(cluster: &Cluster, log: LogId) {
 async fn one_damaged_group_in_the_raft_log_loses_one_replica_and_not_the_node() {
     let mut cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
-    for number in 0..20 {
-        cluster.append(log, &format!("record {number}")).await;
-    }
+    cluster.append_numbered(log, 20).await;
     let (group, before) = (cluster.group_of(log), cluster.voters_are(&[0, 1, 2]).await);
     for node in [1, 2] {
         cluster.kill(node).await;
@@ -99,9 +97,7 @@ async fn a_single_node_that_lost_one_group_continues_and_keeps_all_others() {
     let kept = cluster.create_channel_with("hotels", 1, 2).await;
     assert_ne!(cluster.group_of(lost), cluster.group_of(kept));
     for log in [lost, kept] {
-        for number in 0..20 {
-            cluster.append(log, &format!("record {number}")).await;
-        }
+        cluster.append_numbered(log, 20).await;
     }
     let group = cluster.group_of(lost);
     cluster.kill(0).await;
@@ -139,9 +135,7 @@ async fn a_single_node_that_lost_one_group_continues_and_keeps_all_others() {
 async fn logs_whose_checkpoints_are_gone_stay() {
     let mut cluster = Cluster::bootstrap(1).await;
     let log = cluster.create_channel("flights", 1).await;
-    for number in 0..20 {
-        cluster.append(log, &format!("record {number}")).await;
-    }
+    cluster.append_numbered(log, 20).await;
     let group = cluster.group_of(log);
     cluster.stop(0).await;
     let dir = cluster.data(0).join("checkpoints").join(group.to_string());
@@ -172,9 +166,7 @@ async fn a_single_node_keeps_the_records_of_a_group_whose_checkpoints_are_lost()
     for (stops, raft_log) in [(true, true), (false, true), (true, false)] {
         let mut cluster = Cluster::bootstrap(1).await;
         let log = cluster.create_channel("flights", 1).await;
-        for number in 0..20 {
-            cluster.append(log, &format!("record {number}")).await;
-        }
+        cluster.append_numbered(log, 20).await;
         let (group, before) = (cluster.group_of(log), cluster.records(log, &[0]).await);
         if stops {
             cluster.stop(0).await;
@@ -221,9 +213,7 @@ async fn a_single_node_keeps_the_records_of_a_group_whose_checkpoints_are_lost()
 async fn the_only_voter_of_two_nodes_recovers_from_its_checkpoints_and_fills_the_other() {
     let mut cluster = Cluster::bootstrap(1).await;
     let log = cluster.create_channel("flights", 1).await;
-    for number in 0..20 {
-        cluster.append(log, &format!("record {number}")).await;
-    }
+    cluster.append_numbered(log, 20).await;
     cluster.join().await;
     cluster.caught_up(1, log, Offset(20)).await;
     cluster.stop(1).await;

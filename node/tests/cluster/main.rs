@@ -109,9 +109,7 @@ async fn a_killed_leader_is_replaced_and_catches_up_when_it_is_back() {
 async fn all_nodes_killed_at_once_lose_nothing_acknowledged() {
     let mut cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
-    for number in 0..40_u64 {
-        cluster.append(log, &format!("record {number}")).await;
-    }
+    cluster.append_numbered(log, 40).await;
     for node in 0..3 {
         cluster.kill(node).await;
     }
@@ -305,9 +303,7 @@ async fn a_second_channel_of_the_same_name_is_refused() {
 async fn checkpoints_let_the_raft_log_compact() {
     let mut cluster = Cluster::bootstrap_with(1, |config| config.tuning.checkpoints.bytes = 2_000).await;
     let log = cluster.create_channel("flights", 1).await;
-    for number in 0..200_u64 {
-        cluster.append(log, &format!("record {number}")).await;
-    }
+    cluster.append_numbered(log, 200).await;
     cluster.until_compacted(log).await;
     let before = cluster.records(log, &[0]).await;
     cluster.kill(0).await;

@@ -25,9 +25,7 @@ async fn comes_back_empty(cluster: &mut Cluster, number: usize) {
 async fn the_last_of_three_continues_with_its_data_and_a_returning_lost_disk_gets_no_vote() {
     let mut cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
-    for number in 0..20 {
-        cluster.append(log, &format!("record {number}")).await;
-    }
+    cluster.append_numbered(log, 20).await;
     // A quorum is enough for an acknowledgement, so the third node may get the last record later.
     cluster.records(log, &[0, 1, 2]).await;
     for node in 0..3 {

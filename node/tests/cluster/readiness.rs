@@ -52,9 +52,7 @@ async fn of_two_nodes_the_voter_is_ready_without_the_learner() {
 async fn a_node_that_lost_its_disk_is_ready_only_when_it_votes_and_holds_everything() {
     let mut cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
-    for number in 0..20 {
-        cluster.append(log, &format!("record {number}")).await;
-    }
+    cluster.append_numbered(log, 20).await;
     for lost in [1, 2, 0] {
         cluster.kill(lost).await;
         cluster.lose_disk(lost);

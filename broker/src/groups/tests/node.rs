@@ -26,8 +26,7 @@ const EVERYTHING: &[u8] = b"\0\0\0\0\0\x01\0\x06orders\0\0\0\x02\0\0\0\0\0\0\0\x
 
 /// A node with the topic `orders`.
 pub(super) async fn start() -> (TestNode, Arc<Broker>) {
-    let node = TestNode::start().await;
-    let broker = node.broker(LIMITS);
+    let (node, broker) = TestNode::start_with_broker().await;
     create(&broker, "orders").await;
     (node, broker)
 }

@@ -222,10 +222,7 @@ fn retry_until_done(cluster: &mut Cluster, given: &mut Given, ask: impl Fn(&mut 
         let token = given.token();
         let leader = cluster.elect();
         ask(cluster, leader, token);
-        for _ in 0..60 {
-            cluster.tick_all();
-            cluster.settle();
-        }
+        cluster.run_for(60);
         if cluster.acked.contains_key(&Token(token)) {
             return;
         }

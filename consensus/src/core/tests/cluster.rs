@@ -106,6 +106,13 @@ impl Cluster {
         Self::of_voters(nodes, nodes, seed)
     }
 
+    /// A new cluster after its first election, and the leader.
+    pub(super) fn with_leader(nodes: u64, seed: u64) -> (Self, usize) {
+        let mut cluster = Self::new(nodes, seed);
+        let leader = cluster.elect();
+        (cluster, leader)
+    }
+
     /// A cluster in which the first `voters` nodes have a replica.
     pub(super) fn of_voters(nodes: u64, voters: u64, seed: u64) -> Self {
         let machine = |_| Machine {
@@ -384,6 +391,14 @@ impl Cluster {
         }
     }
 
+    /// Lets the cluster settle after each of so many ticks.
+    pub(super) fn run_for(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            self.tick_all();
+            self.settle();
+        }
+    }
+
     /// Lets time pass until `done`, for at most 2,000 ticks.
     pub(super) fn run_until(&mut self, what: &str, mut done: impl FnMut(&Self) -> bool) {
         for _ in 0..2_000 {
@@ -458,6 +473,10 @@ impl Cluster {
     pub(super) fn propose(&mut self, node: usize, token: u64, text: &str) {
         let (token, entry) = (Token(token), proposal(text));
         self.input(node, Input::Propose { group: GROUP, token, entry });
+    }
+
+    pub(super) fn propose_all(&mut self, node: usize, tokens: std::ops::Range<u64>, text: &str) {
+        tokens.for_each(|token| self.propose(node, token, text));
     }
 
     /// Cuts or restores all links of a node.

@@ -17,8 +17,7 @@ fn asleep(cluster: &Cluster) -> bool {
 
 /// Three voters with a record, all hibernated.
 fn sleeping() -> (Cluster, usize) {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.propose(leader, 1, "before");
     cluster.run_until("asleep", asleep);
     (cluster, leader)
@@ -113,8 +112,7 @@ fn a_leader_that_loses_a_follower_wakes_and_stays_awake_until_it_is_back() {
 /// leader nor keep the group awake forever.
 #[test]
 fn a_follower_that_misses_the_proposal_to_hibernate_is_asked_again() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     let deaf = node((leader + 1) % 3);
     let term = cluster.status(leader).term;
     let question =
@@ -141,8 +139,7 @@ fn a_follower_that_misses_the_proposal_to_hibernate_is_asked_again() {
 /// A follower ignores a proposal from a replica that does not lead, or for a different log.
 #[test]
 fn only_the_leader_can_propose_hibernation_and_only_for_the_same_log() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.propose(leader, 1, "a record");
     cluster.settle();
     let follower = (leader + 1) % 3;
@@ -206,8 +203,7 @@ fn learners_sleep_too_and_a_change_of_members_wakes() {
 /// The leader's disk is slow, the other disks are not.
 #[test]
 fn a_leader_with_a_slow_disk_transfers_leadership_once() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.settle();
     cluster.auto_persist = false;
     let others: Vec<_> = (0..3).filter(|node| *node != leader).collect();

@@ -33,11 +33,8 @@ const KINDS: [MessageType; 19] = [
 
 /// A cluster with records, its leader, and one follower.
 fn running() -> (Cluster, usize, usize) {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
-    for number in 0..10 {
-        cluster.propose(leader, number, "kept");
-    }
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
+    cluster.propose_all(leader, 0..10, "kept");
     cluster.settle();
     let follower = (leader + 1) % 3;
     (cluster, leader, follower)

@@ -40,8 +40,7 @@ fn proposals_during_a_leadership_transfer_are_redirected() {
 /// follower had caught up or an election timeout had passed, again and again.
 #[test]
 fn a_lagging_transfer_target_blocks_no_writes() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     let lagging = (leader + 1) % 3;
     cluster.isolate(lagging, true);
     cluster.propose(leader, 1, "it lacks this");

@@ -39,9 +39,7 @@ fn three_of_four() -> (Cluster, usize) {
     let mut cluster = Cluster::of_voters(4, 3, 11);
     cluster.auto_snapshots = true;
     let leader = cluster.elect();
-    for number in 0..10 {
-        cluster.propose(leader, number, "before");
-    }
+    cluster.propose_all(leader, 0..10, "before");
     cluster.settle();
     (cluster, leader)
 }
@@ -61,10 +59,7 @@ fn retry_change(cluster: &mut Cluster, token: u64, change: &MemberChange) {
         let token = Token(token * 1_000 + attempt);
         let leader = cluster.elect();
         cluster.change(leader, token.0, change.clone());
-        for _ in 0..40 {
-            cluster.tick_all();
-            cluster.settle();
-        }
+        cluster.run_for(40);
         if cluster.acked.contains_key(&token) {
             return;
         }
@@ -123,10 +118,7 @@ fn a_replaced_voter_leaves_in_the_change_that_promotes_its_successor_and_disturb
 
     // The removed replica may not know. It reaches its timeouts, and the term must not rise.
     let term = cluster.status(leader).term;
-    for _ in 0..300 {
-        cluster.tick_all();
-        cluster.settle();
-    }
+    cluster.run_for(300);
     assert_eq!((cluster.status(leader).role, cluster.status(leader).term), (Role::Leader, term));
     assert!(matches!(cluster.status(gone).role, Role::Removed | Role::Follower | Role::PreCandidate));
 }
@@ -221,13 +213,8 @@ fn a_learner_that_lacks_entries_is_not_promoted_and_no_learner_is_handed_leaders
     assert_eq!(cluster.status(3).role, Role::Learner);
 
     cluster.crash(3);
-    for number in 300..320 {
-        cluster.propose(leader, number, "without it");
-    }
-    for _ in 0..60 {
-        cluster.tick_all();
-        cluster.settle();
-    }
+    cluster.propose_all(leader, 300..320, "without it");
+    cluster.run_for(60);
     assert_eq!(refused(&mut cluster, leader, 400, promotes(NEW)), ChangeRefusal::NotCaughtUp(NEW));
 }
 
@@ -259,9 +246,7 @@ fn a_snapshot_from_the_middle_of_a_change_brings_both_sets_of_voters() {
     cluster.crash(away);
     cluster.change(leader, 101, replaces(replica(gone), NEW));
     cluster.run_until("joint", |cluster| cluster.status(leader).members.is_joint());
-    for number in 600..640 {
-        cluster.propose(leader, number, "while it slept");
-    }
+    cluster.propose_all(leader, 600..640, "while it slept");
     cluster.settle();
     // Two checkpoints, so that the log drops the entries that the stopped node needs.
     cluster.checkpoint(leader);
@@ -312,10 +297,7 @@ fn a_snapshot_is_sent_only_to_followers_among_its_members() {
     let offer =
         SnapshotMetadata { snapshot: early.applied, digest: 5, manifest_bytes: 9, members: early.members };
     cluster.input(leader, Input::SnapshotExported { group: GROUP, offer });
-    for _ in 0..300 {
-        cluster.tick_all();
-        cluster.settle();
-    }
+    cluster.run_for(300);
     assert!(cluster.machines[3].effects.fetches.is_empty());
     assert!(cluster.machines[leader].effects.exports.len() > 1, "it is asked for again");
     cluster.auto_snapshots = true;

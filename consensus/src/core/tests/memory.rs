@@ -17,8 +17,7 @@ use crate::raft_log::{GroupWrite, RaftLog as _};
 /// had them. A node with hundreds of busy groups would have used gibibytes for nothing.
 #[test]
 fn only_entries_that_a_follower_lacks_stay_in_memory() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     let held = |cluster: &Cluster| [0, 1, 2].map(|node| cluster.status(node).tail_bytes);
     let write = |cluster: &mut Cluster, numbers: std::ops::Range<u64>| {
         for number in numbers {

@@ -170,8 +170,7 @@ fn a_follower_takes_no_entries_while_apply_is_full() {
 /// next message repeated.
 #[test]
 fn followers_hear_of_a_commit_with_the_entries_that_follow_it() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.settle();
     let commits_alone = |cluster: &Cluster| {
         let said = cluster.wire.iter().map(|(_, outgoing)| &outgoing.message);

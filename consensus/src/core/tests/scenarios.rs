@@ -12,8 +12,7 @@ fn others(cluster: &Cluster, node: usize) -> Vec<usize> {
 
 #[test]
 fn three_nodes_elect_one_leader_and_agree_on_what_it_is_given() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     for number in 0..20 {
         cluster.propose(leader, number, &format!("record {number}"));
     }
@@ -43,8 +42,7 @@ fn the_same_seed_elects_the_same_leader_at_the_same_tick() {
 
 #[test]
 fn a_single_node_commits_once_its_own_disk_has_the_entry() {
-    let mut cluster = Cluster::new(1, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(1, 7);
     cluster.auto_persist = false;
     cluster.propose(leader, 1, "alone");
     assert!(cluster.acked.is_empty(), "not before the disk");
@@ -54,8 +52,7 @@ fn a_single_node_commits_once_its_own_disk_has_the_entry() {
 
 #[test]
 fn the_leader_sends_before_its_own_disk_and_commits_with_the_disks_of_the_others() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.settle();
     cluster.auto_persist = false;
     cluster.propose(leader, 1, "early");
@@ -79,8 +76,7 @@ fn the_leader_sends_before_its_own_disk_and_commits_with_the_disks_of_the_others
 /// written.
 #[test]
 fn a_repeated_append_is_not_acknowledged_before_the_first_copy_is_durable() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.settle();
     let [follower, silent] = others(&cluster, leader)[..] else { panic!() };
     cluster.isolate(silent, true);
@@ -108,16 +104,12 @@ fn a_repeated_append_is_not_acknowledged_before_the_first_copy_is_durable() {
 
 #[test]
 fn heartbeats_are_answered_while_the_disk_is_stuck() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.settle();
     cluster.auto_persist = false;
     cluster.propose(leader, 1, "stuck");
     cluster.settle();
-    for _ in 0..100 {
-        cluster.tick_all();
-        cluster.settle();
-    }
+    cluster.run_for(100);
     assert_eq!(cluster.leader(), Some(leader), "check-quorum is satisfied by heartbeats alone");
     assert!(cluster.acked.is_empty());
 }
@@ -189,8 +181,7 @@ fn an_entry_that_outlives_its_leader_is_answered_to_its_proposer() {
 
 #[test]
 fn a_forgotten_token_gets_no_answer() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.auto_persist = false;
     cluster.propose(leader, 1, "impatient");
     cluster.input(leader, Input::Forget { group: GROUP, tokens: vec![Token(1)] });
@@ -202,8 +193,7 @@ fn a_forgotten_token_gets_no_answer() {
 
 #[test]
 fn followers_do_not_take_proposals_but_name_the_leader() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.settle();
     let follower = others(&cluster, leader)[0];
     cluster.propose(follower, 1, "wrong node");
@@ -241,8 +231,7 @@ fn limits_answer_busy_and_too_large_instead_of_queueing() {
 
 #[test]
 fn read_index_is_answered_at_leader_and_follower_and_covers_what_was_acknowledged() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.propose(leader, 1, "before the read");
     cluster.settle();
     let written = cluster.acked[&Token(1)].0;
@@ -257,8 +246,7 @@ fn read_index_is_answered_at_leader_and_follower_and_covers_what_was_acknowledge
 
 #[test]
 fn a_leader_without_quorum_answers_no_read() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.settle();
     cluster.isolate(leader, true);
     cluster.input(leader, Input::ReadIndex { group: GROUP, token: Token(5) });
@@ -296,8 +284,7 @@ fn a_lost_connection_to_the_leader_speeds_up_the_election() {
 
 #[test]
 fn a_node_that_crashes_between_ready_and_disk_has_promised_nothing() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.settle();
     cluster.auto_persist = false;
     cluster.propose(leader, 1, "in flight");
@@ -317,8 +304,7 @@ fn a_node_that_crashes_between_ready_and_disk_has_promised_nothing() {
 
 #[test]
 fn acknowledged_entries_survive_a_crash_of_all_nodes() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     for number in 0..50 {
         cluster.propose(leader, number, &format!("{number}"));
     }
@@ -334,8 +320,7 @@ fn acknowledged_entries_survive_a_crash_of_all_nodes() {
 
 #[test]
 fn many_inputs_fed_before_one_collection_share_one_persist() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.settle();
     let core = cluster.machines[leader].core.as_mut().unwrap();
     let mut effects = Effects::default();
@@ -356,8 +341,7 @@ fn many_inputs_fed_before_one_collection_share_one_persist() {
 
 #[test]
 fn the_payload_of_a_proposal_is_never_copied() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.settle();
     let entry = proposal("the very same bytes");
     let at = entry.data.as_ptr();
@@ -370,11 +354,8 @@ fn the_payload_of_a_proposal_is_never_copied() {
 
 #[test]
 fn compaction_keeps_what_the_older_checkpoint_needs_and_forgets_the_rest() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
-    for number in 0..30 {
-        cluster.propose(leader, number, "x");
-    }
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
+    cluster.propose_all(leader, 0..30, "x");
     cluster.settle();
     let newest = entry(20, 2);
     cluster.input(leader, Input::Checkpointed { group: GROUP, newest, compact_to: RaftIndex(10) });
@@ -387,8 +368,7 @@ fn compaction_keeps_what_the_older_checkpoint_needs_and_forgets_the_rest() {
 /// Regression: after a leader's disk failed, its followers waited for an election timeout.
 #[test]
 fn a_leader_that_halts_transfers_leadership_at_once() {
-    let mut cluster = Cluster::new(3, 3);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 3);
     cluster.propose(leader, 1, "kept");
     cluster.settle();
     let reason =

@@ -7,14 +7,11 @@ use super::cluster::{Cluster, GROUP, entry};
 
 /// A leader that has compacted entries which a stopped follower needs.
 fn left_behind() -> (Cluster, usize, usize) {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     cluster.settle();
     let lagging = (leader + 1) % 3;
     cluster.crash(lagging);
-    for number in 0..40 {
-        cluster.propose(leader, number, "while it slept");
-    }
+    cluster.propose_all(leader, 0..40, "while it slept");
     cluster.settle();
     assert_eq!(cluster.acked.len(), 40);
     let newest = EntryId {
@@ -56,10 +53,7 @@ fn a_follower_that_needs_compacted_entries_gets_a_snapshot() {
     cluster.input(lagging, staged);
     assert_eq!(cluster.status(lagging).snapshot, SnapshotPhase::Installing);
     // Nothing is acknowledged or applied before the installation is reported.
-    for _ in 0..100 {
-        cluster.tick_all();
-        cluster.settle();
-    }
+    cluster.run_for(100);
     assert_eq!(cluster.status(lagging).role, Role::Follower);
     let seen = cluster
         .status(leader)
@@ -148,10 +142,7 @@ fn no_term_rises_during_the_installation_of_a_snapshot() {
     cluster.input(lagging, staged);
     let before = cluster.status(lagging);
     cluster.input(leader, Input::TransferLeader { group: GROUP, to: None });
-    for _ in 0..200 {
-        cluster.tick_all();
-        cluster.settle();
-    }
+    cluster.run_for(200);
     assert!(cluster.leader().is_some_and(|new| new != leader), "with a new term");
     assert_eq!(cluster.status(lagging).term, before.term);
     assert!(cluster.machines[lagging].persists.is_empty());

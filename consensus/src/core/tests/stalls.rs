@@ -6,8 +6,7 @@ use super::members::node;
 
 /// Three voters: the cluster, its leader, the other two.
 fn three(seed: u64) -> (Cluster, usize, [usize; 2]) {
-    let mut cluster = Cluster::new(3, seed);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, seed);
     cluster.settle();
     (cluster, leader, [(leader + 1) % 3, (leader + 2) % 3])
 }
@@ -142,10 +141,7 @@ fn an_isolated_node_that_returns_disrupts_nobody() {
     for seed in 0..10 {
         let (mut cluster, leader, [away, _]) = three(seed);
         cluster.isolate(away, true);
-        for _ in 0..500 {
-            cluster.tick_all();
-            cluster.settle();
-        }
+        cluster.run_for(500);
         let term = cluster.status(leader).term;
         cluster.isolate(away, false);
         for token in 0..100 {

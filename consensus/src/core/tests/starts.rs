@@ -9,8 +9,7 @@ use crate::raft_log::RaftLog;
 
 /// A cluster with ten committed records, in which node 0 is stopped.
 pub(super) fn stopped() -> Cluster {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     for number in 0..10 {
         cluster.propose(leader, number, "kept");
         cluster.settle();

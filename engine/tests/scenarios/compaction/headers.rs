@@ -4,6 +4,7 @@ use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_wire::ids::Chain;
 
 use super::*;
+use crate::world::empty_replica;
 use crate::world::entry;
 
 /// A log whose oldest segments have no batch left, and the first offsets of its segments.
@@ -17,9 +18,7 @@ fn compacted_replica() -> (Replica, Vec<u64>) {
 
 /// A restored copy of a compacted log. Its frames count as compacted, but its headers have no digest.
 fn restored_copy() -> (SimDisk, LogState) {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
+    let (disk, engine, mut writer) = empty_replica(1);
     for index in 1..=LAST {
         let (batch, stamp) = entry(index);
         writer.append(&batch, AppendStamp { chain: Some(Chain(mixed(index))), ..stamp }).unwrap();

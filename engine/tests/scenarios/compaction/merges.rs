@@ -4,6 +4,7 @@ use tidelog_engine::log::compaction::Merge;
 use tidelog_engine::storage::Position;
 
 use super::*;
+use crate::world::empty_replica;
 
 impl Replica {
     /// Flips a bit in the frames of a segment, and finds that.
@@ -45,9 +46,7 @@ impl Replica {
 
 /// A log with many keys, so that old segments keep records, and a tombstone is often the last record of its key.
 fn written_with_many_keys() -> (SimDisk, LogState) {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
+    let (disk, engine, mut writer) = empty_replica(1);
     for index in 1..=LAST {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         for random in (0..=mixed(index) % 2).map(|record| mixed(index * 10 + record)) {

@@ -9,6 +9,7 @@ use tidelog_engine::transactions::{ABORTS_LISTED, LogTransactions, Outcomes};
 use tidelog_wire::records::{ControlRecord, TransactionEnd};
 
 use super::*;
+use crate::world::empty_replica;
 
 const STEPS: u64 = 400;
 
@@ -236,9 +237,7 @@ fn a_compaction_waits_for_an_open_transaction_and_removes_it_after_its_abort() {
 
 #[test]
 fn the_oldest_open_transaction_holds_back_a_stable_reader() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
+    let (_disk, _engine, mut writer) = empty_replica(1);
     let stable = writer.reader().seeing(Visible::Stable);
     put(&mut writer, &keyed(0, false));
     let [older, newer] =

@@ -9,8 +9,8 @@ use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_wire::ids::{Chain, LogId, Offset, Partition, TimestampMs};
 
 use crate::world::{
-    CONFIG, LOG, batch, data, embedded_engine, formatted, log_files, read_all, segment_path, shared,
-    try_shared,
+    CONFIG, LOG, append_durably, batch, data, embedded_engine, empty_embedded, formatted, log_files,
+    read_all, segment_path, shared, try_shared,
 };
 
 const NOW: TimestampMs = TimestampMs(5);
@@ -42,9 +42,7 @@ fn logs() -> (SimDisk, Chain) {
     let engine = embedded_engine(&disk);
     let logs = [LOG, PURGED, UNTOUCHED].map(|log| engine.open_log(log, CONFIG).unwrap().0);
     for log in &logs {
-        for number in 0..6 {
-            log.append_durable(&batch(number, 1, 1_500), NOW).unwrap();
-        }
+        append_durably(log, 0..6, 1, 1_500, NOW);
     }
     // Twice, because files named by the older checkpoint are kept.
     for _ in 0..2 {
@@ -137,9 +135,7 @@ fn a_crash_anywhere_on_the_way_back_is_recovered_from() {
 fn a_crash_anywhere_in_a_purge_and_lost_starts_hand_out_no_offset_twice() {
     let clean = formatted(7);
     let (log, _) = shared(&clean);
-    for number in 0..6 {
-        log.append_durable(&batch(number, 1, 1_500), NOW).unwrap();
-    }
+    append_durably(&log, 0..6, 1, 1_500, NOW);
     log.trim(Offset(1)).unwrap();
     drop(log);
     clean.crash(Crash::ProcessOnly);
@@ -177,15 +173,10 @@ fn a_crash_anywhere_in_a_purge_and_lost_starts_hand_out_no_offset_twice() {
 /// offsets that were already assigned.
 #[test]
 fn a_file_that_outlived_its_purge_does_not_say_where_the_log_ends() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
-    for number in 0..2 {
-        log.append_durable(&batch(number, 1, 1_500), NOW).unwrap();
-    }
+    let (disk, log) = empty_embedded(7);
+    append_durably(&log, 0..2, 1, 1_500, NOW);
     log.trim(Offset(1)).unwrap();
-    for number in 2..6 {
-        log.append_durable(&batch(number, 1, 1_500), NOW).unwrap();
-    }
+    append_durably(&log, 2..6, 1, 1_500, NOW);
     log.trim(Offset(6)).unwrap();
     drop(log);
     disk.crash(Crash::ProcessOnly);
@@ -205,11 +196,8 @@ fn a_file_that_outlived_its_purge_does_not_say_where_the_log_ends() {
 /// too, so losing the checkpoint does no harm.
 #[test]
 fn an_end_that_only_the_checkpoint_knew_is_written_down_in_the_log() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
-    for number in 0..6 {
-        log.append_durable(&batch(number, 1, 1_500), NOW).unwrap();
-    }
+    let (disk, log) = empty_embedded(7);
+    append_durably(&log, 0..6, 1, 1_500, NOW);
     log.trim(Offset(1)).unwrap();
     drop(log);
     disk.crash(Crash::ProcessOnly);
@@ -243,11 +231,8 @@ fn the_name_of_a_damaged_end_marker_counts_but_not_that_of_a_zero_file() {
 /// The offline tools accept such a file: a purged log is sound and needs no repair.
 #[test]
 fn a_purged_log_is_sound_to_the_offline_tools() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
-    for number in 0..6 {
-        log.append_durable(&batch(number, 1, 1_500), NOW).unwrap();
-    }
+    let (disk, log) = empty_embedded(7);
+    append_durably(&log, 0..6, 1, 1_500, NOW);
     for _ in 0..2 {
         log.trim(Offset(6)).unwrap();
     }

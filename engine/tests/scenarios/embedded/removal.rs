@@ -4,18 +4,15 @@ use tidelog_engine::storage::Position;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, SimDisk};
 use tidelog_wire::ids::{Offset, TimestampMs};
 
-use crate::world::{CONFIG, LOG, batch, embedded_engine, formatted, read_all, shared};
+use crate::world::{CONFIG, LOG, append_durably, embedded_engine, empty_embedded, read_all, shared};
 
 const NOW: TimestampMs = TimestampMs(5);
 
 /// A log of several files, trimmed inside the first one, so the checkpoints name it. The process
 /// has died.
 fn trimmed() -> SimDisk {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
-    for number in 0..8 {
-        log.append_durable(&batch(number, 1, 1_500), NOW).unwrap();
-    }
+    let (disk, log) = empty_embedded(7);
+    append_durably(&log, 0..8, 1, 1_500, NOW);
     log.trim(Offset(1)).unwrap();
     drop(log);
     disk.crash(Crash::ProcessOnly);

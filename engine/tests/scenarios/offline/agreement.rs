@@ -10,7 +10,7 @@ use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 
 use crate::offline::doubts::{assert_left_alone, embedded, last, mend};
 use crate::offline::repair::{bases, frames, replace, stopped};
-use crate::world::{LOG, batch, data, formatted, read_file, segment_path, shared};
+use crate::world::{LOG, append_durably, batch, data, empty_embedded, read_file, segment_path, shared};
 
 fn verify(disk: &SimDisk) -> Verified {
     let target = offline::find(disk.storage().as_ref(), data()).unwrap();
@@ -89,11 +89,8 @@ fn an_intact_frame_behind_a_stale_one_is_not_damaged() {
 /// last frame was damaged later, recovery cut it like a torn tail.
 #[test]
 fn durable_bytes_stay_in_the_last_segment_of_an_embedded_log() {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
-    for number in 0..8 {
-        log.append_durable(&batch(number, 1, 100), TimestampMs(5)).unwrap();
-    }
+    let (disk, log) = empty_embedded(7);
+    append_durably(&log, 0..8, 1, 100, TimestampMs(5));
     log.trim(Offset(1)).unwrap();
     drop(log);
     disk.crash(Crash::ProcessOnly);

@@ -13,16 +13,13 @@ use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 use crate::offline::harm::{Harm, harm, inflict};
 use crate::offline::repair::{bases, copy_tree, frames, other, replace, stopped};
 use crate::world::{
-    CONFIG, LOG, append, batch, checkpoint, data, engine, formatted, make_checkpoint, open, read_file,
-    segment_path, shared,
+    CONFIG, LOG, append, append_durably, batch, checkpoint, data, empty_embedded, empty_replica, engine,
+    make_checkpoint, read_file, replica_with, segment_path,
 };
 
 pub(crate) fn embedded() -> SimDisk {
-    let disk = formatted(1);
-    let (log, _) = shared(&disk);
-    for number in 1..=30 {
-        log.append_durable(&batch(number, 2, 100), TimestampMs(1)).unwrap();
-    }
+    let (disk, log) = empty_embedded(1);
+    append_durably(&log, 1..=30, 2, 100, TimestampMs(1));
     drop(log);
     copy_tree(&disk);
     disk
@@ -104,10 +101,7 @@ fn a_torn_tail_is_filled_from_the_copy_before_it_is_cut() {
     // Frames of a log under consensus do not record how far it was durable. In a bare copy, every
     // hole of the last file is therefore a torn tail.
     for at in [70, 10] {
-        let disk = formatted(1);
-        let engine = engine(&disk);
-        let (mut writer, _) = open(&engine, None);
-        append(&mut writer, 1..=56);
+        let (disk, engine, writer) = replica_with(1, 1..=56);
         drop((writer, engine));
         copy_tree(&disk);
         let path = bare(&disk).join(last(&disk).file_name().unwrap());
@@ -147,10 +141,7 @@ fn a_tail_that_the_copy_may_have_is_neither_filled_nor_cut() {
 /// Data that a raft log contains may be cut. The plan lists the intact records in it.
 #[test]
 fn a_tail_that_a_raft_log_has_is_cut_and_its_offsets_are_told() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=3);
+    let (disk, engine, mut writer) = replica_with(1, 1..=3);
     make_checkpoint(&engine, 3, &writer);
     append(&mut writer, 4..=7);
     drop((writer, engine));
@@ -290,10 +281,7 @@ fn a_dump_reads_a_segment_when_its_turn_comes() {
 /// Regression: segments below the log start were not read, and reported as sound.
 #[test]
 fn a_segment_below_the_start_of_the_log_is_looked_at_and_told_apart() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=50);
+    let (disk, engine, writer) = replica_with(1, 1..=50);
     make_checkpoint(&engine, 50, &writer);
     let mut trimmed = checkpoint(51, &writer);
     trimmed.logs[0].state.start = Offset(60);
@@ -350,9 +338,7 @@ fn a_copy_that_cannot_be_opened_is_told_and_one_that_is_not_needed_is_not_read()
 #[test]
 fn a_header_is_taken_from_the_copy_only_with_proof() {
     let disk = stopped();
-    let alien = formatted(9);
-    let engine = engine(&alien);
-    let (mut writer, _) = open(&engine, None);
+    let (alien, engine, mut writer) = empty_replica(9);
     for index in 1..=50 {
         let (_, stamp) = crate::world::entry(index);
         writer.append(&batch(index + 1_000, 2, 100), stamp).unwrap();

@@ -10,9 +10,7 @@ use tidelog_wire::ids::{Offset, TimestampMs};
 
 use crate::offline::doubts::{embedded, mend, verify};
 use crate::offline::repair::{bases, frames, other, stopped};
-use crate::world::{
-    append, batch, data, engine, formatted, make_checkpoint, open, read_file, segment_path, shared,
-};
+use crate::world::{batch, data, make_checkpoint, read_file, replica_with, segment_path, shared};
 
 /// Regression: a segment had the name of another one, and its own name was free, so it was the only
 /// copy of its records. It was not renamed back. A file without a segment name was even moved to
@@ -75,10 +73,7 @@ fn a_file_that_does_not_fit_its_place_does_not_get_the_name() {
 
     // The same position in another history.
     let disk = stopped();
-    let other_disk = formatted(1);
-    let engine = engine(&other_disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 7..=60);
+    let (other_disk, engine, writer) = replica_with(1, 7..=60);
     make_checkpoint(&engine, 60, &writer);
     drop((writer, engine));
     assert_eq!(bases(&other_disk)[1], bases(&disk)[1]);

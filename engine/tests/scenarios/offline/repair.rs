@@ -11,8 +11,8 @@ use tidelog_wire::ids::{Offset, TimestampMs};
 
 use crate::offline::harm::{Harm, harm, inflict};
 use crate::world::{
-    CONFIG, Content, GROUP, LOG, append, batch, data, embedded_engine, engine, entry, formatted, log_files,
-    make_checkpoint, open, read_all, read_file, segment_path, shared,
+    CONFIG, Content, GROUP, LOG, append_durably, batch, data, embedded_engine, empty_embedded, empty_replica,
+    engine, entry, log_files, make_checkpoint, open, read_all, read_file, replica_with, segment_path,
 };
 
 pub(crate) fn other() -> &'static Path {
@@ -21,10 +21,7 @@ pub(crate) fn other() -> &'static Path {
 
 /// The directory of a stopped node, and a healthy copy of it on the same disk.
 pub(crate) fn stopped() -> SimDisk {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=50);
+    let (disk, engine, writer) = replica_with(1, 1..=50);
     make_checkpoint(&engine, 50, &writer);
     drop((writer, engine));
     copy_tree(&disk);
@@ -295,9 +292,7 @@ fn a_damaged_copy_fills_the_holes_that_it_does_not_have_itself() {
 /// A log with the same name but another history proves nothing and is not used.
 #[test]
 fn another_history_fills_no_hole() {
-    let foreign = formatted(9);
-    let engine = engine(&foreign);
-    let (mut writer, _) = open(&engine, None);
+    let (foreign, engine, mut writer) = empty_replica(9);
     for index in 1..=50 {
         let (_, stamp) = entry(index);
         writer.append(&batch(index + 1_000, 2, 98), stamp).unwrap();
@@ -382,11 +377,8 @@ fn damage_that_is_still_there_is_marked_again_and_no_more_than_that() {
 /// An embedded log with a damaged sealed segment and a torn tail in the last one.
 #[test]
 fn an_embedded_log_is_mended_from_a_backup() {
-    let disk = formatted(1);
-    let (log, _) = shared(&disk);
-    for number in 1..=30 {
-        log.append_durable(&batch(number, 2, 100), TimestampMs(1)).unwrap();
-    }
+    let (disk, log) = empty_embedded(1);
+    append_durably(&log, 1..=30, 2, 100, TimestampMs(1));
     log.idle().unwrap();
     drop(log);
     copy_tree(&disk);

@@ -10,16 +10,13 @@ use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 
 use crate::offline::harm::{harm, inflict};
 use crate::world::{
-    CONFIG, LOG, append, batch, data, engine, formatted, make_checkpoint, open, read_file, segment_path,
-    shared,
+    CONFIG, LOG, append, append_durably, data, empty_embedded, engine, make_checkpoint, read_file,
+    replica_with, segment_path,
 };
 
 /// The directory of a stopped node: sealed segments and an active one, all below the checkpoint.
 fn stopped() -> SimDisk {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=50);
+    let (disk, engine, writer) = replica_with(1, 1..=50);
     make_checkpoint(&engine, 50, &writer);
     disk
 }
@@ -258,10 +255,7 @@ fn missing_and_strange_files_are_named() {
 /// Everything above the checkpoint is in the raft log. Whatever its state, it is not damage.
 #[test]
 fn above_the_checkpoint_nothing_is_damage() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=20);
+    let (disk, engine, mut writer) = replica_with(1, 1..=20);
     make_checkpoint(&engine, 20, &writer);
     append(&mut writer, 21..=50);
     drop((writer, engine));
@@ -281,10 +275,7 @@ fn above_the_checkpoint_nothing_is_damage() {
 /// segments are durable before they have a successor, and reported as damaged.
 #[test]
 fn a_log_that_no_checkpoint_names_yet_may_have_lost_every_frame() {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=20);
+    let (disk, engine, writer) = replica_with(1, 1..=20);
     make_checkpoint(&engine, 20, &writer);
     let log = LogId { partition: Partition(LOG.partition.get() + 1), ..LOG };
     let (mut younger, _) = engine.open_log(log, CONFIG, None).unwrap();
@@ -303,11 +294,8 @@ fn a_log_that_no_checkpoint_names_yet_may_have_lost_every_frame() {
 /// damage, above it a torn tail.
 #[test]
 fn an_embedded_log_tells_a_torn_tail_from_damage() {
-    let disk = formatted(1);
-    let (log, _) = shared(&disk);
-    for number in 1..=5 {
-        log.append_durable(&batch(number, 2, 100), TimestampMs(1)).unwrap();
-    }
+    let (disk, log) = empty_embedded(1);
+    append_durably(&log, 1..=5, 2, 100, TimestampMs(1));
     drop(log);
     let path = segment_path(0);
     let parts = map(&disk, &path, Detail::Runs);

@@ -10,7 +10,9 @@ use super::{
     Reopened, Rows, bases, crashed, only_range, pieces, read_around, refuse, reopen, rewrite_footer,
     rewrite_header, shift_last_offset,
 };
-use crate::world::{append, batch, embedded_engine, formatted, log_files, segment_path, shared};
+use crate::world::{
+    append, append_durably, batch, embedded_engine, empty_embedded, log_files, segment_path, shared,
+};
 
 /// Everything except `lost` is readable, and the log takes appends.
 fn lost_only(mut log: Reopened, lost: std::ops::Range<u64>) -> Rows {
@@ -42,11 +44,8 @@ pub(super) fn end_below() -> Rows {
 /// In an embedded log, each frame records how far the file was synced. Damage below that position
 /// affects durable data.
 pub(super) fn broken_below() -> Rows {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
-    for number in 0..3 {
-        log.append_durable(&batch(number, 2, 10), TimestampMs(5)).unwrap();
-    }
+    let (disk, log) = empty_embedded(7);
+    append_durably(&log, 0..3, 2, 10, TimestampMs(5));
     drop(log);
     disk.crash(Crash::ProcessOnly);
     disk.flip_bit(&segment_path(0), Position(80 + 48 + 70), 2).unwrap();
@@ -156,11 +155,8 @@ pub(super) fn missing() -> Rows {
 
 /// A trim was durable before its segments were unlinked. They are unlinked now.
 pub(super) fn trimmed() -> Rows {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
-    for number in 0..60 {
-        log.append_durable(&batch(number, 1, 300), TimestampMs(5)).unwrap();
-    }
+    let (disk, log) = empty_embedded(7);
+    append_durably(&log, 0..60, 1, 300, TimestampMs(5));
     let kept = disk.fork();
     let to = bases(&disk)[2];
     for _ in 0..2 {

@@ -9,8 +9,8 @@ use tidelog_wire::ids::{Offset, TimestampMs};
 
 use super::{Rows, pieces, rewrite};
 use crate::world::{
-    CONFIG, GROUP, LOG, append, batch, embedded_engine, engine, formatted, make_checkpoint, open, read_file,
-    shared,
+    CONFIG, GROUP, LOG, append, batch, embedded_engine, empty_embedded, empty_replica, engine, formatted,
+    make_checkpoint, read_file,
 };
 
 fn file(index: u64) -> PathBuf {
@@ -19,9 +19,7 @@ fn file(index: u64) -> PathBuf {
 
 /// Checkpoints at 1..=`last`, of which the two newest are kept.
 fn checkpointed(last: u64) -> SimDisk {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
+    let (disk, engine, mut writer) = empty_replica(1);
     for index in 1..=last {
         append(&mut writer, index..=index);
         make_checkpoint(&engine, index, &writer);
@@ -155,8 +153,7 @@ pub(super) fn checkpoint_none_valid() -> Rows {
 /// The segment files of embedded logs contain enough information. The logs open, and their starts
 /// are recorded again.
 pub(super) fn checkpoint_starts_lost() -> Rows {
-    let disk = formatted(1);
-    let (log, _) = shared(&disk);
+    let (disk, log) = empty_embedded(1);
     log.append_durable(&batch(1, 2, 100), TimestampMs(1)).unwrap();
     log.trim(Offset(2)).unwrap();
     drop(log);

@@ -8,18 +8,16 @@ use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 
 use super::{Rows, bases, pieces, read_around, refuse, rewrite, rewrite_header};
 use crate::world::{
-    CONFIG, LOG, batch, embedded_engine, formatted, log_files, read_file, segment_path, shared,
+    CONFIG, LOG, append_durably, batch, embedded_engine, empty_embedded, log_files, read_file, segment_path,
+    shared,
 };
 
 const NOW: TimestampMs = TimestampMs(5);
 
 /// Sixty batches in several segments, after the death of the process.
 fn stopped() -> SimDisk {
-    let disk = formatted(7);
-    let (log, _) = shared(&disk);
-    for number in 0..60 {
-        log.append_durable(&batch(number, 1, 300), NOW).unwrap();
-    }
+    let (disk, log) = empty_embedded(7);
+    append_durably(&log, 0..60, 1, 300, NOW);
     drop(log);
     disk.crash(Crash::ProcessOnly);
     disk
@@ -104,8 +102,7 @@ pub(super) fn replaced() -> Rows {
 #[test]
 fn a_foreign_header_over_the_last_segment_loses_only_what_it_covers() {
     for covered in [80, 200] {
-        let disk = formatted(7);
-        let (log, _) = shared(&disk);
+        let (disk, log) = empty_embedded(7);
         let count = 8;
         // One group according to the frames: none of them proves that another was durable.
         for number in 0..count {

@@ -20,7 +20,9 @@ use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operatio
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_wire::ids::Offset;
 
-use crate::world::{CONFIG, LOG, append, engine, formatted, make_checkpoint, open, read_file, segment_path};
+use crate::world::{
+    CONFIG, LOG, append, engine, make_checkpoint, open, read_file, replica_with, segment_path,
+};
 
 /// Names of the rows that applied.
 pub(super) type Rows = BTreeSet<&'static str>;
@@ -107,10 +109,7 @@ fn the_documentation_shows_the_same_rows() {
 
 /// A log with entries 1..=`last` and a checkpoint at `at`, after a crash.
 pub(crate) fn crashed(at: u64, last: u64) -> (SimDisk, LogState) {
-    let disk = formatted(1);
-    let engine = engine(&disk);
-    let (mut writer, _) = open(&engine, None);
-    append(&mut writer, 1..=at);
+    let (disk, engine, mut writer) = replica_with(1, 1..=at);
     let state = make_checkpoint(&engine, at, &writer);
     append(&mut writer, at + 1..=last);
     writer.sync_target().run().unwrap();

@@ -68,6 +68,13 @@ impl Cluster {
         outcome
     }
 
+    /// Appends `record 0`, `record 1` and so on.
+    pub(crate) async fn append_numbered(&self, log: LogId, count: u64) {
+        for number in 0..count {
+            self.append(log, &format!("record {number}")).await;
+        }
+    }
+
     /// Waits until `nodes` serve every record that [`Cluster::append`] has appended to a log, and
     /// checks that they serve the same ones. Returns the values.
     pub(crate) async fn records(&self, log: LogId, nodes: &[usize]) -> Vec<String> {
