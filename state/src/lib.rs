@@ -38,6 +38,7 @@ pub mod logs;
 pub mod machine;
 pub mod outcome;
 pub mod queues;
+pub mod shared;
 #[cfg(test)]
 mod test_transactions;
 pub mod transactions;

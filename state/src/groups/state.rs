@@ -22,7 +22,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, PoisonError, RwLock};
 
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
@@ -33,6 +32,7 @@ use tidelog_wire::records::TransactionEnd;
 use super::command::{ConsumerCommand, ConsumerOffset, MembershipChange, Opaque};
 use crate::command::{LOGS_PER_ENTRY_MAX, items};
 use crate::outcome::{Outcome, Refusal};
+use crate::shared::Shared;
 use crate::transactions::TransactionRefusal;
 
 /// Maximum number of consumer groups in one raft group. One entry can name all of them.
@@ -51,11 +51,8 @@ const FULL: Refusal =
     Refusal::ConsumersFull { groups_max: CONSUMER_GROUPS_MAX, bytes_max: CONSUMER_BYTES_MAX };
 const _: () = assert!(LOGS_PER_ENTRY_MAX == 4096);
 
-/// The consumer groups of one raft group. Clones share them.
-#[derive(Clone, Debug, Default)]
-pub struct ConsumerGroups {
-    state: Arc<RwLock<ConsumerState>>,
-}
+/// The consumer groups of one raft group.
+pub type ConsumerGroups = Shared<ConsumerState>;
 
 /// The state of all consumer groups of one raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -138,16 +135,6 @@ impl Membership {
 }
 
 impl ConsumerGroups {
-    pub(crate) fn of(state: ConsumerState) -> Self {
-        Self { state: Arc::new(RwLock::new(state)) }
-    }
-
-    /// Returns what `read` returns for the current state. Apply waits meanwhile, so `read` must be
-    /// quick.
-    pub fn read<T>(&self, read: impl FnOnce(&ConsumerState) -> T) -> T {
-        read(&self.state.read().unwrap_or_else(PoisonError::into_inner))
-    }
-
     pub(crate) fn all(&self) -> ConsumerState {
         self.read(ConsumerState::clone)
     }
@@ -162,7 +149,7 @@ impl ConsumerGroups {
         producer: ProducerId,
         set: Vec<(LogId, ConsumerOffset)>,
     ) -> Result<(), Refusal> {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.write();
         let new: Staged = set.into_iter().map(|(log, offset)| ((log, producer), (at, offset))).collect();
         let known = state.groups.get(name);
         let freed =
@@ -178,7 +165,7 @@ impl ConsumerGroups {
 
     /// Commits or drops what `producer` has staged in the groups `names`.
     pub(crate) fn finish(&self, names: &BTreeSet<String>, producer: ProducerId, end: TransactionEnd) {
-        let state = &mut *self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let state = &mut *self.write();
         for name in names {
             let Some(group) = state.groups.get_mut(name) else { continue };
             let own: Vec<_> = group.staged.extract_if(.., |(_, of), _| *of == producer).collect();
@@ -195,8 +182,7 @@ impl ConsumerGroups {
     }
 
     pub(crate) fn apply(&self, command: ConsumerCommand) -> Outcome {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        match state.apply(command) {
+        match self.write().apply(command) {
             Ok(()) => Outcome::ConsumersChanged,
             Err(refusal) => Outcome::Refused(refusal),
         }

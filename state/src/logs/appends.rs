@@ -306,7 +306,7 @@ impl OpenedLog {
                     && self.inside_transaction(next).is_none()
             }
         };
-        let producers = self.producers.read();
+        let producers = self.producers.view();
         let removes_none = !producers.may_evict_unowned(together);
         let is_certain = match next.owner {
             Some(owner) => {
@@ -319,7 +319,7 @@ impl OpenedLog {
     }
 
     fn verdict(&self, owner: Option<Owner>, producer: &ProducerStamp) -> SequenceCheck {
-        let verdict = self.producers.read().check(owner, producer);
+        let verdict = self.producers.view().check(owner, producer);
         if seeded!(AcceptAnyFirstSequence) && verdict == SequenceCheck::Unknown {
             return SequenceCheck::Append;
         }
@@ -357,7 +357,7 @@ impl OpenedLog {
     ) -> Option<Outcome> {
         let stamp = next.producer?;
         let (producer, found, verdict) = (stamp.id, stamp.first_sequence, self.verdict(next.owner, &stamp));
-        let producers = self.producers.read();
+        let producers = self.producers.view();
         if next.owner.is_none() && producers.has_owner(producer) {
             return Some(Outcome::Refused(Refusal::OwnerMissing { producer }));
         }

@@ -57,21 +57,21 @@ impl DataMachine {
             }
             LogCommand::ExpireProducers { before } => {
                 let is_open = |id| opened.writer.transactions(|known| known.open().contains_key(&id));
-                self.producers.subtract(opened.producers.read().counts());
+                self.producers.subtract(opened.producers.view().counts());
                 if seeded!(ExpireOpenProducer) {
                     opened.producers.write().expire(before, |_| false);
                 }
                 opened.producers.write().expire(before, is_open);
-                self.producers.add(opened.producers.read().counts());
-                opened.expiry = Expiry::of(&opened.producers.read());
+                self.producers.add(opened.producers.view().counts());
+                opened.expiry = Expiry::of(&opened.producers.view());
                 self.expiring.remove(&log);
                 Outcome::ProducersExpired
             }
             LogCommand::EvictProducers { below } => {
                 let is_open = |id| opened.writer.transactions(|known| known.open().contains_key(&id));
-                self.producers.subtract(opened.producers.read().counts());
+                self.producers.subtract(opened.producers.view().counts());
                 opened.producers.write().evict(below, kept, is_open);
-                self.producers.add(opened.producers.read().counts());
+                self.producers.add(opened.producers.view().counts());
                 self.watch_producers(log);
                 Outcome::ProducersExpired
             }

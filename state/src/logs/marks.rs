@@ -16,7 +16,6 @@
 //!   from expiry, claims and limits. That is more code than the one field here.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
 
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
@@ -24,6 +23,7 @@ use tidelog_wire::encode_struct;
 use tidelog_wire::ids::Offset;
 
 use crate::command::items;
+use crate::shared::Shared;
 
 /// Maximum number of cursors in one log.
 pub const CURSORS_PER_LOG_MAX: u32 = 1024;
@@ -45,15 +45,10 @@ pub struct Marks {
 
 encode_struct!(Marks { cursors: map items(CURSORS_PER_LOG_MAX), archived_from, before_gap, goal });
 
-/// The marks of an open log. Clones share them with readers on other threads. Only apply changes them.
-#[derive(Clone, Debug)]
-pub struct SharedMarks(Arc<RwLock<Marks>>);
+/// The marks of an open log.
+pub type SharedMarks = Shared<Marks>;
 
 impl SharedMarks {
-    pub(crate) fn new(marks: Marks) -> Self {
-        Self(Arc::new(RwLock::new(marks)))
-    }
-
     /// The oldest offset that can be read, from the log's `reader` or from the archive.
     #[must_use]
     pub fn log_start(&self, reader: &LogReader) -> Offset {
@@ -66,13 +61,5 @@ impl SharedMarks {
     #[must_use]
     pub fn goal(&self) -> CompactionGoal {
         self.read(|marks| marks.goal)
-    }
-
-    pub(crate) fn read<T>(&self, read: impl FnOnce(&Marks) -> T) -> T {
-        read(&self.0.read().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    pub(super) fn change<T>(&self, change: impl FnOnce(&mut Marks) -> T) -> T {
-        change(&mut self.0.write().unwrap_or_else(PoisonError::into_inner))
     }
 }

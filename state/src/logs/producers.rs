@@ -21,7 +21,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::iter::once;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use tidelog_engine::replica::{
     BATCHES_KEPT, PRODUCERS_MAX, ProducerStamp, ProducerTable, RecordedBatch, SequenceCheck, StoredAt,
@@ -35,6 +35,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::group_producers::GroupProducers;
 use crate::command::Owner;
 use crate::machine::table_sizes::{OWNED_PRODUCERS_MAX, TableSizes, share};
+use crate::shared::Shared;
 
 /// The producers of one principal. Each is in the table for the kind of its last batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -291,20 +292,5 @@ impl Field for OwnedProducers {
     }
 }
 
-/// The producers of one log. Clones share them with readers on other threads. Only apply changes them.
-#[derive(Clone, Debug)]
-pub(crate) struct SharedProducers(Arc<RwLock<Producers>>);
-
-impl SharedProducers {
-    pub(crate) fn new(producers: Producers) -> Self {
-        Self(Arc::new(RwLock::new(producers)))
-    }
-
-    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Producers> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn write(&self) -> RwLockWriteGuard<'_, Producers> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+/// The producers of one log.
+pub(crate) type SharedProducers = Shared<Producers>;

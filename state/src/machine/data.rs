@@ -126,7 +126,7 @@ impl DataMachine {
             mut producers,
         } = DataState::decode(&state).map_err(bad_state)?;
         let (consumers, transactions) =
-            (ConsumerGroups::of(consumers), SharedTransactions::new(transactions));
+            (ConsumerGroups::new(consumers), SharedTransactions::new(transactions));
         let queues = SharedQueues::new(queues);
         readers.publish_group(group, Some((consumers.clone(), transactions.clone(), queues.clone())));
         let mut machine = Self {
@@ -196,7 +196,7 @@ impl DataMachine {
     /// Notes whether a log has producers to expire.
     pub(crate) fn watch_producers(&mut self, log: LogId) {
         let Some(opened) = self.logs.get_mut(&log) else { return };
-        let producers = opened.producers.read();
+        let producers = opened.producers.view();
         if !self.expiring.contains(&log) && opened.expiry.is_due(&producers, opened.append_time) {
             self.expiring.insert(log);
         }
@@ -297,7 +297,7 @@ impl DataMachine {
             ))
         });
         let kept = self.producers.kept_per_log(self.logs.len());
-        let crowded = self.logs.iter().filter(move |(_, opened)| opened.producers.read().is_crowded(kept));
+        let crowded = self.logs.iter().filter(move |(_, opened)| opened.producers.view().is_crowded(kept));
         expired.chain(
             crowded
                 .map(|(log, opened)| (*log, LogCommand::EvictProducers { below: opened.writer.state().end })),
@@ -330,7 +330,7 @@ impl DataMachine {
         let in_logs = in_logs.filter(|(_, known)| *known != LogTransactions::default()).collect();
         let transactions = self.transactions.read(TransactionState::clone);
         let queues = self.queues.read(Queues::clone);
-        let producers = self.logs.iter().map(|(log, opened)| (*log, opened.producers.read().owned.clone()));
+        let producers = self.logs.iter().map(|(log, opened)| (*log, opened.producers.view().owned.clone()));
         let producers = producers.filter(|(_, owned)| !owned.is_empty()).collect();
         let consumers = self.consumers.all();
         DataState { closed, ends, consumers, marks, transactions, in_logs, queues, producers }
@@ -342,7 +342,7 @@ impl DataMachine {
             log: *log,
             config: opened.writer.config(),
             state: opened.writer.state(),
-            producers: opened.producers.read().unowned.clone(),
+            producers: opened.producers.view().unowned.clone(),
             damage: opened.writer.file_damage(),
             compacted: opened.writer.compacted(),
             closed: false,
@@ -442,7 +442,7 @@ impl DataMachine {
                     ends.insert(log.partition, end);
                     self.uncount_cursors(at, opened.marks.read(|marks| marks.cursors.len()))?;
                     self.expiring.remove(&log);
-                    self.producers.subtract(opened.producers.read().counts());
+                    self.producers.subtract(opened.producers.view().counts());
                     let epoch = leader_epoch(opened.writer.config(), at).unwrap_or(LeaderEpoch(i32::MAX));
                     last_epoch = last_epoch.max(epoch);
                     self.leaving.insert(log);

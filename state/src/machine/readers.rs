@@ -6,7 +6,6 @@
 //! closed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock};
 
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
@@ -15,6 +14,7 @@ use tidelog_wire::ids::{GroupId, LogId, Offset};
 use crate::groups::ConsumerGroups;
 use crate::logs::{Producers, SharedMarks, SharedProducers};
 use crate::queues::SharedQueues;
+use crate::shared::Shared;
 use crate::transactions::SharedTransactions;
 
 /// What readers know of an open log.
@@ -31,18 +31,18 @@ type OfGroup = (ConsumerGroups, SharedTransactions, SharedQueues);
 /// The readers and cursors of all open logs. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct LogReaders {
-    by_log: Arc<RwLock<BTreeMap<LogId, Open>>>,
+    by_log: Shared<BTreeMap<LogId, Open>>,
     /// The logs of `by_log` that have a compaction goal.
-    with_goal: Arc<RwLock<BTreeSet<LogId>>>,
-    by_group: Arc<RwLock<BTreeMap<GroupId, OfGroup>>>,
-    versions: Arc<RwLock<BTreeMap<GroupId, u16>>>,
+    with_goal: Shared<BTreeSet<LogId>>,
+    by_group: Shared<BTreeMap<GroupId, OfGroup>>,
+    versions: Shared<BTreeMap<GroupId, u16>>,
 }
 
 impl LogReaders {
     /// The reader of a log, if it is open here.
     #[must_use]
     pub fn reader(&self, log: LogId) -> Option<LogReader> {
-        self.by_log.read().unwrap_or_else(PoisonError::into_inner).get(&log).map(|open| open.reader.clone())
+        self.by_log.view().get(&log).map(|open| open.reader.clone())
     }
 
     /// The reader of a log and its marks, if it is open here.
@@ -78,51 +78,45 @@ impl LogReaders {
     /// current positions, ask the leader after a read barrier.
     #[must_use]
     pub fn cursors(&self, log: LogId) -> Option<BTreeMap<String, Offset>> {
-        let (cursors, start) = (self.stored_cursors(log)?, self.log_start(log)?);
+        let cursors = self.open(log)?.marks.read(|marks| marks.cursors.clone());
+        let start = self.log_start(log)?;
         Some(cursors.into_iter().map(|(name, offset)| (name, offset.max(start))).collect())
-    }
-
-    /// As [`Self::cursors`], but as they were set. So a position may be below the log start.
-    fn stored_cursors(&self, log: LogId) -> Option<BTreeMap<String, Offset>> {
-        self.open(log).map(|open| open.marks.read(|marks| marks.cursors.clone()))
     }
 
     /// The producers of a log, as this node has applied them. `None` if the log is not open here.
     #[must_use]
     pub fn producers(&self, log: LogId) -> Option<Producers> {
-        self.open(log).map(|open| open.producers.read().clone())
+        self.open(log).map(|open| open.producers.view().clone())
     }
 
     /// The logs that are open here and have an open transaction.
     #[must_use]
     pub fn logs_in_transactions(&self) -> Vec<LogId> {
-        let by_log = self.by_log.read().unwrap_or_else(PoisonError::into_inner);
-        let is_held = |open: &Open| open.reader.transactions(|known| !known.open().is_empty());
-        by_log.iter().filter(|(_, open)| is_held(open)).map(|(log, _)| *log).collect()
+        self.logs_where(|reader| reader.transactions(|known| !known.open().is_empty()))
     }
 
     /// The consumer groups that `group` stores. `None` if it has no replica here. As with cursors,
     /// the current state needs a read barrier on the leader.
     #[must_use]
     pub fn consumer_groups(&self, group: GroupId) -> Option<ConsumerGroups> {
-        Some(self.by_group.read().unwrap_or_else(PoisonError::into_inner).get(&group)?.0.clone())
+        Some(self.by_group.view().get(&group)?.0.clone())
     }
 
     /// The transactions of `group`, as [`LogReaders::consumer_groups`].
     #[must_use]
     pub fn transactions(&self, group: GroupId) -> Option<SharedTransactions> {
-        Some(self.by_group.read().unwrap_or_else(PoisonError::into_inner).get(&group)?.1.clone())
+        Some(self.by_group.view().get(&group)?.1.clone())
     }
 
     /// The work queues of `group`, as [`LogReaders::consumer_groups`].
     #[must_use]
     pub fn queues(&self, group: GroupId) -> Option<SharedQueues> {
-        Some(self.by_group.read().unwrap_or_else(PoisonError::into_inner).get(&group)?.2.clone())
+        Some(self.by_group.view().get(&group)?.2.clone())
     }
 
     /// Shows the consumer groups, transactions and queues of `group` to all readers, or none of them.
     pub(super) fn publish_group(&self, group: GroupId, shown: Option<OfGroup>) {
-        let mut by_group = self.by_group.write().unwrap_or_else(PoisonError::into_inner);
+        let mut by_group = self.by_group.write();
         match shown {
             Some(shown) => drop(by_group.insert(group, shown)),
             None => drop(by_group.remove(&group)),
@@ -132,46 +126,48 @@ impl LogReaders {
     /// The apply version of `group`, as far as this node has applied its entries. 0 if it has never had a replica here.
     #[must_use]
     pub fn apply_version(&self, group: GroupId) -> u16 {
-        self.versions.read().unwrap_or_else(PoisonError::into_inner).get(&group).copied().unwrap_or(0)
+        self.versions.view().get(&group).copied().unwrap_or(0)
     }
 
     pub(super) fn publish_version(&self, group: GroupId, version: u16) {
-        self.versions.write().unwrap_or_else(PoisonError::into_inner).insert(group, version);
+        self.versions.write().insert(group, version);
     }
 
     fn open(&self, log: LogId) -> Option<Open> {
-        self.by_log.read().unwrap_or_else(PoisonError::into_inner).get(&log).cloned()
+        self.by_log.view().get(&log).cloned()
     }
 
     /// The logs that are open here.
     #[must_use]
     pub fn logs(&self) -> Vec<LogId> {
-        self.by_log.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+        self.by_log.view().keys().copied().collect()
     }
 
     /// The logs that are open here and have a compaction goal.
     #[must_use]
     pub fn logs_with_goal(&self) -> Vec<LogId> {
-        self.with_goal.read().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
+        self.with_goal.view().iter().copied().collect()
     }
 
     /// The logs that are open here and have damaged segments.
     #[must_use]
     pub fn damaged_logs(&self) -> Vec<LogId> {
-        let by_log = self.by_log.read().unwrap_or_else(PoisonError::into_inner);
-        by_log.iter().filter(|(_, open)| !open.reader.file_damage().is_empty()).map(|(log, _)| *log).collect()
+        self.logs_where(|reader| !reader.file_damage().is_empty())
     }
 
     /// The logs that are open here and have ranges that the disk refuses to read.
     #[must_use]
     pub fn refused_logs(&self) -> Vec<LogId> {
-        let by_log = self.by_log.read().unwrap_or_else(PoisonError::into_inner);
-        by_log.iter().filter(|(_, open)| !open.reader.refusals().is_empty()).map(|(log, _)| *log).collect()
+        self.logs_where(|reader| !reader.refusals().is_empty())
+    }
+
+    fn logs_where(&self, is_wanted: impl Fn(&LogReader) -> bool) -> Vec<LogId> {
+        self.by_log.view().iter().filter(|(_, open)| is_wanted(&open.reader)).map(|(log, _)| *log).collect()
     }
 
     /// Notes that an open log has a compaction goal. It keeps one until it is closed.
     pub(crate) fn note_goal(&self, log: LogId) {
-        self.with_goal.write().unwrap_or_else(PoisonError::into_inner).insert(log);
+        self.with_goal.write().insert(log);
     }
 
     pub(super) fn insert(
@@ -185,11 +181,11 @@ impl LogReaders {
             self.note_goal(log);
         }
         let open = Open { reader, marks, producers };
-        self.by_log.write().unwrap_or_else(PoisonError::into_inner).insert(log, open);
+        self.by_log.write().insert(log, open);
     }
 
     pub(super) fn remove(&self, log: LogId) {
-        self.by_log.write().unwrap_or_else(PoisonError::into_inner).remove(&log);
-        self.with_goal.write().unwrap_or_else(PoisonError::into_inner).remove(&log);
+        self.by_log.write().remove(&log);
+        self.with_goal.write().remove(&log);
     }
 }

@@ -9,7 +9,6 @@
 //! Not here: the decisions (`tidelog-broker`), and which queues should exist (`super::share_groups`).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
 
 use tidelog_engine::seeded;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
@@ -20,6 +19,7 @@ use super::queue::{EMPTY_WEIGHT, Queue, Weight};
 use super::refusal::QueueRefusal;
 use crate::command::Owner;
 use crate::outcome::Outcome;
+use crate::shared::Shared;
 
 /// The limit for each part of the [`Weight`] of a raft group. A unit needs about 100 bytes of memory and 35 in a checkpoint.
 pub const QUEUE_WEIGHT_MAX: usize = 1 << 20;
@@ -236,24 +236,8 @@ impl Field for Queues {
     }
 }
 
-/// The queues of one raft group. Clones share them. Only apply changes them.
-#[derive(Clone, Debug, Default)]
-pub struct SharedQueues(Arc<RwLock<Queues>>);
-
-impl SharedQueues {
-    pub(crate) fn new(queues: Queues) -> Self {
-        Self(Arc::new(RwLock::new(queues)))
-    }
-
-    /// Returns what `read` returns for the current state. Apply waits meanwhile, so `read` must be quick.
-    pub fn read<T>(&self, read: impl FnOnce(&Queues) -> T) -> T {
-        read(&self.0.read().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Queues) -> T) -> T {
-        change(&mut self.0.write().unwrap_or_else(PoisonError::into_inner))
-    }
-}
+/// The queues of one raft group.
+pub type SharedQueues = Shared<Queues>;
 
 #[cfg(test)]
 mod tests {
