@@ -4,7 +4,7 @@
 //! groups that carry the logs open or close them. The broker answers after the second step, so that
 //! the client can use the result at once.
 
-pub(crate) mod budget;
+mod budget;
 pub(crate) mod lookup;
 pub(crate) mod settings;
 
@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use tidelog_consensus::core::ProposeError;
 use tidelog_node::runtime::NodeHandle;
-use tidelog_state::channels::{self, Beginning, Channel, ChannelChange, ChannelState};
+use tidelog_state::channels::{
+    self, Beginning, CHANNELS_MAX, Channel, ChannelChange, ChannelState, PARTITIONS_MAX,
+};
 use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand};
 use tidelog_state::logs::LogCommand;
 use tidelog_state::machine::Catalogue;
@@ -28,9 +30,9 @@ use tidelog_wire::protocol::{
 };
 
 use crate::context::Context;
-use crate::effects::{Deadline, Random};
+use crate::effects::Random;
 use crate::error::BrokerError;
-use crate::fairness::Budgets;
+use crate::fairness::{Budget, Budgets};
 use crate::place::read_barrier;
 use settings::NewSettings;
 
@@ -47,12 +49,15 @@ pub struct Channels<'a> {
 /// What all callers share.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    budgets: budget::ChannelBudgets,
+    channels: Arc<Budget>,
+    partitions: Arc<Budget>,
 }
 
 impl Shared {
     pub(crate) fn new(budgets: &Budgets) -> Self {
-        Self { budgets: budget::ChannelBudgets::new(budgets) }
+        let task = "Delete channels that this principal may create or alter and does not need: see `tidelog channel list`.";
+        let budget = |what, total: u32| budgets.budget(what, total.into(), task);
+        Self { channels: budget("channels", CHANNELS_MAX), partitions: budget("partitions", PARTITIONS_MAX) }
     }
 
     pub(crate) const fn serve<'a>(&'a self, context: &'a Arc<Context>) -> Channels<'a> {
@@ -136,10 +141,10 @@ impl Channels<'_> {
         let mut results = Vec::with_capacity(created.len());
         for ((name, uuid), created) in named.into_iter().zip(created) {
             results.push(match created {
-                Ok(generation) => self
-                    .until_active(generation, deadline)
-                    .await
-                    .map(|()| CreatedChannel { generation, uuid }),
+                Ok(generation) => {
+                    let is_open = |now: &Catalogue| now.channel_of(generation).is_some_and(is_active);
+                    self.context.until(deadline, is_open).await.map(|()| CreatedChannel { generation, uuid })
+                }
                 Err(refusal) => Err(not_created(name, &refusal)),
             });
         }
@@ -154,18 +159,11 @@ impl Channels<'_> {
         let deadline = self.context.deadline();
         match self.create_channel(new).await {
             Err(BrokerError::ChannelExists { name }) => {
-                self.context
-                    .until(deadline, |catalogue| catalogue.channel(&name).is_some_and(is_active))
-                    .await
+                let is_open = |catalogue: &Catalogue| catalogue.channel(&name).is_some_and(is_active);
+                self.context.until(deadline, is_open).await
             }
             created => created.map(drop),
         }
-    }
-
-    async fn until_active(self, generation: Generation, deadline: Deadline) -> Result<(), BrokerError> {
-        self.context
-            .until(deadline, |catalogue| catalogue.channel_of(generation).is_some_and(is_active))
-            .await
     }
 
     /// The command for a channel that a client wants, with the defaults of this node.
@@ -177,13 +175,8 @@ impl Channels<'_> {
             return Err(BrokerError::InvalidRequest { reason });
         }
         let segment_bytes = segment_bytes.unwrap_or(self.context.limits().segment_bytes);
-        Ok(channels::NewChannel {
-            name,
-            uuid: random_uuid(self.context.effects().random.as_ref())?,
-            partitions,
-            replicas,
-            segment_bytes,
-        })
+        let uuid = random_uuid(self.context.effects().random.as_ref())?;
+        Ok(channels::NewChannel { name, uuid, partitions, replicas, segment_bytes })
     }
 
     /// Raises the number of partitions of a channel, from any node. Returns once the new logs are
@@ -224,18 +217,14 @@ impl Channels<'_> {
         // Another node may have created the channel a moment ago.
         self.context.catch_up_catalogue().await;
         let known = self.context.open()?.catalogue();
-        let generation = settings::current_generation(&known, name, asked)?;
+        let generation = check_generation(asked, settings::existing(&known, name)?.generation)?;
         let more = partitions.saturating_sub(known.channel_of(generation).map_or(0, Channel::partitions));
         let _shares = self.admit_partitions(0, more.into())?;
         let change = ChannelChange::Partitions { count: partitions };
         self.context.change_catalogue(MetaCommand::ChangeChannel { generation, change }).await?;
         let partitions = usize::try_from(partitions).unwrap_or(usize::MAX);
-        self.context
-            .until(deadline, |catalogue| {
-                let channel = catalogue.channel_of(generation);
-                channel.is_none_or(|channel| channel.groups.len() >= partitions && !channel.is_growing())
-            })
-            .await
+        let has_grown = |channel: &Channel| channel.groups.len() >= partitions && !channel.is_growing();
+        self.context.until(deadline, |now| now.channel_of(generation).is_none_or(has_grown)).await
     }
 
     /// As [`Channels::delete_channels`], for one channel.
@@ -275,7 +264,10 @@ impl Channels<'_> {
         let mut results = Vec::with_capacity(found.len());
         for generation in found {
             results.push(match generation {
-                Ok(generation) => self.until_deleted(generation, deadline).await,
+                Ok(generation) => {
+                    let is_gone = |now: &Catalogue| now.channel_of(generation).is_none();
+                    self.context.until(deadline, is_gone).await.map(|()| generation)
+                }
                 Err(error) => Err(error),
             });
         }
@@ -292,21 +284,7 @@ impl Channels<'_> {
     ) -> Result<Generation, BrokerError> {
         self.context.check_channel(Operation::Delete, name)?;
         let unknown = || BrokerError::UnknownChannel { name: name.to_owned() };
-        let current = catalogue.channel(name).ok_or_else(unknown)?.generation;
-        match asked.filter(|asked| *asked != current) {
-            Some(asked) => Err(BrokerError::GenerationMismatch { asked, current }),
-            None => Ok(current),
-        }
-    }
-
-    /// Waits until all logs of a deleted channel are closed.
-    async fn until_deleted(
-        self,
-        generation: Generation,
-        deadline: Deadline,
-    ) -> Result<Generation, BrokerError> {
-        self.context.until(deadline, |catalogue| catalogue.channel_of(generation).is_none()).await?;
-        Ok(generation)
+        check_generation(asked, catalogue.channel(name).ok_or_else(unknown)?.generation)
     }
 
     /// Deletes the records of `log` before `to`, and returns the new log start. The log start never
@@ -317,22 +295,16 @@ impl Channels<'_> {
         let group = self.context.led_group(handle, log)?;
         handle.wait_for_trim(log, to).await;
         let before = handle.log_start(log).unwrap_or_default();
-        let submitted = handle.submit(
-            group,
-            Command::Log { log, command: LogCommand::SetLogStart { start: to } },
-            self.context.limits().request,
-        );
-        let outcome = submitted.await;
+        let command = Command::Log { log, command: LogCommand::SetLogStart { start: to } };
+        let outcome = handle.submit(group, command, self.context.limits().request).await;
         let verb = match &outcome {
             Ok(Outcome::LogStartSet { .. }) => Some("deleted"),
             Err(ProposeError::MayHaveCommitted { .. }) => Some("may have deleted"),
             _ => None,
         };
         if let Some(verb) = verb.filter(|_| to > before) {
-            self.context.note_event(
-                EventKind::Trim,
-                format!("{verb} the offsets {before}..{to} in {}", handle.describe_log(log)),
-            );
+            let text = format!("{verb} the offsets {before}..{to} in {}", handle.describe_log(log));
+            self.context.note_event(EventKind::Trim, text);
         }
         match outcome? {
             Outcome::LogStartSet { start } => Ok(start),
@@ -349,9 +321,16 @@ impl Channels<'_> {
         self.context.check_producer()?;
         match self.context.open()?.change_catalogue(MetaCommand::MintProducer, Duration::ZERO).await? {
             Outcome::ProducerMinted(producer) => Ok(producer),
-            Outcome::Refused(refusal) => Err((&refusal).into()),
-            outcome => Err(BrokerError::unexpected(&outcome)),
+            outcome => Err(BrokerError::of_refusal(&outcome)),
         }
+    }
+}
+
+/// Returns the `current` generation of a channel, unless the client has `asked` for another one.
+fn check_generation(asked: Option<Generation>, current: Generation) -> Result<Generation, BrokerError> {
+    match asked.filter(|asked| *asked != current) {
+        Some(asked) => Err(BrokerError::GenerationMismatch { asked, current }),
+        None => Ok(current),
     }
 }
 
@@ -412,10 +391,10 @@ impl Channels<'_> {
             });
         }
         let command = match offset {
-            Some(offset) => Command::Log { log, command: LogCommand::SetCursor { name, offset } },
-            None => Command::Log { log, command: LogCommand::DeleteCursor { name } },
+            Some(offset) => LogCommand::SetCursor { name, offset },
+            None => LogCommand::DeleteCursor { name },
         };
-        match handle.submit(group, command, self.context.limits().request).await? {
+        match handle.submit(group, Command::Log { log, command }, self.context.limits().request).await? {
             Outcome::CursorSet { .. } | Outcome::CursorDeleted => Ok(()),
             outcome => Err(BrokerError::of_outcome(log, &outcome)),
         }
@@ -446,14 +425,13 @@ impl Channels<'_> {
 
 #[cfg(test)]
 mod tests {
-    use crate::test_node::{LIMITS, TestNode};
+    use crate::test_node::TestNode;
 
     /// Regression: if the node was stopping, half of the completed changes were reported with an
     /// unknown outcome.
     #[tokio::test]
     async fn a_stopping_node_reports_a_completed_change() {
-        let node = TestNode::start().await;
-        let broker = node.broker(LIMITS);
+        let (_node, broker) = TestNode::start_with_broker().await;
         broker.begin_stop();
         for _ in 0..64 {
             assert_eq!(broker.until(broker.deadline(), |_| true).await, Ok(()));

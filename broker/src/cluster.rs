@@ -14,52 +14,16 @@ pub(crate) mod members;
 pub(crate) mod readiness;
 pub(crate) mod views;
 
-use std::sync::Arc;
-
-use crate::access::{self, Access};
+use crate::access::Access;
 use crate::context::Context;
-use crate::forwarding::{self, Forwarder};
-use crate::records::{self, Records};
+use crate::forwarding::Forwarder;
+use crate::records::Records;
 
-/// The nodes and raft groups of the cluster, for one client.
+/// The nodes and raft groups of the cluster, for one client. Its state is the catalogue, so it has no `Shared`.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterAdmin<'a> {
-    context: &'a Arc<Context>,
-    shared: &'a Shared,
-}
-
-/// The features that it uses. Its state is the catalogue.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    forwarding: Arc<forwarding::Shared>,
-    access: Arc<access::Shared>,
-    records: Arc<records::Shared>,
-}
-
-impl Shared {
-    pub(crate) fn new(
-        forwarding: &Arc<forwarding::Shared>,
-        access: &Arc<access::Shared>,
-        records: &Arc<records::Shared>,
-    ) -> Self {
-        Self { forwarding: Arc::clone(forwarding), access: Arc::clone(access), records: Arc::clone(records) }
-    }
-
-    pub(crate) const fn serve<'a>(&'a self, context: &'a Arc<Context>) -> ClusterAdmin<'a> {
-        ClusterAdmin { context, shared: self }
-    }
-}
-
-impl<'a> ClusterAdmin<'a> {
-    fn forwarder(self) -> Forwarder<'a> {
-        self.shared.forwarding.serve(self.context)
-    }
-
-    fn access(self) -> Access<'a> {
-        self.shared.access.serve(self.context)
-    }
-
-    fn records(self) -> Records<'a> {
-        self.shared.records.serve(self.context)
-    }
+    pub(crate) context: &'a Context,
+    pub(crate) forwarder: Forwarder<'a>,
+    pub(crate) access: Access<'a>,
+    pub(crate) records: Records<'a>,
 }

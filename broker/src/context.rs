@@ -135,10 +135,7 @@ impl Context {
 
     /// The running node, also while it stops.
     pub(crate) fn attached(&self) -> Result<&NodeHandle, BrokerError> {
-        self.shared
-            .handle
-            .get()
-            .ok_or_else(|| BrokerError::NotReady { what: format!("node {}", self.shared.node) })
+        self.handle().ok_or_else(|| BrokerError::NotReady { what: format!("node {}", self.shared.node) })
     }
 
     /// Refuses new work from now on. Waiting fetches return what they have read so far.

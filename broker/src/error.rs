@@ -268,9 +268,10 @@ impl BrokerError {
                 (ErrorCode::BatchTooLarge { bytes: *bytes, max: *max }, Retry::Never)
             }
             Self::CorruptBatch { .. } => (ErrorCode::CorruptBatch, Retry::Here { after_ms: 0 }),
-            Self::InvalidBatch { .. } | Self::KeyMissing { .. } | Self::InvalidTimestamp { .. } => {
-                (ErrorCode::InvalidBatch, Retry::Never)
-            }
+            Self::InvalidBatch { .. }
+            | Self::KeyMissing { .. }
+            | Self::InvalidTimestamp { .. }
+            | Self::InvalidDeliveryTime { .. } => (ErrorCode::InvalidBatch, Retry::Never),
             Self::OutOfOrderSequence { .. } => (ErrorCode::OutOfOrderSequence, Retry::Never),
             Self::UnknownProducer { .. } => (ErrorCode::UnknownProducer, Retry::Never),
             Self::ProducerFenced { .. } => (ErrorCode::ProducerFenced, Retry::Never),
@@ -282,7 +283,6 @@ impl BrokerError {
             }
             Self::LockLost { .. } => (ErrorCode::LockLost, Retry::Never),
             Self::NotSubscribed { .. } => (ErrorCode::NotSubscribed, Retry::Never),
-            Self::InvalidDeliveryTime { .. } => (ErrorCode::InvalidBatch, Retry::Never),
             Self::ConsumerGroupExists { .. } | Self::QueuesInUse { .. } | Self::TooManyMembers { .. } => {
                 (ErrorCode::InvalidRequest, Retry::Never)
             }
@@ -316,6 +316,11 @@ impl BrokerError {
 
     pub(crate) fn unexpected(outcome: &Outcome) -> Self {
         Self::Unexpected { outcome: format!("{outcome:?}") }
+    }
+
+    /// The error for another outcome than the expected one: its refusal, or else a bug.
+    pub(crate) fn of_refusal(outcome: &Outcome) -> Self {
+        if let Outcome::Refused(refusal) = outcome { refusal.into() } else { Self::unexpected(outcome) }
     }
 
     /// The error for an outcome that is not the expected one of a command for `log`.

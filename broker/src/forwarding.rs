@@ -164,10 +164,8 @@ impl Forwarder<'_> {
         }
         if node == self.context.node() {
             let local = self.shared.local.upgrade().ok_or_else(|| not_reached(node))?;
-            return local
-                .answer(Arc::clone(self.context), request, payload)
-                .await
-                .map_err(|error| error.reply());
+            let answered = local.answer(Arc::clone(self.context), request, payload).await;
+            return answered.map_err(|error| error.reply());
         }
         let unanswered = match request.has_side_effects() {
             true => BrokerError::NoAnswer { node, what: request.name() }.reply(),

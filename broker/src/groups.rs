@@ -63,6 +63,7 @@ use tidelog_node::runtime::NodeHandle;
 
 use crate::context::Context;
 use crate::context::throttle::Throttle;
+use crate::limits::Limits;
 use crate::transactions::{self, Transactions};
 use coordinator::Coordinator;
 use coordinator::budget::GroupBudgets;
@@ -103,17 +104,10 @@ impl Shared {
 
     /// Starts the coordinator and its timers.
     pub(crate) fn attach(&self, context: &Context, handle: &NodeHandle) {
-        let (effects, limits) = (context.effects().clone(), context.limits());
-        let start = || {
-            Coordinator::start(
-                handle.clone(),
-                effects,
-                limits.groups,
-                limits.request,
-                context.watch_stopping(),
-            )
-        };
-        self.coordinator.get_or_init(start);
+        let (effects, stopping) = (context.effects().clone(), context.watch_stopping());
+        let Limits { groups, request, .. } = *context.limits();
+        self.coordinator
+            .get_or_init(|| Coordinator::start(handle.clone(), effects, groups, request, stopping));
     }
 
     pub(crate) const fn serve<'a>(&'a self, context: &'a Arc<Context>) -> ConsumerGroups<'a> {

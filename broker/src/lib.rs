@@ -10,7 +10,7 @@
 //! no new work, and waiting fetches end at once.
 //!
 //! Each connection calls a [`Broker`] of its own ([`Broker::serve_as`]). That is only a [`Context`], which
-//! says who calls, and the way to the features of the node. Each feature has two types:
+//! says who calls, and the way to the features of the node. A feature with state has two types:
 //!
 //! - Its `Shared` exists once. It has the state of the feature, and the features that it uses.
 //! - A type such as [`Records`] has the methods. It is two references: to that state, and to the caller's context.
@@ -134,7 +134,6 @@ struct Features {
     records: Arc<records::Shared>,
     groups: Arc<groups::Shared>,
     queues: Arc<queues::Shared>,
-    cluster: Arc<cluster::Shared>,
     monitoring: Arc<monitoring::Shared>,
 }
 
@@ -157,18 +156,18 @@ impl Features {
         let leaders = Arc::clone(&forwarding);
         let queues =
             Arc::new(queues::Shared::new(&own, leaders, table, members, &channels, &records, &groups));
-        let cluster = Arc::new(cluster::Shared::new(&forwarding, &access, &records));
-        let monitoring = Arc::new(monitoring::Shared::new(
-            &own,
-            &forwarding,
-            &access,
-            &transactions,
-            &records,
-            &groups,
-            &queues,
-            &cluster,
-        ));
-        Self { own, forwarding, access, channels, transactions, records, groups, queues, cluster, monitoring }
+        let monitoring = Arc::new(monitoring::Shared {
+            forwarding: Arc::clone(&forwarding),
+            access: Arc::clone(&access),
+            transactions: Arc::clone(&transactions),
+            records: Arc::clone(&records),
+            groups: Arc::clone(&groups),
+            queues: Arc::clone(&queues),
+            own: Arc::clone(&own),
+            health: monitoring::Monitor::new(own.effects()),
+            usage: monitoring::Usage::new(own.effects()),
+        });
+        Self { own, forwarding, access, channels, transactions, records, groups, queues, monitoring }
     }
 }
 
@@ -284,7 +283,8 @@ impl Broker {
     /// The nodes and raft groups, with the permissions of this broker's client.
     #[must_use]
     pub fn cluster(&self) -> ClusterAdmin<'_> {
-        self.features.cluster.serve(&self.context)
+        let (forwarder, access, records) = (self.forwarder(), self.access(), self.records());
+        ClusterAdmin { context: &self.context, forwarder, access, records }
     }
 
     /// Health, usage, events and metrics, with the permissions of this broker's client.

@@ -15,13 +15,15 @@ mod usage;
 use std::sync::Arc;
 
 use crate::access::{self, Access};
-use crate::cluster::{self, ClusterAdmin};
+use crate::cluster::ClusterAdmin;
 use crate::context::Context;
 use crate::forwarding::{self, Forwarder};
 use crate::groups::{self, ConsumerGroups};
 use crate::queues::{self, WorkQueues};
 use crate::records::{self, Records};
 use crate::transactions::{self, Transactions};
+pub(crate) use health::Monitor;
+pub(crate) use usage::Usage;
 
 /// Health, usage, events and metrics, for one client.
 #[derive(Clone, Copy, Debug)]
@@ -33,45 +35,19 @@ pub struct Monitoring<'a> {
 /// What all callers share.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    forwarding: Arc<forwarding::Shared>,
-    access: Arc<access::Shared>,
-    transactions: Arc<transactions::Shared>,
-    records: Arc<records::Shared>,
-    groups: Arc<groups::Shared>,
-    queues: Arc<queues::Shared>,
-    cluster: Arc<cluster::Shared>,
+    pub(crate) forwarding: Arc<forwarding::Shared>,
+    pub(crate) access: Arc<access::Shared>,
+    pub(crate) transactions: Arc<transactions::Shared>,
+    pub(crate) records: Arc<records::Shared>,
+    pub(crate) groups: Arc<groups::Shared>,
+    pub(crate) queues: Arc<queues::Shared>,
     /// The context of the node itself, for results that all clients share.
-    own: Arc<Context>,
-    health: health::Monitor,
-    usage: usage::Usage,
+    pub(crate) own: Arc<Context>,
+    pub(crate) health: Monitor,
+    pub(crate) usage: Usage,
 }
 
 impl Shared {
-    #[expect(clippy::too_many_arguments, reason = "monitoring reads all other features")]
-    pub(crate) fn new(
-        own: &Arc<Context>,
-        forwarding: &Arc<forwarding::Shared>,
-        access: &Arc<access::Shared>,
-        transactions: &Arc<transactions::Shared>,
-        records: &Arc<records::Shared>,
-        groups: &Arc<groups::Shared>,
-        queues: &Arc<queues::Shared>,
-        cluster: &Arc<cluster::Shared>,
-    ) -> Self {
-        Self {
-            forwarding: Arc::clone(forwarding),
-            access: Arc::clone(access),
-            transactions: Arc::clone(transactions),
-            records: Arc::clone(records),
-            groups: Arc::clone(groups),
-            queues: Arc::clone(queues),
-            cluster: Arc::clone(cluster),
-            own: Arc::clone(own),
-            health: health::Monitor::new(own.effects()),
-            usage: usage::Usage::new(own.effects()),
-        }
-    }
-
     pub(crate) const fn serve<'a>(self: &'a Arc<Self>, context: &'a Arc<Context>) -> Monitoring<'a> {
         Monitoring { context, shared: self }
     }
@@ -108,6 +84,7 @@ impl<'a> Monitoring<'a> {
     }
 
     fn cluster(self) -> ClusterAdmin<'a> {
-        self.shared.cluster.serve(self.context)
+        let (forwarder, access, records) = (self.forwarder(), self.access(), self.records());
+        ClusterAdmin { context: self.context, forwarder, access, records }
     }
 }

@@ -232,13 +232,12 @@ mod tests {
     use tidelog_wire::protocol::AccessRequest;
 
     use super::*;
-    use crate::test_node::{LIMITS, TestNode, acl, change_access};
+    use crate::test_node::{TestNode, acl, change_access};
 
     /// Story: `tidelog channel configure --partitions` also needed the permission to change settings.
     #[tokio::test]
     async fn partitions_need_no_permission_for_settings() {
-        let node = TestNode::start().await;
-        let own = node.broker(LIMITS);
+        let (_node, own) = TestNode::start_with_broker().await;
         let new =
             NewChannel { name: "orders".to_owned(), partitions: 1, replicas: None, segment_bytes: None };
         own.channels().create_channel(new).await.unwrap();

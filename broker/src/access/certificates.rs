@@ -146,11 +146,8 @@ impl<'a> Access<'a> {
     /// Waits until no other revocation is under way. Its holder cannot undo a revocation from before the turn.
     pub(super) async fn revocation_turn(self) -> Result<tokio::sync::MutexGuard<'a, ()>, BrokerError> {
         self.context.check_leads(self.context.open()?, GroupId::META)?;
-        let turn = self
-            .context
-            .effects()
-            .by(self.context.deadline(), self.shared.certificates.revoking.lock())
-            .await;
+        let revoking = &self.shared.certificates.revoking;
+        let turn = self.context.effects().by(self.context.deadline(), revoking.lock()).await;
         let turn = turn.ok_or_else(|| BrokerError::NotReady { what: "another revocation".to_owned() })?;
         self.context.confirmed_catalogue(Operation::Alter).await?;
         self.context.check_certificate().map(|()| turn)
@@ -162,12 +159,8 @@ impl<'a> Access<'a> {
         }
         let (catalogue, connected) =
             (self.context.confirmed_catalogue(Operation::Alter).await?, self.context.connected());
-        let answers = self
-            .shared
-            .forwarding
-            .own()
-            .call_all(Request::Access(AccessRequest::Certificates), REPORTS_MAX)
-            .await;
+        let request = Request::Access(AccessRequest::Certificates);
+        let answers = self.shared.forwarding.own().call_all(request, REPORTS_MAX).await;
         let statuses: Vec<CertificateStatus> = answers
             .into_iter()
             .filter_map(

@@ -91,11 +91,8 @@ impl Access<'_> {
     /// The meter for a connection of this client.
     #[must_use]
     pub fn meter(self) -> Meter {
-        Meter {
-            context: Arc::clone(self.context),
-            shared: Arc::clone(self.shared),
-            fetches: Mutex::default(),
-        }
+        let (context, shared) = (Arc::clone(self.context), Arc::clone(self.shared));
+        Meter { context, shared, fetches: Mutex::default() }
     }
 
     /// Lets `answer` answer a request with a payload of `bytes`. A request that appends or browses first waits for the

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use tidelog_state::access::AccessChange;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
-use tidelog_state::outcome::Outcome;
 use tidelog_tls::scram::{self, ScramHash, ScramKeys};
 use tidelog_wire::access::{Acl, InvalidAccess, Operation, Principal, UserKeys};
 use tidelog_wire::protocol::{AccessRequest, Answer, ArchivedAccess};
@@ -116,11 +115,7 @@ impl Access<'_> {
     }
 
     pub(super) async fn propose_access(self, change: AccessChange) -> Result<Answer, BrokerError> {
-        match self.context.meta(MetaCommand::ChangeAccess(change)).await? {
-            Outcome::Noted => Ok(Answer::Done),
-            Outcome::Refused(refusal) => Err((&refusal).into()),
-            outcome => Err(BrokerError::unexpected(&outcome)),
-        }
+        self.context.commit_meta(MetaCommand::ChangeAccess(change)).await.map(|()| Answer::Done)
     }
 
     /// All rules. Fails if this node cannot confirm that it has the newest ones.

@@ -5,26 +5,12 @@
 
 use std::sync::Arc;
 
-use tidelog_state::channels::{CHANNELS_MAX, Channel, PARTITIONS_MAX};
+use tidelog_state::channels::Channel;
 use tidelog_wire::access::{Operation, ResourceKind};
 
 use super::Channels;
 use crate::error::BrokerError;
-use crate::fairness::{Budget, Budgets, InUse, Share, Stored};
-
-#[derive(Debug)]
-pub(crate) struct ChannelBudgets {
-    channels: Arc<Budget>,
-    partitions: Arc<Budget>,
-}
-
-impl ChannelBudgets {
-    pub(crate) fn new(budgets: &Budgets) -> Self {
-        let task = "Delete channels that this principal may create or alter and does not need: see `tidelog channel list`.";
-        let budget = |what, total: u32| budgets.budget(what, total.into(), task);
-        Self { channels: budget("channels", CHANNELS_MAX), partitions: budget("partitions", PARTITIONS_MAX) }
-    }
-}
+use crate::fairness::{Budget, InUse, Share, Stored};
 
 impl Channels<'_> {
     /// Checks that the client may add so many channels and partitions. Keep the result until this node knows them.
@@ -35,12 +21,11 @@ impl Channels<'_> {
         let Some(client) = self.context.limited_client().filter(|_| partitions > 0) else {
             return Ok(Vec::new());
         };
-        let (catalogue, shares) = (self.context.attached()?.catalogue(), &self.shared.budgets);
+        let (catalogue, shares) = (self.context.attached()?.catalogue(), self.shared);
+        let may_create_any = || self.context.may(Operation::Create, ResourceKind::Cluster, "");
         let is_own = |channel: &&Channel| {
             let may = |operation| self.context.may(operation, ResourceKind::Channel, &channel.name);
-            may(Operation::Create)
-                || may(Operation::Alter)
-                || self.context.may(Operation::Create, ResourceKind::Cluster, "")
+            may(Operation::Create) || may(Operation::Alter) || may_create_any()
         };
         let admit = |what: &str, budget: &Arc<Budget>, amount, size: fn(&Channel) -> u64| {
             let all = catalogue.channels().map(size).sum();

@@ -162,7 +162,7 @@ impl Channels<'_> {
         }
         let catalogue = self.context.open()?.catalogue();
         if generation.is_some() {
-            current_generation(&catalogue, name, generation)?;
+            super::check_generation(generation, existing(&catalogue, name)?.generation)?;
         }
         let subject = self.subject(&catalogue, name)?;
         let (set, mut reset) = resolved(changes, &catalogue.settings_with(subject.name, subject.own))?;
@@ -171,12 +171,8 @@ impl Channels<'_> {
         after.change(set.clone(), &reset);
         // A queue that changed its mind about a record would deliver it twice, or never.
         if after.delays() != subject.own.delays() {
-            let text = after.delays().to_string();
-            return Err(refused(
-                Setting::DeliveryDelay,
-                &text,
-                "only the value with which a channel was created",
-            ));
+            let allowed = "only the value with which a channel was created";
+            return Err(refused(Setting::DeliveryDelay, &after.delays().to_string(), allowed));
         }
         // A node of release 0.1 cannot read the newer settings, and tools reset all that they know.
         reset.retain(|setting| *setting < Setting::DeliveryDelay || subject.own.get(*setting).is_some());
@@ -288,19 +284,6 @@ impl Channels<'_> {
 pub(crate) fn existing<'a>(catalogue: &'a Catalogue, name: &str) -> Result<&'a Channel, BrokerError> {
     let unknown = || BrokerError::UnknownChannel { name: name.to_owned() };
     catalogue.channel(name).filter(|channel| channel.is_live()).ok_or_else(unknown)
-}
-
-/// The generation of an existing channel, which must be `asked` if that is given.
-pub(super) fn current_generation(
-    catalogue: &Catalogue,
-    name: &str,
-    asked: Option<Generation>,
-) -> Result<Generation, BrokerError> {
-    let current = existing(catalogue, name)?.generation;
-    match asked.filter(|asked| *asked != current) {
-        Some(asked) => Err(BrokerError::GenerationMismatch { asked, current }),
-        None => Ok(current),
-    }
 }
 
 /// The values to set and the settings to reset. A change of a list begins with its `current` value.

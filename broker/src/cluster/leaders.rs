@@ -62,10 +62,8 @@ impl ClusterAdmin<'_> {
                 if effects.has_passed(deadline) {
                     return (group, Election::TimedOut);
                 }
-                (
-                    group,
-                    effects.by(deadline, Box::pin(self.elect(group, to))).await.unwrap_or(Election::TimedOut),
-                )
+                let elected = effects.by(deadline, Box::pin(self.elect(group, to))).await;
+                (group, elected.unwrap_or(Election::TimedOut))
             }
         });
         Ok(elections.buffer_unordered(HAND_OVERS_MAX).collect().await)
@@ -80,11 +78,11 @@ impl ClusterAdmin<'_> {
         }
         // For its target, this request only checks that it leads.
         let transfer = || Request::TransferLeader { group, to };
-        if self.forwarder().call_node(to, transfer()).await.is_ok() {
+        if self.forwarder.call_node(to, transfer()).await.is_ok() {
             return Election::NotNeeded;
         }
-        let handed = self.forwarder().route(transfer(), Bytes::new()).await;
-        match (self.forwarder().call_node(to, transfer()).await, handed) {
+        let handed = self.forwarder.route(transfer(), Bytes::new()).await;
+        match (self.forwarder.call_node(to, transfer()).await, handed) {
             (Ok(_), _) => Election::Done,
             (Err(_), Err(error)) | (Err(error), Ok(_)) => Election::Unavailable(format!(
                 "the preferred leader, node {to}, has not taken over: {}",

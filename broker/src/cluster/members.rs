@@ -59,27 +59,19 @@ impl ClusterAdmin<'_> {
     /// as for every command.
     pub async fn keep_node(self, node: NodeId) -> Result<(), BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
-        self.note(MetaCommand::KeepNode { node }).await
+        self.context.commit_meta(MetaCommand::KeepNode { node }).await
     }
 
     /// Declares a zone, so that nodes may use it. Returns once that is committed.
     pub async fn add_zone(self, zone: String) -> Result<(), BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
-        self.note(MetaCommand::AddZone { zone: zone_name(zone)? }).await
+        self.context.commit_meta(MetaCommand::AddZone { zone: zone_name(zone)? }).await
     }
 
     /// Removes a zone that no node is in. Returns once that is committed.
     pub async fn remove_zone(self, zone: String) -> Result<(), BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
-        self.note(MetaCommand::RemoveZone { zone: zone_name(zone)? }).await
-    }
-
-    async fn note(self, command: MetaCommand) -> Result<(), BrokerError> {
-        match self.context.meta(command).await? {
-            Outcome::Noted => Ok(()),
-            Outcome::Refused(refusal) => Err((&refusal).into()),
-            outcome => Err(BrokerError::unexpected(&outcome)),
-        }
+        self.context.commit_meta(MetaCommand::RemoveZone { zone: zone_name(zone)? }).await
     }
 
     /// Gives another node the vote in each group in which only `node` votes, if a connected node

@@ -124,8 +124,7 @@ impl ClusterAdmin<'_> {
         let mut logs = if with_logs { self.logs(handle) } else { Vec::new() };
         if with_logs {
             // They wait for other work on the disk, and the rest of the answer must not.
-            let sizes =
-                self.context.effects().timeout(SIZES_MAX, self.records().log_sizes(|_, _| true)).await;
+            let sizes = self.context.effects().timeout(SIZES_MAX, self.records.log_sizes(|_, _| true)).await;
             let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
             let sizes: BTreeMap<LogId, u64> = sizes.into_iter().map(|size| (size.log, size.bytes)).collect();
             logs.iter_mut().for_each(|info| info.bytes = sizes.get(&info.log).copied());
@@ -149,7 +148,7 @@ impl ClusterAdmin<'_> {
             },
             groups: handle.group_status().iter().map(|status| group_info(status)).collect(),
             logs,
-            certificate_expires: self.access().certificate_expires(),
+            certificate_expires: self.access.certificate_expires(),
             disk: disk_info(self.context.metrics()),
             removed: removed_info(self.context.metrics()),
         })

@@ -49,10 +49,8 @@ impl Context {
     pub(crate) async fn change_catalogue(&self, command: MetaCommand) -> Result<Outcome, BrokerError> {
         let handle = self.open()?;
         self.confirm_certificate().await?;
-        match handle
-            .change_catalogue(command.caused_by(handle.cause(self.actor())), self.retry_time())
-            .await?
-        {
+        let command = command.caused_by(handle.cause(self.actor()));
+        match handle.change_catalogue(command, self.retry_time()).await? {
             Outcome::Refused(refusal) => Err((&refusal).into()),
             outcome => Ok(outcome),
         }
@@ -72,6 +70,14 @@ impl Context {
         self.confirm_certificate().await?;
         let command = command.caused_by(handle.cause(self.actor()));
         Ok(handle.submit(GroupId::META, Command::Meta(command), self.shared.limits.request).await?)
+    }
+
+    /// As [`Context::meta`], for a command that has no result. Its refusal is an error.
+    pub(crate) async fn commit_meta(&self, command: MetaCommand) -> Result<(), BrokerError> {
+        match self.meta(command).await? {
+            Outcome::Noted => Ok(()),
+            outcome => Err(BrokerError::of_refusal(&outcome)),
+        }
     }
 
     /// Waits until `done` holds for the catalogue on this node. The change is committed already, so

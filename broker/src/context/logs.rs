@@ -45,14 +45,9 @@ impl Context {
         let mut current = check_current(self.shared.node, group, handle.status(group).as_deref());
         if !any_replica {
             if matches!(current, Err(BrokerError::NotReady { .. })) {
-                let statuses = handle.watch_statuses();
-                current = check_settled(
-                    self.shared.node,
-                    group,
-                    statuses,
-                    self.shared.effects.sleep(self.shared.limits.request),
-                )
-                .await;
+                let (statuses, timeout) =
+                    (handle.watch_statuses(), self.effects().sleep(self.limits().request));
+                current = check_settled(self.shared.node, group, statuses, timeout).await;
             }
             current.clone()?;
         }

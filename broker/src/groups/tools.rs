@@ -107,9 +107,8 @@ impl ConsumerGroups<'_> {
                 format!("{} consumer groups, at most {DELETIONS_PER_REQUEST_MAX} are allowed", names.len());
             return Err(BrokerError::InvalidRequest { reason });
         }
-        names
-            .iter()
-            .try_for_each(|name| self.context.check(Operation::Delete, ResourceKind::ConsumerGroup, name))
+        let check = |name: &String| self.context.check(Operation::Delete, ResourceKind::ConsumerGroup, name);
+        names.iter().try_for_each(check)
     }
 
     /// Checks permissions and limits. Returns the raft group that the request is for, and the name of its consumer group.

@@ -54,7 +54,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a node keeps for its reports and verdicts.
 #[derive(Debug)]
-pub(super) struct Monitor {
+pub(crate) struct Monitor {
     /// By the monotonic clock.
     started: Duration,
     /// The newest verdict, and when its survey began. The lock lets concurrent callers share one survey.
@@ -83,11 +83,8 @@ impl Monitoring<'_> {
             loop {
                 self.context.effects().sleep(WATCH_INTERVAL).await;
                 stalled = self.log_stalls(&stalled);
-                let leads = self
-                    .context
-                    .attached()
-                    .is_ok_and(|node| node.leader(GroupId::META) == Some(self.context.node()));
-                if leads
+                let leader = self.context.handle().and_then(|node| node.leader(GroupId::META));
+                if leader == Some(self.context.node())
                     && let Ok(health) = self.verdict(AGE_MAX).await
                     && std::mem::replace(&mut level, health.level) != health.level
                 {
@@ -194,13 +191,9 @@ impl Monitoring<'_> {
         let is_confirmed = handle.confirmation() != Confirmation::Missing;
         let catalogue = handle.catalogue();
         let directories = handle.other_directories();
-        let survey = Survey {
-            held,
-            queues,
-            directories,
-            ..Survey::new(&catalogue, self.context.node(), time, &reports)
-        };
-        let survey = Survey { stamp: handle.append_time(), time_doubt: handle.time_doubt(), ..survey };
+        let survey = Survey::new(&catalogue, self.context.node(), time, &reports);
+        let (stamp, time_doubt) = (handle.append_time(), handle.time_doubt());
+        let survey = Survey { held, queues, directories, stamp, time_doubt, ..survey };
         let (mut health, losses) = findings::judge(survey, is_confirmed);
         if handle.is_retired() {
             findings::blame_retired_directory(&mut health);

@@ -65,10 +65,8 @@ impl Monitoring<'_> {
                 effects.by(deadline, own.own_lags(handle?)).await.filter(|_| !own.context.is_cut_off())
             }),
             Box::pin(async {
-                effects
-                    .by(deadline, Box::pin(own.own_queues(handle?, true)))
-                    .await
-                    .filter(|_| !own.context.is_cut_off())
+                let queues = effects.by(deadline, Box::pin(own.own_queues(handle?, true))).await;
+                queues.filter(|_| !own.context.is_cut_off())
             }),
         );
         let process =
@@ -95,18 +93,12 @@ impl Monitoring<'_> {
             "tidelog_recovery_entries_to_apply" readiness.entries_to_apply;
         }
         if let Some(handle) = handle {
-            let (usage, sizes) = (&self.shared.usage, sizes.as_ref().map(|sizes| sizes.1.as_slice()));
-            names::channels(
-                &mut page,
-                usage.names_max(),
-                self.records().traffic(),
-                &handle.catalogue(),
-                sizes.unwrap_or_default(),
-                health.as_deref(),
-            );
-            names::consumer_groups(&mut page, usage.names_max(), lags.as_deref());
+            let (names_max, traffic) = (self.shared.usage.names_max(), self.records().traffic());
+            let sizes = sizes.as_ref().map(|sizes| sizes.1.as_slice()).unwrap_or_default();
+            names::channels(&mut page, names_max, traffic, &handle.catalogue(), sizes, health.as_deref());
+            names::consumer_groups(&mut page, names_max, lags.as_deref());
             let queues = queues.as_deref().and_then(Option::as_ref);
-            queues::publish(&mut page, usage.names_max(), &handle.catalogue(), queues);
+            queues::publish(&mut page, names_max, &handle.catalogue(), queues);
             transactions::publish(&mut page, own, handle);
             raft(&mut page, self.context.node(), &handle.group_status());
             if let Some(transport) = handle.transport() {

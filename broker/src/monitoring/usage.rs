@@ -166,9 +166,8 @@ impl Monitoring<'_> {
         let effects = self.context.effects();
         let Ok(handle) = self.context.attached() else { return };
         let catalogue = handle.catalogue();
-        self.records()
-            .traffic()
-            .sample(effects.now(), |generation| catalogue.channel_of(generation).is_some());
+        let exists = |generation| catalogue.channel_of(generation).is_some();
+        self.records().traffic().sample(effects.now(), exists);
         self.shared.usage.history.sample(effects, self.context.counts(), self.context.metrics());
     }
 }

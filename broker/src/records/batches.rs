@@ -150,10 +150,8 @@ impl Records<'_> {
     /// Verifies a batch for an import or a restore. In a compacted log, it may lack records.
     pub(crate) async fn check_copy(self, batch: Bytes, is_compacted: bool) -> Checked {
         let rules = if is_compacted { Rules::Compacted } else { Rules::Copy };
-        self.check_all(vec![batch], rules, self.context.limits().request)
-            .await
-            .pop()
-            .unwrap_or_else(Checked::skipped)
+        let mut checked = self.check_all(vec![batch], rules, self.context.limits().request).await;
+        checked.pop().unwrap_or_else(Checked::skipped)
     }
 
     async fn check_all(self, batches: Vec<Bytes>, rules: Rules, within: Duration) -> Vec<Checked> {
@@ -162,14 +160,12 @@ impl Records<'_> {
         }
         let count = batches.len();
         let (mut checked, mut rest) = (Vec::with_capacity(count), batches.into_iter());
-        let deadline = self.context.effects().after(within);
+        let effects = self.context.effects();
+        let deadline = effects.after(within);
         // A client without permission gets no thread. The append tells it the reason.
-        while checked.len() < count
-            && self.context.may_write()
-            && !self.context.effects().has_passed(deadline)
-        {
+        while checked.len() < count && self.context.may_write() && !effects.has_passed(deadline) {
             let Some(thread) = self.context.turn(&self.shared.batch_checks, deadline).await else { break };
-            let turn = self.context.effects().blocking(async move {
+            let turn = effects.blocking(async move {
                 let done = take_turn(&mut rest, rules);
                 drop(thread);
                 (done, rest)
@@ -322,8 +318,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_compressed_batches_of_writers_wait_for_a_thread() {
-        let node = TestNode::start().await;
-        let broker = node.broker(LIMITS);
+        let (_node, broker) = TestNode::start_with_broker().await;
         let all = broker.records().batch_checks().block().await;
         let (large, small) = (inflating(), batch_of(&["x"]));
         let sizes = |checked: Vec<Checked>| checked.iter().map(Checked::len).collect::<Vec<_>>();
@@ -370,8 +365,7 @@ mod tests {
     /// Story: the node acknowledged a header key that is not UTF-8, and kafka-python stopped there.
     #[tokio::test]
     async fn only_a_copy_may_have_a_header_key_that_is_no_text() {
-        let node = TestNode::start().await;
-        let broker = node.broker(LIMITS);
+        let (_node, broker) = TestNode::start_with_broker().await;
         for (key, is_text) in [("größe".as_bytes(), true), (&[0xff][..], false)] {
             let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
             assert_eq!(builder.push(TimestampMs(0), None, None, &[(key, None)]), Ok(Pushed::Taken));

@@ -76,11 +76,8 @@ impl Records<'_> {
             return Err(BrokerError::NotReady { what: "a thread for browsing".to_owned() });
         };
         let search = search.map(|bytes| Box::new(Finder::new(&bytes).into_owned()));
-        self.fill(
-            log,
-            Page { found, isolation, count: narrow(count.into()), search, decoded_bytes: 0, _turn: turn },
-        )
-        .await
+        let count = narrow(count.into());
+        self.fill(log, Page { found, isolation, count, search, decoded_bytes: 0, _turn: turn }).await
     }
 
     /// A page without records that begins at the right offset.

@@ -671,7 +671,7 @@ mod tests {
     use tidelog_wire::protocol::NewChannel;
 
     use super::*;
-    use crate::test_node::{CLUSTER, LIMITS, TestNode};
+    use crate::test_node::{CLUSTER, TestNode};
 
     struct Unlimited;
 
@@ -686,8 +686,7 @@ mod tests {
     /// reported a deleted channel, although only the replica had moved.
     #[tokio::test]
     async fn a_fetch_whose_reader_becomes_invalid_is_told_to_retry_at_once() {
-        let node = TestNode::start().await;
-        let broker = node.broker(LIMITS);
+        let (node, broker) = TestNode::start_with_broker().await;
         let name = "orders".to_owned();
         let new = NewChannel { name, partitions: 1, replicas: None, segment_bytes: None };
         let generation = broker.channels().create_channel(new).await.unwrap().generation;

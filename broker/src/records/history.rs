@@ -92,7 +92,7 @@ impl Records<'_> {
             self.catch_up(log).await?;
         }
         let (reader, _) = self.context.reader(log, false).await?;
-        Ok((!has_history(self, &reader, offset, last)).then(|| reader.epoch_end(last)))
+        Ok((!self.has_history(&reader, offset, last)).then(|| reader.epoch_end(last)))
     }
 
     /// Runs a lookup that reads from disk. Their number is limited, because each may decompress a
@@ -116,23 +116,18 @@ impl Records<'_> {
         })
         .await
     }
-}
 
-/// Whether the log has the history of a consumer that is at `offset`, after a batch of the epoch `last`.
-pub(super) fn has_history(
-    records: Records<'_>,
-    reader: &LogReader,
-    offset: Offset,
-    last: LeaderEpoch,
-) -> bool {
-    let (log, (found, end)) = (reader.log(), reader.epoch_end(last));
-    // If `last` has no records here, they are lost, with three exceptions. The current epoch cannot have lost any, and some
-    // clients name it for all records. Copied records do not keep their epoch. And compaction removes records.
-    offset <= end
-        && (found == last
-            || records.channels().leader_epoch(log) == Some(last)
-            || found == COPIED
-            || records.compacted_to(log).is_ok_and(|compacted| offset <= compacted))
+    /// Whether the log has the history of a consumer that is at `offset`, after a batch of the epoch `last`.
+    pub(super) fn has_history(self, reader: &LogReader, offset: Offset, last: LeaderEpoch) -> bool {
+        let (log, (found, end)) = (reader.log(), reader.epoch_end(last));
+        // If `last` has no records here, they are lost, with three exceptions. The current epoch cannot have lost any, and some
+        // clients name it for all records. Copied records do not keep their epoch. And compaction removes records.
+        offset <= end
+            && (found == last
+                || self.channels().leader_epoch(log) == Some(last)
+                || found == COPIED
+                || self.compacted_to(log).is_ok_and(|compacted| offset <= compacted))
+    }
 }
 
 /// Finds the largest time by a binary search with `at`, which returns the first record at or after

@@ -104,13 +104,8 @@ impl Records<'_> {
     #[must_use]
     pub fn pipeline(self) -> Arc<ProducePipeline> {
         let (retries, late_batches, reuses_sequences, cannot_retry) = Default::default();
-        Arc::new(ProducePipeline {
-            handle: self.to_handle(),
-            retries,
-            late_batches,
-            reuses_sequences,
-            cannot_retry,
-        })
+        let handle = self.to_handle();
+        Arc::new(ProducePipeline { handle, retries, late_batches, reuses_sequences, cannot_retry })
     }
 }
 
@@ -244,16 +239,14 @@ impl ProducePipeline {
         let Some(producer) = stamps.first().map(|(_, _, (stamp, _))| run(stamp)) else {
             return Default::default();
         };
-        let group_of = |log| {
-            self.records().context.attached().and_then(|handle| self.records().context.led_group(handle, log))
-        };
+        let (context, transactions) = (self.records().context, self.records().transactions());
+        let group_of = |log| context.attached().and_then(|handle| context.led_group(handle, log));
         let mut groups: BTreeMap<_, _> = stamps.iter().map(|(log, ..)| (*log, group_of(*log))).collect();
         let led = groups.iter().filter_map(|(log, group)| Some((*log, *group.as_ref().ok()?)));
         let led = Joined { logs: led.collect(), ..Joined::default() };
-        let admitted =
-            self.records().transactions().check_transaction(Operation::Write, id).and_then(|coordinator| {
-                Ok((coordinator, self.records().transactions().admit_write(coordinator, producer.id, &led)?))
-            });
+        let admitted = transactions.check_transaction(Operation::Write, id).and_then(|coordinator| {
+            Ok((coordinator, transactions.admit_write(coordinator, producer.id, &led)?))
+        });
         let (coordinator, shares) = match admitted {
             Ok(admitted) => admitted,
             Err(error) => {
@@ -272,8 +265,8 @@ impl ProducePipeline {
             };
             let Some(Ok(permit)) = permits.get(&log) else { continue };
             // The check refuses the batch if the time has passed.
-            self.records().context.effects().by(deadline, self.late_batches.settled(key)).await;
-            let fit = || Fit::of(&coordinator.node, log, self.records().context.owner, &stamp, count);
+            context.effects().by(deadline, self.late_batches.settled(key)).await;
+            let fit = || Fit::of(&coordinator.node, log, context.owner, &stamp, count);
             let is_exempt = || {
                 self.reuses_sequences.load(Ordering::Relaxed)
                     && coordinator.exemptions.claim(&coordinator.node, group, log, permit)
@@ -292,10 +285,8 @@ impl ProducePipeline {
 
     /// Makes all checks that do not need the records of a batch. `seen` has the earlier logs of the request.
     fn route(&self, batch: &PartitionBatch<'_>, seen: &mut BTreeSet<LogId>) -> Route {
-        match (
-            self.records().channels().find_log(batch.channel, batch.partition, Operation::Write),
-            &batch.refusal,
-        ) {
+        let log = self.records().channels().find_log(batch.channel, batch.partition, Operation::Write);
+        match (log, &batch.refusal) {
             (Err(error), _) => Route::Refuse(None, error),
             (Ok(log), _) if !seen.insert(log) => {
                 let reason = "a partition appears twice in the request".to_owned();

@@ -157,14 +157,8 @@ impl Records<'_> {
             return error;
         };
         let Ok(handle) = self.context.attached() else { return error };
-        let leader = next_leader(
-            self.context.effects(),
-            deadline,
-            self.context.node(),
-            group,
-            handle.watch_statuses(),
-        )
-        .await;
+        let (effects, here) = (self.context.effects(), self.context.node());
+        let leader = next_leader(effects, deadline, here, group, handle.watch_statuses()).await;
         leader.map_or(error, |leader| ProposeError::NotLeader { group, leader }.into())
     }
 
@@ -222,13 +216,8 @@ impl Records<'_> {
     ) -> Result<Submitted, BrokerError> {
         let handle = self.context.open()?;
         let reservation = self.reserve(handle, progress, group, bytes)?;
-        let answer = handle.submit_next(
-            &mut progress.admission,
-            reservation,
-            group,
-            command,
-            self.context.limits().request,
-        );
+        let within = self.context.limits().request;
+        let answer = handle.submit_next(&mut progress.admission, reservation, group, command, within);
         Ok(Submitted { records, bytes, at: self.context.effects().now(), outcome: Box::pin(answer) })
     }
 

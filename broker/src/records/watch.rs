@@ -173,13 +173,12 @@ mod tests {
     use tidelog_wire::protocol::NewChannel;
 
     use super::*;
-    use crate::test_node::{LIMITS, TestNode};
+    use crate::test_node::TestNode;
 
     /// Regression: after the creation of any channel, every fetch session read all of its partitions again.
     #[tokio::test]
     async fn a_new_channel_makes_no_idle_log_due_but_a_deletion_does() {
-        let node = TestNode::start().await;
-        let broker = node.broker(LIMITS);
+        let (_node, broker) = TestNode::start_with_broker().await;
         let new = |name: &str| NewChannel {
             name: name.to_owned(),
             partitions: 1,

@@ -26,7 +26,7 @@ use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, NodeId, Offset};
 
 use super::Records;
 use super::committed::Isolation;
-use super::history::has_history;
+
 use crate::effects::Deadline;
 use crate::place::{self, read_barrier};
 
@@ -220,7 +220,7 @@ fn follows(status: &GroupStatus) -> bool {
 fn continues(records: Records<'_>, handle: &NodeHandle, read: &ReadFrom) -> bool {
     let Some(reader) = handle.reader(read.log) else { return false };
     read.offset <= reader.end()
-        && read.last_epoch.is_none_or(|last| has_history(records, &reader, read.offset, last))
+        && read.last_epoch.is_none_or(|last| records.has_history(&reader, read.offset, last))
 }
 
 /// A voter in `zone` that can serve the logs of `group`. `None` unless this node leads the group.

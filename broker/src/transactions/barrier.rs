@@ -64,26 +64,19 @@ impl Transactions<'_> {
 impl TransactionCoordinator {
     async fn change_hold(
         &self,
-        coordinator_group: GroupId,
+        group: GroupId,
         command: TransactionCommand,
         deadline: Deadline,
     ) -> Result<(), BrokerError> {
-        let outcome = self.propose(coordinator_group, command, deadline).await?;
-        if let Outcome::Refused(refusal) = &outcome {
-            return Err(refusal.into());
+        match self.propose(group, command, deadline).await? {
+            Outcome::TransactionsChanged => Ok(()),
+            outcome => Err(BrokerError::of_refusal(&outcome)),
         }
-        (outcome == Outcome::TransactionsChanged)
-            .then_some(())
-            .ok_or_else(|| BrokerError::unexpected(&outcome))
     }
 
-    /// Completes once all participants have finished the commits that this node has applied in `coordinator_group`.
-    async fn settle_commits(
-        &self,
-        coordinator_group: GroupId,
-        deadline: Deadline,
-    ) -> Result<(), BrokerError> {
-        let ids = self.read(coordinator_group, |state| {
+    /// Completes once all participants have finished the commits that this node has applied in `group`.
+    async fn settle_commits(&self, group: GroupId, deadline: Deadline) -> Result<(), BrokerError> {
+        let ids = self.read(group, |state| {
             let committing = state.coordinator.busy().filter_map(|known| match &known.phase {
                 Phase::Ending { transaction, decision, .. } if decision.end == TransactionEnd::Committed => {
                     Some(transaction.id.clone())
@@ -92,7 +85,7 @@ impl TransactionCoordinator {
             });
             committing.collect::<Vec<_>>()
         });
-        let ids = ids.ok_or(ProposeError::NoLeader { group: coordinator_group })?;
-        try_join_all(ids.iter().map(|id| self.settle(coordinator_group, id, deadline))).await.map(drop)
+        let ids = ids.ok_or(ProposeError::NoLeader { group })?;
+        try_join_all(ids.iter().map(|id| self.settle(group, id, deadline))).await.map(drop)
     }
 }

@@ -52,14 +52,8 @@ impl Transactions<'_> {
         let admit = |state: &TransactionState| {
             let parts = state.participant.parts();
             let sizes = parts.values().map(|part| (part.transaction.id.as_str(), 1));
-            self.context.admit_stored(
-                budget,
-                Operation::Write,
-                ResourceKind::Transaction,
-                u64::from(!parts.contains_key(&producer)),
-                wide(parts.len()),
-                sizes,
-            )
+            let (new, all) = (u64::from(!parts.contains_key(&producer)), wide(parts.len()));
+            self.context.admit_stored(budget, Operation::Write, ResourceKind::Transaction, new, all, sizes)
         };
         let shares = wanted.participants().into_iter().filter_map(|group| coordinator.read(group, admit));
         let shares: Result<_, _> = shares.filter_map(Result::transpose).collect();

@@ -113,20 +113,20 @@ impl TransactionCoordinator {
     /// transaction. Waits while the last transaction ends, and while a backup holds commits back.
     pub(super) async fn change(
         &self,
-        coordinator_group: GroupId,
+        group: GroupId,
         id: &str,
         mut command: TransactionCommand,
         deadline: Deadline,
     ) -> Result<(ProducerEpoch, Option<u64>), BrokerError> {
         if seeded!(FinishBeforeDecision) {
-            Box::pin(self.finish_early(coordinator_group, id, &command)).await;
+            Box::pin(self.finish_early(group, id, &command)).await;
         }
         let mut backoff = Backoff::until(deadline);
         loop {
             if let TransactionCommand::End { producer, end: TransactionEnd::Committed, .. } = command {
-                Box::pin(self.abort_if_lost(coordinator_group, id, producer, deadline)).await?;
+                Box::pin(self.abort_if_lost(group, id, producer, deadline)).await?;
             }
-            let error = match self.propose(coordinator_group, command.clone(), deadline).await? {
+            let error = match self.propose(group, command.clone(), deadline).await? {
                 Outcome::Transactional { producer, open } => return Ok((producer, open)),
                 Outcome::Refused(refusal) => BrokerError::from(&refusal),
                 outcome => return Err(BrokerError::unexpected(&outcome)),
@@ -136,7 +136,7 @@ impl TransactionCoordinator {
                     command = command.with_spare(self.mint(deadline).await?);
                 }
                 BrokerError::Transaction(TransactionRefusal::Ending) => {
-                    self.settle(coordinator_group, id, deadline).await?;
+                    self.settle(group, id, deadline).await?;
                 }
                 BrokerError::Transaction(TransactionRefusal::Held) | BrokerError::NotReady { .. } => {}
                 error => return Err(error),
@@ -184,8 +184,7 @@ impl TransactionCoordinator {
                 self.ends.count(Cause::Lost);
                 self.settle(coordinator_group, id, deadline).await
             }
-            Outcome::Refused(refusal) => Err((&refusal).into()),
-            outcome => Err(BrokerError::unexpected(&outcome)),
+            outcome => Err(BrokerError::of_refusal(&outcome)),
         }
     }
 
@@ -198,14 +197,14 @@ impl TransactionCoordinator {
     /// As [`TransactionCoordinator::change`], for a command that may decide the open transaction. Counts the decision.
     pub(super) async fn decide(
         &self,
-        coordinator_group: GroupId,
+        group: GroupId,
         id: &str,
         command: TransactionCommand,
         cause: Cause,
         deadline: Deadline,
     ) -> Result<(ProducerEpoch, Option<u64>), BrokerError> {
-        let before = self.read(coordinator_group, |state| state.coordinator.get(id)?.phase.open()).flatten();
-        let (producer, open) = self.change(coordinator_group, id, command, deadline).await?;
+        let before = self.read(group, |state| state.coordinator.get(id)?.phase.open()).flatten();
+        let (producer, open) = self.change(group, id, command, deadline).await?;
         if before.is_some() && before != open {
             self.ends.count(cause);
         }
@@ -334,30 +333,26 @@ impl TransactionCoordinator {
     /// A positive answer needs no read barrier, because the participant checks it again. A refusal does.
     async fn enter(
         &self,
-        coordinator_group: GroupId,
+        group: GroupId,
         writer: Writer<'_>,
         wanted: &Joined,
         confirms: bool,
         deadline: Deadline,
     ) -> Option<Reply> {
-        let look_up = || {
-            self.read(coordinator_group, |state| {
-                entered(state.coordinator.get(writer.id), writer.producer, wanted)
-            })
-        };
+        let look_up =
+            || self.read(group, |state| entered(state.coordinator.get(writer.id), writer.producer, wanted));
         let known = look_up()?;
         let has_joined = matches!(&known, Reply::Entered { missing, .. } if missing.is_empty());
         if has_joined && !confirms {
             return Some(known);
         }
         if has_joined || writer.protocol == Protocol::Old {
-            read_barrier(&self.node, coordinator_group, self.left(deadline)).await.ok()?;
+            read_barrier(&self.node, group, self.left(deadline)).await.ok()?;
             return look_up();
         }
-        let (id, producer, time) =
-            (writer.id.to_owned(), writer.producer, self.node.stamp(coordinator_group).ok()?);
+        let (id, producer, time) = (writer.id.to_owned(), writer.producer, self.node.stamp(group).ok()?);
         let join = TransactionCommand::Join { id, producer, joined: wanted.clone(), time };
-        match self.propose(coordinator_group, join, deadline).await.ok()? {
+        match self.propose(group, join, deadline).await.ok()? {
             Outcome::Transactional { .. } => look_up(),
             Outcome::Refused(Refusal::Transaction { reason: refusal })
                 if refusal != TransactionRefusal::Ending =>
@@ -368,46 +363,28 @@ impl TransactionCoordinator {
         }
     }
 
-    async fn abandon(
-        &self,
-        coordinator_group: GroupId,
-        producer: ProducerId,
-        deadline: Deadline,
-    ) -> Option<Reply> {
-        read_barrier(&self.node, coordinator_group, self.left(deadline)).await.ok()?;
-        let found = self.read(coordinator_group, |state| {
+    async fn abandon(&self, group: GroupId, producer: ProducerId, deadline: Deadline) -> Option<Reply> {
+        read_barrier(&self.node, group, self.left(deadline)).await.ok()?;
+        let found = self.read(group, |state| {
             let mut busy = state.coordinator.busy().filter_map(|known| known.phase.transaction());
             busy.find(|(busy, _)| busy.producer.id == producer)
                 .map(|(busy, _)| (busy.id.clone(), busy.number))
         })?;
         let Some((id, number)) = found else { return Some(Reply::Past) };
-        self.overdue(coordinator_group, id, number, deadline).await
+        self.overdue(group, id, number, deadline).await
     }
 
-    async fn overdue(
-        &self,
-        coordinator_group: GroupId,
-        id: String,
-        number: u64,
-        deadline: Deadline,
-    ) -> Option<Reply> {
-        read_barrier(&self.node, coordinator_group, self.left(deadline)).await.ok()?;
-        let is_open = self.read(coordinator_group, |state| {
+    async fn overdue(&self, group: GroupId, id: String, number: u64, deadline: Deadline) -> Option<Reply> {
+        read_barrier(&self.node, group, self.left(deadline)).await.ok()?;
+        let is_open = self.read(group, |state| {
             let phase = &state.coordinator.get(&id)?.phase;
             (phase.transaction()?.0.number == number).then(|| phase.open().is_some())
         })?;
         if is_open == Some(true) {
             // The timer of the coordinator repeats this if necessary, and finishes the abort.
-            let abort = TransactionCommand::Abort {
-                id,
-                number,
-                spare: None,
-                time: self.node.stamp(coordinator_group).ok()?,
-            };
-            if matches!(
-                self.propose(coordinator_group, abort, deadline).await,
-                Ok(Outcome::Transactional { .. })
-            ) {
+            let time = self.node.stamp(group).ok()?;
+            let abort = TransactionCommand::Abort { id, number, spare: None, time };
+            if matches!(self.propose(group, abort, deadline).await, Ok(Outcome::Transactional { .. })) {
                 self.ends.count(Cause::Timeout);
             }
         }

@@ -105,8 +105,7 @@ impl Transactions<'_> {
             Outcome::Refused(Refusal::Transaction { reason: TransactionRefusal::NotCopied }) => {
                 return Err(BrokerError::HasCoordinator { log, producer });
             }
-            Outcome::Refused(refusal) => return Err((&refusal).into()),
-            outcome => return Err(BrokerError::unexpected(&outcome)),
+            outcome => return Err(BrokerError::of_refusal(&outcome)),
         }
         let of = node.catalogue().affected([log]);
         let text = format!("aborted the copied transaction of producer {producer} in {of}");

@@ -54,8 +54,7 @@ impl<'a> Transactions<'a> {
 
     /// Describes a transactional id whose coordinator this node leads. `None` if there is no such id.
     pub async fn describe(self, id: &str) -> Result<Option<TransactionInfo>, BrokerError> {
-        let Some((coordinator, coordinator_group, known)) = self.current(Operation::Describe, id).await?
-        else {
+        let Some((coordinator, group, known)) = self.current(Operation::Describe, id).await? else {
             return Ok(None);
         };
         let joined = known.phase.transaction().map(|(_, joined)| joined.clone()).unwrap_or_default();
@@ -64,7 +63,7 @@ impl<'a> Transactions<'a> {
         let may_see =
             |name: &String| self.context.may(Operation::Describe, ResourceKind::ConsumerGroup, name);
         let consumer_groups = joined.consumers.into_keys().filter(may_see).collect();
-        Ok(Some(TransactionInfo { summary: summary(coordinator_group, id, &known), logs, consumer_groups }))
+        Ok(Some(TransactionInfo { summary: summary(group, id, &known), logs, consumer_groups }))
     }
 
     /// The idempotent and transactional producers of a log as this replica has applied them, by id.
@@ -102,23 +101,23 @@ impl<'a> Transactions<'a> {
     pub async fn abort(self, id: &str, number: u64) -> Result<(), BrokerError> {
         let deadline = self.context.deadline();
         let not_aborted = || BrokerError::NotAborted { id: quoted(id), number };
-        let (coordinator, coordinator_group, known) =
+        let (coordinator, group, known) =
             self.current(Operation::Write, id).await?.ok_or_else(not_aborted)?;
         if known.phase.open() != Some(number) {
             return match known.phase {
                 Phase::Ending { decision, .. }
                     if (decision.number, decision.end) == (number, TransactionEnd::Aborted) =>
                 {
-                    coordinator.settle(coordinator_group, id, deadline).await
+                    coordinator.settle(group, id, deadline).await
                 }
                 _ => Err(not_aborted()),
             };
         }
-        let time = coordinator.node.stamp(coordinator_group)?;
+        let time = coordinator.node.stamp(group)?;
         let abort = TransactionCommand::Abort { id: id.to_owned(), number, spare: None, time };
-        let (run, open) = coordinator.decide(coordinator_group, id, abort, Cause::Operator, deadline).await?;
+        let (run, open) = coordinator.decide(group, id, abort, Cause::Operator, deadline).await?;
         // The producer may have ended it first. An abort leaves the next run, with nothing open.
-        let is_aborted = coordinator.read(coordinator_group, |state| {
+        let is_aborted = coordinator.read(group, |state| {
             let now = state.coordinator.get(id);
             now.is_some_and(|now| {
                 now.previous == Some(known.producer) && now.last == Some(TransactionEnd::Aborted)
@@ -128,20 +127,16 @@ impl<'a> Transactions<'a> {
             return Err(not_aborted());
         }
         self.context.note_event(EventKind::Trim, format!("aborted transaction {number} of {}", quoted(id)));
-        coordinator.settle(coordinator_group, id, deadline).await
+        coordinator.settle(group, id, deadline).await
     }
 
     /// Answers a request of the native protocol.
     pub(crate) async fn answer(self, request: TransactionRequest) -> Result<Answer, BrokerError> {
         Ok(Answer::Transactions(match request {
-            TransactionRequest::List { coordinator: coordinator_group, with_idle, after } => {
+            TransactionRequest::List { coordinator, with_idle, after } => {
                 self.context.check_lists()?;
-                let page = self.list_stored(
-                    coordinator_group,
-                    with_idle,
-                    after.as_deref(),
-                    TRANSACTIONS_PER_ANSWER_MAX,
-                );
+                let page =
+                    self.list_stored(coordinator, with_idle, after.as_deref(), TRANSACTIONS_PER_ANSWER_MAX);
                 TransactionAnswer::Listed(page.await?)
             }
             TransactionRequest::Describe { id } => {
@@ -168,24 +163,21 @@ impl<'a> Transactions<'a> {
         place::group_of(catalogue, log).is_ok() && catalogue.name_of(log.generation).is_some_and(may)
     }
 
-    /// The first `count` ids of `coordinator_group` behind the id `after`.
+    /// The first `count` ids of `group` behind the id `after`.
     async fn list_stored(
         self,
-        coordinator_group: GroupId,
+        group: GroupId,
         with_idle: bool,
         after: Option<&str>,
         count: usize,
     ) -> Result<Vec<TransactionSummary>, BrokerError> {
         let node = self.context.open()?;
-        if coordinator_group == GroupId::META || !node.catalogue().may_coordinate(coordinator_group) {
+        if group == GroupId::META || !node.catalogue().may_coordinate(group) {
             return Ok(Vec::new());
         }
-        self.context.check_leads(node, coordinator_group)?;
-        read_barrier(node, coordinator_group, self.context.limits().request).await?;
-        let state = node
-            .readers()
-            .transactions(coordinator_group)
-            .ok_or(ProposeError::NoLeader { group: coordinator_group })?;
+        self.context.check_leads(node, group)?;
+        read_barrier(node, group, self.context.limits().request).await?;
+        let state = node.readers().transactions(group).ok_or(ProposeError::NoLeader { group })?;
         let (catalogue, mut after, mut found) = (node.catalogue(), after.map(str::to_owned), Vec::new());
         // In steps, because apply waits for each.
         while found.len() < count {
@@ -195,7 +187,7 @@ impl<'a> Transactions<'a> {
                 let wanted = ids.filter(|(_, known)| with_idle || known.phase != Phase::Idle);
                 wanted
                     .take(TRANSACTIONS_PER_ANSWER_MAX)
-                    .map(|(id, known)| summary(coordinator_group, id, known))
+                    .map(|(id, known)| summary(group, id, known))
                     .collect()
             });
             let Some(last) = step.last() else { break };
@@ -203,9 +195,7 @@ impl<'a> Transactions<'a> {
             // A raft group that was lost for a while may have ids that have moved since.
             found.extend(step.into_iter().filter(|one| {
                 self.context.may(Operation::Describe, ResourceKind::Transaction, &one.id)
-                    && catalogue
-                        .claim(&coordinator_name(&one.id))
-                        .is_none_or(|claim| claim.group == coordinator_group)
+                    && catalogue.claim(&coordinator_name(&one.id)).is_none_or(|claim| claim.group == group)
             }));
         }
         found.truncate(count);
@@ -219,19 +209,17 @@ impl<'a> Transactions<'a> {
         id: &str,
     ) -> Result<Option<(&'a TransactionCoordinator, GroupId, Transactional)>, BrokerError> {
         let deadline = self.context.deadline();
-        let (coordinator, coordinator_group) = match self.locate(operation, id, deadline).await {
+        let (coordinator, group) = match self.locate(operation, id, deadline).await {
             Err(BrokerError::Transaction(TransactionRefusal::UnknownProducer)) => return Ok(None),
             located => located?,
         };
-        read_barrier(&coordinator.node, coordinator_group, coordinator.left(deadline)).await?;
-        let known = coordinator.read(coordinator_group, |state| state.coordinator.get(id).cloned());
-        Ok(known
-            .ok_or(ProposeError::NoLeader { group: coordinator_group })?
-            .map(|known| (coordinator, coordinator_group, known)))
+        read_barrier(&coordinator.node, group, coordinator.left(deadline)).await?;
+        let known = coordinator.read(group, |state| state.coordinator.get(id).cloned());
+        Ok(known.ok_or(ProposeError::NoLeader { group })?.map(|known| (coordinator, group, known)))
     }
 }
 
-fn summary(coordinator_group: GroupId, id: &str, known: &Transactional) -> TransactionSummary {
+fn summary(group: GroupId, id: &str, known: &Transactional) -> TransactionSummary {
     let status = match (&known.phase, known.last) {
         (Phase::Open { .. }, _) => TransactionStatus::Open,
         (Phase::Ending { decision, .. }, _) => match decision.end {
@@ -246,7 +234,7 @@ fn summary(coordinator_group: GroupId, id: &str, known: &Transactional) -> Trans
     TransactionSummary {
         id: id.to_owned(),
         producer: known.producer,
-        coordinator: coordinator_group,
+        coordinator: group,
         timeout_ms: known.timeout_ms,
         status,
         number: transaction.map(|transaction| transaction.number),

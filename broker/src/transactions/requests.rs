@@ -60,10 +60,8 @@ impl<'a> Transactions<'a> {
     /// The node that coordinates `id`, as far as this node knows.
     pub fn coordinator_of(self, id: &str) -> Result<NodeId, BrokerError> {
         let coordinator = self.check_transaction(Operation::Describe, id)?;
-        let coordinator_group = coordinator.node.catalogue().coordinator_group(&coordinator_name(id));
-        coordinator_group
-            .and_then(|coordinator_group| coordinator.leader(coordinator_group))
-            .ok_or_else(no_coordinator)
+        let group = coordinator.node.catalogue().coordinator_group(&coordinator_name(id));
+        group.and_then(|group| coordinator.leader(group)).ok_or_else(no_coordinator)
     }
 
     /// Begins a new run of the producer of `id`, and fences all earlier ones. Their open transaction is aborted in all
@@ -79,20 +77,18 @@ impl<'a> Transactions<'a> {
         let max_ms = u32::try_from(self.context.limits().transaction_timeout.as_millis()).unwrap_or(u32::MAX);
         let timeout_ms = u32::try_from(timeout_ms).ok().filter(|ms| (1..=max_ms).contains(ms));
         let timeout_ms = timeout_ms.ok_or(TransactionRefusal::Timeout { max_ms })?;
-        let coordinator_group = claim_coordinator(coordinator, id, deadline).await?;
-        self.context.check_leads(&coordinator.node, coordinator_group)?;
-        let is_known =
-            coordinator.read(coordinator_group, |state| state.coordinator.get(id).is_some()) == Some(true);
+        let group = claim_coordinator(coordinator, id, deadline).await?;
+        self.context.check_leads(&coordinator.node, group)?;
+        let is_known = coordinator.read(group, |state| state.coordinator.get(id).is_some()) == Some(true);
         let spare = if is_known { None } else { Some(coordinator.mint(deadline).await?) };
-        let (owner, time) =
-            (self.context.limited_client().cloned(), coordinator.node.stamp(coordinator_group)?);
+        let (owner, time) = (self.context.limited_client().cloned(), coordinator.node.stamp(group)?);
         let init = TransactionCommand::Init { id: id.to_owned(), owner, named, timeout_ms, spare, time };
-        let decided = coordinator.decide(coordinator_group, id, init, Cause::Fenced, deadline).await;
+        let decided = coordinator.decide(group, id, init, Cause::Fenced, deadline).await;
         if matches!(decided, Err(BrokerError::Transaction(TransactionRefusal::TooManyIds))) {
             self.shared.budgets.ids.note_refused(self.context.limited_client().cloned(), 0);
         }
         let (producer, _) = decided?;
-        coordinator.settle(coordinator_group, id, deadline).await.map(|()| producer)
+        coordinator.settle(group, id, deadline).await.map(|()| producer)
     }
 
     /// Adds logs to the transaction of an old client, all or none.
@@ -149,20 +145,20 @@ impl<'a> Transactions<'a> {
         protocol: Protocol,
     ) -> Result<ProducerEpoch, BrokerError> {
         let deadline = self.context.deadline();
-        let (coordinator, coordinator_group) = self.locate(Operation::Write, id, deadline).await?;
+        let (coordinator, group) = self.locate(Operation::Write, id, deadline).await?;
         let rule = match protocol {
             Protocol::Old => EndRule::ByNumber(session.lock().get(id).copied()),
             Protocol::New => EndRule::ByEpoch,
         };
-        let time = coordinator.node.stamp(coordinator_group)?;
+        let time = coordinator.node.stamp(group)?;
         let command = TransactionCommand::End { id: id.to_owned(), producer, end, rule, spare: None, time };
         let cause = if end == TransactionEnd::Committed { Cause::Commit } else { Cause::Abort };
-        let ended = coordinator.decide(coordinator_group, id, command, cause, deadline).await;
+        let ended = coordinator.decide(group, id, command, cause, deadline).await;
         if let Err(BrokerError::Transaction(TransactionRefusal::OtherOpen { open })) = ended {
             session.note(id, open);
         }
         let (producer, _) = ended?;
-        coordinator.settle(coordinator_group, id, deadline).await.map(|()| producer)
+        coordinator.settle(group, id, deadline).await.map(|()| producer)
     }
 
     async fn join(
@@ -176,10 +172,10 @@ impl<'a> Transactions<'a> {
             return Err(TransactionRefusal::TooLarge.into());
         }
         let deadline = self.context.deadline();
-        let (coordinator, coordinator_group) = self.locate(Operation::Write, id, deadline).await?;
-        let time = coordinator.node.stamp(coordinator_group)?;
+        let (coordinator, group) = self.locate(Operation::Write, id, deadline).await?;
+        let time = coordinator.node.stamp(group)?;
         let join = TransactionCommand::Join { id: id.to_owned(), producer, joined, time };
-        let (_, open) = coordinator.change(coordinator_group, id, join, deadline).await?;
+        let (_, open) = coordinator.change(group, id, join, deadline).await?;
         open.into_iter().for_each(|open| session.note(id, open));
         Ok(())
     }
@@ -192,10 +188,10 @@ impl<'a> Transactions<'a> {
         deadline: Deadline,
     ) -> Result<(&'a TransactionCoordinator, GroupId), BrokerError> {
         let coordinator = self.check_transaction(operation, id)?;
-        let coordinator_group =
+        let group =
             coordinator.coordinator_group(id, deadline).await?.ok_or(TransactionRefusal::UnknownProducer)?;
-        self.context.check_leads(&coordinator.node, coordinator_group)?;
-        Ok((coordinator, coordinator_group))
+        self.context.check_leads(&coordinator.node, group)?;
+        Ok((coordinator, group))
     }
 
     /// Checks a transactional id, and whether the client may do this with it. Returns the coordinator.

@@ -35,10 +35,8 @@ impl Monitoring<'_> {
         let (node, connected, statuses) = (self.context.node(), handle.connected(), handle.group_status());
         let (absences, hangs) = (handle.absences().into_iter(), handle.apply_hangs());
         let led: Vec<GroupId> = statuses.iter().filter(|one| one.serves).map(|one| one.group).collect();
-        let (time, uptime) = (
-            self.context.effects().clock.wall(),
-            self.context.effects().now().saturating_sub(self.shared.health.started),
-        );
+        let effects = self.context.effects();
+        let (time, uptime) = (effects.clock.wall(), effects.now().saturating_sub(self.shared.health.started));
         NodeReport {
             node,
             time,
@@ -129,15 +127,10 @@ fn consumer_use(state: &ConsumerState) -> (u64, u64) {
 /// way.
 fn of_transactions(handle: &NodeHandle, led: &[GroupId]) -> impl Iterator<Item = LimitUse> {
     let limits = |TransactionState { coordinator, participant }: &TransactionState| {
-        let of_principal = coordinator
-            .busiest()
-            .map(|(owner, used, max)| (share("bytes of open transactions in one home", &owner), used, max));
+        let what = "bytes of open transactions in one home";
+        let of_principal = coordinator.busiest().map(|(owner, used, max)| (share(what, &owner), used, max));
         [
-            Some((
-                "bytes of open transactions in one home".to_owned(),
-                coordinator.busy_bytes(),
-                COORDINATOR_BYTES_MAX,
-            )),
+            Some((what.to_owned(), coordinator.busy_bytes(), COORDINATOR_BYTES_MAX)),
             of_principal,
             Some(("open transactions in one raft group".to_owned(), participant.parts().len(), PARTS_MAX)),
         ]

@@ -87,12 +87,8 @@ pub(super) fn channels(
     let generations = |some: &[&Channel]| some.iter().map(|channel| channel.generation).collect::<Vec<_>>();
     let (totals, rest) = traffic.totals(&generations(&channels.named), &generations(&channels.folded));
     for (name, help, read) in TRAFFIC {
-        register(
-            page,
-            name,
-            help,
-            Samples::counters(channels.labels().zip(totals.iter().chain([&rest]).map(read))),
-        );
+        let values = totals.iter().chain([&rest]).map(read);
+        register(page, name, help, Samples::counters(channels.labels().zip(values)));
     }
 
     let mut bytes = BTreeMap::<Generation, u64>::new();
@@ -129,23 +125,15 @@ pub(super) fn consumer_groups(page: &mut Registry, names_max: usize, own: Option
     }
     let groups = Divided::<GroupLag> { label: "consumer_group", name: |lag| &lag.name, named, folded };
     let help = "Consumer groups of this node whose metrics are combined as `(other)`, because of `metrics.names_max`.";
-    register(
-        page,
-        "tidelog_consumer_groups_folded",
-        help,
-        Samples::gauge(lags.map(|_| wide(groups.folded.len()))),
-    );
+    let folded = lags.map(|_| wide(groups.folded.len()));
+    register(page, "tidelog_consumer_groups_folded", help, Samples::gauge(folded));
     let unknown =
         lags.map(|lags| wide(lags.iter().filter(|lag| lag.records.and(lag.seconds).is_none()).count()));
     let help = "Consumer groups of this node whose lag is unknown, in records or in seconds.";
     register(page, "tidelog_consumer_groups_lag_unknown", help, Samples::gauge(unknown));
     let help = "Unread records, by `consumer_group`. Missing while it is unknown.";
-    register(
-        page,
-        "tidelog_consumer_group_lag_records",
-        help,
-        groups.gauges(|lag| lag.records, u64::saturating_add),
-    );
+    let records = groups.gauges(|lag| lag.records, u64::saturating_add);
+    register(page, "tidelog_consumer_group_lag_records", help, records);
     let help =
         "Time since the oldest unread record was appended, by `consumer_group`. Missing while it is unknown.";
     register(page, "tidelog_consumer_group_lag_seconds", help, groups.gauges(|lag| lag.seconds, u64::max));

@@ -13,12 +13,8 @@ pub(super) fn publish(page: &mut Registry, own: Monitoring<'_>, handle: &NodeHan
     let help = "Age of the oldest open transaction in the partitions that this node leads; 0 without one.";
     register(page, "tidelog_transaction_oldest_open_seconds", help, Samples::gauge(oldest));
     let help = "Partitions that this node leads, and that have an open transaction.";
-    register(
-        page,
-        "tidelog_transaction_held_partitions",
-        help,
-        Samples::gauge(held.map(|held| wide(held.len()))),
-    );
+    let partitions = held.map(|held| wide(held.len()));
+    register(page, "tidelog_transaction_held_partitions", help, Samples::gauge(partitions));
     let statuses = handle.group_status();
     let coordinators = statuses.iter().filter(|status| status.serves).filter_map(|status| {
         let state = handle.readers().transactions(status.group)?;

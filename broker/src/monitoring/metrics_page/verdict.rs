@@ -16,12 +16,8 @@ pub(super) fn publish(page: &mut Registry, health: Option<&Health>) {
     let help = "The verdict: 0 healthy, 1 degraded, 2 unavailable, 3 data lost. Missing while it is unknown.";
     register(page, "tidelog_health_level", help, Samples::gauge(level.map(wide)));
     let each = |samples: fn(&Health) -> Vec<Sample>| Samples::gauges(health.into_iter().flat_map(samples));
-    register(
-        page,
-        "tidelog_health_findings",
-        "Findings of the verdict, by `kind` and `level`.",
-        each(findings),
-    );
+    let help = "Findings of the verdict, by `kind` and `level`.";
+    register(page, "tidelog_health_findings", help, each(findings));
     let help = "Nodes that may fail `before` something is `unavailable`, or before a `loss`. Missing if unknown or too late.";
     register(page, "tidelog_health_loss_budget_nodes", help, each(loss_budget));
     let help = "Whole zones that may be lost. Missing without zones, or if something is unavailable.";

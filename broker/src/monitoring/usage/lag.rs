@@ -102,10 +102,8 @@ impl Monitoring<'_> {
         let shared = Arc::clone(self.shared);
         // A node may have a million commits, which is too much work for a network thread.
         let listed = self.context.effects().blocking(async move {
-            shared
-                .own()
-                .consumer_groups()
-                .read_positions(|name| if only { name == from } else { *name >= *from })
+            let is_wanted = |name: &str| if only { name == from } else { *name >= *from };
+            shared.own().consumer_groups().read_positions(is_wanted)
         });
         let mut listed = listed.await.unwrap_or_default();
         let trends = lock(&self.shared.usage.lags.trends);
@@ -196,9 +194,8 @@ impl Monitoring<'_> {
         };
         let (mut list, deadline) = (page_of(first)?, self.context.effects().after(ANSWER_WITHIN));
         while let Some(from) = list.next.take() {
-            let asked = self
-                .forwarder()
-                .call_node(node, Request::Usage(UsageRequest::NodeGroups { from, only: false }));
+            let request = Request::Usage(UsageRequest::NodeGroups { from, only: false });
+            let asked = self.forwarder().call_node(node, request);
             let page = page_of(self.context.effects().by(deadline, asked).await?.ok()?)?;
             let still: BTreeSet<GroupId> = page.stored_by.into_iter().collect();
             list.stored_by.retain(|group| still.contains(group));

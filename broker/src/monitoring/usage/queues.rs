@@ -81,7 +81,7 @@ impl Bound {
     }
 }
 
-fn seconds_between(earlier: TimestampMs, later: TimestampMs) -> u64 {
+pub(in crate::monitoring) fn seconds_between(earlier: TimestampMs, later: TimestampMs) -> u64 {
     u64::try_from(later.get().saturating_sub(earlier.get()) / 1_000).unwrap_or(0)
 }
 

@@ -139,11 +139,8 @@ impl Backlog {
     async fn read(&self, archive: Option<&ArchiveReader>) -> Option<FirstRecord> {
         if self.is_archived() {
             let archive = archive?.before(&self.reader).ok()?;
-            return archive
-                .segment_begun(self.reader.log(), self.first)
-                .await
-                .ok()
-                .map(FirstRecord::Appended);
+            let begun = archive.segment_begun(self.reader.log(), self.first).await;
+            return begun.ok().map(FirstRecord::Appended);
         }
         let (first, is_decided) = self.first_record()?;
         let time = if first < self.end { self.reader.append_time_from(first).ok()? } else { None };
@@ -195,10 +192,8 @@ impl Monitoring<'_> {
         let ask = |(node, positions): (NodeId, Vec<ReadPosition>)| async move {
             let mut found = Vec::new();
             for chunk in positions.chunks(POSITIONS_PER_REQUEST_MAX) {
-                let asked = self
-                    .forwarder()
-                    .call_node(node, Request::Usage(UsageRequest::NodeUnread(chunk.to_vec())));
-                let answer = effects.by(deadline, asked).await;
+                let request = Request::Usage(UsageRequest::NodeUnread(chunk.to_vec()));
+                let answer = effects.by(deadline, self.forwarder().call_node(node, request)).await;
                 let Some(Ok(Answer::Usage(UsageAnswer::NodeUnread(answers)))) = answer else { break };
                 found.extend(chunk.iter().zip(answers).filter_map(|(at, unread)| Some((*at, unread?))));
             }

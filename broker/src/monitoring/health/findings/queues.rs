@@ -29,15 +29,15 @@ const WAY_OUT: &str = " If full disks refuse the letters, enlarge the disks. Or 
 
 /// Why queues are a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Trouble {
+enum Problem {
     NoTarget,
     Letters,
     Unreadable,
     Full,
 }
 
-/// The queues of one subscription that have a trouble.
-struct Troubled<'a> {
+/// The queues of one subscription that have a problem.
+struct StuckSubscription<'a> {
     group: &'a str,
     channel: &'a Channel,
     /// The dead-letter channel of the group, if that does not exist.
@@ -143,19 +143,19 @@ fn jobs_removed(survey: &Survey<'_>) -> Option<Finding> {
 }
 
 fn stuck(survey: &Survey<'_>) -> Vec<Finding> {
-    troubled(survey).into_iter().map(|(trouble, all)| describe(survey, trouble, &all)).collect()
+    by_problem(survey).into_iter().map(|(problem, all)| describe(survey, problem, &all)).collect()
 }
 
 /// Evidence for a disk that fills: the dead records, dead letters and dead-letter channels that stop `retention.finished`.
 pub(super) fn retention_holds(survey: &Survey<'_>) -> Vec<String> {
-    let evidence = |Troubled { group, channel, .. }: Troubled<'_>| {
+    let evidence = |StuckSubscription { group, channel, .. }: StuckSubscription<'_>| {
         format!(
             "dead records of share group {} stop `retention.finished` of {}: see the finding `queue_stuck`",
             quoted(group),
             channel.name
         )
     };
-    let holding = troubled(survey).into_values().flatten().filter(|one| one.holds_retention);
+    let holding = by_problem(survey).into_values().flatten().filter(|one| one.holds_retention);
     let without_copy = having(survey, |totals| totals.holding_retention).into_iter().map(|one| {
         format!(
             "dead letters of share group {} lack a copy of their record, and stop `retention.finished` of {}: retry or discard \
@@ -183,9 +183,9 @@ pub(super) fn retention_holds(survey: &Survey<'_>) -> Vec<String> {
     holding.map(evidence).chain(without_copy).chain(targets).take(LISTED_MAX).collect()
 }
 
-fn troubled<'a>(survey: &'a Survey<'_>) -> BTreeMap<Trouble, Vec<Troubled<'a>>> {
+fn by_problem<'a>(survey: &'a Survey<'_>) -> BTreeMap<Problem, Vec<StuckSubscription<'a>>> {
     let live = |name: &str| survey.catalogue.channel(name).filter(|channel| channel.is_live());
-    let mut troubled: BTreeMap<Trouble, Vec<Troubled<'_>>> = BTreeMap::new();
+    let mut by_problem: BTreeMap<Problem, Vec<StuckSubscription<'_>>> = BTreeMap::new();
     for (queue, totals) in &survey.queues {
         let Some((group, channel)) = names(survey, *queue) else { continue };
         let Some((stored, channel)) = survey.catalogue.share_groups().get(group).zip(live(channel)) else {
@@ -194,34 +194,34 @@ fn troubled<'a>(survey: &'a Survey<'_>) -> BTreeMap<Trouble, Vec<Troubled<'a>>> 
         let target = stored.settings.get(DEAD_LETTERS).map(String::as_str);
         let missing = target.filter(|name| !name.is_empty() && live(name).is_none());
         for stuck in &totals.stuck {
-            let trouble = match stuck.cause {
-                StuckCause::DeadLetters if missing.is_some() => Trouble::NoTarget,
-                StuckCause::DeadLetters => Trouble::Letters,
-                StuckCause::Unreadable => Trouble::Unreadable,
-                StuckCause::Full => Trouble::Full,
+            let problem = match stuck.cause {
+                StuckCause::DeadLetters if missing.is_some() => Problem::NoTarget,
+                StuckCause::DeadLetters => Problem::Letters,
+                StuckCause::Unreadable => Problem::Unreadable,
+                StuckCause::Full => Problem::Full,
                 StuckCause::AllLocked | StuckCause::NoWorker => continue,
             };
             let holds_retention = stuck.cause == StuckCause::DeadLetters
                 && survey.catalogue.settings(channel).removes_finished();
-            let one = Troubled { group, channel, missing, holds_retention, stuck };
-            troubled.entry(trouble).or_default().push(one);
+            let one = StuckSubscription { group, channel, missing, holds_retention, stuck };
+            by_problem.entry(problem).or_default().push(one);
         }
     }
-    troubled
+    by_problem
 }
 
-fn describe(survey: &Survey<'_>, trouble: Trouble, all: &[Troubled<'_>]) -> Finding {
+fn describe(survey: &Survey<'_>, problem: Problem, all: &[StuckSubscription<'_>]) -> Finding {
     let (hold, way_out) = if all.iter().any(|one| one.holds_retention) { (HOLD, WAY_OUT) } else { ("", "") };
     let letters_wait = format!(
         "No record is lost yet. If retention removes a dead record first, its dead letter has no copy of it. Dead records \
          count towards the limit of their queue.{hold}"
     );
     let records_wait = "No record is lost yet. Retention may remove records before a worker gets them.";
-    let (what, risk, next) = match trouble {
-        Trouble::NoTarget => {
+    let (what, risk, next) = match problem {
+        Problem::NoTarget => {
             ("the dead-letter channel is missing for", letters_wait.as_str(), create_targets(all))
         }
-        Trouble::Letters => (
+        Problem::Letters => (
             "dead letters cannot be written for",
             letters_wait.as_str(),
             person(format!(
@@ -229,7 +229,7 @@ fn describe(survey: &Survey<'_>, trouble: Trouble, all: &[Troubled<'_>]) -> Find
                  configure`. The queues then write their letters by themselves.{way_out}"
             )),
         ),
-        Trouble::Unreadable => (
+        Problem::Unreadable => (
             "records cannot be read for",
             "Workers do not get these records. The other findings say whether they are lost.",
             person(
@@ -237,7 +237,7 @@ fn describe(survey: &Survey<'_>, trouble: Trouble, all: &[Troubled<'_>]) -> Find
                  cluster compare --deep`, which reads all records.",
             ),
         ),
-        Trouble::Full => (
+        Problem::Full => (
             "the limit of unfinished records stops new deliveries of",
             records_wait,
             person(
@@ -246,13 +246,13 @@ fn describe(survey: &Survey<'_>, trouble: Trouble, all: &[Troubled<'_>]) -> Find
             ),
         ),
     };
-    let level = if trouble == Trouble::Unreadable { Level::Degraded } else { NOTICE };
+    let level = if problem == Problem::Unreadable { Level::Degraded } else { NOTICE };
     let logs = all.iter().flat_map(|one| {
         one.stuck.partitions.iter().map(|&partition| LogId { generation: one.channel.generation, partition })
     });
     let logs: Vec<LogId> = logs.collect();
     let summary = format!("{what} {}", counted(wide(logs.len()), "work queue"));
-    let evidence = |Troubled { group, channel, stuck, .. }: &Troubled<'_>| {
+    let evidence = |StuckSubscription { group, channel, stuck, .. }: &StuckSubscription<'_>| {
         let partitions = named("partition", &stuck.partitions);
         format!("share group {}, {partitions} of {}: {}", quoted(group), channel.name, stuck.reason)
     };
@@ -264,7 +264,7 @@ fn describe(survey: &Survey<'_>, trouble: Trouble, all: &[Troubled<'_>]) -> Find
 }
 
 /// The names are safe in a shell, because the setting takes only names of channels.
-fn create_targets(all: &[Troubled<'_>]) -> NextStep {
+fn create_targets(all: &[StuckSubscription<'_>]) -> NextStep {
     let names: BTreeSet<&str> = all.iter().filter_map(|one| one.missing).collect();
     let names: Vec<&str> = names.into_iter().take(LISTED_MAX).collect();
     let dashes = if names.iter().any(|name| name.starts_with('-')) { "-- " } else { "" };

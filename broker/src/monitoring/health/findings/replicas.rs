@@ -37,12 +37,9 @@ fn no_majority(survey: &Survey<'_>, meta: &[&GroupHealth]) -> Option<Finding> {
 fn offline(survey: &Survey<'_>, groups: &[&GroupHealth]) -> Option<Finding> {
     let risk = "These partitions, and the consumer groups that their raft groups store, can be neither read nor \
                 written. Waiting loses no record.";
-    let kind = FindingKind::PartitionsOffline;
-    let found = about(
-        survey,
-        groups,
-        finding(kind, Level::Unavailable, String::new(), risk, way_back(survey, groups)),
-    )?;
+    let next = way_back(survey, groups);
+    let draft = finding(FindingKind::PartitionsOffline, Level::Unavailable, String::new(), risk, next);
+    let found = about(survey, groups, draft)?;
     Some(Finding { summary: format!("{} without a leader", subject(&found, groups)), ..found })
 }
 
@@ -72,11 +69,8 @@ fn too_few_copies(survey: &Survey<'_>, groups: &[&GroupHealth]) -> Option<Findin
     let risk = "No record is lost. Fewer nodes may fail until these replicas have caught up.";
     let next =
         wait("the missing replicas run and have caught up; `tidelog cluster status` shows the progress");
-    let found = about(
-        survey,
-        groups,
-        finding(FindingKind::UnderReplicated, Level::Degraded, String::new(), risk, next),
-    )?;
+    let draft = finding(FindingKind::UnderReplicated, Level::Degraded, String::new(), risk, next);
+    let found = about(survey, groups, draft)?;
     Some(Finding { summary: format!("{} under-replicated", subject(&found, groups)), ..found })
 }
 

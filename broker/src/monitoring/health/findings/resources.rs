@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
+use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::{
     CertificatePurpose, CertificateReport, DiskReport, Drill, Finding, FindingKind, GroupHealth, Level,
     LimitUse, NodeReport,
@@ -12,6 +12,7 @@ use super::draft::{NOTICE, duration, finding, person, run};
 use super::queues::retention_holds;
 use crate::monitoring::health::limit_kinds::LimitKind;
 use crate::monitoring::health::survey::Survey;
+use crate::monitoring::usage::queues::seconds_between;
 
 /// A disk fills if the forecast is shorter than this.
 const FULL_IN_SECONDS_MIN: u64 = 3 * 86_400;
@@ -41,11 +42,6 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     }
     found.extend(limits.into_values().filter_map(|(node, limit)| near(node, limit)));
     found
-}
-
-/// Whole seconds from `earlier` to `later`; 0 if it is not later.
-fn seconds(earlier: TimestampMs, later: TimestampMs) -> u64 {
-    u64::try_from(later.get().saturating_sub(earlier.get()) / 1000).unwrap_or(0)
 }
 
 fn disk(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
@@ -93,7 +89,7 @@ fn certificate(
     report: &NodeReport,
     CertificateReport { purpose, expires }: CertificateReport,
 ) -> Option<Finding> {
-    let (node, left) = (report.node, seconds(report.time, expires));
+    let (node, left) = (report.node, seconds_between(report.time, expires));
     let (whose, key, issue, risk) = match purpose {
         CertificatePurpose::Node => (
             "certificate",
@@ -135,8 +131,10 @@ fn certificate(
 
 fn archive(report: &NodeReport) -> Option<Finding> {
     let (node, archive) = (report.node, report.archive.as_ref()?);
-    let failing =
-        archive.failing.as_ref().filter(|(since, _)| seconds(*since, report.time) >= FAILING_SECONDS_MAX);
+    let failing = archive
+        .failing
+        .as_ref()
+        .filter(|(since, _)| seconds_between(*since, report.time) >= FAILING_SECONDS_MAX);
     let summary = match (failing, archive.lag_seconds) {
         (Some(_), _) => format!("node {node} cannot write to the archive"),
         (None, Some(lag)) if lag > archive.lag_seconds_max => {
@@ -167,17 +165,12 @@ fn drill(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     let summary = format!("a restore drill of node {} has failed", report.node);
     let risk = "A restore may lack some records. Clients cannot read those that the nodes no longer have.";
     let effect = "Reads the whole archive back, and uploads again what is missing or changed.";
+    let next = run("tidelog backup".to_owned(), effect);
     Some(Finding {
         since: Some(drill.time),
         affected: survey.affected(&logs),
         evidence: vec![error],
-        ..finding(
-            FindingKind::DrillFailed,
-            Level::Degraded,
-            summary,
-            risk,
-            run("tidelog backup".to_owned(), effect),
-        )
+        ..finding(FindingKind::DrillFailed, Level::Degraded, summary, risk, next)
     })
 }
 

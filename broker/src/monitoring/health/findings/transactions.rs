@@ -18,46 +18,46 @@ const LATE_MS_MAX: u64 = 60_000;
 
 /// Why a transaction is a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Trouble {
+enum Problem {
     Overdue,
     Long,
     Copied,
 }
 
 pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
-    let mut troubled: BTreeMap<Trouble, Vec<&OpenRecords>> = BTreeMap::new();
+    let mut by_problem: BTreeMap<Problem, Vec<&OpenRecords>> = BTreeMap::new();
     for open in survey.held.iter().filter(|open| survey.group_of(open.log).is_some()) {
         let age_ms = open.age_ms(survey.stamp);
-        let trouble = match open.owner {
+        let problem = match open.owner {
             Owner::Producer { timeout_ms, .. } if age_ms > u64::from(timeout_ms) + LATE_MS_MAX => {
-                Trouble::Overdue
+                Problem::Overdue
             }
-            Owner::Producer { .. } if age_ms > OPEN_MS_MAX => Trouble::Long,
-            Owner::Copied if age_ms > LATE_MS_MAX => Trouble::Copied,
+            Owner::Producer { .. } if age_ms > OPEN_MS_MAX => Problem::Long,
+            Owner::Copied if age_ms > LATE_MS_MAX => Problem::Copied,
             Owner::Producer { .. } | Owner::Copied => continue,
         };
-        troubled.entry(trouble).or_default().push(open);
+        by_problem.entry(problem).or_default().push(open);
     }
-    troubled.into_iter().map(|(trouble, open)| describe(survey, trouble, open)).collect()
+    by_problem.into_iter().map(|(problem, open)| describe(survey, problem, open)).collect()
 }
 
-fn describe(survey: &Survey<'_>, trouble: Trouble, mut open: Vec<&OpenRecords>) -> Finding {
+fn describe(survey: &Survey<'_>, problem: Problem, mut open: Vec<&OpenRecords>) -> Finding {
     open.sort_by_key(|open| open.since);
-    let (what, next) = match trouble {
-        Trouble::Overdue => (
+    let (what, next) = match problem {
+        Problem::Overdue => (
             "transactions beyond their timeout".to_owned(),
             wait(
                 "the raft group that decides them has a leader. A restart of the nodes begins their timeout again",
             ),
         ),
-        Trouble::Long => (
+        Problem::Long => (
             format!("transactions older than {}", duration(OPEN_MS_MAX / 1000)),
             person(
                 "Start their application again, or wait for their timeout. If it is gone for good, `tidelog transaction \
                  abort ID` discards the records of its transaction.",
             ),
         ),
-        Trouble::Copied => (
+        Problem::Copied => (
             "transactions that a restore has left open".to_owned(),
             person(
                 "Let the restore complete, or repeat it. Otherwise `tidelog transaction list` shows how to abort them, \

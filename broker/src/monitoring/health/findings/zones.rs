@@ -75,13 +75,10 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let risk =
         "No record is lost. The loss of one zone can stop these groups, and lose their newest records.";
     let nodes: Vec<NodeId> = catalogue.nodes().filter(|one| one.zone.is_none()).map(|one| one.node).collect();
-    let draft = finding(
-        FindingKind::ZoneMajority,
-        if groups.iter().all(|group| is_too_large(catalogue, group)) { NOTICE } else { Level::Degraded },
-        summary,
-        risk,
-        next_step(catalogue, &groups, &nodes),
-    );
+    let level =
+        if groups.iter().all(|group| is_too_large(catalogue, group)) { NOTICE } else { Level::Degraded };
+    let draft =
+        finding(FindingKind::ZoneMajority, level, summary, risk, next_step(catalogue, &groups, &nodes));
     let evidence = groups.iter().take(LISTED_MAX).map(line).collect();
     vec![Finding { nodes, evidence, affected: survey.affected(&survey.logs_on(&ids)), ..draft }]
 }
