@@ -244,14 +244,6 @@ pub struct NodeInfo {
     pub zone: Option<String>,
 }
 
-impl NodeInfo {
-    /// The address of the admin HTTP server for a browser, without a slash at its end.
-    #[must_use]
-    pub fn admin_url(&self) -> String {
-        if self.admin.contains("://") { self.admin.clone() } else { format!("http://{}", self.admin) }
-    }
-}
-
 /// A channel.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

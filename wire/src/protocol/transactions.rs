@@ -86,19 +86,6 @@ impl TransactionStatus {
             Self::Aborted => "aborted",
         }
     }
-
-    /// The name in Kafka's protocol.
-    #[must_use]
-    pub const fn kafka_name(self) -> &'static str {
-        match self {
-            Self::Empty => "Empty",
-            Self::Open => "Ongoing",
-            Self::Committing => "PrepareCommit",
-            Self::Aborting => "PrepareAbort",
-            Self::Committed => "CompleteCommit",
-            Self::Aborted => "CompleteAbort",
-        }
-    }
 }
 
 /// A transactional id in a list.
