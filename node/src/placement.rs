@@ -36,11 +36,11 @@ mod tests;
 mod votes;
 
 pub use leaders::{expected_leaders, preferred_leaders};
-pub use local::{LocalChanges, StartAs, local, may_start};
+pub(crate) use local::{StartAs, local, may_start};
 pub use plan::{PLAN_MAX, UNSETTLED_MAX, is_settled, plan};
-pub use readiness::{LeaderReport, Missing, ReplicaReadiness, replicas_ready, reports};
+pub(crate) use readiness::{LeaderReport, replicas_ready, reports};
+pub use readiness::{Missing, ReplicaReadiness};
 pub use rebalance::rebalance;
 pub use removal::{RemovalRefusal, refuse_for_zones, refuse_removal};
 pub use step::{Step, next_step};
-pub use target::{Target, target};
 pub use votes::move_votes;

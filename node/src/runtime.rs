@@ -81,11 +81,8 @@ mod threads;
 pub(crate) use archive_link::{ABANDONED_AFTER, ArchiveContents, ArchiveLink, BackupRequest, InBackup};
 pub use cluster::cluster_time::rule::{CLOCK_TOLERANCE_MS, OtherTime, TimeDoubt};
 pub use cluster::confirmation::{ApplyHangs, Confirmation};
-pub use cluster::lost_replicas::succession;
 pub use cluster::member_state::{BrokerService, Readiness};
 pub use cluster::membership::directory;
-pub use cluster::meta_requests::ForwardOutcome;
-pub use cluster::registration_step::{NextAction, NotRegistered, RegistrationStep};
 pub use cluster::replacement::OtherDirectory;
 pub use config::{
     Addresses, ArchiveConfig, GivenUp, NodeConfig, NodeTuning, Reformat, ScrubPace, Start, StartError,
@@ -100,11 +97,10 @@ pub use founding::{FoundingError, FoundingPlan, Waiting};
 pub(crate) use handle::removable::{Holds, Removable, Remover};
 pub use handle::{Admission, NodeHandle};
 pub use observer::Observer;
-pub use replicas::beginning::{Beginning, Held};
+pub(crate) use replicas::beginning::Held;
 pub(crate) use replicas::error::ReplicaError;
 pub(crate) use replicas::scrubbing::new_damage;
 pub(crate) use start::start;
-pub use start::{Disk, GroupStart, votes_behind};
 pub use threads::checkpoint_pace::CheckpointPace;
 pub use threads::waiters::{APPENDS_ASSURED, Reservation};
 pub use tidelog_engine::directory::{Clock, SystemClock};

@@ -13,7 +13,7 @@ use super::memory::Memory;
 use super::propose_error::ProposeError;
 use super::replica::Replica;
 use super::replica::reads::Reads;
-use super::replica::ready::Draft;
+use super::replica::ready::PendingPersist;
 use super::start::start;
 use super::status::GroupStatus;
 use crate::raft_log::RaftLog;
@@ -213,11 +213,11 @@ impl NodeCore {
     pub fn collect(&mut self, effects: &mut Effects) {
         effects.halts.append(&mut self.unreported);
         let number = self.last_persist + 1;
-        let mut draft = Draft { number, writes: Vec::new(), votes: Vec::new(), ahead: Vec::new() };
+        let mut pending = PendingPersist { number, writes: Vec::new(), votes: Vec::new(), ahead: Vec::new() };
         for group in std::mem::take(&mut self.dirty) {
             effects.touched.insert(group);
             let Some(replica) = self.running(group) else { continue };
-            if let Err(reason) = replica.collect(&mut draft, effects) {
+            if let Err(reason) = replica.collect(&mut pending, effects) {
                 self.halt(group, reason, effects);
                 continue;
             }
@@ -227,9 +227,9 @@ impl NodeCore {
             let _ = if asleep { self.awake.remove(&group) } else { self.awake.insert(group) };
             let _ = if unsettled { self.unsettled.insert(group) } else { self.unsettled.remove(&group) };
         }
-        if !draft.writes.is_empty() || !draft.votes.is_empty() {
+        if !pending.writes.is_empty() || !pending.votes.is_empty() {
             self.last_persist = number;
-            let Draft { writes, votes, ahead, .. } = draft;
+            let PendingPersist { writes, votes, ahead, .. } = pending;
             effects.persists.push(Persist { number, writes, votes, sync: true, ahead });
         }
     }

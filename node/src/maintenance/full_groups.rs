@@ -32,12 +32,12 @@ struct Passes {
 impl FullGroups {
     /// Counts a pass. `led` are the groups that this node leads now.
     pub(super) fn count(&mut self, node: &NodeHandle, led: impl Iterator<Item = GroupId>) {
-        let (before, lettered) = (std::mem::take(&mut self.0), node.take_lettered());
+        let (before, with_letters) = (std::mem::take(&mut self.0), node.take_groups_with_letters());
         for status in led.filter(|group| *group != GroupId::META).filter_map(|group| node.status(group)) {
             let GroupStatus { group, members, .. } = status.as_ref();
             if members.replicas.iter().any(|(_, member)| node.is_disk_full(*member)) {
                 let Passes { any_full, no_majority } = before.get(group).copied().unwrap_or_default();
-                let any_full = if lettered.contains(group) { 0 } else { any_full };
+                let any_full = if with_letters.contains(group) { 0 } else { any_full };
                 let no_majority =
                     if node.has_space_on_majority(members) { 0 } else { no_majority.saturating_add(1) };
                 self.0.insert(*group, Passes { any_full: any_full.saturating_add(1), no_majority });

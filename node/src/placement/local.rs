@@ -21,7 +21,7 @@ use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 
 /// The initial state of a new replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StartAs {
+pub(crate) enum StartAs {
     /// The group's first checkpoint.
     Genesis,
     /// Empty.
@@ -30,7 +30,7 @@ pub enum StartAs {
 
 /// Replicas to start and groups to stop.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LocalChanges {
+pub(crate) struct LocalChanges {
     /// Each replaces an earlier replica of the group on this node, if there is one.
     pub start: Vec<(GroupId, ReplicaId, StartAs)>,
     /// Groups that no longer have a replica on this node.
@@ -39,7 +39,7 @@ pub struct LocalChanges {
 
 /// The intended replica of a group on a node, if nothing needs its predecessor on the same data directory.
 #[must_use]
-pub fn may_start(
+pub(crate) fn may_start(
     catalogue: &Catalogue,
     group: GroupId,
     node: NodeId,
@@ -57,7 +57,7 @@ pub fn may_start(
 /// Returns what `node` should start and stop. `incarnation` is that of its data directory.
 /// `running` has its current replicas, including halted ones.
 #[must_use]
-pub fn local(
+pub(crate) fn local(
     catalogue: &Catalogue,
     node: NodeId,
     incarnation: Incarnation,

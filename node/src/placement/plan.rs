@@ -2,7 +2,7 @@
 //!
 //! For each group, the first of these steps that is needed:
 //! 1. Add a replica of the meta group on every active node.
-//! 2. Add voters up to the [`target`](super::target()): promote a learner, or add a replica on the
+//! 2. Add voters up to the [`target`](super::target::target()): promote a learner, or add a replica on the
 //!    node with the fewest.
 //! 3. Add learners up to the target.
 //! 4. Move a replica that was placed on a node and never became a voter before the node failed.
@@ -411,7 +411,7 @@ impl<'a> Planner<'a> {
         };
         let moves = self.catalogue.groups().filter(movable);
         let moves = moves.filter_map(|(group, placement)| Some((group, self.best_move(group, placement)?)));
-        let (group, (_, node)) = moves.min_by_key(|(_, pair)| self.rank(*pair))?;
+        let (group, (_, node)) = moves.min_by_key(|&(_, (from, to))| self.rank(from, to))?;
         Some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
     }
 
@@ -424,11 +424,11 @@ impl<'a> Planner<'a> {
             self.weight(from).0 >= self.weight(to).0.saturating_add(2)
                 && (self.layout.in_zone_of(to, &[from]) == 1 || self.layout.in_zone_of(to, &voters) < share)
         };
-        pairs.filter(improves).min_by_key(|pair| self.rank(*pair))
+        pairs.filter(improves).min_by_key(|&(from, to)| self.rank(from, to))
     }
 
     /// The best move has the lowest rank.
-    fn rank(&self, (from, to): (NodeId, NodeId)) -> (Reverse<(usize, NodeId)>, (usize, NodeId)) {
+    fn rank(&self, from: NodeId, to: NodeId) -> (Reverse<(usize, NodeId)>, (usize, NodeId)) {
         (Reverse(self.weight(from)), self.weight(to))
     }
 }

@@ -30,7 +30,7 @@ use super::target::target;
 
 /// The leader's report about one member of its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaderReport {
+pub(crate) struct LeaderReport {
     /// The group.
     pub group: GroupId,
     /// The member.
@@ -52,7 +52,7 @@ encode_struct!(LeaderReport { group, replica, committed, voter, settled, needed 
 
 /// The reports of the leaders among `statuses` about the members on `node`.
 #[must_use]
-pub fn reports<S: Borrow<GroupStatus>>(node: NodeId, statuses: &[S]) -> Vec<LeaderReport> {
+pub(crate) fn reports<S: Borrow<GroupStatus>>(node: NodeId, statuses: &[S]) -> Vec<LeaderReport> {
     let leading = statuses.iter().map(Borrow::borrow).filter(|status| status.serves);
     let report = |status: &GroupStatus| {
         let on_node = status.members.replicas.iter().filter(|(_, on)| *on == node);
@@ -123,7 +123,7 @@ pub enum Missing {
 /// Returns the readiness of each replica that `own` should have and that its group needs.
 /// `statuses` are the node's replicas. `reports` are the leaders' answers.
 #[must_use]
-pub fn replicas_ready<S: Borrow<GroupStatus>>(
+pub(crate) fn replicas_ready<S: Borrow<GroupStatus>>(
     catalogue: &Catalogue,
     own: Identity,
     statuses: &[S],

@@ -17,7 +17,7 @@ pub(super) const SPREAD_VOTERS_MIN: usize = 3;
 
 /// Number of replicas of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Target {
+pub(crate) struct Target {
     /// Number of voters; odd.
     pub voters: usize,
     /// Number of learners.
@@ -27,7 +27,7 @@ pub struct Target {
 impl Target {
     /// Number of voters and learners.
     #[must_use]
-    pub const fn replicas(self) -> usize {
+    pub(crate) const fn replicas(self) -> usize {
         self.voters.saturating_add(self.learners)
     }
 }
@@ -35,7 +35,7 @@ impl Target {
 /// The intended replicas of a group in a cluster with these active nodes, including those
 /// that are down or slow.
 #[must_use]
-pub fn target(group: GroupId, replication: Replication, layout: &ZoneLayout<'_>) -> Target {
+pub(crate) fn target(group: GroupId, replication: Replication, layout: &ZoneLayout<'_>) -> Target {
     let nodes = layout.nodes();
     let replicas = match replication {
         _ if group == GroupId::META => nodes,

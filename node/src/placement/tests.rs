@@ -15,6 +15,7 @@ use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{ChannelUuid, GroupId, Incarnation, NodeId, RaftIndex, ReplicaId};
 
+use super::local::LocalChanges;
 use super::*;
 use model::{Model, nodes};
 

@@ -70,8 +70,8 @@ struct DiskStates {
     state_bytes: usize,
     /// The used part of [`SETTLING_BYTES_MAX`].
     settling_bytes: usize,
-    /// The groups that have taken letters since [`FullDisks::take_lettered`].
-    lettered: BTreeSet<GroupId>,
+    /// The groups that have taken letters since [`FullDisks::take_groups_with_letters`].
+    with_letters: BTreeSet<GroupId>,
 }
 
 impl FullDisks {
@@ -116,14 +116,14 @@ impl FullDisks {
         let fits = !self.leads_at(status, |fullness| fullness.letter_bytes() < needed);
         if fits {
             *recent = (after, now.saturating_add(LETTERS_MEASURED));
-            self.known().lettered.extend(status.map(|status| status.group));
+            self.known().with_letters.extend(status.map(|status| status.group));
         }
         fits
     }
 
     /// The groups that have taken letters on full disks since the last call.
-    pub(super) fn take_lettered(&self) -> BTreeSet<GroupId> {
-        std::mem::take(&mut self.known().lettered)
+    pub(super) fn take_groups_with_letters(&self) -> BTreeSet<GroupId> {
+        std::mem::take(&mut self.known().with_letters)
     }
 
     /// Whether any disk may be full.

@@ -70,7 +70,6 @@ mod recover;
 #[cfg(test)]
 mod tests;
 
-pub use recover::{Disk, GroupStart, votes_behind};
 use recover::{Recovered, recover};
 
 /// Limit of reports of the apply thread that wait for the leader of the meta group.

@@ -46,7 +46,7 @@ const UNAPPLIED_MAX: u64 = 1024;
 
 /// The persist that one collection builds for all replicas.
 #[derive(Debug)]
-pub(in crate::core) struct Draft {
+pub(in crate::core) struct PendingPersist {
     pub(in crate::core) number: u64,
     pub(in crate::core) writes: Vec<GroupWrite>,
     pub(in crate::core) votes: Vec<Vote>,
@@ -107,7 +107,7 @@ impl Replica {
     /// Turns all pending output of raft into effects.
     pub(in crate::core) fn collect(
         &mut self,
-        draft: &mut Draft,
+        pending: &mut PendingPersist,
         effects: &mut Effects,
     ) -> Result<(), HaltReason> {
         flow_control::limit_followers(&mut self.raft, self.proposals.bytes());
@@ -131,16 +131,16 @@ impl Replica {
             if let Some(reason) = self.raft.raw.store().take_failure() {
                 return Err(reason);
             }
-            self.take(ready, draft.number, &mut write, &mut vote, effects)?;
+            self.take(ready, pending.number, &mut write, &mut vote, effects)?;
         }
         if !self.is_switching() {
             self.damage.drop_covered(&self.raft, &mut write, &self.seen_hard, effects);
         }
         if !write.is_empty() {
-            draft.ahead.extend(self.write_ahead(&write));
-            draft.writes.push(write);
+            pending.ahead.extend(self.write_ahead(&write));
+            pending.writes.push(write);
         }
-        draft.votes.extend(vote);
+        pending.votes.extend(vote);
         let (group, term) = (self.raft.group, Term(self.raft.state().term));
         effects.log_reads.append(&mut self.raft.raw.mut_store().backlog().ask(group, term));
         self.exports.request(&self.raft, effects);

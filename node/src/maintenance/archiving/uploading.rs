@@ -32,24 +32,24 @@ pub(super) const UPLOADS_MAX: usize = 3;
 /// The segments that this node works on. Limits their number, and keeps a backup and a pass from doing the
 /// same work.
 #[derive(Clone, Debug, Default)]
-struct Turns(watch::Sender<BTreeSet<(LogId, Offset)>>);
+struct SegmentLocks(watch::Sender<BTreeSet<(LogId, Offset)>>);
 
-struct Turn(Turns, (LogId, Offset));
+struct SegmentLock(SegmentLocks, (LogId, Offset));
 
-impl Turns {
-    async fn wait(&self, segment: (LogId, Offset)) -> Turn {
+impl SegmentLocks {
+    async fn wait(&self, segment: (LogId, Offset)) -> SegmentLock {
         let mut changes = self.0.subscribe();
         while !self.0.send_if_modified(|busy| busy.len() < UPLOADS_MAX && busy.insert(segment)) {
             // The sender is in `self`, so this does not fail.
             drop(changes.changed().await);
         }
-        Turn(self.clone(), segment)
+        SegmentLock(self.clone(), segment)
     }
 }
 
-impl Drop for Turn {
+impl Drop for SegmentLock {
     fn drop(&mut self) {
-        let Self(Turns(busy), segment) = self;
+        let Self(SegmentLocks(busy), segment) = self;
         busy.send_if_modified(|busy| busy.remove(segment));
     }
 }
@@ -70,14 +70,14 @@ pub(super) struct Uploader {
     pub(super) config: Arc<ArchiveConfig>,
     pub(super) archive: Archive,
     pub(super) archived: Arc<ArchivedLogs>,
-    turns: Turns,
+    locks: SegmentLocks,
 }
 
 impl Uploader {
     /// `None` until the node knows the origin of its cluster.
     pub(super) fn new(node: NodeHandle, config: ArchiveConfig, archived: Arc<ArchivedLogs>) -> Option<Self> {
         let archive = Archive::new(Arc::clone(&config.objects), node.archive_id()?);
-        Some(Self { node, config: Arc::new(config), archive, archived, turns: Turns::default() })
+        Some(Self { node, config: Arc::new(config), archive, archived, locks: SegmentLocks::default() })
     }
 
     /// Runs `work` where it may block its thread, until the node stops.
@@ -132,7 +132,7 @@ impl Uploader {
         segment: ArchivedSegment,
         check: Check,
     ) -> Result<Manifest, ReplicaError> {
-        let (turn, archive) = (self.turns.wait((segment.log, segment.base)).await, self.archive.clone());
+        let (turn, archive) = (self.locks.wait((segment.log, segment.base)).await, self.archive.clone());
         self.blocking(async move {
             let _turn = turn;
             Ok(archive.verify(&segment, check).await?)
@@ -193,7 +193,7 @@ impl Uploader {
         check: Check,
         compacted_to: Offset,
     ) -> Result<Inspected, ReplicaError> {
-        let (turn, this) = (self.turns.wait((log, base)).await, self.clone());
+        let (turn, this) = (self.locks.wait((log, base)).await, self.clone());
         let inspected = self.blocking(async move {
             let (_turn, (engine, _)) = (turn, this.node.files()?);
             let Some(_pin) = engine.pin_existing(vec![(log, base)]) else { return Ok(Inspected::NotNow) };

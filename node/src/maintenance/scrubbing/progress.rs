@@ -57,7 +57,7 @@ pub(super) struct Progress {
 struct PartFields;
 
 impl PartFields {
-    fn encode(out: &mut FieldWriter, (part, age): (Part, Duration)) {
+    fn encode(out: &mut FieldWriter, part: Part, age: Duration) {
         let (owner, base, partition, kind) = match part {
             Part::Segment(log, base) => (log.generation.get(), base, log.partition, SEGMENT),
             Part::Group(group) => (group.get(), Offset::ZERO, Partition(0), GROUP),
@@ -85,7 +85,7 @@ impl Progress {
         let count = u32::try_from(parts.len()).unwrap_or(u32::MAX);
         let mut out = FieldWriter::new();
         out.put(&FORMAT).put(&0_u16).put(&self.written_at).put(&count);
-        parts.iter().for_each(|part| PartFields::encode(&mut out, *part));
+        parts.iter().for_each(|&(part, age)| PartFields::encode(&mut out, part, age));
         let fields = out.into_bytes();
         [crc32c::crc32c(&fields).to_le_bytes().as_slice(), &fields].concat()
     }

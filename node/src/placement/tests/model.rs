@@ -12,6 +12,7 @@ use tidelog_state::versions::APPLY_VERSION;
 use tidelog_wire::ids::{BootEpoch, GroupId, Incarnation, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::super::*;
+use crate::placement::target::target;
 
 /// More steps than any of these clusters needs.
 const STEPS_MAX: usize = 20_000;

@@ -127,7 +127,7 @@ impl LostReplicas {
 /// The request to replace a replica of a data group that has lost state. `None` if the catalogue no
 /// longer wants the replica, or if it is the only voter, so that no other replica has the data.
 #[must_use]
-pub fn succession(catalogue: &Catalogue, status: &GroupStatus) -> Option<MetaCommand> {
+pub(crate) fn succession(catalogue: &Catalogue, status: &GroupStatus) -> Option<MetaCommand> {
     let (group, lost) = (status.group, status.replica);
     status.halted.as_ref().filter(|reason| reason.lost_state())?;
     let placement = catalogue.group(group)?;

@@ -49,8 +49,7 @@ const REASON_BYTES_MAX: usize = 4096;
 encode_enum! {
     /// Result of a command that was sent to the leader of the meta group.
     #[derive(Clone, Debug, PartialEq, Eq)]
-    #[expect(missing_docs, reason = "the comments of the variants explain the fields")]
-    pub enum ForwardOutcome {
+    pub(crate) enum ForwardOutcome {
         /// The leader applied the command. A node that registered, or replaced its replica of the meta group, gets
         /// the id of that replica.
         1 = Applied { outcome: Outcome, replica: Option<ReplicaId> },
@@ -68,7 +67,7 @@ encode_enum! {
 impl ForwardOutcome {
     /// Translates the result of the proposal.
     #[must_use]
-    pub fn of(result: Result<Outcome, ProposeError>) -> Self {
+    pub(crate) fn of(result: Result<Outcome, ProposeError>) -> Self {
         match result {
             // The group soon switches to the newest apply version that all nodes support.
             Ok(Outcome::Refused(early @ Refusal::ApplyVersionTooLow { .. })) => {

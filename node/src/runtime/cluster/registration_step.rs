@@ -28,7 +28,7 @@ use crate::runtime::founding::Waiting;
 
 /// A request of the node to the leader of the meta group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RegistrationStep {
+pub(crate) enum RegistrationStep {
     /// Find out whether the other nodes can replace this node's replicas. The directory then gets a
     /// new incarnation, for this reason.
     BeginAnew(String),
@@ -42,7 +42,7 @@ pub enum RegistrationStep {
 
 /// What the node does after an answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NextAction {
+pub(crate) enum NextAction {
     /// Nothing. The request succeeded, and its entry will arrive here.
     Entered,
     /// Start this replica of the meta group blank, unless it or a newer one is here.
@@ -55,8 +55,7 @@ pub enum NextAction {
 
 /// Why the catalogue does not list this start of the node yet. The node retries automatically.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the fields")]
-pub enum NotRegistered {
+pub(crate) enum NotRegistered {
     /// This node cannot reach the leader of the meta group.
     #[error(
         "E1128 cannot reach the leader of the meta group: start a majority of the nodes, and check the \
@@ -110,7 +109,7 @@ impl RegistrationStep {
     /// replica of the meta group. `loss` says why the directory needs a new incarnation, if it
     /// has lost replicas.
     #[must_use]
-    pub fn next(
+    pub(crate) fn next(
         record: &NodeRecord,
         catalogue: &Catalogue,
         meta: Option<&GroupStatus>,
@@ -133,7 +132,7 @@ impl RegistrationStep {
 
     /// The command of this request.
     #[must_use]
-    pub fn command(&self, record: &NodeRecord, catalogue: &Catalogue) -> MetaCommand {
+    pub(crate) fn command(&self, record: &NodeRecord, catalogue: &Catalogue) -> MetaCommand {
         match self {
             Self::ReplaceReplica(lost) => MetaCommand::ReplaceReplica { group: GroupId::META, lost: *lost },
             Self::BeginAnew(_) if joins(record, catalogue) => MetaCommand::JoinNode(record.clone()),
@@ -144,7 +143,7 @@ impl RegistrationStep {
 
     /// Decides what to do after the answer.
     #[must_use]
-    pub fn next_action(self, asked: ForwardOutcome) -> NextAction {
+    pub(crate) fn next_action(self, asked: ForwardOutcome) -> NextAction {
         let (refusal, replica) = match asked {
             ForwardOutcome::NotLeader(_) => return NextAction::NotYet(NotRegistered::NoLeader),
             ForwardOutcome::NotNow { reason } | ForwardOutcome::Unknown { reason } => {

@@ -134,8 +134,8 @@ impl NodeHandle {
     }
 
     /// The groups that this node has let take dead letters on full disks since the last call.
-    pub(crate) fn take_lettered(&self) -> BTreeSet<GroupId> {
-        self.shared.full_disks.take_lettered()
+    pub(crate) fn take_groups_with_letters(&self) -> BTreeSet<GroupId> {
+        self.shared.full_disks.take_groups_with_letters()
     }
 
     /// Whether this node leads the group, and the disks are too full even for the work of its queues.

@@ -25,7 +25,7 @@ use tidelog_wire::ids::{GroupId, ReplicaId};
 
 /// What the disk has of one group.
 #[derive(Clone, Debug, Default)]
-pub struct Held {
+pub(crate) struct Held {
     /// Its part of the raft log.
     pub log: GroupLog,
     /// Facts from the newest readable checkpoint.
@@ -36,7 +36,7 @@ pub struct Held {
 
 /// With which data a replica starts. The caller uses the parts in this order.
 #[derive(Clone, Debug)]
-pub struct Beginning {
+pub(crate) struct Beginning {
     /// Names the replica in the raft log. Must be durable before the next part.
     pub named: Option<GroupWrite>,
     /// The group's first checkpoint. The machine is restored from it, or from the existing
@@ -53,7 +53,7 @@ impl Held {
     /// # Errors
     /// [`RaftLogError`]: the raft log of the group cannot be read. This is no error if it belongs
     /// to another replica, because it will be cleared. An unreadable checkpoint counts as missing.
-    pub fn load(
+    pub(crate) fn load(
         engine: &Engine,
         raft_log: &dyn RaftLog,
         vote: Option<&Vote>,
@@ -76,7 +76,7 @@ impl Held {
 
     /// The data of `replica`. The raft log must belong to it.
     #[must_use]
-    pub fn start_of(self, group: GroupId, replica: ReplicaId) -> ReplicaStart {
+    pub(crate) fn start_of(self, group: GroupId, replica: ReplicaId) -> ReplicaStart {
         let Self { log, checkpoint, vote } = self;
         // A removed replica that had data keeps its checkpoint. It must still vote, because other members
         // may not know of the removal yet.
@@ -88,7 +88,12 @@ impl Held {
     /// Decides with which data `replica` starts. `genesis` is the placement of its group if the
     /// replica is an initial member.
     #[must_use]
-    pub fn begin(self, group: GroupId, replica: ReplicaId, genesis: Option<&GroupPlacement>) -> Beginning {
+    pub(crate) fn begin(
+        self,
+        group: GroupId,
+        replica: ReplicaId,
+        genesis: Option<&GroupPlacement>,
+    ) -> Beginning {
         let continues = self.log.replica == Some(replica);
         let named = GroupWrite { clear: true, replica: Some(replica), ..GroupWrite::new(group) };
         let mut start =

@@ -89,7 +89,7 @@ pub(super) struct Recovered {
 
 /// What a start finds of one group.
 #[derive(Debug)]
-pub enum GroupStart {
+pub(super) enum GroupStart {
     /// A replica that may run.
     Replica(Box<ReplicaStart>),
     /// A replica that must not run, and the reason. The cluster can replace it.
@@ -265,7 +265,7 @@ fn write_genesis(
 
 /// The content of a data directory. A starting node and the simulator use it.
 #[derive(Debug)]
-pub struct Disk<'a> {
+pub(super) struct Disk<'a> {
     /// The open engine.
     pub engine: &'a Engine,
     /// The raft log.
@@ -280,7 +280,7 @@ impl Disk<'_> {
     /// Finds this node's replica of `group`, and restores its machine. Call this for the meta group
     /// first.
     #[must_use]
-    pub fn find(&self, machines: &mut Machines, group: GroupId) -> GroupStart {
+    pub(super) fn find(&self, machines: &mut Machines, group: GroupId) -> GroupStart {
         let node = self.identity.node;
         let loaded = self.engine.load_checkpoint(group).map(|loaded| loaded.map(|loaded| loaded.newest));
         let log = match raft_log::load(self.raft_log, group) {
@@ -467,7 +467,7 @@ fn is_empty(catalogue: &Catalogue) -> bool {
 /// The votes that the raft log has and the votes file lacks. A crash came between their two syncs,
 /// or the votes file was lost. The raft log is durable, so its votes can be copied.
 #[must_use]
-pub fn votes_behind(starts: &[ReplicaStart]) -> Vec<Vote> {
+pub(super) fn votes_behind(starts: &[ReplicaStart]) -> Vec<Vote> {
     let behind = |start: &&ReplicaStart| {
         let state = &start.log.hard_state;
         state.term > 0
