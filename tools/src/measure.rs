@@ -1,7 +1,6 @@
 //! Records, a load generator, statistics and the report of all measurements.
 
 pub mod figures;
-pub(crate) mod histogram;
 pub mod load;
 pub mod payload;
 pub mod report;

@@ -90,7 +90,7 @@ fn row(operation: &str, stage: &Stage) -> Report {
     for (name, one_in) in PERCENTILES {
         row = row.with(name, us(stage.percentile(one_in)));
     }
-    row.with("max_us", us(stage.below(0))).with("samples", stage.latencies.count())
+    row.with("max_us", us(stage.below(0))).with("samples", stage.latencies.len())
 }
 
 const fn note(limit: Limit) -> &'static str {

@@ -12,11 +12,15 @@
 
 use std::time::Duration;
 
+use hdrhistogram::Histogram;
+
 use crate::error::Result;
-use crate::measure::histogram::Histogram;
+use crate::measure::figures::float;
 
 /// A percentile is reported only if at least this many records rank above it.
 pub(super) const ABOVE_MIN: u64 = 10;
+/// Precision of the histograms: a percentile is never below the exact one, and at most 1 % or 1 µs above.
+const SIGNIFICANT_DIGITS: u8 = 2;
 /// A backlog up to this size holds the rate, also in a short run.
 const BACKLOG_TOLERATED: Duration = Duration::from_millis(100);
 
@@ -58,8 +62,10 @@ pub(super) struct Stage {
     pub(super) count: u64,
     /// Records that were repeated, out of order, or not from this run. No other field has them.
     pub(super) unexpected: u64,
-    /// Latencies of the records after the warm-up.
-    pub(super) latencies: Histogram,
+    /// Latencies of the records after the warm-up, in microseconds.
+    pub(super) latencies: Histogram<u64>,
+    /// The highest of them, which the histogram knows only roughly.
+    slowest: Duration,
     /// When the last record reached this stage.
     pub(super) ended: Duration,
     /// The lowest latency of the run.
@@ -70,12 +76,14 @@ pub(super) struct Stage {
 }
 
 impl Stage {
+    #[expect(clippy::expect_used, reason = "the precision is a constant")]
     pub(super) fn empty(schedule: Schedule) -> Self {
         Self {
             schedule,
             count: 0,
             unexpected: 0,
-            latencies: Histogram::default(),
+            latencies: Histogram::new(SIGNIFICANT_DIGITS).expect("at most 5 digits"),
+            slowest: Duration::ZERO,
             ended: Duration::ZERO,
             fastest: Duration::MAX,
             fastest_at_end: Duration::ZERO,
@@ -87,7 +95,8 @@ impl Stage {
     pub(super) fn merge(mut self, other: Self) -> Self {
         self.count += other.count;
         self.unexpected += other.unexpected;
-        self.latencies.merge(other.latencies);
+        self.latencies += &other.latencies;
+        self.slowest = self.slowest.max(other.slowest);
         self.ended = self.ended.max(other.ended);
         self.fastest = self.fastest.min(other.fastest);
         self.fastest_at_end = self.fastest_at_end.max(other.fastest_at_end);
@@ -107,7 +116,10 @@ impl Stage {
 
     /// The latency of the record that has `above` records above it. `None` if that record is missing.
     pub(super) fn below(&self, above: u64) -> Option<Duration> {
-        self.latencies.at_rank(self.schedule.measured().saturating_sub(above))
+        let (rank, count) = (self.schedule.measured().saturating_sub(above), self.latencies.len());
+        // The histogram rounds ranks up. Half a rank less keeps the error of the division from adding one.
+        let at_rank = || self.latencies.value_at_quantile((float(rank) - 0.5) / float(count));
+        (1..=count).contains(&rank).then(|| Duration::from_micros(at_rank()).min(self.slowest))
     }
 
     /// The latency that one in `one_in` records exceeds: 100 gives p99. `None` if the run has too few
@@ -154,7 +166,8 @@ impl Recorder {
         self.last = latency;
         let remaining = schedule.records() - number;
         if remaining <= schedule.measured() {
-            self.stage.latencies.record(latency);
+            self.stage.latencies += u64::try_from(latency.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX);
+            self.stage.slowest = self.stage.slowest.max(latency);
         }
         if remaining <= schedule.measured() / 10 {
             self.fastest_at_end = Some(self.fastest_at_end.unwrap_or(latency).min(latency));

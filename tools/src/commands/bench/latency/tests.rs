@@ -107,14 +107,32 @@ fn a_stall_shows_in_every_record_that_was_due_during_it() {
     for blocks in [false, true] {
         let run = Model { stall: ms(5000)..ms(6000), blocks, ..Model::default() }.run();
 
-        for above in 0..1000 {
+        // The last of these has 1 ms, so no other record is late.
+        for above in 0..=1000 {
             let (found, exact) = (run.acknowledged.below(above).unwrap(), ms(1001 - above));
             assert!(exact <= found && found <= exact + exact / 100, "{found:?} instead of {exact:?}");
         }
-        assert_eq!(run.acknowledged.below(1000), Some(ms(1)), "no other record is late");
         assert_eq!(run.received.below(0), Some(ms(1002)));
         assert_eq!(run.limit(), None, "the cluster has caught up");
     }
+}
+
+#[test]
+fn the_percentiles_of_merged_partitions_err_upwards_by_less_than_one_percent() {
+    let (latency, last) = (|number: u64| Duration::from_micros(number * number * 7), SCHEDULE.records() - 1);
+    let [even, odd] = [0, 1].map(|partition| {
+        let mut recorder = Recorder::new(SCHEDULE, partition, 2);
+        for number in (u64::from(partition)..=last).step_by(2) {
+            recorder.record(number, ms(number) + latency(number));
+        }
+        recorder.finish()
+    });
+    let all = even.merge(odd);
+    for above in (0..SCHEDULE.measured()).step_by(9) {
+        let (found, exact) = (all.below(above).unwrap(), latency(last - above));
+        assert!(exact <= found && found <= exact + exact / 100, "{found:?} instead of {exact:?}");
+    }
+    assert_eq!((all.latencies.len(), all.below(0)), (SCHEDULE.measured(), Some(latency(last))));
 }
 
 #[test]
