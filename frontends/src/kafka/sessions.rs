@@ -32,7 +32,11 @@ pub(super) const FAILED_MAX: usize = 1_000;
 const IMPLICIT_PARTITIONS_MIN: u64 = 64;
 
 /// The name and the id of a topic. A request has one of them.
-pub(super) type Topic = (Arc<str>, ChannelUuid);
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Topic {
+    pub(super) name: Arc<str>,
+    pub(super) id: ChannelUuid,
+}
 
 /// A partition as requests name it: by the name of its topic, or by its id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,12 +51,12 @@ impl Key {
         self.topic_id == other.topic_id && self.topic == other.topic
     }
 
-    fn new((topic, topic_id): &Topic, partition: i32) -> Self {
-        Self { topic: Arc::clone(topic), topic_id: *topic_id, partition }
+    fn new(topic: &Topic, partition: i32) -> Self {
+        Self { topic: Arc::clone(&topic.name), topic_id: topic.id, partition }
     }
 
     pub(super) fn topic(&self) -> Topic {
-        (Arc::clone(&self.topic), self.topic_id)
+        Topic { name: Arc::clone(&self.topic), id: self.topic_id }
     }
 }
 
@@ -60,7 +64,7 @@ impl Key {
 pub(super) fn named(request: &FetchRequest) -> Vec<(Key, FetchPartition)> {
     let mut all = Vec::new();
     for asked in &request.topics {
-        let topic = (asked.topic.as_str().into(), asked.topic_id);
+        let topic = Topic { name: asked.topic.as_str().into(), id: asked.topic_id };
         all.extend(asked.partitions.iter().map(|asked| (Key::new(&topic, asked.partition), asked.clone())));
     }
     all
@@ -206,7 +210,7 @@ impl Session {
     /// Removes, adds and changes partitions. Returns `false` if they exceed a limit.
     fn update(&mut self, request: &FetchRequest) -> bool {
         for forgotten in &request.forgotten_topics_data {
-            let topic = (forgotten.topic.as_str().into(), forgotten.topic_id);
+            let topic = Topic { name: forgotten.topic.as_str().into(), id: forgotten.topic_id };
             forgotten.partitions.iter().for_each(|partition| self.forget(&Key::new(&topic, *partition)));
         }
         for (key, asked) in named(request) {
@@ -224,7 +228,7 @@ impl Session {
         *requests += 1;
         let number = *requests;
         for asked in request.topics.iter().filter(|topic| !topic.partitions.is_empty()) {
-            let topic: Topic = (asked.topic.as_str().into(), asked.topic_id);
+            let topic = Topic { name: asked.topic.as_str().into(), id: asked.topic_id };
             let partitions = self.partitions.entry(topic.clone()).or_default();
             for asked in &asked.partitions {
                 let cached = partitions.entry(asked.partition).or_default();

@@ -123,7 +123,8 @@ pub(crate) async fn run(certs: Certs, profile: Option<&Path>, output: &Output) -
             files::check_absent([dir.join("ca.key")])?;
             let authority = new_authority()?;
             write_authority(&dir, authority.cert_pem(), authority.key_pem())?;
-            show_for_cluster(authority.cluster(), wrote(&ca, &dir.join("ca.key"), None)?, output);
+            let (text, json) = wrote(&ca, &dir.join("ca.key"), None)?;
+            show_for_cluster(authority.cluster(), &text, json, output);
         }
         Certs::Issue(asked) => issue(asked, output)?,
         Certs::Kafka(asked) => {
@@ -159,7 +160,8 @@ fn issue(CertsIssue { dir, node, client, days }: CertsIssue, output: &Output) ->
     make_way(&dir, &name, &pair)?;
     note_replaced(&dir, &name);
     let (cert, key) = write_pair(&dir, &name, &pair)?;
-    show_for_cluster(authority.cluster(), wrote(&cert, &key, expires)?, output);
+    let (text, json) = wrote(&cert, &key, expires)?;
+    show_for_cluster(authority.cluster(), &text, json, output);
     Ok(())
 }
 
@@ -196,7 +198,7 @@ fn read_facts(path: &Path) -> Result<CertificateFacts> {
     Ok(CertificateFacts::read(&PemFile { path, text: &files::read(path)? })?)
 }
 
-fn show_for_cluster(cluster: ClusterId, (text, json): (String, Value), output: &Output) {
+fn show_for_cluster(cluster: ClusterId, text: &str, json: Value, output: &Output) {
     output.show(&format!("cluster {cluster}: {text}"), &with(json, "cluster_id", cluster.to_string()));
 }
 

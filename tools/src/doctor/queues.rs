@@ -19,10 +19,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// Most subscriptions with a note of their own.
 const NOTES_MAX: usize = 10;
 
-/// A cause, its summary, and the task for a person.
-type Stall = (StuckCause, &'static str, &'static str);
-
-const STALLS: [Stall; 2] = [
+/// Each cause, its summary, and the task for a person.
+const STALLS: [(StuckCause, &str, &str); 2] = [
     (
         StuckCause::AllLocked,
         "workers hold all locks, and finish no record",
@@ -61,8 +59,8 @@ pub(super) fn check(usage: Result<QueueUsage, String>, profile: &Path, report: &
         None if complete => report.checked.push("the work queues that this client may see"),
         None => report.not_checked.push("some work queues, because they are too many".to_owned()),
     }
-    for stall in STALLS {
-        stalled(&subscriptions, stall, profile).into_iter().for_each(|found| report.add(found));
+    for (cause, what, task) in STALLS {
+        stalled(&subscriptions, cause, what, task, profile).into_iter().for_each(|found| report.add(found));
     }
     let dead = subscriptions.iter().filter_map(|one| {
         let letters = one.totals.as_ref().map(|all| all.dead_letters).filter(|letters| *letters > 0)?;
@@ -103,7 +101,13 @@ fn named(one: &SubscriptionUsage) -> String {
 }
 
 /// The finding about all subscriptions with this cause, if there is one.
-fn stalled(all: &[SubscriptionUsage], (cause, what, task): Stall, profile: &Path) -> Option<Diagnosis> {
+fn stalled(
+    all: &[SubscriptionUsage],
+    cause: StuckCause,
+    what: &str,
+    task: &str,
+    profile: &Path,
+) -> Option<Diagnosis> {
     let all: Vec<_> = all
         .iter()
         .filter_map(|one| Some((one, one.stuck.iter().find(|stuck| stuck.cause == cause)?)))

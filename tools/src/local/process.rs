@@ -77,7 +77,7 @@ const OF_FILES: [&str; 5] = ["_FILE", "_DIR", "_PATH", "GOOGLE_APPLICATION_CREDE
 
 /// The variable as a node gets it, if it belongs to the client of an object store. So the node reaches the store
 /// that this command has tested. It runs in its own folder, where a relative path would be wrong.
-fn for_node((name, value): (OsString, OsString)) -> Option<(OsString, OsString)> {
+fn for_node(name: OsString, value: OsString) -> Option<(OsString, OsString)> {
     let known = name.to_str()?.to_ascii_uppercase();
     // Google's tools keep credentials below the home directory.
     if known != "HOME" && !OF_STORES.iter().any(|beginning| known.starts_with(beginning)) {
@@ -153,7 +153,7 @@ impl NodeProcess {
         let mut command = Command::new(program);
         command
             .env_clear()
-            .envs(std::env::vars_os().filter_map(for_node))
+            .envs(std::env::vars_os().filter_map(|(name, value)| for_node(name, value)))
             .current_dir(&self.folder)
             .stdin(Stdio::null())
             .stdout(files::open_log(&self.log())?)

@@ -119,7 +119,7 @@ impl Plot {
             (is_last && window.times.end.saturating_sub(time) <= PRESENT_MS).then_some(value)
         };
         let top = lines.iter().filter_map(|line| highest(line)).max().map(|value| round_up(value, self.step));
-        let picture = top.map(|top| svg((330, 140), &|area| self.draw(area, &lines, window, top)));
+        let picture = top.map(|top| svg(330, 140, &|area| self.draw(area, &lines, window, top)));
         let in_unit = |value: Option<u64>| value.map_or_else(|| "none".to_owned(), self.unit);
         html! {
             figure.card.plot {
@@ -187,7 +187,7 @@ pub(super) fn trend(values: &[Option<u64>]) -> Markup {
     let points: Vec<_> = (0..).zip(values.iter().copied()).collect();
     let (width, top) = (i64::try_from(values.len()).unwrap_or(1), known.iter().copied().fold(1, u64::max));
     let [colour, _] = LINES;
-    let picture = svg((96, 20), &|area| {
+    let picture = svg(96, 20, &|area| {
         let mut chart = ChartBuilder::on(area).margin(2).build_cartesian_2d(0..width - 1, 0..top)?;
         for run in runs(&points, 1) {
             chart.draw_series(LineSeries::new(run, colour))?;
@@ -197,9 +197,9 @@ pub(super) fn trend(values: &[Option<u64>]) -> Markup {
     html! { span.trend { span aria-hidden="true" { (picture) } (direction) } }
 }
 
-fn svg(size: (u32, u32), draw: &dyn Fn(&DrawingArea<SVGBackend<'_>, Shift>) -> Drawn) -> Markup {
+fn svg(width: u32, height: u32, draw: &dyn Fn(&DrawingArea<SVGBackend<'_>, Shift>) -> Drawn) -> Markup {
     let mut svg = String::new();
-    let drawn = draw(&SVGBackend::with_string(&mut svg, size).into_drawing_area());
+    let drawn = draw(&SVGBackend::with_string(&mut svg, (width, height)).into_drawing_area());
     // The picture has only numbers and our own labels, and plotters escapes those.
     drawn.map_or_else(|error| html! { "The plot failed: " (error) }, |()| PreEscaped(svg))
 }

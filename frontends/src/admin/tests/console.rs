@@ -18,20 +18,26 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
     rest.split_once(after).unwrap().0
 }
 
-/// The address and the body that a browser sends for the form in `main`: what is typed, and the hidden fields.
-fn filled(page: &Answer, typed: &[(&str, &str)]) -> (String, String) {
+struct FilledForm {
+    address: String,
+    body: String,
+}
+
+/// What a browser sends for the form in `main`: what is typed, and the hidden fields.
+fn filled(page: &Answer, typed: &[(&str, &str)]) -> FilledForm {
     let form = between(between(&page.body, "<main", "</main>"), "method=\"post\" action=\"", "</form>");
     let hidden = form.split("type=\"hidden\" name=\"").skip(1);
     let hidden = hidden.map(|rest| (rest.split('"').next().unwrap(), between(rest, "value=\"", "\"")));
     let fields =
         typed.iter().copied().chain(hidden).map(|(name, value)| format!("{name}={}", encoded(value)));
-    (form.split('"').next().unwrap().to_owned(), fields.collect::<Vec<_>>().join("&"))
+    let address = form.split('"').next().unwrap().to_owned();
+    FilledForm { address, body: fields.collect::<Vec<_>>().join("&") }
 }
 
-async fn post(client: &Client, (address, body): &(String, String)) -> Answer {
+async fn post(client: &Client, form: &FilledForm) -> Answer {
     client
         .with("Content-Type: application/x-www-form-urlencoded")
-        .send("POST", address, body.as_bytes())
+        .send("POST", &form.address, form.body.as_bytes())
         .await
 }
 
@@ -173,7 +179,8 @@ async fn a_form_works_once_and_keeps_what_was_typed_after_an_error() {
     let deletion = filled(&unconfirmed, &[("confirmation", "orders")]);
     served.broker.channels().delete_channel("orders", None).await.unwrap();
 
-    let forged = (form.0.clone(), "name=orders&partitions=1&token=1".to_owned());
+    let forged =
+        FilledForm { address: form.address.clone(), body: "name=orders&partitions=1&token=1".to_owned() };
     for form in [form, forged] {
         let answer = post(&client, &form).await;
         assert_eq!((answer.status, answer.body.contains("E2255")), (403, true), "{}", answer.body);

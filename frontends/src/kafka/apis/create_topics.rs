@@ -43,7 +43,7 @@ pub(super) async fn answer(
     let topics = checked.into_iter().map(|(name, new)| {
         let result = new.and_then(|new| Ok((created.next().unwrap_or_else(no_result)?, new)));
         match result {
-            Ok((created, new)) => describe_created(broker, created.uuid, new),
+            Ok((created, (new, settings))) => describe_created(broker, created.uuid, new, &settings),
             Err((error_code, message)) => CreatableTopicResult {
                 name,
                 error_code,
@@ -136,13 +136,14 @@ async fn create_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<CreatedChan
 fn describe_created(
     broker: &Broker,
     topic_id: ChannelUuid,
-    (new, settings): Checked,
+    new: NewChannel,
+    settings: &NewSettings,
 ) -> CreatableTopicResult {
     // The number that the cluster chose is known once the topic exists.
     let found = broker.cluster().metadata(Some(std::slice::from_ref(&new.name))).ok();
     let info = found.and_then(|found| found.channels.into_iter().next());
     let replicas = info.map_or_else(|| broker.channels().copies(new.replicas), |info| info.replicas);
-    let configs = broker.channels().settings_of_new(&new.name, &settings, replicas);
+    let configs = broker.channels().settings_of_new(&new.name, settings, replicas);
     CreatableTopicResult {
         name: new.name,
         topic_id,

@@ -52,7 +52,7 @@ enum Asked {
     /// Read from here.
     Read(LogFetch),
     /// Answer this.
-    Known(PartitionData),
+    Answered(PartitionData),
 }
 
 /// The answer for a partition, and its log and next offset if it was read without an error.
@@ -210,7 +210,7 @@ fn with_idle(request: &FetchRequest, session: &Session, found: Vec<Read>) -> Vec
         by_topic.entry(key.topic()).or_default().insert(key.partition, data);
     }
     let answer = |asked: &FetchTopic| {
-        let topic = (asked.topic.as_str().into(), asked.topic_id);
+        let topic = Topic { name: asked.topic.as_str().into(), id: asked.topic_id };
         let (ends, found) = (session.ends(&topic), by_topic.entry(topic.clone()).or_default());
         let partitions = asked.partitions.iter().map(|asked| {
             let data = found.remove(&asked.partition);
@@ -244,12 +244,12 @@ async fn read(
             Ok(start) => resolve(fetcher, start, sources.next().unwrap_or(Source::Leader), &partition).await,
             Err(error_code) => Err(error_code),
         };
-        match asked.unwrap_or_else(|error_code| Asked::Known(failed(error_code))) {
+        match asked.unwrap_or_else(|error_code| Asked::Answered(failed(error_code))) {
             Asked::Read(fetch) => {
                 places.push((place, fetch, partition.current_leader_epoch));
                 data.push((key, None, PartitionData::default()));
             }
-            Asked::Known(known) => {
+            Asked::Answered(known) => {
                 // An error or a referral is answered at once.
                 limits.wait = Duration::ZERO;
                 data.push((key, None, known));
@@ -350,14 +350,14 @@ async fn resolve(
     if !any_replica {
         let diverged = diverging(&client.broker, start).await;
         if let Some(diverging_epoch) = diverged.map_err(|error| errors::of_read(&error, true))? {
-            return Ok(Asked::Known(PartitionData { diverging_epoch, ..PartitionData::default() }));
+            return Ok(Asked::Answered(PartitionData { diverging_epoch, ..PartitionData::default() }));
         }
     }
     if let Source::OtherFollower { node, log_start, last_stable_offset, high_watermark } = source
         && let Ok(preferred_read_replica) = i32::try_from(node.get())
     {
         let ends = Ends::of(log_start, last_stable_offset, high_watermark);
-        return Ok(Asked::Known(PartitionData { preferred_read_replica, ..without_records(ends) }));
+        return Ok(Asked::Answered(PartitionData { preferred_read_replica, ..without_records(ends) }));
     }
     let bytes_max = usize::try_from(partition.partition_max_bytes).unwrap_or(0);
     Ok(Asked::Read(LogFetch { log: start.log, offset: start.offset, bytes_max, any_replica, isolation }))

@@ -88,8 +88,9 @@ pub(super) async fn delete(broker: &Broker, request: DeleteAclsRequest) -> Delet
     DeleteAclsResponse { filter_results: results, ..Default::default() }
 }
 
-fn failed((error_code, message): Refused) -> DeleteAclsFilterResult {
-    DeleteAclsFilterResult { error_code, error_message: Some(message), matching_acls: Vec::new() }
+fn failed(refused: Refused) -> DeleteAclsFilterResult {
+    let (error_code, error_message) = errors::fields(Err(refused));
+    DeleteAclsFilterResult { error_code, error_message, matching_acls: Vec::new() }
 }
 
 /// A binding is in the result of the first filter that matches it, or a small request could have an answer of any size.
