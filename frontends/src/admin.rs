@@ -37,6 +37,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
+use futures_util::FutureExt as _;
 use tidelog_broker::Broker;
 use tidelog_tls::HostCredentials;
 use tokio::sync::{Semaphore, oneshot};
@@ -176,7 +177,8 @@ impl AdminFrontEnd {
             .layer(axum::middleware::from_fn_with_state(state.clone(), guard::guard))
             .with_state(state);
         let (stop, stopped) = oneshot::channel();
-        let task = tokio::spawn(listener::serve(listener, tls, router, async { drop(stopped.await) }));
+        let task =
+            tokio::spawn(listener::serve(listener, tls, router, async { drop(stopped.await) }).boxed());
         Ok(Self { stop, task, worker })
     }
 }

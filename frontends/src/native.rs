@@ -34,6 +34,7 @@ use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use quinn::{Endpoint, IdleTimeout, TransportConfig, VarInt};
 use tidelog_tls::{Credentials, Protocol};
 use tidelog_wire::protocol::{CLOSE_CODE_CERTIFICATE, FrameLimits};
@@ -173,7 +174,7 @@ impl NativeFrontEnd {
             finishing: watch::Sender::new(false),
             request_budget,
         });
-        let accepting = tokio::spawn(accept(endpoint.clone(), Arc::clone(&shared)));
+        let accepting = tokio::spawn(accept(endpoint.clone(), Arc::clone(&shared)).boxed());
         Ok(Self { endpoint, shared, accepting })
     }
 }

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tidelog_client::{Client, ClientError, ClientOptions, Profile};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::NodeStatus;
-use tokio::task::JoinSet;
 
 use crate::error::{CliError, Result};
 use crate::local::Layout;
@@ -25,13 +25,9 @@ const NOTICE_AFTER: Duration = Duration::from_millis(500);
 pub(crate) type Answers = BTreeMap<NodeId, Result<NodeStatus, ClientError>>;
 
 /// Asks nodes for their reports, all at once, so that several timeouts do not add up.
-pub(crate) async fn ask(client: &Client, nodes: impl IntoIterator<Item = NodeId>, logs: bool) -> Answers {
-    let mut asked = JoinSet::new();
-    for node in nodes {
-        let client = client.clone();
-        asked.spawn(async move { (node, client.node_status(node, logs).await) });
-    }
-    asked.join_all().await.into_iter().collect()
+pub(crate) async fn ask(client: &Client, nodes: Vec<NodeId>, logs: bool) -> Answers {
+    let ask = |node| async move { (node, client.node_status(node, logs).await) };
+    join_all(nodes.into_iter().map(ask)).await.into_iter().collect()
 }
 
 /// How long a command waits for nodes that do not answer.

@@ -146,7 +146,12 @@ impl Display for Ranges {
 
 /// A value as one line of JSON that cannot control a terminal.
 pub(crate) fn to_json(answer: &impl Serialize) -> String {
-    let json = serde_json::to_string(answer).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"));
+    escape_controls(
+        serde_json::to_string(answer).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}")),
+    )
+}
+
+fn escape_controls(json: String) -> String {
     // JSON demands escapes only below U+0020. The others can occur only inside of strings.
     if !json.contains(is_control) {
         return json;
@@ -209,8 +214,12 @@ fn is_control(character: char) -> bool {
 
 /// Formats a table with aligned columns. Numbers are aligned to the right. No cell can break its line.
 pub(crate) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
-    let printable_row = |row: Vec<String>| row.iter().map(|cell| printable(cell)).collect();
-    let rows: Vec<Vec<String>> = rows.into_iter().map(printable_row).collect();
+    aligned(head, rows.into_iter().collect())
+}
+
+/// The part of [`table`] that is not compiled again for each caller.
+fn aligned(head: &[&str], mut rows: Vec<Vec<String>>) -> String {
+    rows.iter_mut().flatten().for_each(|cell| *cell = printable(cell));
     let mut widths: Vec<usize> = head.iter().map(|cell| cell.chars().count()).collect();
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {

@@ -21,6 +21,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tidelog_archive::remote;
 use tidelog_consensus::raft_log::open_engine_log;
@@ -318,7 +319,7 @@ async fn start(
     #[cfg(feature = "otlp")]
     let traces = super::traces::Traces::start(&broker, settings)?;
     let watching = Arc::clone(&broker);
-    tokio::spawn(async move { watching.monitoring().watch_health().await });
+    tokio::spawn(async move { watching.monitoring().watch_health().await }.boxed());
     let (limits, requests) = (limits::of_connections(settings), limits::request_budget(&broker, settings));
     let native = NativeFrontEnd::start(
         Arc::clone(&broker),
@@ -330,7 +331,7 @@ async fn start(
     let kafka =
         kafka::start(&broker, configuration, kafka, prepared.host_credentials.as_ref(), limits, requests)?;
     announce(configuration, &handle, &endpoints, &prepared)?;
-    let renewal = tokio::spawn(renewal(configuration, prepared, &endpoints, &broker).run(hangups));
+    let renewal = tokio::spawn(renewal(configuration, prepared, &endpoints, &broker).run(hangups).boxed());
     Ok(Serving {
         #[cfg(feature = "otlp")]
         _traces: traces,
@@ -404,7 +405,7 @@ fn announce(
         "tidelogd runs"
     );
     if let Some(profile) = profile {
-        tokio::spawn(profile.keep(handle.watch_catalogue()));
+        tokio::spawn(profile.keep(handle.watch_catalogue()).boxed());
     }
     Ok(())
 }

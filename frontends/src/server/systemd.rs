@@ -21,6 +21,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use sd_notify::NotifyState;
 use tidelog_broker::{Broker, Readiness, Stage};
 use tidelog_node::metrics::NodeMetrics;
@@ -81,8 +82,8 @@ impl Systemd {
             let thread = std::thread::Builder::new().name("systemd".to_owned()).spawn(move || write(queued));
             thread
                 .map_err(|source| ServerError::System { action: "start the thread for systemd", source })?;
-            tokio::spawn(pulse(watched.clone(), queue.clone()));
-            tokio::spawn(describe(watched, queue));
+            tokio::spawn(pulse(watched.clone(), queue.clone()).boxed());
+            tokio::spawn(describe(watched, queue).boxed());
         }
         Ok(Self(phase))
     }

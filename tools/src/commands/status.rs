@@ -68,7 +68,7 @@ pub(crate) async fn channel(client: &Client, name: &str) -> Result<ChannelView> 
 
 /// Asks all nodes for their reports with the state of their logs.
 pub(crate) async fn ask_all(client: &Client, metadata: &MetadataInfo) -> Answers {
-    ask(client, metadata.nodes.iter().map(|node| node.node), true).await
+    ask(client, metadata.nodes.iter().map(|node| node.node).collect(), true).await
 }
 
 fn node_view(

@@ -11,6 +11,7 @@ use std::panic::resume_unwind;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use tidelog_client::{Client, ClientError, NewRecord, Producer, ProducerOptions};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -78,15 +79,13 @@ impl Load {
         let wanted = clients.iter().cycle().take(count).cycle().zip(channels.iter().cycle()).take(producers);
         let wanted: Vec<_> = wanted.enumerate().collect();
         for wanted in wanted.chunks(OPENED_AT_ONCE) {
-            let mut opening = JoinSet::new();
-            for (number, (client, channel)) in wanted {
-                let (slot, client, channel) = (number % count, (*client).clone(), (*channel).clone());
+            let opening = wanted.iter().map(|(_, (client, channel))| {
                 let options =
                     ProducerOptions { in_flight: 1, batch_records: 1, ..ProducerOptions::default() };
-                opening.spawn(async move { (slot, client.producer(&channel, options).await) });
-            }
-            for (slot, producer) in opening.join_all().await {
-                if let Some(slot) = slots.get_mut(slot) {
+                client.producer(channel, options)
+            });
+            for ((number, _), producer) in wanted.iter().zip(join_all(opening.collect::<Vec<_>>()).await) {
+                if let Some(slot) = slots.get_mut(number % count) {
                     slot.producers.push(producer?);
                 }
             }

@@ -22,6 +22,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use maud::{Markup, html};
 use serde_json::{Value, json};
@@ -92,7 +93,7 @@ pub(super) fn open(feeds: &Arc<Feeds>, route: &'static Route, visit: Visit) -> R
         (header::HeaderName::from_static("x-accel-buffering"), "no"),
     ];
     let (queue, mut queued) = mpsc::channel(1);
-    tokio::spawn(Stream { feeds: Arc::clone(feeds), route, visit, queue }.run());
+    tokio::spawn(Stream { feeds: Arc::clone(feeds), route, visit, queue }.run().boxed());
     let events = futures_util::stream::poll_fn(move |task| {
         queued.poll_recv(task).map(|next| next.map(Ok::<_, Infallible>))
     });

@@ -189,7 +189,7 @@ impl Rounds {
 
     /// The node that reports to lead the measured channel.
     async fn leader(&self) -> Result<NodeId> {
-        let nodes = || self.layout.nodes().map(NodeId);
+        let nodes = || self.layout.nodes().map(NodeId).collect();
         let found = async || Ok(leader_of(self.group, &ask(&self.look, nodes(), false).await));
         wait_for(found, CliError::NoLeader { seconds: TIMEOUT.as_secs() }).await
     }
@@ -199,7 +199,7 @@ impl Rounds {
     async fn settled(&self) -> Result<()> {
         let mut goals: BTreeMap<GroupId, RaftIndex> = BTreeMap::new();
         let settling = async || {
-            let answers = ask(&self.look, self.layout.nodes().map(NodeId), false).await;
+            let answers = ask(&self.look, self.layout.nodes().map(NodeId).collect(), false).await;
             let groups = answers.values().flatten().flat_map(|status| &status.groups);
             let mut settled = 0;
             for group in groups.filter(|group| group.role == ReplicaRole::Leader) {

@@ -138,7 +138,7 @@ fn has(list: &RevokedCertificates, id: CertificateId) -> bool {
 }
 
 async fn lists(client: &Client) -> Result<Answers<RevokedCertificates>> {
-    ask_members(client, |client, node| async move { client.revocations(node).await }).await
+    ask_members(client, async |node| client.revocations(node).await).await
 }
 
 /// The list that a majority has confirmed.

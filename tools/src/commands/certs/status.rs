@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidelog_client::{Client, ClientError};
 use tidelog_wire::certificates::{CertificateStatus, OwnCertificate};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{CertificatePurpose, NodeState};
-use tokio::task::JoinSet;
 
 use crate::error::{CliError, Result};
 use crate::online::{self, Timeouts};
@@ -22,26 +22,18 @@ pub(super) struct Answers<T> {
 }
 
 /// Asks all members at once, so that several timeouts do not add up.
-pub(super) async fn ask_members<T, F>(
+pub(super) async fn ask_members<T>(
     client: &Client,
-    ask: impl Fn(Client, NodeId) -> F,
-) -> Result<Answers<T>>
-where
-    T: Send + 'static,
-    F: Future<Output = Result<T, ClientError>> + Send + 'static,
-{
+    ask: impl AsyncFn(NodeId) -> Result<T, ClientError>,
+) -> Result<Answers<T>> {
     let cluster = client.cluster().await?;
-    let mut asked = JoinSet::new();
-    for member in cluster.nodes.iter().filter(|member| member.state != NodeState::Removed) {
-        let node = member.info.node;
-        let answer = ask(client.clone(), node);
-        asked.spawn(async move { (node, answer.await) });
-    }
-    Ok(Answers { nodes: asked.join_all().await.into_iter().collect(), has_all_members: cluster.current })
+    let members = cluster.nodes.iter().filter(|member| member.state != NodeState::Removed);
+    let asked = members.map(|member| async { (member.info.node, ask(member.info.node).await) });
+    Ok(Answers { nodes: join_all(asked).await.into_iter().collect(), has_all_members: cluster.current })
 }
 
 pub(super) async fn statuses(client: &Client) -> Result<Answers<CertificateStatus>> {
-    ask_members(client, |client, node| async move { client.certificates(node).await }).await
+    ask_members(client, async |node| client.certificates(node).await).await
 }
 
 /// Who checks a certificate, in tables and messages.

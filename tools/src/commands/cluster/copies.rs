@@ -102,7 +102,7 @@ fn has_only_vote(group: &tidelog_client::MemberGroup, node: NodeId) -> bool {
 /// The replicas that the members report. Members that do not answer are omitted.
 async fn reported(client: &Client, info: &ClusterInfo) -> Vec<GroupInfo> {
     let members = info.nodes.iter().filter(|member| member.state != NodeState::Removed);
-    let answers = ask(client, members.map(|member| member.info.node), false).await;
+    let answers = ask(client, members.map(|member| member.info.node).collect(), false).await;
     answers.into_values().flatten().flat_map(|status| status.groups).collect()
 }
 

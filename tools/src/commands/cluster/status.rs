@@ -55,7 +55,7 @@ async fn collect(client: &Client, profile: Option<&Path>) -> Result<View> {
                 // An old catalogue may lack nodes. On a new disk it is empty.
                 nodes.extend(nodes_of(profile.ok_or(CliError::NoProfile)?)?);
             }
-            let answers = ask(client, nodes, false).await;
+            let answers = ask(client, Vec::from_iter(nodes), false).await;
             (Some(info), answers)
         }
         Err(error @ (ClientError::Timeout { .. } | ClientError::Unreachable { .. })) => {
@@ -80,7 +80,7 @@ async fn collect(client: &Client, profile: Option<&Path>) -> Result<View> {
 /// Asks every node of a profile for its report, all at once.
 pub(super) async fn ask_each(profile: &Path) -> Result<Answers> {
     let client = online::connect(Some(profile), Timeouts::Look)?;
-    Ok(ask(&client, nodes_of(profile)?, false).await)
+    Ok(ask(&client, Vec::from_iter(nodes_of(profile)?), false).await)
 }
 
 fn nodes_of(profile: &Path) -> Result<BTreeSet<NodeId>> {

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tidelog_client::{Client, ClientError, Consumer, ConsumerOptions, Fetched, Record, Start};
 use tidelog_wire::ids::{GroupId, LogId, Offset, Partition};
 use tidelog_wire::protocol::OffsetSpec;
@@ -114,19 +115,17 @@ impl Reading {
     }
 
     /// Asks all raft groups at once, so that their timeouts do not add up.
-    async fn probe(self: &Arc<Self>) -> Result<()> {
+    async fn probe(&self) -> Result<()> {
         let groups: BTreeMap<GroupId, Source> =
             self.sources.iter().map(|source| (source.group, *source)).collect();
         if groups.len() < 2 {
             return Ok(());
         }
-        let mut asked = JoinSet::new();
-        for source in groups.into_values() {
-            let (reading, source) = (Arc::clone(self), Source { start: Start::Earliest, ..source });
-            asked.spawn(Box::pin(async move { (source.group, reading.open(source).await.err()) }));
-        }
+        let open = |source: Source| async move {
+            (source.group, self.open(Source { start: Start::Earliest, ..source }).await.err())
+        };
         // Any other error comes again when its partition is read.
-        for (group, error) in asked.join_all().await {
+        for (group, error) in join_all(groups.into_values().map(open)).await {
             if let Some(error) = error.filter(is_outage) {
                 self.note_outage(group, Partition::ZERO, error)?;
             }

@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use serde::Serialize;
 use tidelog_client::{BadRange, Client, VerifiedPart};
 use tidelog_wire::ids::{LogId, NodeId, Offset};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::progress;
@@ -98,38 +98,26 @@ pub(super) async fn verify(
     for replica in replicas {
         by_node.entry(replica.node).or_default().push(replica);
     }
-    let mut nodes = JoinSet::new();
-    for (_, replicas) in by_node {
-        let (client, bar) = (client.clone(), bar.clone());
-        nodes.spawn(async move {
-            let (mut found, mut missing) = (Bytes::default(), Vec::new());
-            for replica in replicas {
-                match read(&client, &replica, rate, &mut found, |records| bar.inc(records)).await {
-                    Ok(()) => found.replicas += 1,
-                    Err(why) => {
-                        let (log, side) = (replica.name, format!("node {}", replica.node));
-                        missing.push(Missing { log, side, why });
-                    }
+    let read_all = async |replicas: Vec<Replica>| {
+        let (mut found, mut missing) = (Bytes::default(), Vec::new());
+        for replica in replicas {
+            match read(client, &replica, rate, &mut found, |records| bar.inc(records)).await {
+                Ok(()) => found.replicas += 1,
+                Err(why) => {
+                    let (log, side) = (replica.name, format!("node {}", replica.node));
+                    missing.push(Missing { log, side, why });
                 }
             }
-            (found, missing)
-        });
-    }
-    let mut all = Bytes::default();
-    while let Some(node) = nodes.join_next().await {
-        match node {
-            Ok((found, lacking)) => {
-                all.replicas += found.replicas;
-                all.bytes = all.bytes.saturating_add(found.bytes);
-                all.damaged.extend(found.damaged);
-                all.compacted.extend(found.compacted);
-                missing.extend(lacking);
-            }
-            Err(error) => {
-                let (log, side) = ("?".to_owned(), "?".to_owned());
-                missing.push(Missing { log, side, why: error.to_string() });
-            }
         }
+        (found, missing)
+    };
+    let mut all = Bytes::default();
+    for (found, lacking) in join_all(by_node.into_values().map(read_all)).await {
+        all.replicas += found.replicas;
+        all.bytes = all.bytes.saturating_add(found.bytes);
+        all.damaged.extend(found.damaged);
+        all.compacted.extend(found.compacted);
+        missing.extend(lacking);
     }
     bar.finish_and_clear();
     all.compare_compacted();
