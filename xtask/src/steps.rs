@@ -186,7 +186,8 @@ pub(crate) fn fuzz(workspace: &Workspace, seconds: u32, target: Option<&str>) ->
 
 /// Runs the engine's soak test on files below the target directory.
 pub(crate) fn soak_engine(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
-    workspace.run(&cargo(["build", "--locked", "--package", "tidelog-engine", "--example", "soak"]))?;
+    let build = cargo(["build", "--locked", "--profile=test", "--package=tidelog-engine", "--example=soak"]);
+    workspace.run(&build)?;
     let data = workspace.folder(Path::new("soak"))?;
     let soak = workspace.target.join("debug/examples/soak");
     workspace.run(&Program::new(soak).arguments(["--dir"]).arguments([&data]).arguments(arguments))
@@ -219,11 +220,12 @@ pub(crate) fn measure_restart(workspace: &Workspace, what: &str, arguments: &[Os
 pub(crate) fn demo(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
     if !workspace.target.join("debug/tidelogd").is_file() {
         eprintln!(
-            "The first build compiles about 250 crates, which takes about 6 minutes on two cores. The demo then takes 10 seconds."
+            "The first build compiles about 300 crates, which takes about 6 minutes on two cores. The demo then takes 10 seconds."
         );
     }
     let packages = ["--package", "tidelog-frontends", "--package", "tidelog-tools", "--bins"];
-    workspace.run(&cargo(["build", "--locked"]).arguments(packages))?;
+    // The demo is usually a first build, and the data for incremental builds would make it longer.
+    workspace.run(&cargo(["build", "--locked"]).arguments(packages).variable("CARGO_INCREMENTAL", "0"))?;
     workspace
         .run(&Program::new(workspace.target.join("debug/tidelog")).arguments(["demo"]).arguments(arguments))
 }
