@@ -117,6 +117,18 @@ impl LogFiles {
         header_at(storage, &first.path).map(|header| (header.base, header.chain_start))
     }
 
+    /// The highest offset up to which these files may be compacted. 0 if compaction has removed nothing from them.
+    ///
+    /// No file has the goal, and a checkpoint may be older than it. But no goal includes the newest segment.
+    #[must_use]
+    pub fn compacted_to_max(&self, storage: &dyn Storage) -> Offset {
+        let Some((newest, older)) = self.segments.split_last() else { return Offset::ZERO };
+        let is_whole = |segment: &SegmentPath| {
+            header_at(storage, &segment.path).is_some_and(|header| header.digest.is_none())
+        };
+        if older.iter().all(is_whole) { Offset::ZERO } else { newest.base }
+    }
+
     /// Log tag of the frames, if the log is known.
     #[must_use]
     pub fn tag(&self) -> Option<LogTag> {

@@ -53,6 +53,7 @@ async fn earlier_copy(client: &Client, source: &BackupLog) -> Option<Copied> {
         log,
         offsets: start..end,
         lost_to: Offset::ZERO,
+        compacted_to: Offset::ZERO,
     })
 }
 

@@ -118,9 +118,12 @@ impl Fitted {
         }
     }
 
-    /// Notes which gaps of the `copy` may have had jobs. The source had this compaction `goal`, and the copy began without
-    /// one. So each compaction of the copy counts, also if it comes before the queue is back.
+    /// Notes which gaps of the `copy` may have had jobs. The checkpoint of the source has this compaction `goal`, and the copy
+    /// began without one. So each compaction of the copy counts, also if it comes before the queue is back.
     pub(super) fn note_gaps(&mut self, goal: CompactionGoal, copy: &Copied) {
+        // Segments that have reached the goal may be newer than the checkpoint. Nothing says which tombstones they have lost.
+        let (keys, tombstones) = (copy.compacted_to, copy.compacted_to);
+        let goal = if keys < goal.keys { goal } else { CompactionGoal { keys, tombstones } };
         let progress = &mut self.queue.progress;
         progress.source_lost_to = progress.lost_to(goal).max(copy.lost_to).min(copy.offsets.end);
         progress.goal_sum = 0;
@@ -136,7 +139,7 @@ impl Fitted {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_state::queues::{DeadLetter, Failure};
+    use tidelog_state::queues::{DeadLetter, Failure, goal_sum};
     use tidelog_wire::ids::{GroupId, NodeId, Partition};
 
     use super::*;
@@ -148,7 +151,7 @@ mod tests {
     }
 
     fn copy(offsets: Range<Offset>, lost_to: Offset) -> Copied {
-        Copied { channel: "copy".to_owned(), log: log(81), offsets, lost_to }
+        Copied { channel: "copy".to_owned(), log: log(81), offsets, lost_to, compacted_to: Offset::ZERO }
     }
 
     /// The copy has the offsets 10..20. Log 71 is copied up to offset 5, as log 81. Log 72 still exists, and 73 does not.
@@ -199,6 +202,20 @@ mod tests {
             let progress = fitted.queue.progress;
             assert_eq!(progress.lost_to(goal(0)), Offset(counted_to));
             assert!(progress.lost_to(goal(15)) >= Offset(15), "a compaction of the copy");
+        }
+    }
+
+    /// Regression: the source compacted jobs after its last checkpoint. The goal in that checkpoint was still the one from before
+    /// the queue, so no gap counted.
+    #[test]
+    fn gaps_count_if_the_segments_may_be_compacted_further_than_the_checkpoint_says() {
+        for (tombstones, compacted_to, counted_to) in [(15, 18, 18), (12, 15, 15), (15, 15, 0), (12, 14, 0)] {
+            let goal = CompactionGoal { keys: Offset(15), tombstones: Offset(tombstones) };
+            let mut queue = Queue::at(Offset(10), NOW);
+            queue.progress.goal_sum = goal_sum(goal);
+            let (mut fitted, copy) = (fitted(&queue), copy(Offset(10)..Offset(20), Offset::ZERO));
+            fitted.note_gaps(goal, &Copied { compacted_to: Offset(compacted_to), ..copy });
+            assert_eq!(fitted.queue.progress.source_lost_to, Offset(counted_to), "{goal:?}, {compacted_to}");
         }
     }
 

@@ -35,6 +35,8 @@ pub(in crate::commands) struct Copied {
     pub(in crate::commands) offsets: Range<Offset>,
     /// The end of its last gap that stands for records which the source could not deliver. 0 without one.
     pub(in crate::commands) lost_to: Offset,
+    /// The copied segments may be compacted up to this offset, whatever the checkpoints say. 0 if none is compacted.
+    pub(in crate::commands) compacted_to: Offset,
 }
 
 /// The copies, by the log of their source.

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tidelog_client::Client;
+use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::ids::{Generation, NodeId, Offset};
 use tokio::sync::mpsc;
 
@@ -122,6 +123,8 @@ pub(super) async fn import(
         let log = client.log(&channel, begin.log.partition.get()).await?;
         let target = Target { client: client.clone(), channel: channel.clone(), log, is_restore: false };
         let (from, start) = (begin.log, source.start(begin.log).unwrap_or_default().max(begin.offset));
+        let compacted_to =
+            begin.files.as_ref().map_or(Offset::ZERO, |files| files.compacted_to_max(&OsStorage));
         let (resumed_at, copied, contents) =
             copy_log(&target, begin, skip_damaged, |bytes| bar.inc(bytes)).await?;
         let compared = target.prove(copied.end, copied.chain, Of::All).await?;
@@ -129,7 +132,8 @@ pub(super) async fn import(
         client.trim(&channel, log, start).await?;
         let lost = contents.skipped.iter().filter_map(|skipped| skipped.offsets);
         let lost_to = lost.map(|[_, end]| Offset(end)).max().unwrap_or_default();
-        logs.insert(from, Copied { channel: channel.clone(), log, offsets: start..copied.end, lost_to });
+        let offsets = start..copied.end;
+        logs.insert(from, Copied { channel: channel.clone(), log, offsets, lost_to, compacted_to });
         all.skipped.extend(contents.skipped);
         all.aborted += contents.aborted;
         partitions.push(ImportedLog {

@@ -169,11 +169,22 @@ impl Copier {
         }
         missing.extend(pass.shortcomings(saved));
         let (from, log, offsets, chain) = (saved.log, target.log, [start, end], shown(chain));
-        let (lost, removed) = (Ranges::of(lost), Ranges::of(removed));
+        let (lost, removed, compacted_to) = (Ranges::of(lost), Ranges::of(removed), pass.compacted_to);
         let (partition, ended) =
             (number, reading.transactions.has_any().then_some(reading.transactions.ended));
-        let log =
-            RestoredLog { channel, partition, from, log, offsets, chain, compared, lost, removed, ended };
+        let log = RestoredLog {
+            channel,
+            partition,
+            from,
+            log,
+            offsets,
+            chain,
+            compared,
+            lost,
+            removed,
+            ended,
+            compacted_to,
+        };
         Ok((log, missing))
     }
 

@@ -63,6 +63,9 @@ pub(super) struct RestoredLog {
     /// `None` if the command has read no batch of a transaction.
     #[serde(skip)]
     pub(super) ended: Option<Ended>,
+    /// See [`Copied::compacted_to`].
+    #[serde(skip)]
+    pub(super) compacted_to: Offset,
 }
 
 fn as_text<S: serde::Serializer>(log: &LogId, out: S) -> Result<S::Ok, S::Error> {
@@ -72,9 +75,9 @@ fn as_text<S: serde::Serializer>(log: &LogId, out: S) -> Result<S::Ok, S::Error>
 impl RestoredLog {
     /// Where the cursors and commits of its source go.
     pub(super) fn position(&self) -> (LogId, Copied) {
-        let [start, end] = self.offsets;
+        let Self { log, offsets: [start, end], compacted_to, .. } = *self;
         let (channel, lost_to) = (self.channel.clone(), self.lost.last_end_up_to(end));
-        (self.from, Copied { channel, log: self.log, offsets: start..end, lost_to })
+        (self.from, Copied { channel, log, offsets: start..end, lost_to, compacted_to })
     }
 }
 

@@ -570,8 +570,65 @@ async fn a_restored_queue_counts_the_jobs_that_its_source_had_compacted() {
 
     let new = Cluster::of(1);
     new.json(&["restore", "--from", &url, "--backup", "night"]);
-    let client = client_of(&new);
+    check_that_the_first_gap_counts(&new).await;
+}
+
+async fn check_that_the_first_gap_counts(cluster: &Cluster) {
+    let client = client_of(cluster);
     let first = accept(&client, "senders", "jobs", 1).await[0];
     let found = queue(&client, "senders", "jobs").await.unwrap();
     assert!(first > 0 && found.removed == first && found.removed_at.is_some(), "{first}: {found:?}");
+}
+
+/// Fills several segments with jobs that `senders` has not reached.
+async fn add_backlog(cluster: &Cluster) {
+    cluster.create("jobs", &["--segment-bytes", "64KiB"]);
+    subscribe(&client_of(cluster), "senders", "jobs", 0).await;
+    cluster.send("jobs", &flights());
+}
+
+fn compact_backlog(cluster: &Cluster) {
+    let jobs = || cluster.consume(&["jobs", "--until-end"]).len();
+    let before = jobs();
+    cluster.json(&["channel", "configure", "jobs", "--set", "cleanup.policy=compact"]);
+    cluster.wait_until("jobs are compacted", |_| jobs() < before);
+}
+
+/// Regression: the store lost segments, and got them again in their compacted form. The checkpoint of an earlier backup had no
+/// compaction goal, so its restored queue passed the gaps without a count.
+#[tokio::test]
+async fn a_restored_queue_counts_the_jobs_that_were_compacted_after_its_checkpoint() {
+    let (old, store, url) = archived_cluster();
+    add_backlog(&old).await;
+    old.json(&["backup", "--name", "night"]);
+    compact_backlog(&old);
+    objects(store.path(), "/logs/1/0/").iter().for_each(|manifest| std::fs::remove_file(manifest).unwrap());
+    old.json(&["backup", "--name", "morning"]);
+    drop(old);
+
+    let new = Cluster::of(1);
+    new.json(&["restore", "--from", &url, "--backup", "night"]);
+    check_that_the_first_gap_counts(&new).await;
+}
+
+/// Regression: a node compacted jobs after its last checkpoint, and was killed. The imported queue passed the gaps without a count.
+#[tokio::test]
+async fn an_imported_queue_counts_the_jobs_that_were_compacted_after_its_checkpoint() {
+    let old = Cluster::of(1);
+    add_backlog(&old).await;
+    old.down();
+    let data = old.dir().join("node-0/data");
+    let checkpoints = || objects(&data.join("checkpoints"), "");
+    let earlier: Vec<_> =
+        checkpoints().into_iter().map(|path| (std::fs::read(&path).unwrap(), path)).collect();
+    old.up();
+    compact_backlog(&old);
+    old.down();
+    // As if the node had written no checkpoint since.
+    checkpoints().iter().for_each(|path| std::fs::remove_file(path).unwrap());
+    earlier.iter().for_each(|(bytes, path)| std::fs::write(path, bytes).unwrap());
+
+    let new = Cluster::of(1);
+    new.json(&["import", "jobs", "--data-dir", data.to_str().unwrap()]);
+    check_that_the_first_gap_counts(&new).await;
 }
