@@ -108,6 +108,14 @@ mod exhaustive {
         }
     }
 
+    /// On a full disk, a shrink copies the kept entries and votes, and then removes and truncates the files that had them. The power
+    /// may fail between any two of these operations.
+    #[test]
+    fn a_power_cut_during_a_shrink_loses_no_synced_entry_or_vote() {
+        let first = Effort { exhaustive: 8, systematic: 1, seeds: 0 };
+        assert_eq!(run("shrink", &Plan { first, again_one_in: 0, ..plan(2) }).tally.violations, []);
+    }
+
     /// Regression test. A staged segment was renamed into its log, and the process was killed before
     /// the directory was synced. The next start found the segment there and wrote the checkpoint that
     /// names it. A power failure then moved the segment back to the staging directory, and its records

@@ -22,13 +22,14 @@ use node::Node;
 use raft::{Raft, Step as R};
 
 /// Names of all workloads, in the order of execution.
-pub(crate) const NAMES: [&str; 11] = [
+pub(crate) const NAMES: [&str; 12] = [
     "first",
     "sizes",
     "rolls",
     "generations",
     "raft",
     "recycled",
+    "shrink",
     "node",
     "node-once",
     "install",
@@ -171,6 +172,39 @@ const RECYCLED: Raft = Raft {
     options: EngineLogOptions { prefill_bytes: 12 << 10, ..raft::OPTIONS },
 };
 
+/// Fills a file with one entry.
+const FILL: R = R::Write { group: 1, entries: 1, bytes: 4_200, sync: true };
+
+/// Two forced purges, as on a full disk. The first one purges more files than raft-engine keeps for reuse, which leaves a gap in
+/// their numbers. The second one leaves none, and meets copied entries that were replaced or cleared since.
+const SHRINK: Raft = Raft {
+    name: "shrink",
+    steps: &[
+        R::All { bytes: 20, sync: true },
+        R::Mark { group: 2, set: true },
+        FILL,
+        FILL,
+        FILL,
+        FILL,
+        R::Write { group: 1, entries: 1, bytes: 100, sync: true },
+        R::Compact { group: 1, left: 1 },
+        R::Write { group: 2, entries: 2, bytes: 100, sync: false },
+        R::Shrink,
+        R::Replace { group: 2, back: 1, entries: 2, sync: true },
+        R::Clear { group: 0 },
+        R::Write { group: 0, entries: 1, bytes: 50, sync: true },
+        R::Write { group: 1, entries: 1, bytes: 7_000, sync: true },
+        R::Write { group: 1, entries: 1, bytes: 7_000, sync: true },
+        R::Write { group: 1, entries: 1, bytes: 100, sync: false },
+        R::Compact { group: 1, left: 1 },
+        R::Shrink,
+        R::All { bytes: 30, sync: true },
+        R::Restart,
+        R::All { bytes: 30, sync: false },
+    ],
+    ..RECYCLED
+};
+
 /// Raft log, segments, checkpoints and votes together.
 const NODE: Node = Node { name: "node", rounds: 15, installs: None, writes_once: false };
 
@@ -208,7 +242,7 @@ fn named<T: Task>(name: &str, task: &T, defect: bool) -> Option<T::Output> {
     if let Some(embedded) = [FIRST, SIZES, ROLLS, GENERATIONS].into_iter().find(|known| known.name == name) {
         return Some(task.with(&Embedded { skips_recovered_sync: defect, ..embedded }));
     }
-    if let Some(raft) = [RAFT, RECYCLED].into_iter().find(|known| known.name == name) {
+    if let Some(raft) = [RAFT, RECYCLED, SHRINK].into_iter().find(|known| known.name == name) {
         return Some(task.with(&raft));
     }
     if name == ARCHIVE.name {

@@ -1,5 +1,5 @@
 //! The raft log of a server on raft-engine: synced and unsynced batches for several groups,
-//! replaced suffixes, compaction, deleted and reused files, a cleared group, and a full disk.
+//! replaced suffixes, compaction, deleted and reused files, a cleared group, a full disk, and shrinks.
 //!
 //! Every write is one atomic batch, and the writes are ordered. So after a crash, the raft log must
 //! equal its state after some write, at least after the last synced one.
@@ -50,6 +50,8 @@ pub(super) enum Step {
     Compact { group: usize, left: u64 },
     /// Deletes unused files.
     Purge,
+    /// Copies the kept entries to a new file, and frees all other files. It must have enough to free.
+    Shrink,
     /// Removes all data of a group.
     Clear { group: usize },
     /// Writes an entry to a full disk. The write must fail. Afterwards the disk has free space
@@ -214,6 +216,14 @@ fn step(log: &dyn RaftLog, guarantee: &mut Guarantee, step: Step, tell: Tell<'_>
             guarantee.durable();
             tell(guarantee.clone());
             Ok(())
+        }
+        Step::Shrink => {
+            log.shrink(u64::MAX).map_err(Broken::by("shrink the raft log"))?;
+            // A shrink that copies the entries also syncs them.
+            guarantee.durable();
+            tell(guarantee.clone());
+            let left = log.disk_bytes();
+            holds(left < 3 * OPTIONS.file_bytes, || format!("a shrink has left {left} bytes"))
         }
         Step::Clear { group: number } => {
             let clear = GroupWrite { clear: true, ..GroupWrite::new(group(number)) };
