@@ -70,8 +70,8 @@ pub use hello::{Hello, HelloAnswer, HelloRefusal, ServerLimits, Welcome};
 pub use queues::{
     AcknowledgeType, Acknowledgement, Acknowledgements, Acquired, DEAD_LETTERS_PER_REQUEST_MAX,
     DeadLetterAction, DeadLetterInfo, FAILURE_MESSAGE_BYTES_MAX, FAILURE_OUTPUT_BYTES_MAX, FailureReport,
-    QUEUE_RECORDS_PER_REQUEST_MAX, QueueAnswer, QueueInfo, QueueRequest, QueueStart, QueueStep, Reservation,
-    Settled, ShareGroupInfo, ShareGroupSummary, TakeRequest, Taken, TakenLog,
+    LetterGaps, QUEUE_RECORDS_PER_REQUEST_MAX, QueueAnswer, QueueInfo, QueueRequest, QueueStart, QueueStep,
+    Reservation, Settled, ShareGroupInfo, ShareGroupSummary, TakeRequest, Taken, TakenLog,
 };
 pub use request::{
     CHANNELS_PER_REQUEST_MAX, ChannelOptions, ChannelStart, FetchRequest, NewChannel, OffsetSpec, Request,

@@ -89,6 +89,9 @@ impl<'a> WorkQueues<'a> {
                     self.stored_letters(log, offsets, with_records).await?,
                 )));
             }
+            QueueRequest::LetterGaps { log } => {
+                return Ok(Answer::Queues(QueueAnswer::LetterGaps(self.letter_gaps(log).await?)));
+            }
             QueueRequest::Reserve(reservation) => {
                 return Ok(Answer::Queues(QueueAnswer::Reserved(self.note_reservation(&reservation)?)));
             }

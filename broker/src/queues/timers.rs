@@ -5,6 +5,7 @@
 //! | has locked, dead or delayed records | starts its task, which ends locks, writes letters, and searches for the next delayed records |
 //! | has unfinished records, or dead letters without a copy, below the log start | has its task count them |
 //! | has other dead letters there, or among compacted records | searches for those whose records and letters are [gone](super::letters::lost) |
+//! | has dead letters there, or in a channel with `retention.finished` | asks for the [gaps](super::letters::gaps) among their letters |
 //! | has new records in a channel with delays | has its task pass the delayed ones, so that they count as such |
 //! | has unfinished records or dead letters | counts its channel and that of the letters as used, so `delete.unused.ms` spares them |
 //! | belongs to a group with a dead-letter channel | counts that channel as used, because the next job may fail |
@@ -22,11 +23,11 @@ use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::{Queue, QueueCommand, QueueKey};
 use tidelog_wire::ids::{GroupId, TimestampMs};
-use tokio::sync::Semaphore;
+use tokio::sync::Mutex;
 
 use super::jobs::Job;
 use super::leader::serving_term;
-use super::letters::lost;
+use super::letters::{gaps, lost};
 use super::settings::DEAD_LETTERS;
 use super::{Shared, WorkQueues};
 use crate::effects::Effects;
@@ -35,7 +36,7 @@ const TICK: Duration = Duration::from_millis(500);
 
 /// Runs until the broker stops or is dropped.
 pub(super) async fn run(shared: Weak<Shared>, effects: Effects) {
-    let turn = Arc::new(Semaphore::new(1));
+    let (asking, searching) = (Arc::new(Mutex::new(effects.after(TICK))), Arc::default());
     loop {
         effects.sleep(TICK).await;
         let Some(shared) = shared.upgrade().filter(|shared| !shared.own.is_stopping()) else { return };
@@ -51,7 +52,8 @@ pub(super) async fn run(shared: Weak<Shared>, effects: Effects) {
             (handle.catalogue(), led.into_iter().map(|(group, _)| group).collect::<BTreeSet<_>>());
         led.iter().for_each(|group| look_after(queues, handle, &catalogue, *group));
         follow_logs(queues, handle, &catalogue, &led);
-        lost::search(queues, handle, &led, &turn);
+        gaps::ask_leaders(queues, handle, &led, &asking);
+        lost::search(queues, handle, &led, &searching);
     }
 }
 

@@ -163,6 +163,7 @@ pub(crate) fn start(
         metrics: Arc::clone(&config.metrics),
         time: wiring.time,
         uses: Mutex::default(),
+        letter_gaps: Mutex::default(),
         archive,
         watchdog,
         outbox: Outbox::default(),

@@ -123,6 +123,15 @@ impl Catalogue {
         self.shares_channels(other) && Arc::ptr_eq(&self.defaults, &other.defaults)
     }
 
+    /// Whether the settings of one channel have certainly not changed between `other` and this one, not even back and forth.
+    #[must_use]
+    pub fn shares_settings_of(&self, other: &Self, generation: Generation) -> bool {
+        // A clone of the map shares each entry until that changes.
+        let both = self.channel_of(generation).zip(other.channel_of(generation));
+        both.is_some_and(|(own, other)| std::ptr::eq(own, other))
+            && Arc::ptr_eq(&self.defaults, &other.defaults)
+    }
+
     /// Whether certainly no deletion of a channel has begun or ended since the catalogue `earlier`. Then all
     /// logs that existed in between still exist, on the same groups. Visits only channels with missing reports.
     #[must_use]

@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync as PersistentMap;
-use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{LogId, Offset, QueueId};
@@ -198,15 +197,15 @@ impl Catalogue {
     /// The first of a queue's `dead_letters` from `log_start` on whose record `retention.finished` must keep. Its group copies
     /// records, but no letter certainly has this one.
     ///
-    /// A letter does not count if its channel is deleted or compacted, or if an earlier compaction has passed it. Only a replica of
-    /// its log knows the last case, and tells it through `goal_of`.
+    /// A letter does not count if its channel is deleted or compacted, or if an earlier compaction may have passed it. So it
+    /// does not count either while `compacted_to` has no answer for its log.
     #[must_use]
     pub fn first_without_copy(
         &self,
         key: QueueKey,
         dead_letters: &BTreeMap<Offset, DeadLetter>,
         log_start: Offset,
-        goal_of: impl Fn(LogId) -> Option<CompactionGoal>,
+        compacted_to: impl Fn(LogId) -> Option<Offset>,
     ) -> Option<Offset> {
         let ((_, group), channel) =
             self.share_groups.owner(key.queue).zip(self.channel_of(key.log.generation))?;
@@ -217,8 +216,7 @@ impl Catalogue {
         // The offset from which a log keeps its letters.
         let safe_from = |log: LogId| {
             let target = self.channel_of(log.generation).filter(|target| target.is_live())?;
-            let compacted_to = goal_of(log).unwrap_or_default().keys;
-            (!self.settings(target).compacts()).then_some(compacted_to)
+            compacted_to(log).filter(|_| !self.settings(target).compacts())
         };
         let mut known = BTreeMap::new();
         let mut has_copy = |dead: &DeadLetter| {

@@ -64,6 +64,8 @@ pub enum QueueRequest {
     /// Points the dead letters of one queue to the `copies` of deleted logs: each has the deleted log, its copy, and the end
     /// of what was copied. Needs `alter` on the cluster. The log's leader answers.
     Relink { group: String, log: LogId, copies: Vec<(LogId, (LogId, Offset))> },
+    /// Between nodes: asks where compaction may have removed letters. The log's leader answers.
+    LetterGaps { log: LogId },
 }
 
 /// The parameters of [`QueueRequest::Reserve`].
@@ -245,6 +247,17 @@ pub enum QueueAnswer {
     Reserved(bool),
     /// To `Relink`: the number of records that still depend on a letter in a deleted log.
     Relinked(u64),
+    /// To `LetterGaps`.
+    LetterGaps(LetterGaps),
+}
+
+/// Where a log with dead letters may have gaps. Both offsets only rise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct LetterGaps {
+    /// Compaction may remove letters below this offset, or has done so.
+    pub compacted_to: Offset,
+    /// Only the archive has the letters below this offset, so no new gap appears among them.
+    pub local_start: Offset,
 }
 
 /// The records that one request has locked.
@@ -385,6 +398,7 @@ impl QueueRequest {
             Self::ReadLetters { .. } => "ReadLetters",
             Self::Reserve(_) => "ReserveMember",
             Self::Relink { .. } => "RelinkLetters",
+            Self::LetterGaps { .. } => "LetterGaps",
         }
     }
 
@@ -398,6 +412,7 @@ impl QueueRequest {
                 | Self::List
                 | Self::DeadLetters { .. }
                 | Self::ReadLetters { .. }
+                | Self::LetterGaps { .. }
                 | Self::Reserve(_)
                 | Self::Describe { .. }
                 | Self::Manage { step: QueueStep::Describe(_), .. }

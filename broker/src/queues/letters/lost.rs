@@ -18,11 +18,11 @@ use tidelog_state::channels::Channel;
 use tidelog_state::queues::QueueKey;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tidelog_wire::protocol::{Answer, OffsetSpec, Request};
-use tokio::sync::Semaphore;
+use tokio::sync::Mutex;
 
-use super::compacted;
-use crate::queues::WorkQueues;
+use super::compacted::{self, Archived};
 use crate::queues::jobs::Job;
+use crate::queues::{QueueLocation, WorkQueues};
 
 /// The shortest and the longest pause between two searches of a node.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(600));
@@ -32,15 +32,20 @@ const REST: u32 = 50;
 /// For each log with letters: the queues with only copies there, and the first such letter of each.
 type OnlyCopies = BTreeMap<LogId, BTreeMap<(QueueKey, GroupId), Offset>>;
 
-/// Begins a search for the queues of the `led` groups, unless the last one still has the `turn`.
+/// Begins a search for the queues of the `led` groups, unless the last one still has the `turn`. That has what the
+/// earlier ones have read from the archive.
 pub(in crate::queues) fn search(
     queues: WorkQueues<'_>,
     handle: &NodeHandle,
     led: &BTreeSet<GroupId>,
-    turn: &Arc<Semaphore>,
+    turn: &Arc<Mutex<BTreeMap<QueueKey, Archived>>>,
 ) {
-    let Ok(turn) = Arc::clone(turn).try_acquire_owned() else { return };
-    let (all, exposed) = (only_copies(handle, led), compacted::exposed_queues(handle, led));
+    let Ok(mut archived) = Arc::clone(turn).try_lock_owned() else { return };
+    let mut exposed = with_dead_letters(handle, led);
+    let all = only_copies(handle, &exposed);
+    exposed.retain(|place| compacted::is_exposed(handle, *place));
+    let keys: BTreeSet<QueueKey> = exposed.iter().map(|place| place.key).collect();
+    archived.retain(|key, _| keys.contains(key));
     if all.is_empty() && exposed.is_empty() {
         return;
     }
@@ -48,36 +53,39 @@ pub(in crate::queues) fn search(
     queues.context.effects().executor.spawn(Box::pin(async move {
         tell_queues(shared.own(), all).await;
         let begun = effects.now();
-        Box::pin(compacted::tell_queues(shared.own(), exposed)).await;
+        Box::pin(compacted::tell_queues(shared.own(), exposed, &mut archived)).await;
         let took = effects.now().saturating_sub(begun);
         effects.sleep(took.saturating_mul(REST).clamp(PAUSES.0, PAUSES.1)).await;
-        drop(turn);
+        drop(archived);
     }));
 }
 
-fn only_copies(handle: &NodeHandle, led: &BTreeSet<GroupId>) -> OnlyCopies {
-    let (catalogue, mut all) = (handle.catalogue(), OnlyCopies::new());
+/// The queues of the `led` groups that have dead letters.
+pub(super) fn with_dead_letters(handle: &NodeHandle, led: &BTreeSet<GroupId>) -> Vec<QueueLocation> {
+    let mut all = Vec::new();
     for &group in led {
         let Some(stored) = handle.readers().queues(group) else { continue };
-        let keys: Vec<QueueKey> = stored.read(|queues| {
-            queues
-                .all()
-                .iter()
-                .filter(|(_, queue)| !queue.dead_letters.is_empty())
-                .map(|(key, _)| *key)
-                .collect()
+        stored.read(|queues| {
+            let with_letters = queues.all().iter().filter(|(_, queue)| !queue.dead_letters.is_empty());
+            all.extend(with_letters.map(|(key, _)| QueueLocation { key: *key, group }));
         });
-        for key in keys {
-            let start = handle.log_start(key.log).unwrap_or_default();
-            stored.read(|queues| {
-                let below =
-                    queues.all().get(&key).into_iter().flat_map(|queue| queue.dead_letters.range(..start));
-                for (log, offset) in below.filter_map(|(_, dead)| dead.letter) {
-                    let first = all.entry(log).or_default().entry((key, group)).or_insert(offset);
-                    *first = offset.min(*first);
-                }
-            });
-        }
+    }
+    all
+}
+
+fn only_copies(handle: &NodeHandle, places: &[QueueLocation]) -> OnlyCopies {
+    let (catalogue, mut all) = (handle.catalogue(), OnlyCopies::new());
+    for &QueueLocation { key, group } in places {
+        let Some(stored) = handle.readers().queues(group) else { continue };
+        let start = handle.log_start(key.log).unwrap_or_default();
+        stored.read(|queues| {
+            let below =
+                queues.all().get(&key).into_iter().flat_map(|queue| queue.dead_letters.range(..start));
+            for (log, offset) in below.filter_map(|(_, dead)| dead.letter) {
+                let first = all.entry(log).or_default().entry((key, group)).or_insert(offset);
+                *first = offset.min(*first);
+            }
+        });
     }
     all.retain(|log, _| catalogue.channel_of(log.generation).is_some_and(Channel::is_live));
     all

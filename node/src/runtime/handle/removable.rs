@@ -11,7 +11,7 @@
 //! | a trim | | | | yes | |
 //! | removal from the archive | | | | yes | yes |
 //!
-//! A queue holds its unfinished records, its dead letters that lack their copy, and all of its dead-letter channel.
+//! A queue holds its unfinished records, its dead letters that may lack their copy, and all of its dead-letter channel.
 //!
 //! On the nodes, a running backup holds the log start during its barrier, for at most 5 s. After that it holds only records
 //! that it has yet to upload, and none while the store fails or the disks are full. It notices if it has lost a record
@@ -220,8 +220,8 @@ impl NodeHandle {
         }
         let log_start = self.log_start(log).unwrap_or_default();
         let needed = |key: QueueKey, queue: &Queue| {
-            let goal_of = |target| self.compaction_goal(target);
-            let dead = catalogue.first_without_copy(key, &queue.dead_letters, log_start, goal_of);
+            let compacted_to = |target| Some(self.letter_gaps(&catalogue, target)?.compacted_to);
+            let dead = catalogue.first_without_copy(key, &queue.dead_letters, log_start, compacted_to);
             dead.into_iter().fold(queue.start(), Offset::min)
         };
         let (start, queue) = self.readers().queues(channel.group(log.partition)?)?.read(|queues| {

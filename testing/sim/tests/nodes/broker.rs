@@ -51,7 +51,7 @@ impl Cluster {
     }
 
     /// Waits until only the archive has the records of a log.
-    async fn leave_to_archive(&self, log: LogId) {
+    pub(crate) async fn leave_to_archive(&self, log: LogId) {
         let end = self.node(1).reader(log).unwrap().end();
         let set = [(Setting::LocalRetentionMs, 1)].into();
         let change = ChannelChange::Settings { set, reset: Vec::new() };

@@ -67,6 +67,7 @@ pub(super) fn requests() -> Vec<Request> {
             is_over: true,
         }),
         QueueRequest::Relink { group: group(), log: LOG, copies: vec![(LOG, (LOG, Offset(7)))] },
+        QueueRequest::LetterGaps { log: LOG },
     ];
     let usage = [UsageRequest::Queues, UsageRequest::NodeQueues { with_ages: true }];
     all.map(Request::Queues).into_iter().chain(usage.map(Request::Usage)).collect()
@@ -122,6 +123,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         QueueAnswer::Letters(vec![None, Some(vec![1, 2])]),
         QueueAnswer::Reserved(true),
         QueueAnswer::Relinked(5),
+        QueueAnswer::LetterGaps(LetterGaps { compacted_to: Offset(8), local_start: Offset(7) }),
     ];
     let errors = [ErrorCode::LockLost, ErrorCode::NotSubscribed]
         .map(|code| Err(ErrorReply { code, message: String::new(), retry: Retry::Never }));

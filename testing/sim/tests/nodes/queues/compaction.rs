@@ -16,14 +16,14 @@ impl Cluster {
 
     /// Begins a new segment with a fourth record, and waits until all replicas have reached the [`GOAL`].
     async fn carry_out_compaction(&self, place @ (group, log): PlacedLog) {
-        let end = Command::Log { log, command: LogCommand::EndSegment { base: Offset(0) } };
-        self.done(group, end, |outcome| *outcome == Outcome::SegmentEnded).await;
-        self.add_job(place, b"fourth", ("kind", "any")).await;
+        self.end_first_segment(place).await;
         self.retried(async || {
             // A replica compacts only the segments that both of its checkpoints have.
             self.done(group, Command::Checkpoint, |_| true).await;
             self.pause(Duration::from_secs(1)).await;
-            let has_reached = |node: &NodeHandle| node.reader(log).unwrap().compacted().has_reached(GOAL);
+            let has_reached = |node: &NodeHandle| {
+                node.reader(log).is_none_or(|reader| reader.compacted().has_reached(GOAL))
+            };
             self.handles().iter().all(has_reached).then_some(()).ok_or("the log is not compacted")
         })
         .await;
@@ -50,6 +50,11 @@ impl Cluster {
         self.begin().await;
         let places @ [jobs, _] =
             [self.channel_with("jobs", &[]).await, self.channel_with(LETTERS, &[]).await];
+        self.reject_three_jobs(jobs, has_copies).await;
+        places
+    }
+
+    async fn reject_three_jobs(&self, jobs: PlacedLog, has_copies: bool) {
         self.subscribe("jobs").await;
         let set = vec![("errors.deadletterqueue.copy.record.enable".to_owned(), has_copies.to_string())];
         let group = GROUP.to_owned();
@@ -59,7 +64,32 @@ impl Cluster {
             self.acknowledge(jobs.1, &self.take_job(jobs).await, AcknowledgeType::Reject).await;
         }
         self.wait("the letters are written", |cluster| cluster.counts_of(jobs) == (3, 0)).await;
-        places
+    }
+
+    /// Begins a new segment with a fourth record.
+    async fn end_first_segment(&self, place @ (group, log): PlacedLog) {
+        let end = Command::Log { log, command: LogCommand::EndSegment { base: Offset(0) } };
+        self.done(group, end, |outcome| *outcome == Outcome::SegmentEnded).await;
+        self.add_job(place, b"fourth", ("kind", "any")).await;
+    }
+
+    async fn trim_three_records(&self, (group, log): PlacedLog) {
+        let trim = Command::Log { log, command: LogCommand::SetLogStart { start: Offset(3) } };
+        self.done(group, trim, |outcome| *outcome == Outcome::LogStartSet { start: Offset(3) }).await;
+    }
+
+    async fn change_setting(&self, channel: &str, (setting, value): (Setting, &str)) {
+        let change = [(setting.name().to_owned(), SettingChange::Set(value.to_owned()))].into();
+        self.retried(async || self.broker(0).channels().change_settings(channel, &change, false).await).await;
+    }
+
+    /// Checks that `retention.finished` keeps the three dead jobs until an operator discards them.
+    async fn check_that_only_a_discard_frees(&self, log: LogId) {
+        let is_whole = |cluster: &Self| cluster.node(0).log_start(log) == Some(Offset(0));
+        self.throughout(Duration::from_secs(30), "the log keeps the jobs", is_whole).await;
+        let (offsets, action) = (vec![Offset(0), Offset(1), Offset(2)], DeadLetterAction::Discard);
+        self.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
+        self.wait("retention goes on", |cluster| !is_whole(cluster)).await;
     }
 }
 
@@ -121,31 +151,129 @@ fn a_dead_letter_counts_as_removed_once_its_record_and_its_letter_are_compacted(
 fn retention_of_finished_records_keeps_dead_letters_whose_channel_is_or_was_compacted() {
     for has_ended in [false, true] {
         Cluster::for_queues().play(async |cluster| {
-            let [jobs @ (group, log), letters] = cluster.begin_with_rejected_jobs(true).await;
-            let end = Command::Log { log, command: LogCommand::EndSegment { base: Offset(0) } };
-            cluster.done(group, end, |outcome| *outcome == Outcome::SegmentEnded).await;
-            cluster.add_job(jobs, b"fourth", ("kind", "any")).await;
-            let set = async |channel: &str, (setting, value): (Setting, &str)| {
-                let change = [(setting.name().to_owned(), SettingChange::Set(value.to_owned()))].into();
-                cluster
-                    .retried(async || {
-                        cluster.broker(0).channels().change_settings(channel, &change, false).await
-                    })
-                    .await;
-            };
+            let [jobs, letters] = cluster.begin_with_rejected_jobs(true).await;
+            cluster.end_first_segment(jobs).await;
             if has_ended {
                 cluster.decide_compaction(letters).await;
                 cluster.carry_out_compaction(letters).await;
             } else {
-                set(LETTERS, (Setting::CleanupPolicy, "compact")).await;
+                cluster.change_setting(LETTERS, (Setting::CleanupPolicy, "compact")).await;
             }
 
-            set("jobs", FINISHED).await;
-            let is_whole = |cluster: &Cluster| cluster.node(0).log_start(log) == Some(Offset(0));
-            cluster.throughout(Duration::from_secs(30), "the log keeps the jobs", is_whole).await;
-            let (offsets, action) = (vec![Offset(0), Offset(1), Offset(2)], DeadLetterAction::Discard);
-            cluster.ask_queues(QueueRequest::Settle { group: GROUP.to_owned(), log, offsets, action }).await;
-            cluster.wait("retention goes on", |cluster| !is_whole(cluster)).await;
+            cluster.change_setting("jobs", FINISHED).await;
+            cluster.check_that_only_a_discard_frees(jobs.1).await;
         });
     }
+}
+
+impl Cluster {
+    /// Begins with three dead letters in the newest segment of a channel with `retention.finished`. The leader of their queue
+    /// has no replica of their letters.
+    async fn begin_with_distant_letters(&mut self) -> [PlacedLog; 2] {
+        self.begin().await;
+        // First, because its raft groups may change the preferred leaders.
+        let mut letters = self.letters_on_one_node().await;
+        let jobs = self.channel_with("jobs", &[FINISHED]).await;
+        let leader = self.node(self.node(0).leader(jobs.0).unwrap().get());
+        // The next generation goes to another node.
+        if leader.reader(letters.1).is_some() {
+            self.broker(0).channels().delete_channel(LETTERS, None).await.unwrap();
+            letters = self.letters_on_one_node().await;
+        }
+        assert!(leader.reader(letters.1).is_none());
+        self.reject_three_jobs(jobs, true).await;
+        [jobs, letters]
+    }
+
+    async fn letters_on_one_node(&self) -> PlacedLog {
+        let name = LETTERS.to_owned();
+        let new = protocol::NewChannel { name, partitions: 1, replicas: Some(1), segment_bytes: None };
+        self.retried(async || self.broker(0).channels().create_channel(new.clone()).await).await;
+        let (log, group) = self.node(0).catalogue().channel(LETTERS).unwrap().logs().next().unwrap();
+        (group, log)
+    }
+}
+
+/// Regression: compaction removed letters, and then somebody ended it. The leader of the queue had no replica of their log, and
+/// took it for one that was never compacted. So `retention.finished` removed the last copies of the jobs.
+#[test]
+fn retention_of_finished_records_keeps_dead_letters_that_were_compacted_on_another_node() {
+    Cluster::for_queues().with_ordered_messages().play(async |cluster| {
+        let [jobs, letters] = cluster.begin_with_distant_letters().await;
+        // The leader of the queue learns that the letters have no gaps. That answer must not outlast the compaction.
+        cluster.pause(Duration::from_secs(2)).await;
+        cluster.change_setting(LETTERS, (Setting::CleanupPolicy, "compact")).await;
+        cluster.decide_compaction(letters).await;
+        cluster.change_setting(LETTERS, (Setting::CleanupPolicy, "delete")).await;
+
+        cluster.end_first_segment(jobs).await;
+        cluster.carry_out_compaction(letters).await;
+
+        cluster.check_that_only_a_discard_frees(jobs.1).await;
+    });
+}
+
+/// Without an answer, the letters may be gone. With one, they must not hold the log for ever.
+#[test]
+fn retention_of_finished_records_waits_for_the_leader_of_the_letters() {
+    Cluster::for_queues().with_ordered_messages().play(async |cluster| {
+        let [jobs @ (_, log), (_, letters)] = cluster.begin_with_distant_letters().await;
+        let holder = (0..NODES).find(|number| cluster.node(*number).reader(letters).is_some()).unwrap();
+        let other = (holder + 1) % NODES;
+        cluster.kill(holder);
+        // Any change of the channel ends the last answer.
+        let change = [(UNUSED.0.name().to_owned(), SettingChange::Set("86400000".to_owned()))].into();
+        let broker = cluster.broker(usize::try_from(other).unwrap());
+        cluster.retried(async || broker.channels().change_settings(LETTERS, &change, false).await).await;
+        let end = Command::Log { log, command: LogCommand::EndSegment { base: Offset(0) } };
+        cluster.done(jobs.0, end, |outcome| *outcome == Outcome::SegmentEnded).await;
+        cluster.append(jobs.0, log, 4).await;
+        let is_whole = |cluster: &Cluster| cluster.node(other).log_start(log) == Some(Offset(0));
+        cluster.throughout(Duration::from_secs(20), "nobody knows the letters", is_whole).await;
+
+        cluster.start(holder).await;
+
+        cluster.wait("retention goes on", |cluster| !is_whole(cluster)).await;
+    });
+}
+
+/// Regression: compaction removed letters, and had ended when a trim removed their records. They stayed in the list until a retry.
+#[test]
+fn a_dead_letter_counts_as_removed_if_its_letter_is_in_a_gap_of_an_earlier_compaction() {
+    Cluster::for_queues().with_ordered_messages().play(async |cluster| {
+        let [jobs, letters] = cluster.begin_with_rejected_jobs(true).await;
+        cluster.decide_compaction(letters).await;
+        cluster.carry_out_compaction(letters).await;
+
+        cluster.trim_three_records(jobs).await;
+
+        cluster.wait("two jobs count", |cluster| cluster.counts_of(jobs) == (1, 2)).await;
+    });
+}
+
+/// Regression: a compacted segment left the nodes, and then a trim removed the letters of the jobs in its gaps. They stayed in the
+/// list until a retry.
+#[test]
+fn a_dead_letter_counts_as_removed_if_its_record_is_in_a_gap_that_only_the_archive_has() {
+    Cluster::for_queues().with_ordered_messages().play(async |cluster| {
+        let [jobs @ (_, log), letters] = cluster.begin_with_rejected_jobs(true).await;
+        cluster.decide_compaction(jobs).await;
+        cluster.carry_out_compaction(jobs).await;
+        // An earlier archive would have all records.
+        let store = Store::new(Chance::new(1));
+        store.calm_down();
+        (cluster.store, cluster.settings.archived_beyond) = (Some(Arc::new(store)), Some(0));
+        for number in 0..NODES {
+            cluster.kill(number);
+            cluster.start(number).await;
+        }
+        cluster.wait_for_records(log, 4).await;
+        cluster.leave_to_archive(log).await;
+        let are_kept = |cluster: &Cluster| cluster.counts_of(jobs) == (3, 0);
+        cluster.throughout(Duration::from_secs(30), "the letters have the jobs", are_kept).await;
+
+        cluster.trim_three_records(letters).await;
+
+        cluster.wait("two jobs count", |cluster| cluster.counts_of(jobs) == (1, 2)).await;
+    });
 }
