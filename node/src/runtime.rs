@@ -97,6 +97,7 @@ pub use executor::watchdog::{Pace, Stall, StallCause, Watchdog};
 pub use executor::{Executor, Job, NextStep, NodeThread, TimedOut, TokioExecutor};
 pub use fatal::Fatal;
 pub use founding::{FoundingError, FoundingPlan, Waiting};
+pub use handle::letters::CheckedLetters;
 pub(crate) use handle::removable::{Holds, Removable, Remover};
 pub use handle::{Admission, NodeHandle};
 pub use observer::Observer;

@@ -89,8 +89,8 @@ impl<'a> WorkQueues<'a> {
                     self.stored_letters(log, offsets, with_records).await?,
                 )));
             }
-            QueueRequest::LetterGaps { log } => {
-                return Ok(Answer::Queues(QueueAnswer::LetterGaps(self.letter_gaps(log).await?)));
+            QueueRequest::CheckLetters { log, known, offsets } => {
+                return self.check_letters(log, known, offsets).await.map(Answer::Queues);
             }
             QueueRequest::Reserve(reservation) => {
                 return Ok(Answer::Queues(QueueAnswer::Reserved(self.note_reservation(&reservation)?)));

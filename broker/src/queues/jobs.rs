@@ -32,8 +32,6 @@ pub(super) enum Job {
     Relink(BTreeMap<LogId, Letter>, Answering<()>),
     /// Ends the locks of a session.
     EndSession(Holder, SessionEnd),
-    /// A log with letters has none before this one.
-    LettersStart(Letter),
     /// Neither the log nor a letter has the records of these dead letters.
     Lost(Vec<(Offset, DeadLetter)>),
     /// Only begins a round. With `passes_delayed`, the queue moves on to its next record that is not delayed.
@@ -81,7 +79,6 @@ impl Job {
             }
             Self::Settle(_, to) => drop(to.send(Err(error.clone()))),
             Self::EndSession(..)
-            | Self::LettersStart(_)
             | Self::Lost(_)
             | Self::Look { .. }
             | Self::Searched(..)

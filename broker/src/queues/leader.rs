@@ -418,7 +418,6 @@ impl QueueLeader {
             }
             Job::Acknowledge(job) => answers.done.push((self.acknowledge(&job, now).await, job.to)),
             Job::Settle(job, to) => answers.settled.push((self.settle(job), to)),
-            Job::LettersStart((target, start)) => self.state.follow_letters(target, start),
             Job::Lost(lost) => self.state.forget_lost(&lost),
             Job::Relink(copies, to) => {
                 self.state.relink(&copies);

@@ -5,10 +5,9 @@
 //! | `writing`, `notices` | how a queue writes letters; what they contain |
 //! | `operations` | how operators list, retry and discard them |
 //! | `copies` | how a retried record comes from its letter |
-//! | `gaps` | how a node learns where compaction may have removed letters |
-//! | `lost`, `compacted` | how a queue learns that the only copy of a job is gone: below a log start; in a gap |
+//! | `gaps` | how a node learns which letters still exist |
+//! | `lost` | how a queue learns that the only copy of a job is gone |
 
-mod compacted;
 pub(super) mod copies;
 pub(super) mod gaps;
 pub(super) mod lost;

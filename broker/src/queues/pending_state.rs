@@ -559,7 +559,10 @@ impl PendingState {
             .collect::<Vec<_>>()
             .into_iter()
             .for_each(|offset| self.lose(offset));
-        self.forget_all(new, |dead| !dead.has_copy);
+        let without_copy = self.queue.dead_letters.range(new).filter(|(_, dead)| !dead.has_copy);
+        for offset in without_copy.map(|(offset, _)| *offset).collect::<Vec<_>>() {
+            self.forget(offset);
+        }
         let progress = &mut self.queue.progress;
         let (first, end) = progress.unseen;
         progress.unseen.0 = start.min(end).max(first);
@@ -605,20 +608,6 @@ impl PendingState {
     fn forget(&mut self, offset: Offset) {
         self.queue.progress.removed += u64::from(self.queue.dead_letters.remove(&offset).is_some());
         self.touched_letters.insert(offset);
-    }
-
-    fn forget_all(&mut self, among: Range<Offset>, is_lost: impl Fn(&DeadLetter) -> bool) {
-        let lost = self.queue.dead_letters.range(among).filter(|(_, dead)| is_lost(dead));
-        for offset in lost.map(|(offset, _)| *offset).collect::<Vec<_>>() {
-            self.forget(offset);
-        }
-    }
-
-    /// The log `target` has no letter below `start`. Forgets the dead letters that have lost their records, too.
-    pub(super) fn follow_letters(&mut self, target: LogId, start: Offset) {
-        self.forget_all(Offset::ZERO..self.removals.start, |dead| {
-            dead.letter.is_some_and(|(log, offset)| log == target && offset < start)
-        });
     }
 
     /// Forgets the dead letters that are `lost`, unless they have changed since.
@@ -688,8 +677,7 @@ impl PendingState {
             let stored = self.queue.dead_letters.remove(&offset);
             self.touched_letters.insert(offset);
             self.queue.progress.given_up += u64::from(stored.is_none());
-            let copy = stored
-                .map_or_else(|| self.record(offset)?.copy, |dead| dead.letter.filter(|_| dead.has_copy));
+            let copy = stored.map_or_else(|| self.record(offset)?.copy, |dead| dead.copy());
             let copy = copy.filter(|letter| is_kept(*letter));
             let is_gone = action == DeadLetterAction::Retry
                 && (offset < self.removals.start || compacted.contains(&offset))

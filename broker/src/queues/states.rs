@@ -80,9 +80,7 @@ impl WorkQueues<'_> {
                 letter_channels: Vec::new(),
             };
             let held_back = end.get().saturating_sub(visible_end.get()).min(info.ready);
-            let compacted_to = |target| Some(handle.letter_gaps(catalogue, target)?.compacted_to);
-            let holds_retention =
-                catalogue.first_without_copy(key, &queue.dead_letters, log_start, compacted_to).is_some();
+            let holds_retention = handle.first_without_copy(catalogue, key, queue, log_start).is_some();
             let (next, locks_max) = (progress.next, wide(settings.locks_max));
             QueueState { info, cause, next, held_back, locks_max, holds_retention }
         };

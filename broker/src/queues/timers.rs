@@ -5,7 +5,7 @@
 //! | has locked, dead or delayed records | starts its task, which ends locks, writes letters, and searches for the next delayed records |
 //! | has unfinished records, or dead letters without a copy, below the log start | has its task count them |
 //! | has other dead letters there, or among compacted records | searches for those whose records and letters are [gone](super::letters::lost) |
-//! | has dead letters there, or in a channel with `retention.finished` | asks for the [gaps](super::letters::gaps) among their letters |
+//! | has dead letters there, or in a channel with `retention.finished` | asks which of their letters [exist](super::letters::gaps) |
 //! | has new records in a channel with delays | has its task pass the delayed ones, so that they count as such |
 //! | has unfinished records or dead letters | counts its channel and that of the letters as used, so `delete.unused.ms` spares them |
 //! | belongs to a group with a dead-letter channel | counts that channel as used, because the next job may fail |

@@ -719,7 +719,7 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
         QueueRequest::Relink { group: group(), log, copies: Vec::new() },
         QueueRequest::WriteLetters { log, frees_space: true, exceeds_limit: true },
         QueueRequest::ReadLetters { log, offsets: Vec::new(), with_records: true },
-        QueueRequest::LetterGaps { log },
+        QueueRequest::CheckLetters { log, known: None, offsets: Vec::new() },
         QueueRequest::Reserve(Reservation {
             group: group(),
             member: "a".to_owned(),

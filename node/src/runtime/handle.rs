@@ -11,7 +11,7 @@
 
 mod archive;
 mod files;
-mod letters;
+pub(super) mod letters;
 pub(super) mod removable;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +35,6 @@ use tidelog_state::machine::{Catalogue, LogReaders};
 use tidelog_state::outcome::Outcome;
 use tidelog_state::versions;
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, RaftIndex};
-use tidelog_wire::protocol::LetterGaps;
 use tokio::sync::{oneshot, watch};
 
 use super::archive_link::ArchiveLink;
@@ -94,8 +93,8 @@ pub(super) struct Shared {
     pub(super) time: Arc<ClusterTime>,
     /// The channels that clients have used since the last [`NodeHandle::take_uses`].
     pub(super) uses: Mutex<BTreeSet<Generation>>,
-    /// See [`NodeHandle::letter_gaps`].
-    pub(super) letter_gaps: Mutex<BTreeMap<LogId, (LetterGaps, Arc<Catalogue>)>>,
+    /// See [`NodeHandle::checked_letters`].
+    pub(super) checked_letters: Mutex<BTreeMap<LogId, Arc<letters::CheckedLetters>>>,
     pub(super) archive: Option<ArchiveLink>,
     pub(super) watchdog: Arc<Watchdog>,
     pub(super) outbox: Outbox,

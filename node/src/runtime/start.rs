@@ -163,7 +163,7 @@ pub(crate) fn start(
         metrics: Arc::clone(&config.metrics),
         time: wiring.time,
         uses: Mutex::default(),
-        letter_gaps: Mutex::default(),
+        checked_letters: Mutex::default(),
         archive,
         watchdog,
         outbox: Outbox::default(),

@@ -277,6 +277,14 @@ encode_struct! {
     Outbox { target, producer, sequence, offsets: sorted LETTERS_MAX }
 }
 
+impl DeadLetter {
+    /// Its letter, if that has the whole record.
+    #[must_use]
+    pub fn copy(&self) -> Option<Letter> {
+        self.letter.filter(|_| self.has_copy)
+    }
+}
+
 impl Progress {
     /// The progress of a queue that is opened at `start`.
     #[must_use]

@@ -154,8 +154,7 @@ impl Queue {
 
     /// Its dead letters and retried records whose letters have the whole record.
     pub fn copies(&self) -> impl Iterator<Item = (Offset, Letter)> {
-        let dead =
-            self.dead_letters.iter().map(|(offset, dead)| (*offset, dead.letter.filter(|_| dead.has_copy)));
+        let dead = self.dead_letters.iter().map(|(offset, dead)| (*offset, dead.copy()));
         let retried = self.records.iter().map(|(offset, record)| (*offset, record.copy));
         dead.chain(retried).filter_map(|(offset, letter)| Some((offset, letter?)))
     }

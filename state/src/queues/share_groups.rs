@@ -15,11 +15,11 @@ use std::sync::Arc;
 use rpds::RedBlackTreeMapSync as PersistentMap;
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
-use tidelog_wire::ids::{LogId, Offset, QueueId};
+use tidelog_wire::ids::QueueId;
 
 use super::command::{
-    COPIES, DEAD_LETTERS, DeadLetter, GROUP_SUBSCRIPTIONS_MAX, QueueKey, SHARE_GROUPS_MAX,
-    SHARE_SETTINGS_MAX, SUBSCRIPTIONS_MAX, ShareChange,
+    COPIES, DEAD_LETTERS, GROUP_SUBSCRIPTIONS_MAX, QueueKey, SHARE_GROUPS_MAX, SHARE_SETTINGS_MAX,
+    SUBSCRIPTIONS_MAX, ShareChange,
 };
 use super::refusal::QueueRefusal;
 use crate::channels::check_name;
@@ -194,36 +194,13 @@ impl Catalogue {
         queue.get() < self.next_producer.get().unsigned_abs() && self.share_groups.owner(queue).is_none()
     }
 
-    /// The first of a queue's `dead_letters` from `log_start` on whose record `retention.finished` must keep. Its group copies
-    /// records, but no letter certainly has this one.
-    ///
-    /// A letter does not count if its channel is deleted or compacted, or if an earlier compaction may have passed it. So it
-    /// does not count either while `compacted_to` has no answer for its log.
+    /// Whether `retention.finished` must keep the records of a queue's dead letters that lack a copy. Its group copies records.
     #[must_use]
-    pub fn first_without_copy(
-        &self,
-        key: QueueKey,
-        dead_letters: &BTreeMap<Offset, DeadLetter>,
-        log_start: Offset,
-        compacted_to: impl Fn(LogId) -> Option<Offset>,
-    ) -> Option<Offset> {
-        let ((_, group), channel) =
-            self.share_groups.owner(key.queue).zip(self.channel_of(key.log.generation))?;
+    pub fn needs_copies(&self, key: QueueKey) -> bool {
+        let found = self.share_groups.owner(key.queue).zip(self.channel_of(key.log.generation));
+        let Some(((_, group), channel)) = found else { return false };
         let copies = group.settings.get(COPIES).is_none_or(|text| text.trim().eq_ignore_ascii_case("true"));
-        if !copies || group.target().is_none() || !self.settings(channel).removes_finished() {
-            return None;
-        }
-        // The offset from which a log keeps its letters.
-        let safe_from = |log: LogId| {
-            let target = self.channel_of(log.generation).filter(|target| target.is_live())?;
-            compacted_to(log).filter(|_| !self.settings(target).compacts())
-        };
-        let mut known = BTreeMap::new();
-        let mut has_copy = |dead: &DeadLetter| {
-            let Some((log, offset)) = dead.letter.filter(|_| dead.has_copy) else { return false };
-            known.entry(log).or_insert_with(|| safe_from(log)).is_some_and(|from| offset >= from)
-        };
-        dead_letters.range(log_start..).find(|(_, dead)| !has_copy(dead)).map(|(offset, _)| *offset)
+        copies && group.target().is_some() && self.settings(channel).removes_finished()
     }
 
     pub(crate) fn change_share_group(&mut self, name: &str, change: ShareChange) -> Result<Outcome, Refusal> {

@@ -64,8 +64,9 @@ pub enum QueueRequest {
     /// Points the dead letters of one queue to the `copies` of deleted logs: each has the deleted log, its copy, and the end
     /// of what was copied. Needs `alter` on the cluster. The log's leader answers.
     Relink { group: String, log: LogId, copies: Vec<(LogId, (LogId, Offset))> },
-    /// Between nodes: asks where compaction may have removed letters. The log's leader answers.
-    LetterGaps { log: LogId },
+    /// Between nodes: asks where a log with letters may have gaps, and whether it has the letters at `offsets`. `known` is
+    /// the last answer. The log's leader answers.
+    CheckLetters { log: LogId, known: Option<LetterGaps>, offsets: Vec<Offset> },
 }
 
 /// The parameters of [`QueueRequest::Reserve`].
@@ -247,17 +248,19 @@ pub enum QueueAnswer {
     Reserved(bool),
     /// To `Relink`: the number of records that still depend on a letter in a deleted log.
     Relinked(u64),
-    /// To `LetterGaps`.
-    LetterGaps(LetterGaps),
+    /// To `CheckLetters`: whether the log has each of the first offsets. The list may be empty.
+    CheckedLetters(LetterGaps, Vec<bool>),
 }
 
-/// Where a log with dead letters may have gaps. Both offsets only rise.
+/// Where a log with dead letters may have gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LetterGaps {
-    /// Compaction may remove letters below this offset, or has done so.
-    pub compacted_to: Offset,
-    /// Only the archive has the letters below this offset, so no new gap appears among them.
-    pub local_start: Offset,
+    /// It has no letter below this offset.
+    pub log_start: Offset,
+    /// It has each letter from this offset on. The earlier ones are compacted, or copied from another log.
+    pub end: Offset,
+    /// The sum of the two offsets of its compaction goal, once the leader has reached that. No gap appears while it stays the same.
+    pub reached: Option<u64>,
 }
 
 /// The records that one request has locked.
@@ -398,7 +401,7 @@ impl QueueRequest {
             Self::ReadLetters { .. } => "ReadLetters",
             Self::Reserve(_) => "ReserveMember",
             Self::Relink { .. } => "RelinkLetters",
-            Self::LetterGaps { .. } => "LetterGaps",
+            Self::CheckLetters { .. } => "CheckLetters",
         }
     }
 
@@ -412,7 +415,7 @@ impl QueueRequest {
                 | Self::List
                 | Self::DeadLetters { .. }
                 | Self::ReadLetters { .. }
-                | Self::LetterGaps { .. }
+                | Self::CheckLetters { .. }
                 | Self::Reserve(_)
                 | Self::Describe { .. }
                 | Self::Manage { step: QueueStep::Describe(_), .. }

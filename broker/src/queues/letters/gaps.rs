@@ -1,12 +1,16 @@
-//! Asks the leaders of logs with letters where compaction may have left gaps.
+//! Asks the leaders of logs with letters which of these still exist.
 //!
-//! 1. The timer collects the logs whose letters are the only copies of jobs, or will be after `retention.finished`.
-//! 2. It asks for each log without a current answer: at first, and after each change of its channel.
-//! 3. It asks again now and then, because the local start rises, and a goal may be committed just after such a change.
+//! 1. The timer collects the letters that may be the only copies of jobs, now or after `retention.finished`.
+//! 2. The leader of each log names the offsets that may have gaps: those that it has compacted, or copied from another log.
+//! 3. It reads each letter among these offsets once, and again after a further compaction.
+//! 4. The timer repeats the question after each change of the channel, and every 10 s.
 //!
-//! Not here: keeping the answers ([`NodeHandle::letter_gaps`]), and reading the letters among the gaps (`super::compacted`).
+//! The leader confirms only a new answer with a majority. So a repetition wakes no hibernated group.
+//!
+//! Not here: what the answers mean for retention ([`NodeHandle::first_without_copy`]), and for a queue (`super::lost`).
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,19 +18,26 @@ use bytes::Bytes;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
+use tidelog_state::queues::goal_sum;
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{GroupId, LogId, Offset};
-use tidelog_wire::protocol::{Answer, LetterGaps, QueueAnswer, QueueRequest, Request};
+use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, Offset};
+use tidelog_wire::protocol::{
+    Answer, DEAD_LETTERS_PER_REQUEST_MAX, LetterGaps, QueueAnswer, QueueRequest, Request,
+};
 use tokio::sync::Mutex;
 
-use super::lost::with_dead_letters;
+use super::lost::{read_exposed, with_dead_letters};
 use crate::effects::Deadline;
 use crate::error::BrokerError;
 use crate::place::read_barrier;
-use crate::queues::{QueueLocation, WorkQueues};
+use crate::queues::WorkQueues;
+use crate::queues::pages::Pages;
+use crate::records::committed::Isolation;
 
-/// The time between two questions about one log. Each one wakes its raft group.
-const REFRESH: Duration = Duration::from_secs(60);
+/// The time between two questions about a log, if nothing is unknown.
+const REFRESH: Duration = Duration::from_secs(10);
+/// A leader begins no further read for one answer after this time.
+const READ_TIME: Duration = Duration::from_millis(200);
 
 /// Asks for the queues of the `led` groups, unless the last questions still have the `turn`. That has the next refresh.
 pub(in crate::queues) fn ask_leaders(
@@ -37,56 +48,99 @@ pub(in crate::queues) fn ask_leaders(
 ) {
     let Ok(mut refresh) = Arc::clone(turn).try_lock_owned() else { return };
     let (catalogue, effects) = (handle.catalogue(), queues.context.effects());
-    let mut logs = needed(handle, &catalogue, led);
-    handle.retain_letter_gaps(&logs);
+    let mut logs = unread_letters(handle, &catalogue, led);
+    handle.retain_checked_letters(|log| logs.contains_key(log));
     if effects.has_passed(*refresh) {
         *refresh = effects.after(REFRESH);
     } else {
-        logs.retain(|log| handle.letter_gaps(&catalogue, *log).is_none());
+        logs.retain(|log, unread| !unread.is_empty() || handle.checked_letters(&catalogue, *log).is_none());
     }
     if logs.is_empty() {
         return;
     }
     let (cluster, handle) = (Arc::clone(&queues.shared.cluster), handle.clone());
     effects.executor.spawn(Box::pin(async move {
-        for log in logs {
-            let answer = cluster.call(Request::Queues(QueueRequest::LetterGaps { log }), Bytes::new()).await;
-            if let Ok(Answer::Queues(QueueAnswer::LetterGaps(gaps))) = answer {
-                handle.note_letter_gaps(log, gaps, Arc::clone(&catalogue));
+        for (log, mut offsets) in logs {
+            // The newest ones first, so that a failed archive holds no others back.
+            offsets.sort_unstable_by_key(|offset| Reverse(*offset));
+            offsets.truncate(DEAD_LETTERS_PER_REQUEST_MAX);
+            let known = handle.checked_letters(&catalogue, log).map(|checked| checked.gaps);
+            let request = QueueRequest::CheckLetters { log, known, offsets: offsets.clone() };
+            let answer = cluster.call(Request::Queues(request), Bytes::new()).await;
+            if let Ok(Answer::Queues(QueueAnswer::CheckedLetters(gaps, exist))) = answer {
+                let read = offsets.into_iter().zip(exist).collect();
+                handle.note_checked_letters(Arc::clone(&catalogue), log, gaps, read);
             }
         }
         drop(refresh);
     }));
 }
 
-fn needed(handle: &NodeHandle, catalogue: &Catalogue, led: &BTreeSet<GroupId>) -> BTreeSet<LogId> {
-    let mut logs = BTreeSet::new();
-    for QueueLocation { key, group } in with_dead_letters(handle, led) {
-        let (Some(channel), Some(start), Some(stored)) = (
-            catalogue.channel_of(key.log.generation),
-            handle.log_start(key.log),
-            handle.readers().queues(group),
-        ) else {
-            continue;
-        };
-        let end = if catalogue.settings(channel).removes_finished() { Offset(u64::MAX) } else { start };
-        stored.read(|queues| {
-            let dead = queues.all().get(&key).into_iter().flat_map(|queue| queue.dead_letters.range(..end));
-            logs.extend(dead.filter_map(|(_, dead)| Some(dead.letter?.0)));
+/// The logs to ask about, each with the letters that its leader should read now.
+fn unread_letters(
+    handle: &NodeHandle,
+    catalogue: &Catalogue,
+    led: &BTreeSet<GroupId>,
+) -> BTreeMap<LogId, Vec<Offset>> {
+    let mut logs = BTreeMap::new();
+    for place in with_dead_letters(handle, led) {
+        let needs_copies = catalogue.needs_copies(place.key);
+        read_exposed(handle, place, |queue, end| {
+            let needed = queue.dead_letters.iter().take_while(|(offset, _)| needs_copies || **offset < end);
+            for (log, offset) in needed.filter_map(|(_, dead)| dead.copy()) {
+                let (checked, unread) =
+                    logs.entry(log).or_insert_with(|| (handle.checked_letters(catalogue, log), Vec::new()));
+                let is_due = checked
+                    .as_ref()
+                    .is_some_and(|checked| checked.gaps.reached.is_some() && checked.has(offset).is_none());
+                unread.extend(is_due.then_some(offset));
+            }
         });
     }
-    logs.retain(|log| catalogue.channel_of(log.generation).is_some_and(Channel::is_live));
-    logs
+    logs.retain(|log, _| catalogue.channel_of(log.generation).is_some_and(Channel::is_live));
+    logs.into_iter().map(|(log, (_, unread))| (log, unread)).collect()
 }
 
 impl WorkQueues<'_> {
-    /// Answers [`QueueRequest::LetterGaps`], with each goal that was committed before.
-    pub(in crate::queues) async fn letter_gaps(self, log: LogId) -> Result<LetterGaps, BrokerError> {
+    /// Answers [`QueueRequest::CheckLetters`]. A failed read ends the list.
+    pub(in crate::queues) async fn check_letters(
+        self,
+        log: LogId,
+        known: Option<LetterGaps>,
+        offsets: Vec<Offset>,
+    ) -> Result<QueueAnswer, BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
-        let handle = self.context.open()?;
-        read_barrier(handle, self.context.led_group(handle, log)?, self.context.limits().request).await?;
-        let found = handle.reader(log).zip(handle.compaction_goal(log));
-        let (reader, goal) = found.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?;
-        Ok(LetterGaps { compacted_to: goal.keys, local_start: reader.start() })
+        let (handle, effects) = (self.context.open()?, self.context.effects());
+        let group = self.context.led_group(handle, log)?;
+        if known.is_none() || known != gaps_of(handle, log) {
+            read_barrier(handle, group, self.context.limits().request).await?;
+        }
+        let gaps =
+            gaps_of(handle, log).ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?;
+        let (mut pages, mut exist, deadline) =
+            (Pages::new(log, Isolation::Uncommitted), Vec::new(), effects.after(READ_TIME));
+        for offset in offsets {
+            if gaps.reached.is_none() || effects.has_passed(deadline) {
+                break;
+            }
+            let Ok(letter) = pages.decoded(self, offset).await else { break };
+            exist.push(letter.is_some());
+        }
+        Ok(QueueAnswer::CheckedLetters(gaps, exist))
     }
+}
+
+fn gaps_of(handle: &NodeHandle, log: LogId) -> Option<LetterGaps> {
+    let (reader, goal, log_start) =
+        (handle.reader(log)?, handle.compaction_goal(log)?, handle.log_start(log)?);
+    // Only copied records have epoch 0.
+    let is_copy = reader.epoch_at(log_start) == Some(LeaderEpoch::ZERO);
+    let copied_to = if is_copy { reader.epoch_end(LeaderEpoch::ZERO).1 } else { Offset::ZERO };
+    // Segments that have left the node never change.
+    let has_reached = reader.compacted().has_reached(goal) || goal.keys <= reader.start();
+    Some(LetterGaps {
+        log_start,
+        end: goal.keys.max(copied_to),
+        reached: has_reached.then(|| goal_sum(goal)),
+    })
 }

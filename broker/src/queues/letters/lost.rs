@@ -1,59 +1,57 @@
 //! Finds the dead letters that have lost both their record and their letter.
 //!
-//! 1. The timer looks for dead letters below the start of their log. Only their letters have these jobs.
-//! 2. It asks the leader of each log with such letters for its start, one after the other, and then pauses.
-//! 3. The task of a queue counts the dead letters before that start as removed.
-//! 4. No start shows what [compaction](super::compacted) has removed. So that needs reads, and lengthens the pause.
+//! 1. A dead letter is *exposed* if it is below the start of its log, or if the log may have a gap at its offset.
+//! 2. The timer looks for exposed ones without a copy, or whose letters are [gone](super::gaps).
+//! 3. A search reads their records, and then pauses. The task of the queue counts those without one as removed.
 //!
-//! A log start only rises, so an old answer is safe. Without an answer nothing counts. Nor does anything count for a deleted
-//! channel, because an operator may restore it.
+//! Neither a record nor a letter returns, so an old answer is safe. Without an answer nothing counts. Nor does a letter in a
+//! deleted channel, because an operator may restore that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tidelog_node::runtime::NodeHandle;
-use tidelog_state::channels::Channel;
-use tidelog_state::queues::QueueKey;
-use tidelog_wire::ids::{GroupId, LogId, Offset};
-use tidelog_wire::protocol::{Answer, OffsetSpec, Request};
+use tidelog_state::queues::{DeadLetter, Queue, QueueKey};
+use tidelog_wire::ids::{GroupId, Offset};
 use tokio::sync::Mutex;
 
-use super::compacted::{self, Archived};
 use crate::queues::jobs::Job;
+use crate::queues::pages::Pages;
 use crate::queues::{QueueLocation, WorkQueues};
+use crate::records::committed::Isolation;
 
 /// The shortest and the longest pause between two searches of a node.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(600));
 /// Between these, the pause is so many times as long as the reads.
 const REST: u32 = 50;
 
-/// For each log with letters: the queues with only copies there, and the first such letter of each.
-type OnlyCopies = BTreeMap<LogId, BTreeMap<(QueueKey, GroupId), Offset>>;
-
-/// Begins a search for the queues of the `led` groups, unless the last one still has the `turn`. That has what the
-/// earlier ones have read from the archive.
+/// Begins a search for the queues of the `led` groups, unless the last one still has the `turn`. That has the records which
+/// earlier ones have found in segments that only the archive has. These never change.
 pub(in crate::queues) fn search(
     queues: WorkQueues<'_>,
     handle: &NodeHandle,
     led: &BTreeSet<GroupId>,
-    turn: &Arc<Mutex<BTreeMap<QueueKey, Archived>>>,
+    turn: &Arc<Mutex<BTreeMap<QueueKey, BTreeSet<Offset>>>>,
 ) {
     let Ok(mut archived) = Arc::clone(turn).try_lock_owned() else { return };
-    let mut exposed = with_dead_letters(handle, led);
-    let all = only_copies(handle, &exposed);
-    exposed.retain(|place| compacted::is_exposed(handle, *place));
-    let keys: BTreeSet<QueueKey> = exposed.iter().map(|place| place.key).collect();
-    archived.retain(|key, _| keys.contains(key));
-    if all.is_empty() && exposed.is_empty() {
+    let all: BTreeMap<_, _> = with_dead_letters(handle, led)
+        .into_iter()
+        .map(|place| (place.key, (place, without_letter(handle, place))))
+        .filter(|(_, (_, exposed))| !exposed.is_empty())
+        .collect();
+    archived.retain(|key, _| all.contains_key(key));
+    if all.is_empty() {
         return;
     }
-    let (shared, effects) = (Arc::clone(queues.shared), queues.context.effects().clone());
+    let (shared, handle, effects) =
+        (Arc::clone(queues.shared), handle.clone(), queues.context.effects().clone());
     queues.context.effects().executor.spawn(Box::pin(async move {
-        tell_queues(shared.own(), all).await;
         let begun = effects.now();
-        Box::pin(compacted::tell_queues(shared.own(), exposed, &mut archived)).await;
+        for (key, (place, exposed)) in all {
+            let archived = archived.entry(key).or_default();
+            Box::pin(tell_queue(shared.own(), &handle, place, exposed, archived)).await;
+        }
         let took = effects.now().saturating_sub(begun);
         effects.sleep(took.saturating_mul(REST).clamp(PAUSES.0, PAUSES.1)).await;
         drop(archived);
@@ -73,33 +71,60 @@ pub(super) fn with_dead_letters(handle: &NodeHandle, led: &BTreeSet<GroupId>) ->
     all
 }
 
-fn only_copies(handle: &NodeHandle, places: &[QueueLocation]) -> OnlyCopies {
-    let (catalogue, mut all) = (handle.catalogue(), OnlyCopies::new());
-    for &QueueLocation { key, group } in places {
-        let Some(stored) = handle.readers().queues(group) else { continue };
-        let start = handle.log_start(key.log).unwrap_or_default();
-        stored.read(|queues| {
-            let below =
-                queues.all().get(&key).into_iter().flat_map(|queue| queue.dead_letters.range(..start));
-            for (log, offset) in below.filter_map(|(_, dead)| dead.letter) {
-                let first = all.entry(log).or_default().entry((key, group)).or_insert(offset);
-                *first = offset.min(*first);
-            }
-        });
-    }
-    all.retain(|log, _| catalogue.channel_of(log.generation).is_some_and(Channel::is_live));
+/// Calls `read` with a stored queue, and the offset below which its dead letters are exposed.
+pub(super) fn read_exposed(
+    handle: &NodeHandle,
+    QueueLocation { key, group }: QueueLocation,
+    read: impl FnOnce(&Queue, Offset),
+) {
+    let Some((start, stored)) = handle.log_start(key.log).zip(handle.readers().queues(group)) else { return };
+    let end = start.max(handle.compaction_goal(key.log).unwrap_or_default().keys);
+    stored.read(|queues| {
+        if let Some(queue) = queues.all().get(&key) {
+            read(queue, end.max(queue.progress.source_lost_to));
+        }
+    });
+}
+
+/// The exposed dead letters of a queue whose records certainly are in no letter.
+fn without_letter(handle: &NodeHandle, place: QueueLocation) -> BTreeMap<Offset, DeadLetter> {
+    let (catalogue, mut known, mut all) = (handle.catalogue(), BTreeMap::new(), BTreeMap::new());
+    read_exposed(handle, place, |queue, end| {
+        all.extend(queue.dead_letters.range(..end).filter(|(_, dead)| {
+            let Some((log, offset)) = dead.copy() else { return true };
+            let checked = known.entry(log).or_insert_with(|| handle.checked_letters(&catalogue, log));
+            checked.as_ref().is_some_and(|checked| checked.has(offset) == Some(false))
+        }));
+    });
     all
 }
 
-async fn tell_queues(queues: WorkQueues<'_>, all: OnlyCopies) {
-    for (log, firsts) in all {
-        let request = Request::OffsetAt { log, at: OffsetSpec::Earliest, any_replica: false };
-        let answer = queues.shared.cluster.call(request, Bytes::new()).await;
-        let Ok(Answer::Offset { offset: start }) = answer else { continue };
-        for ((key, group), first) in firsts {
-            if first < start {
-                queues.send_job(key, group, Job::LettersStart((log, start)));
+/// Tells a queue which of the `exposed` dead letters have no record. A failed read is repeated in the next search.
+async fn tell_queue(
+    queues: WorkQueues<'_>,
+    handle: &NodeHandle,
+    QueueLocation { key, group }: QueueLocation,
+    exposed: BTreeMap<Offset, DeadLetter>,
+    archived: &mut BTreeSet<Offset>,
+) {
+    let Some((start, reader)) = handle.log_start(key.log).zip(handle.reader(key.log)) else { return };
+    let (mut pages, mut lost, mut skips_archive) =
+        (Pages::new(key.log, Isolation::Uncommitted), Vec::new(), false);
+    archived.retain(|offset| exposed.contains_key(offset));
+    for (offset, dead) in exposed {
+        let is_archived = offset < reader.start();
+        if offset < start {
+            lost.push((offset, dead));
+        } else if !(is_archived && (skips_archive || archived.contains(&offset))) {
+            match pages.decoded(queues, offset).await {
+                Ok(None) => lost.push((offset, dead)),
+                Ok(Some(_)) => archived.extend(is_archived.then_some(offset)),
+                Err(_) if is_archived => skips_archive = true,
+                Err(_) => break,
             }
         }
+    }
+    if !lost.is_empty() {
+        queues.send_job(key, group, Job::Lost(lost));
     }
 }

@@ -220,8 +220,7 @@ impl NodeHandle {
         }
         let log_start = self.log_start(log).unwrap_or_default();
         let needed = |key: QueueKey, queue: &Queue| {
-            let compacted_to = |target| Some(self.letter_gaps(&catalogue, target)?.compacted_to);
-            let dead = catalogue.first_without_copy(key, &queue.dead_letters, log_start, compacted_to);
+            let dead = self.first_without_copy(&catalogue, key, queue, log_start);
             dead.into_iter().fold(queue.start(), Offset::min)
         };
         let (start, queue) = self.readers().queues(channel.group(log.partition)?)?.read(|queues| {

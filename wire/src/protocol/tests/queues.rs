@@ -10,6 +10,8 @@ fn report() -> FailureReport {
     FailureReport { message: "m".to_owned(), exit_code: Some(65), output: "o".to_owned() }
 }
 
+const GAPS: LetterGaps = LetterGaps { log_start: Offset(7), end: Offset(8), reached: Some(9) };
+
 pub(super) fn requests() -> Vec<Request> {
     let (group, channel, starts) = (|| "mail".to_owned(), || "jobs".to_owned(), || vec![(LOG, Offset(7))]);
     let kinds = [
@@ -67,7 +69,7 @@ pub(super) fn requests() -> Vec<Request> {
             is_over: true,
         }),
         QueueRequest::Relink { group: group(), log: LOG, copies: vec![(LOG, (LOG, Offset(7)))] },
-        QueueRequest::LetterGaps { log: LOG },
+        QueueRequest::CheckLetters { log: LOG, known: Some(GAPS), offsets: vec![Offset(7)] },
     ];
     let usage = [UsageRequest::Queues, UsageRequest::NodeQueues { with_ages: true }];
     all.map(Request::Queues).into_iter().chain(usage.map(Request::Usage)).collect()
@@ -123,7 +125,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         QueueAnswer::Letters(vec![None, Some(vec![1, 2])]),
         QueueAnswer::Reserved(true),
         QueueAnswer::Relinked(5),
-        QueueAnswer::LetterGaps(LetterGaps { compacted_to: Offset(8), local_start: Offset(7) }),
+        QueueAnswer::CheckedLetters(GAPS, vec![true, false]),
     ];
     let errors = [ErrorCode::LockLost, ErrorCode::NotSubscribed]
         .map(|code| Err(ErrorReply { code, message: String::new(), retry: Retry::Never }));

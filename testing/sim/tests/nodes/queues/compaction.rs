@@ -1,6 +1,8 @@
 //! A queue counts the jobs that compaction removes. All jobs here have the same key.
 
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_wire::ids::Chain;
+use tidelog_wire::records::with_records;
 
 use super::*;
 
@@ -275,5 +277,112 @@ fn a_dead_letter_counts_as_removed_if_its_record_is_in_a_gap_that_only_the_archi
         cluster.trim_three_records(letters).await;
 
         cluster.wait("two jobs count", |cluster| cluster.counts_of(jobs) == (1, 2)).await;
+    });
+}
+
+/// Regression: a queue read the letters below an ended compaction every 10 s, and asked for their gaps every minute. Each
+/// request woke their raft group, for as long as the dead letters existed.
+#[test]
+fn the_group_of_letters_that_are_the_only_copies_stays_hibernated() {
+    Cluster::for_queues().with_ordered_messages().play(async |cluster| {
+        let [jobs, letters @ (group, _)] = cluster.begin_with_rejected_jobs(true).await;
+        cluster.decide_compaction(letters).await;
+        cluster.carry_out_compaction(letters).await;
+        cluster.trim_three_records(jobs).await;
+        cluster.wait("one letter is left", |cluster| cluster.counts_of(jobs) == (1, 2)).await;
+        cluster.pause(Duration::from_secs(60)).await;
+
+        let is_hibernated = |cluster: &Cluster| {
+            cluster.handles().iter().all(|node| node.status(group).is_some_and(|status| status.hibernated))
+        };
+        cluster.wait("the group hibernates", is_hibernated).await;
+        cluster.throughout(Duration::from_secs(70), "no request wakes it", is_hibernated).await;
+    });
+}
+
+/// An operator lets dead letters expire in their channel. That ends a job as soon as its record goes too, whichever goes first.
+///
+/// Regression: expired letters below an ended compaction stopped `retention.finished` until somebody discarded them.
+#[test]
+fn dead_letters_whose_letters_have_expired_hold_no_disk_and_count_as_removed() {
+    for was_compacted in [false, true] {
+        Cluster::for_queues().with_ordered_messages().play(async |cluster| {
+            let [jobs, letters] = cluster.begin_with_rejected_jobs(true).await;
+            if was_compacted {
+                cluster.decide_compaction(letters).await;
+                cluster.carry_out_compaction(letters).await;
+            }
+            cluster.trim_three_records(letters).await;
+            cluster.end_first_segment(jobs).await;
+            let are_kept = |cluster: &Cluster| cluster.counts_of(jobs) == (3, 0);
+            cluster.throughout(Duration::from_secs(30), "the log has the jobs", are_kept).await;
+
+            cluster.change_setting("jobs", FINISHED).await;
+
+            cluster.wait("all three count", |cluster| cluster.counts_of(jobs) == (0, 3)).await;
+            assert_eq!(cluster.node(0).log_start(jobs.1), Some(Offset(3)));
+        });
+    }
+}
+
+impl Cluster {
+    /// Begins with three dead letters whose channel was deleted and restored. The copy is not compacted, and has either all
+    /// letters or a gap in their place. Returns the log of the jobs.
+    async fn begin_with_restored_letters(&mut self, has_gap: bool) -> PlacedLog {
+        let [jobs, (_, original)] = self.begin_with_rejected_jobs(true).await;
+        let delete = Command::Meta(MetaCommand::DeleteChannels(vec![original.generation]));
+        self.done(GroupId::META, delete, |outcome| matches!(outcome, Outcome::ChannelsDeleted(_))).await;
+
+        let (group, log) = self.channel_with("restored", &[]).await;
+        let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+        for _ in 0..3 {
+            assert_eq!(builder.push(TimestampMs(7), Some(b"key"), Some(b"job"), &[]), Ok(Pushed::Taken));
+        }
+        let whole = AnyBatch::parse(builder.build(None).unwrap().into_bytes(), BatchLimits::CAP).unwrap();
+        let batch = if has_gap { with_records(&whole, &[]) } else { whole }.bytes().clone();
+        let (append_time, after) = (self.node(0).append_time(), has_gap.then_some(Chain(1)));
+        let copy = Command::Copy { log, append_time, base: Offset(0), chain: Chain(0), after, batch };
+        self.done(group, copy, |outcome| matches!(outcome, Outcome::Appended { .. })).await;
+        self.add_job((group, log), b"later", ("kind", "any")).await;
+
+        let copies = vec![(original, (log, Offset(3)))];
+        self.ask_queues(QueueRequest::Relink { group: GROUP.to_owned(), log: jobs.1, copies }).await;
+        jobs
+    }
+}
+
+/// Regression: a restored dead-letter channel had the gaps of its source, but no compaction goal. A letter in such a gap counted
+/// as a copy, so `retention.finished` removed the last one. The letters that the restore has returned must hold no disk.
+#[test]
+fn retention_of_finished_records_keeps_dead_letters_only_if_their_restored_channel_lacks_them() {
+    for has_gap in [false, true] {
+        Cluster::for_queues().with_ordered_messages().play(async |cluster| {
+            let jobs @ (_, log) = cluster.begin_with_restored_letters(has_gap).await;
+            cluster.end_first_segment(jobs).await;
+
+            cluster.change_setting("jobs", FINISHED).await;
+
+            if has_gap {
+                cluster.check_that_only_a_discard_frees(log).await;
+            } else {
+                let is_freed = |cluster: &Cluster| cluster.node(0).log_start(log) == Some(Offset(3));
+                cluster.wait("retention goes on", is_freed).await;
+                let are_kept = |cluster: &Cluster| cluster.counts_of(jobs) == (3, 0);
+                cluster.throughout(Duration::from_secs(30), "the letters have the jobs", are_kept).await;
+            }
+        });
+    }
+}
+
+/// Regression: a trim removed the records of dead letters, and their restored channel had a gap in the place of their letters.
+/// They stayed in the list until a retry.
+#[test]
+fn a_dead_letter_counts_as_removed_if_its_letter_is_in_a_gap_of_a_restored_channel() {
+    Cluster::for_queues().with_ordered_messages().play(async |cluster| {
+        let jobs = cluster.begin_with_restored_letters(true).await;
+
+        cluster.trim_three_records(jobs).await;
+
+        cluster.wait("all three count", |cluster| cluster.counts_of(jobs) == (0, 3)).await;
     });
 }
