@@ -162,6 +162,7 @@ pub(crate) fn start(
         metrics: Arc::clone(&config.metrics),
         time: wiring.time,
         uses: Mutex::default(),
+        checked_letters: Mutex::default(),
         archive,
         watchdog,
         outbox: Outbox::default(),
