@@ -210,7 +210,9 @@ impl Context {
         &self.shared.metrics
     }
 
-    pub(crate) fn effects(&self) -> &Effects {
+    /// The time, threads and random numbers of the node.
+    #[must_use]
+    pub fn effects(&self) -> &Effects {
         &self.shared.effects
     }
 

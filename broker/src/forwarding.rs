@@ -83,11 +83,13 @@ impl Shared {
 }
 
 impl Cluster for Shared {
-    fn call(&self, request: Request, payload: Bytes) -> PendingAnswer<'_> {
+    type Error = ErrorReply;
+
+    fn call(&self, request: Request, payload: Bytes) -> PendingAnswer<'_, ErrorReply> {
         Box::pin(self.own().route(request, payload))
     }
 
-    fn send(&self, node: NodeId, request: Request) -> PendingAnswer<'_> {
+    fn send(&self, node: NodeId, request: Request) -> PendingAnswer<'_, ErrorReply> {
         Box::pin(self.own().send(node, request, Bytes::new()))
     }
 }

@@ -57,7 +57,7 @@ use std::sync::Arc;
 use tidelog_node::runtime::{NodeHandle, Pace};
 use tidelog_state::queues::QueueKey;
 use tidelog_wire::ids::GroupId;
-use tidelog_wire::protocol::Cluster;
+use tidelog_wire::protocol::{Cluster, ErrorReply};
 
 use crate::channels::{self, Channels};
 use crate::context::Context;
@@ -88,7 +88,7 @@ pub(crate) struct Shared {
     /// The context of the node itself, for tasks and timers.
     own: Arc<Context>,
     /// Takes requests to the leaders of other logs, with the permissions of the node itself.
-    cluster: Arc<dyn Cluster>,
+    cluster: Arc<dyn Cluster<Error = ErrorReply>>,
     table: QueueTable,
     members: Members,
 }
@@ -96,7 +96,7 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(
         own: &Arc<Context>,
-        cluster: Arc<dyn Cluster>,
+        cluster: Arc<dyn Cluster<Error = ErrorReply>>,
         table: QueueTable,
         members: Members,
         channels: &Arc<channels::Shared>,

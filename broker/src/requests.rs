@@ -15,7 +15,8 @@ use futures_util::future::BoxFuture;
 use tidelog_node::runtime::BrokerService;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{
-    Answer, BackupStep, ChannelOptions, ChannelStart, ErrorReply, Forwarded, NewChannel, Request, SettingInfo,
+    Answer, BackupStep, ChannelOptions, ChannelStart, Cluster, ErrorReply, Forwarded, NewChannel,
+    PendingAnswer, Request, RequestError, SettingInfo,
 };
 
 use crate::forwarding::{ANSWER_BYTES_MAX, Local, has_letters};
@@ -36,8 +37,8 @@ impl Broker {
         Box::pin(answer(self, request))
     }
 
-    /// Answers a request on the node that must do so: the leader or the coordinator. Only `Produce` has a `payload`,
-    /// of at most 2 MiB. Repeats the request for 3 s while no node can take it.
+    /// Answers a request on the node that must do so: the leader or the coordinator. A `payload` has
+    /// at most 2 MiB. Repeats the request for 3 s while no node can take it.
     ///
     /// Records count for the client's quota on this node, because a wait on the leader would block other forwarded requests.
     pub async fn call(&self, request: Request, payload: Bytes) -> Result<Answer, ErrorReply> {
@@ -70,8 +71,22 @@ impl Broker {
         if let Request::Queues(request) = request {
             return self.queues().answer(request, payload).await;
         }
-        let Request::Produce { .. } = request else { return self.answer(request).await };
+        if !matches!(request, Request::Produce { .. } | Request::Copy { .. } | Request::Import { .. }) {
+            return self.answer(request).await;
+        }
         self.records().append(&request, payload).await.await.map(Answer::from)
+    }
+}
+
+impl Cluster for Broker {
+    type Error = RequestError;
+
+    fn call(&self, request: Request, payload: Bytes) -> PendingAnswer<'_, RequestError> {
+        Box::pin(async move { Ok(self.call(request, payload).await?) })
+    }
+
+    fn send(&self, node: NodeId, request: Request) -> PendingAnswer<'_, RequestError> {
+        Box::pin(async move { Ok(self.call_node(node, request).await?) })
     }
 }
 

@@ -23,10 +23,6 @@ use crate::cluster::CallError;
 use crate::error::{ClientError, Outcome};
 use crate::link::Lane;
 
-/// Most bytes of commits in one request. A node accepts 64 KiB with the name of the consumer group.
-const COMMITS_BYTES_MAX: usize = 48 << 10;
-/// Upper limit for the bytes of a commit without its metadata.
-const COMMIT_BYTES: usize = 48;
 /// Most bytes of names in one request, so that its header stays within the limit.
 const NAME_BYTES_PER_REQUEST_MAX: usize = 32 * 1024;
 /// Number of further nodes to ask if the first one returned outdated members.
@@ -285,15 +281,6 @@ impl Client {
         ask!(self, Target::Any, request, Answer::SaltCluster(cluster) => cluster)
     }
 
-    /// Adds a user with the keys from a backup. Succeeds if the user has these keys already.
-    ///
-    /// # Errors
-    /// [`ClientError::Refused`] if the user has other keys, or if the salts of the existing users belong to
-    /// another cluster; [`ClientError::Timeout`].
-    pub async fn add_user(&self, name: &str, keys: UserKeys) -> Result<(), ClientError> {
-        self.change_access(AccessRequest::AddUser { name: name.to_owned(), keys: Box::new(keys) }).await
-    }
-
     /// Adds a user, or changes the password of an existing one. `tidelog_tls::scram::user_keys`
     /// computes the keys of a password for [`Client::salt_cluster`]. The password never leaves the caller.
     ///
@@ -445,17 +432,7 @@ impl Client {
     /// [`ClientError::Refused`] if a member reads a log that would get a commit; [`ClientError::Timeout`].
     /// Some commits may have been added before the error, and a repeated call adds the others.
     pub async fn add_commits(&self, name: &str, commits: &[Commit]) -> Result<(), ClientError> {
-        let mut left = commits.iter().peekable();
-        while let Some(first) = left.next() {
-            let bytes_of = |commit: &Commit| commit.metadata.len().saturating_add(COMMIT_BYTES);
-            let (mut commits, mut bytes) = (vec![first.clone()], bytes_of(first));
-            while commits.len() < OFFSETS_PER_REQUEST_MAX
-                && let Some(next) =
-                    left.next_if(|next| bytes.saturating_add(bytes_of(next)) <= COMMITS_BYTES_MAX)
-            {
-                bytes = bytes.saturating_add(bytes_of(next));
-                commits.push(next.clone());
-            }
+        for commits in Commit::portions(commits) {
             let request = Request::Consumers(ConsumerRequest::AddCommits { name: name.to_owned(), commits });
             self.done(Target::Any, request).await?;
         }
@@ -697,22 +674,14 @@ impl Client {
     /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::Timeout`]: nothing was appended.
     /// [`ClientError::MayHaveCommitted`]: the batch may have been appended, or may still be.
     pub async fn append(&self, channel: &str, log: LogId, batch: Bytes) -> Result<Appended, ClientError> {
-        self.append_with(channel, &Request::Produce { log }, log, batch).await
-    }
-
-    pub(crate) async fn append_with(
-        &self,
-        channel: &str,
-        request: &Request,
-        log: LogId,
-        payload: Bytes,
-    ) -> Result<Appended, ClientError> {
-        let call = Call { lane: Lane::Produce, payload, ..self.call_of(leader_of(channel, log), request) };
+        let request = Request::Produce { log };
+        let call =
+            Call { lane: Lane::Produce, payload: batch, ..self.call_of(leader_of(channel, log), &request) };
         match self.answer(call).await? {
             (_, Answer::Produced { base_offset, last_offset, chain, .. }) => {
                 Ok(Appended { base_offset, last_offset, chain })
             }
-            (node, _) => Err(unexpected(node, request)),
+            (node, _) => Err(unexpected(node, &request)),
         }
     }
 }

@@ -66,7 +66,7 @@ impl Client {
     }
 
     /// A call that does not wait long for a node that is down.
-    fn short_call<'a>(&self, node: NodeId, request: &'a Request) -> Call<'a> {
+    pub(crate) fn short_call<'a>(&self, node: NodeId, request: &'a Request) -> Call<'a> {
         let deadline = self.deadline().min(Instant::now() + ANOTHER_NODE);
         Call { deadline, ..self.call_of(Target::Node(node), request) }
     }

@@ -47,7 +47,6 @@ mod client;
 mod clock;
 mod cluster;
 mod consumer;
-mod copies;
 mod dial;
 mod error;
 mod link;
@@ -57,6 +56,7 @@ mod producer;
 mod profile;
 mod queues;
 mod quotas;
+mod requests;
 #[cfg(test)]
 mod tests;
 mod transactions;

@@ -5,7 +5,6 @@
 //!
 //! Not here: taking and acknowledging records (`worker`).
 
-use bytes::Bytes;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 use tidelog_wire::protocol::{
@@ -14,7 +13,7 @@ use tidelog_wire::protocol::{
 };
 
 use crate::admin::{ask, leader_of, unexpected};
-use crate::client::{Call, Client, Target};
+use crate::client::{Client, Target};
 use crate::error::ClientError;
 
 /// The setting of a share group that names its dead-letter channel.
@@ -220,45 +219,6 @@ impl Client {
             all.gone.extend(part.gone);
         }
         Ok(all)
-    }
-
-    /// For restores: replaces the queue of a subscribed group by the `encoded` one of a checkpoint. Returns `false`, and
-    /// changes nothing, if a worker or an operator has used the queue.
-    ///
-    /// # Errors
-    /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::MayHaveCommitted`],
-    /// [`ClientError::Timeout`].
-    pub async fn restore_queue(
-        &self,
-        group: &str,
-        channel: &str,
-        log: LogId,
-        encoded: Bytes,
-    ) -> Result<bool, ClientError> {
-        let request = Request::Queues(QueueRequest::Restore { group: group.to_owned(), log });
-        match self
-            .answer(Call { payload: encoded, ..self.call_of(leader_of(channel, log), &request) })
-            .await?
-        {
-            (_, Answer::Queues(QueueAnswer::Restored(is_replaced))) => Ok(is_replaced),
-            (node, _) => Err(unexpected(node, &request)),
-        }
-    }
-
-    /// For restores: points the dead letters of a queue to the `copies` of deleted logs. Each has the deleted log, its copy,
-    /// and the end of what was copied; 1,024 always fit. Returns how many records still depend on a letter in a deleted log.
-    ///
-    /// # Errors
-    /// As [`Client::restore_queue`].
-    pub async fn relink_letters(
-        &self,
-        group: &str,
-        channel: &str,
-        log: LogId,
-        copies: Vec<(LogId, (LogId, Offset))>,
-    ) -> Result<u64, ClientError> {
-        let request = Request::Queues(QueueRequest::Relink { group: group.to_owned(), log, copies });
-        ask!(self, leader_of(channel, log), request, Answer::Queues(QueueAnswer::Relinked(left)) => left)
     }
 
     /// Deletes a group's queues for one channel, or with `None` the whole group. Succeeds if they do not exist. The

@@ -10,7 +10,7 @@
 //! each branch, and removes it.
 //!
 //! The second part of the table has bugs that the project really had and that somebody found by
-//! reading. The third part is in the broker, and the fourth in transactions. The last defects are in work queues.
+//! reading. The third part is in the broker, the fourth in transactions and work queues, and the last in backups.
 //! `docs/testing/defects.md` says what triggers each one, and which checker should see it.
 
 use std::cell::Cell;
@@ -308,6 +308,11 @@ defects! {
     DeleteUnusedJobs: Long,
     /// Dead letters are written although their principal has lost its rights.
     LettersWithoutRights: Long,
+
+    /// The barrier of a backup lets commits continue before the groups have copied their log ends.
+    ReleaseBeforeEnds: Quick,
+    /// A restore commits the transactions that are open in its backup.
+    CommitOpenTransactions: Quick,
 }
 
 thread_local! {

@@ -1,8 +1,8 @@
-//! `tidelog backup`: takes, lists and deletes backups.
+//! Takes and lists backups.
 //!
-//! The nodes do the work of a backup, so this command needs no access to the store for it:
+//! The nodes do the work of a backup, so the command that takes one needs no access to the store:
 //! 1. It asks which data groups are in use. Their leaders copy the positions of all readers, and then the ends of all
-//!    logs ([`barrier`]).
+//!    logs (`barrier`).
 //! 2. It asks each leader to save the first copy, and then the second one with its segments. A new leader has no copy,
 //!    and saves a later state. Then the command begins again, and finds most segments in the store.
 //! 3. It gives their results to the leader of the meta group, which completes the backup.
@@ -10,35 +10,28 @@
 //! Nodes of release 0.1 make no copies, and save their current state. The order of step 2 is enough for them, because
 //! they have no transactions.
 //!
-//! Listing and deleting use the store directly, so they also work after the cluster is lost.
+//! [`list`] uses the store directly, so it also works after the cluster is lost.
 //!
-//! Not here: what the nodes check (`tidelog_node::runtime`).
+//! Not here: what the nodes check (`tidelog_node::maintenance`).
 
 mod barrier;
-mod list;
-mod place;
+pub mod list;
 
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use clap::{Args, Subcommand};
-use indicatif::ProgressBar;
-use serde_json::json;
-use tidelog_archive::{ArchiveId, BackupName};
-use tidelog_client::{
-    BackupProgress, BackupStep, ChannelState, Client, ClientError, DEAD_LETTER_CHANNEL, ShareGroupInfo,
-};
-use tidelog_wire::ids::{GroupId, LogId, Partition, RaftIndex, Term};
-use tokio::time::{Duration, Instant};
+use fastrand::Rng;
+use tidelog_archive::ArchiveId;
+use tidelog_state::queues::DEAD_LETTERS;
+use tidelog_wire::ids::{Generation, GroupId, Offset, RaftIndex, Term};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::protocol::{BackupProgress, BackupStep, ChannelState, ShareGroupInfo};
 
+use crate::Progress;
+use crate::client::AdminClient;
 use crate::concurrently::each;
-use crate::error::{CliError, Result};
-use crate::online::{self, Timeouts};
-use crate::output::{Output, row, table};
-use crate::values::{channel_name, positive_duration};
-use crate::{progress, times};
-pub(super) use place::ArchiveFlags;
+use crate::error::{OperationError, Result};
 
 /// Groups that are saved at the same time.
 const GROUPS_AT_ONCE: usize = 64;
@@ -59,133 +52,62 @@ struct Barrier<T> {
     ends: T,
 }
 
-/// The flags of `tidelog backup`.
-#[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
-pub(crate) struct Backup {
-    #[command(subcommand)]
-    action: Option<Action>,
-    #[command(flatten)]
-    take: Take,
-}
-
-#[derive(Debug, Subcommand)]
-enum Action {
-    /// Lists the backups, the bytes that they hold in the archive, and which of their records are missing.
-    List(ArchiveFlags),
-    /// Deletes a backup. The nodes then remove the archived records that no channel and no other backup keeps.
-    Delete {
-        /// Name of the backup.
-        name: BackupName,
-        #[command(flatten)]
-        place: ArchiveFlags,
-    },
-}
-
-#[derive(Debug, Args)]
-struct Take {
-    /// Name of the backup: up to 40 lower-case letters, digits, `-` and `.`. Default: the time in UTC.
-    #[arg(long, value_name = "NAME")]
-    name: Option<BackupName>,
-    /// Only this channel, with its cursors, offsets, share groups and their dead-letter channels. Can be repeated.
-    /// Default: the whole cluster.
-    #[arg(long = "channel", value_name = "NAME", value_parser = channel_name)]
-    channels: Vec<String>,
-    /// The cluster deletes the backup at this age, such as 12h or 30d. Until then the archive keeps its records,
-    /// whatever retention and trims remove. Default: until you delete it.
-    #[arg(long, value_name = "AGE", value_parser = positive_duration)]
-    keep: Option<Duration>,
-    /// Checks only the manifests and lengths of segments that were archived before. That finds lost
-    /// objects, but not changed bytes.
-    #[arg(long)]
-    quick: bool,
+/// The backup to take.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Its name.
+    pub name: String,
+    /// Only these channels, with the dead-letter channels of their share groups. Empty: the whole cluster.
+    pub channels: Vec<String>,
+    /// The cluster deletes it at this age. `None`: never.
+    pub keep: Option<Duration>,
+    /// Whether the nodes read all archived bytes. Otherwise they check only manifests and lengths.
+    pub reads_back: bool,
     /// Longest time without progress.
-    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=86_400))]
-    wait_seconds: u64,
+    pub timeout: Duration,
+    /// A random number. The tokens follow from it, by which the nodes tell this backup from all others.
+    pub seed: u64,
 }
 
-impl Backup {
-    pub(crate) const fn has_side_effects(&self) -> bool {
-        !matches!(self.action, Some(Action::List(_)))
-    }
+/// A complete backup.
+#[derive(Clone, Debug)]
+pub struct Taken {
+    /// The name of its cluster in the store.
+    pub cluster: ArchiveId,
+    /// Its channels, with the end of each partition.
+    pub channels: Vec<(String, Generation, Vec<Offset>)>,
 }
 
-/// `is_named` says whether the `profile` is on the command line.
-pub(crate) async fn run(
-    backup: Backup,
-    profile: Option<&Path>,
-    is_named: bool,
-    output: &Output,
-) -> Result<()> {
-    match backup.action {
-        None => take(backup.take, &online::reach(profile, Timeouts::Work).await?, output).await?,
-        Some(Action::List(place)) => output.print(&list::list(&place.open_alone(profile).await?).await?),
-        Some(Action::Delete { name, place }) => {
-            let archive = place.open_alone(profile).await?;
-            if let Some(profile) = profile.filter(|_| is_named) {
-                place.check_owner(archive.id(), profile).await?;
-            }
-            if !archive.backups().await?.contains(&name) {
-                return Err(CliError::NoBackup { name: name.to_string() });
-            }
-            archive.remove_backup(&name).await?;
-            let cluster = archive.id().to_string();
-            let json = json!({ "deleted": name.to_string(), "cluster": cluster });
-            output.show(&format!("deleted backup {name} of cluster {cluster}"), &json);
-        }
-    }
-    Ok(())
-}
-
-async fn take(
-    Take { name, channels, keep, quick, wait_seconds }: Take,
-    client: &Client,
-    output: &Output,
-) -> Result<()> {
+/// Takes a backup. On return, the store has everything that was acknowledged before the call. `progress` counts raft groups.
+///
+/// # Errors
+/// The backup may be incomplete. After [`OperationError::NoBarrier`], it certainly is.
+pub async fn take(client: &AdminClient, options: Options, progress: &dyn Progress) -> Result<Taken> {
+    let Options { name, channels, keep, reads_back, timeout: limit, seed } = options;
     let info = client.archive().await?;
     if keep.is_some() && !barrier::is_needed(client).await? {
         let why = "--keep works only after all nodes are upgraded from release 0.1".to_owned();
-        return Err(CliError::NotBackedUp { why });
+        return Err(OperationError::NotBackedUp { why });
     }
     for channel in &channels {
         client.channel(channel).await?;
     }
-    let limit = Duration::from_secs(wait_seconds);
     let channels = with_dead_letters(client, channels, limit).await?;
-    let token = fastrand::u64(..);
-    let name = name.map_or_else(|| default_name(token), |name| name.to_string());
-    let (group, saved) = (GroupId::META, Vec::new());
-    let step = BackupStep { name: name.clone(), token, channels, reads_back: !quick, group, saved };
-    let bar = progress::steps(info.groups.len() + 1, "saving groups");
-    let progressed = Mutex::new(Instant::now());
-    let asking = Arc::new(Asking { client: client.clone(), keep, limit, progressed, bar });
-    let last = save_data_groups(&asking, step).await?;
+    let step =
+        BackupStep { name, token: seed, channels, reads_back, group: GroupId::META, saved: Vec::new() };
+    let asking = Asking { client, keep, limit, progressed: Mutex::new(client.now()), progress };
+    let last = save_data_groups(&asking, step, Rng::with_seed(seed)).await?;
     let BackupProgress::Complete { channels } = asking.until_done(last).await? else {
         return Err(unexpected(GroupId::META));
     };
-    asking.bar.finish_and_clear();
-    let (mut rows, mut partitions) = (Vec::new(), Vec::new());
-    for (channel, generation, ends) in channels {
-        for (partition, end) in (0..).map(Partition).zip(ends) {
-            let log = LogId { generation, partition }.to_string();
-            rows.push(row(&[&channel, &partition, &end]));
-            partitions
-                .push(json!({ "channel": channel, "partition": partition, "log": log, "archived": end }));
-        }
-    }
-    // The name of the cluster in the store.
-    let cluster = ArchiveId { cluster: info.cluster, origin: info.origin }.to_string();
-    let checked = if quick { "the store lists all its objects" } else { "read back from the store" };
-    let table = table(&["channel", "partition", "end"], rows);
-    let json = json!({ "name": name, "cluster": cluster, "read_back": !quick, "partitions": partitions });
-    output.show(&format!("{table}\ncluster {cluster}\nbackup {name} is complete, and {checked}"), &json);
-    Ok(())
+    progress.finish();
+    Ok(Taken { cluster: ArchiveId { cluster: info.cluster, origin: info.origin }, channels })
 }
 
 /// Adds the dead-letter channels of the share groups of `channels`, and the former ones that still have their letters. A letter
 /// may be the only copy of its job.
 async fn with_dead_letters(
-    client: &Client,
+    client: &AdminClient,
     mut channels: Vec<String>,
     limit: Duration,
 ) -> Result<Vec<String>> {
@@ -200,7 +122,7 @@ async fn with_dead_letters(
     {
         let name = groups.swap_remove(place).name;
         let Some(group) = with_all_queues(client, &name, limit).await? else { continue };
-        let target = group.settings.iter().find(|own| own.name == DEAD_LETTER_CHANNEL);
+        let target = group.settings.iter().find(|own| own.name == DEAD_LETTERS);
         let used: BTreeSet<_> = group.queues.iter().flat_map(|queue| &queue.letter_channels).collect();
         for channel in &existing {
             let has_letters = used.contains(&channel.generation);
@@ -214,34 +136,38 @@ async fn with_dead_letters(
 }
 
 /// Describes a share group. Waits at most `limit` until the leaders of all its queues answer.
-async fn with_all_queues(client: &Client, group: &str, limit: Duration) -> Result<Option<ShareGroupInfo>> {
-    let deadline = Instant::now() + limit;
-    while Instant::now() < deadline {
+async fn with_all_queues(
+    client: &AdminClient,
+    group: &str,
+    limit: Duration,
+) -> Result<Option<ShareGroupInfo>> {
+    let deadline = client.now() + limit;
+    while client.now() < deadline {
         let found = client.share_group(group).await?;
         if found.as_ref().is_none_or(|found| found.unknown.is_empty()) {
             return Ok(found);
         }
-        tokio::time::sleep(PAUSE).await;
+        client.sleep(PAUSE).await;
     }
     let why = format!("a queue of share group {group} has had no leader for {} s", limit.as_secs());
-    Err(CliError::NotBackedUp { why })
+    Err(OperationError::NotBackedUp { why })
 }
 
 /// Saves all data groups in the state of one barrier. Returns the step that completes the backup.
-async fn save_data_groups(asking: &Arc<Asking>, mut step: BackupStep) -> Result<BackupStep> {
-    let (client, mut why) = (&asking.client, String::new());
+async fn save_data_groups(asking: &Asking<'_>, mut step: BackupStep, mut random: Rng) -> Result<BackupStep> {
+    let (client, mut why) = (asking.client, String::new());
     for _ in 0..BARRIERS_MAX {
-        let tokens = Barrier { positions: fastrand::u64(..), ends: fastrand::u64(..) };
+        let tokens = Barrier { positions: random.u64(..), ends: random.u64(..) };
         let (groups, mut noted) = (client.archive().await?.groups, None);
         if barrier::is_needed(client).await? {
             barrier::probe(client, &groups, asking.limit).await?;
-            let began = Instant::now();
+            let began = client.now();
             match barrier::make(client, &tokens, &groups).await {
                 Ok(entries) => noted = Some(entries),
                 Err(reason) => {
                     why = reason;
                     // Commits get at least as much time as they have waited.
-                    tokio::time::sleep(began.elapsed().max(PAUSE)).await;
+                    client.sleep(client.now().saturating_sub(began).max(PAUSE)).await;
                     continue;
                 }
             }
@@ -271,49 +197,44 @@ async fn save_data_groups(asking: &Arc<Asking>, mut step: BackupStep) -> Result<
         // This round has checked the older segments, and each upload reads its segment back.
         step.reads_back = false;
     }
-    Err(CliError::NoBarrier { attempts: BARRIERS_MAX, why })
+    Err(OperationError::NoBarrier { attempts: BARRIERS_MAX, why })
 }
 
-/// For example `20261226-013000-9f3a`. The random end keeps two backups in one second apart.
-fn default_name(token: u64) -> String {
-    let digits: String = times::rfc3339(times::now()).chars().filter(char::is_ascii_digit).take(14).collect();
-    let (day, time) = digits.split_at_checked(8).unwrap_or_default();
-    format!("{day}-{time}-{:04x}", token & 0xffff)
+fn unexpected(group: GroupId) -> OperationError {
+    OperationError::NotBackedUp {
+        why: format!("the leader of group {group} gave an answer for another step"),
+    }
 }
 
-fn unexpected(group: GroupId) -> CliError {
-    CliError::NotBackedUp { why: format!("the leader of group {group} gave an answer for another step") }
-}
-
-fn stalled(group: GroupId, limit: Duration, cause: &str) -> CliError {
+fn stalled(group: GroupId, limit: Duration, cause: &str) -> OperationError {
     let why = format!("group {group} has made no progress for {} s: {cause}", limit.as_secs());
-    CliError::NotBackedUp { why }
+    OperationError::NotBackedUp { why }
 }
 
 /// Asks leaders for their steps.
-struct Asking {
-    client: Client,
+struct Asking<'a> {
+    client: &'a AdminClient,
     /// The age at which the backup expires.
     keep: Option<Duration>,
     /// Longest time without progress in any group. The groups of one node share its uploads.
     limit: Duration,
-    progressed: Mutex<Instant>,
-    bar: ProgressBar,
+    progressed: Mutex<Duration>,
+    progress: &'a dyn Progress,
 }
 
-impl Asking {
+impl Asking<'_> {
     /// Carries out `step` in all `groups`.
-    async fn save(self: &Arc<Self>, groups: &[GroupId], step: &BackupStep) -> Result<Entries> {
-        *self.progressed() = Instant::now();
-        self.bar.set_position(0);
-        let save = |group| {
-            let (asking, step) = (Arc::clone(self), BackupStep { group, ..step.clone() });
-            async move {
-                let BackupProgress::Saved { term, index } = asking.until_done(step).await? else {
-                    return Err(unexpected(group));
-                };
-                Ok((group, term, index))
-            }
+    async fn save(&self, groups: &[GroupId], step: &BackupStep) -> Result<Entries> {
+        self.note_progress();
+        // The last unit is the meta group.
+        self.progress.start(wide(groups.len() + 1));
+        let save = |group| async move {
+            let BackupProgress::Saved { term, index } =
+                self.until_done(BackupStep { group, ..step.clone() }).await?
+            else {
+                return Err(unexpected(group));
+            };
+            Ok((group, term, index))
         };
         each(groups.iter().copied(), GROUPS_AT_ONCE, save).await
     }
@@ -322,28 +243,28 @@ impl Asking {
     async fn until_done(&self, step: BackupStep) -> Result<BackupProgress> {
         let (mut verified, mut cause) = (0, "no leader has answered".to_owned());
         loop {
-            let left = self.limit.saturating_sub(self.progressed().elapsed());
+            let left = self.progressed().saturating_add(self.limit).saturating_sub(self.client.now());
             if left.is_zero() {
                 return Err(stalled(step.group, self.limit, &cause));
             }
-            match tokio::time::timeout(left, self.client.back_up_for(step.clone(), self.keep)).await {
+            match self.client.executor.timeout(left, self.client.back_up(step.clone(), self.keep)).await {
                 Ok(Ok(BackupProgress::Working { segments, waits_for })) => {
                     if std::mem::replace(&mut verified, segments) < segments {
-                        *self.progressed() = Instant::now();
+                        self.note_progress();
                     }
                     cause = waits_for.unwrap_or_else(|| "the store is slow".to_owned());
                 }
                 Ok(Ok(BackupProgress::Failed { reason })) => {
-                    return Err(CliError::NotBackedUp { why: reason });
+                    return Err(OperationError::NotBackedUp { why: reason });
                 }
                 Ok(Ok(done @ (BackupProgress::Saved { .. } | BackupProgress::Complete { .. }))) => {
-                    *self.progressed() = Instant::now();
-                    self.bar.inc(1);
+                    self.note_progress();
+                    self.progress.advance(1);
                     return Ok(done);
                 }
-                Ok(Err(error @ (ClientError::Timeout { .. } | ClientError::Unreachable { .. }))) => {
+                Ok(Err(error)) if error.is_unavailable() => {
                     cause = error.to_string();
-                    tokio::time::sleep(PAUSE).await;
+                    self.client.sleep(PAUSE).await;
                 }
                 Ok(Err(error)) => return Err(error.into()),
                 Err(_) => {}
@@ -351,7 +272,11 @@ impl Asking {
         }
     }
 
-    fn progressed(&self) -> std::sync::MutexGuard<'_, Instant> {
+    fn note_progress(&self) {
+        *self.progressed() = self.client.now();
+    }
+
+    fn progressed(&self) -> MutexGuard<'_, Duration> {
         self.progressed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

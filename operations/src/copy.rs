@@ -14,6 +14,7 @@ mod access;
 mod changes;
 mod channel;
 mod letters;
+pub(crate) mod pipe;
 mod positions;
 mod queues;
 mod saved_queue;
@@ -25,23 +26,26 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_client::{Appended, ClientError};
 use tidelog_engine::segment::frame::chain_after;
 use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits, CHAIN_FROM};
 use tidelog_wire::ids::{Chain, Offset};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::protocol::{Request, RequestError};
 use tidelog_wire::records::ControlRecord;
-use tokio::sync::mpsc;
 
-use crate::error::{CliError, Result};
-pub(super) use access::{Removals, RestoredAccess, check_revocations, restore_access, restore_quotas};
-pub(super) use changes::configure;
-pub(super) use channel::{Created, Template, as_text, create, is_removing};
-pub(super) use positions::{Positioned, set_positions};
-pub(super) use queues::Scope;
-pub(super) use target::{Copied, Copies, Of, Target};
+use crate::error::{OperationError, Result};
+pub use access::RestoredAccess;
+pub(crate) use access::{Removals, check_revocations, restore_access, restore_quotas};
+pub(crate) use changes::configure;
+pub(crate) use channel::{Created, Template, as_text, create, is_removing};
+pub use positions::Positioned;
+pub(crate) use positions::set_positions;
+pub use queues::CopiedQueues;
+pub(crate) use queues::Scope;
+pub(crate) use target::{Copied, Copies, Of, Target};
 
 /// Batches that are on their way at the same time.
-pub(super) const WINDOW: usize = 32;
+pub(crate) const WINDOW: usize = 32;
 /// Attempts without a copied batch, after which the copying gives up.
 const TRIES_MAX: u32 = 20;
 /// Pause before the next attempt.
@@ -49,11 +53,11 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 /// A batch, and the log before and after it.
 #[derive(Clone, Debug)]
-pub(super) struct Step {
+pub(crate) struct Step {
     batch: Bytes,
     base: Offset,
     before: Chain,
-    pub(super) end: Offset,
+    pub(crate) end: Offset,
     chain: Chain,
     /// No producer could send this batch here, because records are missing in it or before it.
     has_gaps: bool,
@@ -61,15 +65,15 @@ pub(super) struct Step {
 
 /// The part of a log that was read: its end, and the chain there.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct History {
-    pub(super) end: Offset,
-    pub(super) chain: Chain,
+pub(crate) struct History {
+    pub(crate) end: Offset,
+    pub(crate) chain: Chain,
 }
 
 impl History {
     /// Adds the next batch. `chain` is the chain behind it in the source. `None` if records before it are lost: then
     /// the chain differs from that of the source, so that nobody takes the copy for a whole one.
-    pub(super) fn batch(&mut self, batch: &AnyBatch, chain: Option<Chain>) -> Step {
+    pub(crate) fn batch(&mut self, batch: &AnyBatch, chain: Option<Chain>) -> Step {
         let Self { end: base, chain: before } = *self;
         let last_delta = u64::from(batch.header().last_offset_delta.unsigned_abs());
         let (end, batch) = (base.plus(last_delta).plus(1), batch.bytes().clone());
@@ -85,7 +89,7 @@ impl History {
     ///
     /// # Errors
     /// No log has so many offsets without records, or they lie before the last batch.
-    pub(super) fn gap(&mut self, end: Offset, chain: Option<Chain>) -> Result<Step, String> {
+    pub(crate) fn gap(&mut self, end: Offset, chain: Option<Chain>) -> Result<Step, String> {
         let count = end.get().saturating_sub(self.end.get());
         if count == 0 || i32::try_from(count).is_err() {
             return Err(format!("{count} offsets without records at offset {}", self.end));
@@ -101,28 +105,39 @@ fn is_whole(batch: &Bytes) -> bool {
         || ControlRecord::of(batch).is_some()
 }
 
-/// Copies the batches that arrive in `read`, after those that the partition has already. `copied` gets the bytes
-/// of each. Returns the end and the chain after the last one.
-pub(super) async fn copy_batches(
+/// A chain as text: 16 hexadecimal digits.
+pub(crate) fn shown(chain: Chain) -> String {
+    format!("{:016x}", chain.get())
+}
+
+/// Runs `read` in a thread, and copies the batches that it sends, after those that the partition has already. `copied`
+/// gets their bytes. Returns the end and the chain after the last one, and the result of `read`.
+pub(crate) async fn copy_batches<T: Send + 'static>(
     target: &Target,
-    mut read: mpsc::Receiver<Step>,
     resumed_at: Offset,
     copied: impl Fn(u64),
-) -> Result<Option<History>> {
-    let (mut last, mut window) = (None, Vec::with_capacity(WINDOW));
-    while read.recv_many(&mut window, WINDOW).await > 0 {
-        target.copy_window(&window, resumed_at).await?;
-        last = window.last().map(|step| History { end: step.end, chain: step.chain });
-        let bytes: usize = window.iter().map(|step| step.batch.len()).sum();
-        copied(u64::try_from(bytes).unwrap_or(u64::MAX));
-        window.clear();
-    }
-    Ok(last)
+    read: impl FnOnce(pipe::Sender) -> Result<T> + Send + 'static,
+) -> Result<(Option<History>, T)> {
+    let (steps, mut received) = pipe::with_capacity(target.client.read_ahead);
+    let reading = target.client.executor.start_blocking(async move { read(steps) });
+    let copy = async move {
+        let mut last = None;
+        while let Some(window) = received.next_window().await {
+            target.copy_window(&window, resumed_at).await?;
+            last = window.last().map(|step| History { end: step.end, chain: step.chain });
+            copied(wide(window.iter().map(|step| step.batch.len()).sum()));
+        }
+        Ok::<_, OperationError>(last)
+    };
+    // A failed copy drops the receiver, so the thread ends too.
+    let last = copy.await;
+    let read = reading.await.map_err(|_| OperationError::NoResult)?;
+    Ok((last?, read?))
 }
 
 impl Target {
     /// Copies those of at most [`WINDOW`] consecutive `steps` that end behind `resumed_at`.
-    pub(super) async fn copy_window(&self, steps: &[Step], resumed_at: Offset) -> Result<()> {
+    pub(crate) async fn copy_window(&self, steps: &[Step], resumed_at: Offset) -> Result<()> {
         if let Some(step) = steps.iter().find(|step| step.base < resumed_at && step.end >= resumed_at) {
             self.check_resumed(step, resumed_at).await?;
         }
@@ -136,7 +151,7 @@ impl Target {
             return self.prove(step.end, step.chain, Of::Leader).await.map(|_| ());
         }
         let why = format!("it ends within the batch {}..{} of the source", step.base, step.end);
-        Err(CliError::SourceMismatch { log: self.log, offset: resumed_at, why })
+        Err(OperationError::SourceMismatch { log: self.log, offset: resumed_at, why })
     }
 }
 
@@ -148,26 +163,27 @@ async fn copy_all(target: &Target, steps: &[Step]) -> Result<()> {
         let end = target.end().await?;
         let done = left.iter().take_while(|step| step.end <= end).count();
         tries = if done > 0 { 0 } else { tries + 1 };
-        let is_final = matches!(&error, ClientError::Refused { .. }) && done == 0 && tries > 2;
+        let is_final = error.refusal().is_some() && done == 0 && tries > 2;
         if is_final || tries > TRIES_MAX {
             return Err(error.into());
         }
         left = left.get(done..).unwrap_or_default();
-        tokio::time::sleep(PAUSE).await;
+        target.client.sleep(PAUSE).await;
     }
     Ok(())
 }
 
 /// Sends all copies in order, and waits for the answers. Returns the first error.
-async fn send_all(target: &Target, steps: &[Step]) -> Option<ClientError> {
-    type Copy<'a> = Pin<Box<dyn Future<Output = Result<Appended, ClientError>> + Send + 'a>>;
+async fn send_all(target: &Target, steps: &[Step]) -> Option<RequestError> {
+    type Copy<'a> = Pin<Box<dyn Future<Output = Result<(), RequestError>> + Send + 'a>>;
     let copy = |step: &Step| -> Copy<'_> {
         let after = step.has_gaps.then_some(step.chain);
-        let (base, before, batch) = (step.base, step.before, step.batch.clone());
-        match target.is_restore {
-            true => Box::pin(target.client.copy(&target.channel, target.log, base, before, after, batch)),
-            false => Box::pin(target.client.import(&target.channel, target.log, base, before, after, batch)),
-        }
+        let (log, base, chain) = (target.log, step.base, step.before);
+        let request = match target.is_restore {
+            true => Request::Copy { log, base, chain, after },
+            false => Request::Import { log, base, chain, after },
+        };
+        Box::pin(target.client.append(&target.channel, log, request, step.batch.clone()))
     };
     let mut copies: Vec<Option<Copy<'_>>> = steps.iter().map(|step| Some(copy(step))).collect();
     let mut first = None;

@@ -3,7 +3,7 @@
 //! 1. It locks the directories, so that they do not change, and finds the logs of the channel (`source`).
 //! 2. It creates the channel. Its logs begin at the offsets and with the chains of the source.
 //! 3. It copies the batches with their offsets, so the chain after each one is that of the source
-//!    ([`copying`]).
+//!    (`crate::copy`).
 //! 4. It compares the chains of all replicas, and sets cursors, the offsets of consumer groups and share groups,
 //!    if the directories have them.
 //!
@@ -11,20 +11,27 @@
 //! so that no consumer takes another record for one of them. The chain differs from there on, so
 //! that a later import from a better copy does not take this one for complete.
 
+mod reading;
+mod source;
+mod transactions;
+
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::Serialize;
-use tidelog_client::Client;
-use tidelog_wire::ids::{Generation, NodeId, Offset};
-use tokio::sync::mpsc;
+use tidelog_engine::storage::Storage;
+use tidelog_wire::ids::{Chain, Generation, LogId, NodeId, Offset};
+use tidelog_wire::protocol::OffsetSpec;
 
-use super::reading::{Contents, Skipped, read_all};
-use super::source::{Begin, Source};
-use crate::commands::copying::{self, Copied, History, Of, Positioned, Scope, Target, Template, WINDOW};
-use crate::commands::status::view::shown;
-use crate::error::{CliError, Result};
-use crate::output::{Answer, Failure, Output, row, table};
-use crate::progress;
+use crate::Progress;
+use crate::client::AdminClient;
+use crate::copy::{self, Copied, History, Of, Positioned, Scope, Target, Template, shown};
+use crate::error::{OperationError, Result};
+pub use reading::Skipped;
+use reading::{Contents, read_all};
+use source::Begin;
+pub use source::Source;
+pub use transactions::{Aborted, Fate};
 
 /// An import reads checkpoints, and no raft log. It cannot tell whether they are current.
 const WITHOUT_SETTINGS: &str = "the source has no settings of this channel, so none are copied, and no share group. If it is a \
@@ -32,81 +39,51 @@ const WITHOUT_SETTINGS: &str = "the source has no settings of this channel, so n
 const WITH_LETTERS: &str = "unless the source was stopped cleanly, a queue and its dead-letter channel may be of different \
      moments: recent letters may be missing, and a recent `group retry` may be lost; see docs/applications/queues.md";
 
+/// The result of an import.
 #[derive(Debug, Serialize)]
-pub(super) struct ImportedChannel {
-    channel: String,
-    partitions: Vec<ImportedLog>,
+#[expect(missing_docs, reason = "the names explain the other fields")]
+pub struct ImportedChannel {
+    pub channel: String,
+    pub partitions: Vec<ImportedLog>,
     #[serde(flatten)]
-    positions: Positioned,
+    pub positions: Positioned,
     /// Damaged ranges and missing partitions that were skipped.
-    skipped: Vec<Skipped>,
+    pub skipped: Vec<Skipped>,
     /// Records of aborted and unfinished transactions, which were omitted.
-    aborted: u64,
+    pub aborted: u64,
     /// What the copy may lack, besides records.
-    warnings: Vec<&'static str>,
-    #[serde(flatten)]
-    failure: Option<Failure>,
+    pub warnings: Vec<&'static str>,
 }
 
 /// An imported partition.
 #[derive(Debug, Serialize)]
-struct ImportedLog {
-    partition: u32,
+#[expect(missing_docs, reason = "the names explain the other fields")]
+pub struct ImportedLog {
+    pub partition: u32,
     /// Its log in the source, and here.
-    from: String,
-    log: String,
+    pub from: String,
+    pub log: String,
     /// First offset and end.
-    offsets: [u64; 2],
+    pub offsets: [u64; 2],
     /// The end before this call, from an interrupted import.
-    resumed_at: u64,
+    pub resumed_at: u64,
     /// Chain at the end, on all compared nodes. It is that of the source, unless records are lost.
-    chain: String,
-    compared: Vec<NodeId>,
+    pub chain: String,
+    pub compared: Vec<NodeId>,
 }
 
-impl ImportedChannel {
-    /// Prints the result. Fails if a group was not copied.
-    pub(super) fn report(mut self, output: &Output) -> Result<()> {
-        let is_partial = !self.positions.failed_groups.is_empty();
-        let error = is_partial.then(|| CliError::PartlyImported { channel: self.channel.clone() });
-        self.failure = error.as_ref().map(|error| Failure::new(error, error.outcome()));
-        output.print(&self);
-        error.map_or(Ok(()), Err)
-    }
-}
-
-impl Answer for ImportedChannel {
-    fn text(&self) -> String {
-        let rows = self.partitions.iter().map(|log| {
-            let [start, end] = log.offsets;
-            row(&[&log.partition, &log.from, &start, &end, &end.saturating_sub(log.resumed_at), &log.chain])
-        });
-        let head = ["partition", "source", "start", "end", "copied now", "chain"];
-        let (Positioned { cursors, consumer_groups, .. }, failed) =
-            (&self.positions, self.positions.failures());
-        let skipped: String = self.skipped.iter().map(Skipped::line).collect();
-        let aborted = match self.aborted {
-            0 => String::new(),
-            records => format!("\nomitted: {records} records of aborted or unfinished transactions"),
-        };
-        let warnings: String = self.warnings.iter().flat_map(|text| ["\nwarning: ", text]).collect();
-        format!(
-            "{}\nimported into channel {}, and verified by chain on all replicas; also {cursors} cursors, \
-             {consumer_groups} consumer groups and {} share groups{failed}{skipped}{aborted}{warnings}",
-            table(&head, rows),
-            self.channel,
-            self.positions.queues.share_groups
-        )
-    }
-}
-
-/// Imports a channel.
-pub(super) async fn import(
-    client: &Client,
+/// Imports a channel: that with this `generation`, or else with this name, or else the only one. `progress` counts bytes.
+/// The result names the groups that were not copied.
+///
+/// # Errors
+/// The source is damaged, the channel has other records, or the cluster does not answer. A repeated call continues.
+pub async fn run(
+    client: &AdminClient,
     channel: String,
     source: Source,
     generation: Option<Generation>,
     skip_damaged: bool,
+    progress: &dyn Progress,
 ) -> Result<ImportedChannel> {
     let generation = source.generation(&channel, generation)?;
     let mut all = Contents::default();
@@ -114,16 +91,16 @@ pub(super) async fn import(
     let template =
         Template::new(channel.clone(), source.catalogue.as_ref(), generation).for_cluster(client).await?;
     let at = begins.iter().map(|begin| (begin.offset, begin.chain)).collect();
-    copying::create(client, &template, at).await?;
+    copy::create(client, &template, at).await?;
     let bytes = begins.iter().filter_map(|begin| begin.files.as_ref()).flat_map(|files| &files.segments);
-    let bar = progress::bytes(bytes.map(|segment| segment.len).sum(), "importing");
+    progress.start(bytes.map(|segment| segment.len).sum());
     let (mut partitions, mut logs) = (Vec::new(), BTreeMap::new());
     for begin in begins {
-        let log = client.log(&channel, begin.log.partition.get()).await?;
+        let log = client.log(&channel, begin.log.partition).await?;
         let target = Target { client: client.clone(), channel: channel.clone(), log, is_restore: false };
         let (from, start) = (begin.log, source.start(begin.log).unwrap_or_default().max(begin.offset));
         let (resumed_at, copied, contents) =
-            copy_log(&target, begin, skip_damaged, |bytes| bar.inc(bytes)).await?;
+            copy_log(&target, &source.storage, begin, skip_damaged, progress).await?;
         let compared = target.prove(copied.end, copied.chain, Of::All).await?;
         let start = start.min(copied.end);
         client.trim(&channel, log, start).await?;
@@ -142,8 +119,8 @@ pub(super) async fn import(
             compared,
         });
     }
-    bar.finish_and_clear();
-    let positions = copying::set_positions(
+    progress.finish();
+    let positions = copy::set_positions(
         client,
         source.catalogue.as_ref(),
         &source.positions,
@@ -157,19 +134,20 @@ pub(super) async fn import(
     let warnings =
         [is_unknown.then_some(WITHOUT_SETTINGS), positions.queues.has_letters.then_some(WITH_LETTERS)];
     let warnings = warnings.into_iter().flatten().collect();
-    Ok(ImportedChannel { channel, partitions, positions, skipped, aborted, warnings, failure: None })
+    Ok(ImportedChannel { channel, partitions, positions, skipped, aborted, warnings })
 }
 
 /// Copies the log after the records that the partition has already. Returns where it began to copy, the end and
 /// what else the source has.
 async fn copy_log(
     target: &Target,
+    storage: &Arc<dyn Storage>,
     Begin { log, offset, chain, is_broken, known_end, files }: Begin,
     skip_damaged: bool,
-    copied: impl Fn(u64),
+    progress: &dyn Progress,
 ) -> Result<(Offset, History, Contents)> {
     let (begin, resumed_at) = (History { end: offset, chain }, target.end().await?);
-    let other = |why: String| CliError::SourceMismatch { log: target.log, offset: resumed_at, why };
+    let other = |why: String| OperationError::SourceMismatch { log: target.log, offset: resumed_at, why };
     if resumed_at < offset {
         let why = format!(
             "the source begins at {offset}: delete the channel if it is empty, the import creates it"
@@ -178,15 +156,30 @@ async fn copy_log(
     }
     let (mut last, mut contents) = (begin, Contents::default());
     if let Some(files) = files {
-        let (steps, read) = mpsc::channel(WINDOW);
-        let read_log = move || read_all(&files, begin, is_broken, known_end, skip_damaged, steps);
-        let reading = tokio::task::spawn_blocking(read_log);
-        last = copying::copy_batches(target, read, resumed_at, copied).await?.unwrap_or(begin);
-        let read = reading.await;
-        contents = read.map_err(|error| CliError::Runtime { source: std::io::Error::other(error) })??;
+        let storage = Arc::clone(storage);
+        let read =
+            move |steps| read_all(storage.as_ref(), &files, begin, is_broken, known_end, skip_damaged, steps);
+        let (copied, found) =
+            copy::copy_batches(target, resumed_at, |bytes| progress.advance(bytes), read).await?;
+        (last, contents) = (copied.unwrap_or(begin), found);
     }
     if last.end < resumed_at {
         return Err(other(format!("the source {log} ends at {}", last.end)));
     }
     Ok((resumed_at, last, contents))
+}
+
+/// The first offset that a log ever had, for an import that counts its records. It is above 0 if the log continues an
+/// earlier generation of its channel. If the log was trimmed, that offset is unknown and taken to be 0.
+///
+/// # Errors
+/// The leader does not answer.
+pub async fn first_offset(client: &AdminClient, channel: &str, log: LogId) -> Result<Offset> {
+    let start = client.offset_at(channel, log, OffsetSpec::Earliest).await?;
+    let target = Target { client: client.clone(), channel: channel.to_owned(), log, is_restore: false };
+    // No record precedes the first offset, so the chain there is 0.
+    match target.prove(start, Chain(0), Of::Leader).await {
+        Err(OperationError::SourceMismatch { .. }) => Ok(Offset::ZERO),
+        proven => proven.map(|_| start),
+    }
 }

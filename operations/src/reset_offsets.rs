@@ -1,21 +1,86 @@
-//! `group reset`: shows the new offsets of a group, or sets them with `--apply`.
+//! Moves a consumer group or a share group to other offsets.
 //!
-//! The committed offset of a share group is that of its first unfinished record.
+//! 1. [`plan`] turns a target into offsets, and changes nothing.
+//! 2. [`apply`] sets exactly these offsets, however many records have arrived since.
+//!
+//! A name means a consumer group if there is one, and else a share group. The committed offset of a share group is that
+//! of its first unfinished record.
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
-use tidelog_client::{Client, Start};
-use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::OffsetSpec;
+use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
+use tidelog_wire::protocol::{
+    ConsumerRequest, ErrorReply, OFFSETS_PER_REQUEST_MAX, OffsetSpec, QueueRequest, Request,
+};
 
-use super::{Reset, channel_names, offsets_at, queues};
-use crate::error::{CliError, Result};
-use crate::output::{Output, or_dash, row, table};
+use crate::client::AdminClient;
+use crate::concurrently::each;
+use crate::error::{OperationError, Result};
 
-enum Kind {
+/// Most queues that one request resets. A node accepts 64 KiB.
+const QUEUES_PER_REQUEST_MAX: usize = 2_048;
+
+/// Where a group continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResetTo {
+    /// At the log start.
+    Earliest,
+    /// At the high watermark.
+    Latest,
+    /// At the first record with this timestamp or a later one.
+    Time(TimestampMs),
+    /// At this offset, or at the nearest one that the partition has.
+    Offset(Offset),
+}
+
+/// A reset to plan.
+#[derive(Clone, Debug)]
+pub struct Reset {
+    /// The target.
+    pub to: ResetTo,
+    /// `None`: all partitions that the group has read.
+    pub channel: Option<String>,
+    /// Only this partition of `channel`.
+    pub partition: Option<Partition>,
+}
+
+/// What a name stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A consumer group, which may not exist yet.
     Consumer,
+    /// A share group.
     Share,
+}
+
+/// What a reset would do.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The kind of the group.
+    pub kind: Kind,
+    /// The number of its members. The offsets can only be set while there is none.
+    pub members: usize,
+    /// Ordered by channel and partition.
+    pub offsets: Vec<PlannedOffset>,
+}
+
+/// The new offset of one partition.
+#[derive(Clone, Debug)]
+#[expect(missing_docs, reason = "the names explain the fields")]
+pub struct PlannedOffset {
+    pub channel: String,
+    pub log: LogId,
+    pub committed: Option<Offset>,
+    pub to: Offset,
+}
+
+/// A reset has failed.
+#[derive(Debug)]
+pub struct Unfinished {
+    /// So many of the first offsets are set for sure.
+    pub done: usize,
+    /// Why the others may not be.
+    pub cause: OperationError,
 }
 
 /// A group before its reset.
@@ -26,7 +91,7 @@ struct GroupBeforeReset {
 }
 
 /// A name without a group stands for a new consumer group.
-async fn find(client: &Client, name: &str) -> Result<GroupBeforeReset> {
+async fn find(client: &AdminClient, name: &str) -> Result<GroupBeforeReset> {
     if let Some(group) = client.consumer_group(name).await? {
         let committed = group.partitions.iter().map(|partition| (partition.log, partition.committed));
         return Ok(GroupBeforeReset {
@@ -35,7 +100,12 @@ async fn find(client: &Client, name: &str) -> Result<GroupBeforeReset> {
             committed: committed.collect(),
         });
     }
-    let Some(group) = queues::find(client, name).await? else {
+    let found = match client.share_group(name).await {
+        // Nodes of release 0.1 have no share groups.
+        Err(error) if error.refusal().is_some_and(ErrorReply::is_undecodable) => None,
+        found => found?,
+    };
+    let Some(group) = found else {
         return Ok(GroupBeforeReset { kind: Kind::Consumer, members: 0, committed: BTreeMap::new() });
     };
     let known = group.queues.iter().map(|queue| (queue.log, Some(queue.start)));
@@ -43,77 +113,86 @@ async fn find(client: &Client, name: &str) -> Result<GroupBeforeReset> {
     Ok(GroupBeforeReset { kind: Kind::Share, members: group.members.len(), committed })
 }
 
-/// Plans the reset, and carries it out with `--apply`.
-pub(super) async fn reset(client: &Client, reset: Reset, output: &Output) -> Result<()> {
-    let Reset { name, to, channel, partition, apply } = reset;
-    let GroupBeforeReset { kind, members, committed } = find(client, &name).await?;
+/// The kind of the group `name`, for a caller that has not kept its [`Plan`].
+///
+/// # Errors
+/// Its coordinator does not answer, or the client may not see it.
+pub async fn kind_of(client: &AdminClient, name: &str) -> Result<Kind> {
+    Ok(find(client, name).await?.kind)
+}
+
+/// Computes the offsets of a reset, and changes nothing. Asks the leaders of `at_once` partitions at the same time.
+///
+/// # Errors
+/// The channel or the partition does not exist, or a leader does not answer. Without a channel, also if the group does
+/// not exist.
+pub async fn plan(client: &AdminClient, name: &str, reset: Reset, at_once: usize) -> Result<Plan> {
+    let Reset { to, channel, partition } = reset;
+    let GroupBeforeReset { kind, members, committed } = find(client, name).await?;
     let mut chosen: Vec<(String, LogId)> = match channel {
-        // The group may not exist yet.
         Some(channel) => {
-            let info = client.channel(&channel).await?;
             let logs = match partition {
                 Some(partition) => vec![client.log(&channel, partition).await?],
-                None => info.partitions.iter().map(|partition| partition.log).collect(),
+                None => {
+                    client.channel(&channel).await?.partitions.iter().map(|partition| partition.log).collect()
+                }
             };
             logs.into_iter().map(|log| (channel.clone(), log)).collect()
         }
-        None if committed.is_empty() && matches!(kind, Kind::Consumer) => {
-            return Err(CliError::NoGroup { name });
+        None if committed.is_empty() && kind == Kind::Consumer => {
+            return Err(OperationError::NoGroup { name: name.to_owned() });
         }
         None => {
-            let names = channel_names(client).await?;
-            let named = committed.keys().map(|log| Some((names.get(&log.generation)?.clone(), *log)));
-            named.flatten().collect()
+            let channels = client.metadata(None).await?.channels.into_iter();
+            let names: BTreeMap<_, _> = channels.map(|channel| (channel.generation, channel.name)).collect();
+            committed.keys().filter_map(|log| Some((names.get(&log.generation)?.clone(), *log))).collect()
         }
     };
     chosen.sort();
-    let offsets = targets(client, &chosen, to).await?;
-    if apply {
-        let offsets: Vec<(LogId, Offset)> = offsets.iter().map(|(log, to)| (*log, *to)).collect();
-        match kind {
-            Kind::Consumer => client.set_consumer_offsets(&name, &offsets).await?,
-            Kind::Share => client.reset_queues(&name, &offsets).await?,
+    let planned = |(channel, log): (String, LogId)| {
+        let committed = committed.get(&log).copied().flatten();
+        async move {
+            target(client, &channel, log, to).await.map(|to| PlannedOffset { channel, log, committed, to })
         }
-    }
-    let (mut rows, mut steps) = (Vec::new(), Vec::new());
-    for (channel, log) in chosen {
-        let Some(to) = offsets.get(&log) else { continue };
-        let (partition, committed) = (log.partition, committed.get(&log).copied().flatten());
-        rows.push(row(&[&channel, &partition, &or_dash(committed), to]));
-        steps.push(json!({ "channel": channel, "partition": partition, "committed": committed, "to": to }));
-    }
-    let count = steps.len();
-    let last = match (apply, members) {
-        (true, _) => format!("set {count} offsets"),
-        (false, 0) => format!("planned {count} offsets; repeat the command with --apply"),
-        // The offsets can only be set while the group has no members.
-        (false, members) => format!(
-            "planned {count} offsets; stop the {members} members of the group, then repeat the command with --apply"
-        ),
     };
-    let text = format!("{}\n{last}", table(&["channel", "partition", "committed", "new offset"], rows));
-    let json = json!({ "group": name, "applied": apply, "members": members, "partitions": steps });
-    output.show(&text, &json);
-    Ok(())
+    Ok(Plan { kind, members, offsets: each(chosen, at_once, planned).await? })
 }
 
-/// The offsets that `to` stands for.
-async fn targets(client: &Client, logs: &[(String, LogId)], to: Start) -> Result<BTreeMap<LogId, Offset>> {
-    let at = |at| async move {
-        let offsets = offsets_at(client, logs, at).await.into_iter();
-        offsets.map(|(log, offset)| Ok((log, offset?))).collect::<Result<BTreeMap<_, _>>>()
-    };
-    match to {
-        Start::Earliest => at(OffsetSpec::Earliest).await,
-        Start::Latest => at(OffsetSpec::Latest).await,
-        Start::Time(time) => at(OffsetSpec::Time(time)).await,
-        Start::Offset(offset) => {
-            let (starts, ends) = (at(OffsetSpec::Earliest).await?, at(OffsetSpec::Latest).await?);
-            let inside = |(log, end): (LogId, Offset)| {
-                let start = starts.get(&log).copied().unwrap_or(Offset::ZERO);
-                (log, offset.min(end).max(start))
-            };
-            Ok(ends.into_iter().map(inside).collect())
+/// The offset that `to` stands for.
+async fn target(client: &AdminClient, channel: &str, log: LogId, to: ResetTo) -> Result<Offset> {
+    let at = |at| client.offset_at(channel, log, at);
+    Ok(match to {
+        ResetTo::Earliest => at(OffsetSpec::Earliest).await?,
+        ResetTo::Latest => at(OffsetSpec::Latest).await?,
+        ResetTo::Time(time) => at(OffsetSpec::Time(time)).await?,
+        ResetTo::Offset(offset) => {
+            let start = at(OffsetSpec::Earliest).await?;
+            offset.min(at(OffsetSpec::Latest).await?).max(start)
         }
+    })
+}
+
+/// Sets the `offsets` of a group. Creates a consumer group that does not exist.
+///
+/// # Errors
+/// The group has members, a queue has locked or dead records, or a leader does not answer.
+pub async fn apply(
+    client: &AdminClient,
+    name: &str,
+    kind: Kind,
+    offsets: &[(LogId, Offset)],
+) -> Result<(), Unfinished> {
+    let mut done = 0;
+    for part in
+        offsets.chunks(if kind == Kind::Share { QUEUES_PER_REQUEST_MAX } else { OFFSETS_PER_REQUEST_MAX })
+    {
+        let (name, offsets) = (name.to_owned(), part.to_vec());
+        let request = match kind {
+            Kind::Consumer => Request::Consumers(ConsumerRequest::SetOffsets { name, offsets }),
+            Kind::Share => Request::Queues(QueueRequest::Reset { group: name, starts: offsets }),
+        };
+        client.change(request).await.map_err(|cause| Unfinished { done, cause: cause.into() })?;
+        done += part.len();
     }
+    Ok(())
 }

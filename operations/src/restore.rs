@@ -1,11 +1,11 @@
-//! `tidelog restore`: copies a backup, or the newest state in an archive, into a running cluster.
+//! Copies a backup, or the newest state in an archive, into a running cluster.
 //!
 //! 1. It reads the checkpoints of all groups: channels, settings, cursors, offsets of consumer groups, users
-//!    and permissions ([`source`]). Then it chooses the channels and their segments ([`plan`]).
+//!    and permissions (`source`). Then it chooses the channels and their segments (`plan`).
 //! 2. It creates all channels with the first offsets and chains of their archived logs.
-//! 3. It downloads and verifies one segment after the other, and appends the batches unchanged ([`archived`]).
+//! 3. It downloads and verifies one segment after the other, and appends the batches unchanged (`archived`).
 //!    So records keep their offsets, and each log has the chains of the source.
-//! 4. It ends the transactions that are still open ([`transactions`]), and compares the chain at the end with the replicas.
+//! 4. It ends the transactions that are still open (`transactions`), and compares the chain at the end with the replicas.
 //! 5. It sets cursors, offsets of consumer groups, and share groups with their queues.
 //!
 //! A lost object or a channel that is in the way costs only its own part. The command restores the rest, lists
@@ -25,71 +25,90 @@ mod transactions;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
-use clap::{ArgGroup, Args, ValueHint};
-use tidelog_archive::BackupName;
-use tidelog_client::{Client, ClientError};
-use tidelog_wire::ids::Generation;
+use tidelog_archive::{Archive, ArchiveId, BackupName};
+use tidelog_engine::storage::Storage;
+use tidelog_wire::ids::{Offset, TimestampMs};
+use tidelog_wire::lengths::wide;
 
-use crate::commands::backup::ArchiveFlags;
-use crate::commands::copying::{self, Copies, Removals, Scope};
+use crate::Progress;
+use crate::client::AdminClient;
 use crate::concurrently::each;
-use crate::error::{CliError, Result};
-use crate::output::Output;
-use crate::progress;
-use crate::values::{Until, channel_name, until};
+use crate::copy::{self, Copies, Removals, Scope};
+use crate::error::{OperationError, Result};
 use archived::{Copier, Partition};
 use defaults::Defaults;
-use plan::{SavedChannel, Wanted};
-use report::Restored;
+use plan::SavedChannel;
+pub use plan::Wanted;
+pub use report::{Restored, RestoredLog, Transactions};
 use source::Source;
+pub use transactions::Ended;
 
 /// Partitions that are copied at the same time. Each needs the scratch space of one segment.
 const AT_ONCE: usize = 4;
 
-/// The flags of `tidelog restore`.
-#[derive(Debug, Args)]
-#[command(group = ArgGroup::new("chosen").args(["channels", "generation"]).multiple(true))]
-pub(crate) struct Restore {
-    #[command(flatten)]
-    place: ArchiveFlags,
-    /// Restores this backup. Default: the newest state in the archive.
-    #[arg(long, value_name = "NAME")]
-    backup: Option<BackupName>,
-    /// Restores only this channel, also if it was deleted. Can be repeated. Default: everything that the
-    /// cluster had.
-    #[arg(long = "channel", value_name = "NAME", value_parser = channel_name)]
-    channels: Vec<String>,
-    /// Restores only the channel with this generation. A channel that was created again has a higher one.
-    #[arg(long, value_name = "G")]
-    generation: Option<u64>,
-    /// Restores the one channel of --channel or --generation under this name, for example beside the original.
-    #[arg(long = "as", value_name = "NAME", value_parser = channel_name, requires = "chosen")]
-    new_name: Option<String>,
-    /// Restores only records that were appended before a time, or that are below an offset: an offset, an
-    /// age (90s, 15m, 6h, 7d), or a date with or without a time.
-    #[arg(long, value_name = "TIME|OFFSET", value_parser = until)]
-    until: Option<Until>,
-    /// Directory for four segments at a time. Default: the directory for temporary files.
-    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
-    scratch: Option<PathBuf>,
-    /// Also restores the users, permissions, quotas and revocations that somebody has removed since an earlier restore.
-    #[arg(long, conflicts_with = "chosen")]
-    undo_removals: bool,
+/// What to restore. The default is all of the newest state.
+#[derive(Debug, Default)]
+pub struct Options {
+    /// `None`: the newest state in the archive.
+    pub backup: Option<BackupName>,
+    /// The channels.
+    pub wanted: Wanted,
+    /// `None`: all records.
+    pub until: Option<Until>,
+    /// Whether to restore the users, permissions, quotas and revocations that were removed since an earlier restore.
+    pub undo_removals: bool,
 }
 
-pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> Result<()> {
-    let Restore { place, backup, channels, generation, new_name, until, scratch, undo_removals } = restore;
-    if new_name.is_some() && channels.len() > 1 {
-        return Err(CliError::OneNewName { channels: channels.len() });
+/// Where a restore ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Until {
+    /// Before the first batch that was appended at this time or later.
+    Time(TimestampMs),
+    /// Before the first batch that reaches beyond this offset, in each partition.
+    Offset(Offset),
+}
+
+/// Space for four segments at a time.
+#[derive(Debug)]
+pub struct Scratch {
+    /// The file system.
+    pub storage: Arc<dyn Storage>,
+    /// The directory.
+    pub dir: PathBuf,
+    /// Names the next file. Begin with a random number, because other restores may use the same directory.
+    pub next_number: AtomicU64,
+}
+
+/// Checks what needs no archive. Call it before [`run`].
+///
+/// # Errors
+/// The options contradict each other, or the client is no administrator. It would stop at the first record above a limit.
+pub async fn check(client: &AdminClient, Options { wanted, .. }: &Options) -> Result<()> {
+    if wanted.new_name.is_some() && wanted.channels.len() > 1 {
+        return Err(OperationError::OneNewName { channels: wanted.channels.len() });
     }
-    // Only an administrator gets an answer. Anybody else would stop at the first record above a limit.
-    client.salt_cluster().await?;
+    Ok(client.check_administrator().await?)
+}
+
+/// Restores from `archive` into the cluster of `client`, whose archive has the name `own`. `progress` counts segments.
+/// The result may lack something: see [`Restored::check`].
+///
+/// # Errors
+/// The store or the cluster does not answer, or the archive lacks what `options` name. A repeated call continues.
+pub async fn run(
+    client: &AdminClient,
+    archive: &Archive,
+    own: ArchiveId,
+    Options { backup, wanted, until, undo_removals }: Options,
+    scratch: Scratch,
+    progress: Arc<dyn Progress>,
+) -> Result<Restored> {
     let removals = if undo_removals { Removals::Undo } else { Removals::Keep };
-    let wanted = Wanted { channels, generation: generation.map(Generation), new_name };
-    let (archive, own) = place.open(client).await?;
     let mut restored = Restored::new(archive.id(), backup.as_ref());
-    let source = Source::open(archive.isolating(), backup.as_ref(), &mut restored).await?;
+    let source =
+        Source::open(archive.isolating(), backup.as_ref(), client.clock.wall(), &mut restored).await?;
     let existing = match archive.id() == own {
         true => Some(client.metadata(None).await?.channels.iter().map(|known| known.generation).collect()),
         false => None,
@@ -105,41 +124,40 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
                 "default settings, users, permissions and quotas: this cluster keeps its own".to_owned(),
             );
         } else {
-            copying::check_revocations(client, catalogue).await?;
+            copy::check_revocations(client, catalogue).await?;
             defaults = Some(Defaults::begin(client, catalogue).await?);
-            restored.set_access(copying::restore_access(client, removals, catalogue).await?);
+            restored.set_access(copy::restore_access(client, removals, catalogue).await?);
             quotas = Some(catalogue.quotas());
         }
     }
     let segments = saved.iter().flat_map(|channel| &channel.logs).map(|log| log.segments.len()).sum();
+    progress.start(wide(segments));
     let copier = Arc::new(Copier {
         client: client.clone(),
         archive: source.archive.clone(),
         is_own: scope.is_own,
         until,
-        scratch: scratch.unwrap_or_else(std::env::temp_dir),
-        bar: progress::steps(segments, "restoring segments"),
+        scratch,
+        progress,
     });
     let proven = copy_channels(&copier, saved, &mut restored).await?;
-    copier.bar.finish_and_clear();
+    copier.progress.finish();
     if let Some(defaults) = defaults {
         restored.missing.extend(defaults.finish(&proven).await?);
     }
-    let logs: Copies = restored.partitions.iter().map(report::RestoredLog::position).collect();
+    let logs: Copies = restored.partitions.iter().map(RestoredLog::position).collect();
     let (catalogue, positions) = (source.state.catalogue.as_ref(), &source.state.positions);
     let backed_up = source.backup.as_ref().map(|backup| backup.logs.as_slice()).unwrap_or_default();
-    restored
-        .set_positions(copying::set_positions(client, catalogue, positions, &logs, backed_up, scope).await?);
+    restored.set_positions(copy::set_positions(client, catalogue, positions, &logs, backed_up, scope).await?);
     if let Some(quotas) = quotas {
-        restored.set_quotas(copying::restore_quotas(client, removals, quotas).await?);
+        restored.set_quotas(copy::restore_quotas(client, removals, quotas).await?);
     }
     let why_torn = until
         .map(|_| "--until ends each partition by itself, and the committed offsets are those of the checkpoints")
         .or(source.why_torn())
         .or((!wanted.is_all()).then_some("only some channels are restored"));
-    let result = restored.finish(source.has_transactions(), why_torn);
-    output.print(&restored);
-    result
+    restored.finish(source.has_transactions(), why_torn);
+    Ok(restored)
 }
 
 /// Creates and fills the channels. Leaves out those whose names belong to other records here. Returns the names
@@ -150,9 +168,9 @@ async fn copy_channels(
     restored: &mut Restored,
 ) -> Result<BTreeSet<String>> {
     // All of them first, so that no client creates an empty one.
-    let create = |channel: SavedChannel| {
-        let copier = Arc::clone(copier);
-        async move { Ok((channel.template.name.clone(), in_the_way(copier.create(channel).await)?)) }
+    let create = |channel: SavedChannel| async move {
+        let name = channel.template.name.clone();
+        in_the_way(copier.create(channel).await).map(|created| (name, created))
     };
     let mut partitions: Vec<Partition> = Vec::new();
     for (name, created) in each(saved, AT_ONCE, create).await? {
@@ -171,9 +189,12 @@ async fn copy_channels(
     let mut refused = BTreeSet::new();
     for mut some in [used, empty] {
         some.retain(|partition| !refused.contains(&partition.target.channel));
-        let copy = |partition: Partition| {
-            let copier = Arc::clone(copier);
-            async move { Ok((partition.target.channel.clone(), in_the_way(copier.copy(&partition).await)?)) }
+        // Each in a task of its own, because it takes a processor to verify a segment.
+        let copy = |partition: Partition| async move {
+            let (name, own) = (partition.target.channel.clone(), Arc::clone(copier));
+            let copied =
+                copier.client.executor.start(async move { Box::pin(own.copy(&partition)).await }).await;
+            in_the_way(copied.map_err(|_| OperationError::NoResult)?).map(|copied| (name, copied))
         };
         for (name, copied) in each(some, AT_ONCE, copy).await? {
             match copied {
@@ -197,13 +218,13 @@ async fn copy_channels(
 fn in_the_way<T>(result: Result<T>) -> Result<Result<T>> {
     match result {
         Err(
-            conflict @ (CliError::OtherPartitions { .. }
-            | CliError::WithoutDelays { .. }
-            | CliError::OlderRecords { .. }
-            | CliError::SourceMismatch { .. }
-            | CliError::BeyondUntil { .. }
-            | CliError::Client(ClientError::Refused { .. })),
+            conflict @ (OperationError::OtherPartitions { .. }
+            | OperationError::WithoutDelays { .. }
+            | OperationError::OlderRecords { .. }
+            | OperationError::SourceMismatch { .. }
+            | OperationError::BeyondUntil { .. }),
         ) => Ok(Err(conflict)),
+        Err(refusal) if refusal.is_refusal() => Ok(Err(refusal)),
         result => result.map(Ok),
     }
 }

@@ -4,8 +4,8 @@
 //! `access` has `user`, `acl` and `quota`. `profile` is beside its list, in `crate::profiles`.
 //! `work` is beside the other commands for share groups, in `group`.
 //!
-//! Not here: how the command line is read (`crate::arguments`), and how results are printed
-//! (`crate::output`).
+//! Not here: how the command line is read (`crate::arguments`), how results are printed
+//! (`crate::output`), and procedures of many requests (`tidelog-operations`).
 
 pub(crate) mod access;
 pub(crate) mod backup;
@@ -14,7 +14,6 @@ pub(crate) mod certs;
 pub(crate) mod channel;
 pub(crate) mod cluster;
 pub(crate) mod consume;
-mod copying;
 pub(crate) mod cursor;
 pub(crate) mod demo;
 pub(crate) mod events;

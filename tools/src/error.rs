@@ -8,6 +8,7 @@ use tidelog_client::{ClientError, Level};
 use tidelog_engine::offline::OfflineError;
 use tidelog_engine::offline::repair::RepairError;
 use tidelog_node::unsafe_recovery::RecoverError;
+use tidelog_operations::OperationError;
 use tidelog_wire::access::{Principal, Resource};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 
@@ -150,10 +151,6 @@ pub enum CliError {
     #[error("E3221 no other node became leader within {seconds} s: read the logs of the nodes")]
     NoLeader { seconds: u64 },
     #[error(
-        "E3222 some replicas have fewer than {records} records after {seconds} s: read the logs of the nodes"
-    )]
-    NotCaughtUp { seconds: u64, records: u64 },
-    #[error(
         "E3223 a guarantee is broken: {broken}; keep the cluster's directory as evidence, and report this error"
     )]
     GuaranteeBroken { broken: String },
@@ -193,13 +190,6 @@ pub enum CliError {
     )]
     NotRepaired { ranges: usize },
     #[error(
-        "E3230 log {log} differs from the source at offset {offset}: {why}; nothing was appended after that: import into a new \
-         channel that has no other writer"
-    )]
-    SourceMismatch { log: LogId, offset: Offset, why: String },
-    #[error("E3231 {}: cannot import: {why}", path.display())]
-    BadSource { path: PathBuf, why: String },
-    #[error(
         "E3232 the change is not complete after {seconds} s: {waiting_for}; the cluster continues with it: see `tidelog cluster status`"
     )]
     NotSettled { seconds: u64, waiting_for: String },
@@ -232,8 +222,6 @@ pub enum CliError {
     NotCreated { refused: usize, asked: usize },
     #[error("E3236 log {log} has no cursor `{name}`: `tidelog cursor list` shows all")]
     NoCursor { log: LogId, name: String },
-    #[error("E3274 there is no consumer group or share group `{name}`: `tidelog group list` shows all")]
-    NoGroup { name: String },
     #[error("E3390 there is no transactional id `{id}`: `tidelog transaction list --all` shows all")]
     NoTransactionalId { id: String },
     #[error("E3391 {found}; nothing was aborted: `tidelog transaction list` shows the open transactions")]
@@ -271,68 +259,8 @@ pub enum CliError {
     NodesNotCompared { nodes: String },
     #[error("E3275 {url}: cannot restore from this archive: {why}")]
     BadArchive { url: String, why: String },
-    #[error(
-        "E3276 the archive has no channel {channel}; nothing was restored: omit --channel to restore everything that it has"
-    )]
-    NotArchived { channel: String },
-    #[error(
-        "E3278 the archive has several channels `{channel}`, because it was created again: generations {generations}; nothing was \
-         restored: choose one with --generation, the highest is the newest"
-    )]
-    SeveralArchived { channel: String, generations: String },
-    #[error(
-        "E3279 partition {partition} of channel `{channel}` has records beyond the point to restore; no record was \
-         changed: restore under another name with --as"
-    )]
-    BeyondUntil { channel: String, partition: u32 },
-    #[error(
-        "E3281 --as names one channel, and --channel names {channels}; nothing was restored: restore one at a time"
-    )]
-    OneNewName { channels: usize },
-    #[error(
-        "E3282 partition {partition} of channel `{channel}` starts at offset {found}, and its archive at {expected}, so no \
-         restore has created it; no record was changed: restore under another name with --as"
-    )]
-    OlderRecords { channel: String, partition: u32, found: Offset, expected: Offset },
-    #[error(
-        "E3280 channel `{channel}` exists with {found} partitions, and the source has {expected}: choose another name; or \
-         delete the channel if it has no records, repeat the command, and keep clients away until it has ended"
-    )]
-    OtherPartitions { channel: String, found: usize, expected: usize },
-    #[error(
-        "E3420 channel `{channel}` exists without `delivery.delay.enable`, which the source has and only a new channel can \
-         get: choose another name; or delete the channel if it has no records, repeat the command, and \
-         keep clients away until it has ended"
-    )]
-    WithoutDelays { channel: String },
-    #[error(
-        "E3421 the queue of partition {partition} begins at offset {found}, and that of the source at {expected}: unless \
-         workers have finished the records in between, stop them and set it back with `tidelog group reset`"
-    )]
-    QueueAhead { partition: u32, found: Offset, expected: Offset },
-    #[error(
-        "E3422 the queue of partition {partition} is in use, and lacks {count} dead letters of the source, the first at \
-         offset {first}: unless you have retried or discarded them, stop the workers, delete the group, and repeat the command"
-    )]
-    QueueLacksLetters { partition: u32, count: usize, first: Offset },
-    #[error("E3277 the backup is not complete: {why}")]
-    NotBackedUp { why: String },
-    #[error(
-        "E3380 there is no new backup, because {attempts} attempts have not saved all groups between the same two \
-         commits; the last one failed for this reason: {why}; check `tidelog health`, and repeat the command"
-    )]
-    NoBarrier { attempts: u32, why: String },
-    #[error(
-        "E3283 the restore is not complete: {gaps} ranges of records and {others} other things are missing, as listed; \
-         everything else is restored"
-    )]
-    PartlyRestored { gaps: usize, others: usize },
     #[error("E3284 {url}: {why}; nothing was changed: name one with --cluster{clusters}")]
     WhichCluster { url: String, why: &'static str, clusters: String },
-    #[error(
-        "E3285 the archive has no complete backup `{name}`; nothing was changed: see `tidelog backup list`"
-    )]
-    NoBackup { name: String },
     #[error(
         "E3286 this cluster has no archive; nothing was changed: name one with --from, or set `archive.url` on all nodes"
     )]
@@ -408,11 +336,6 @@ pub enum CliError {
     #[error("E3364 {what}: `tidelog health` shows the cause and the next step")]
     CertificatesUnknown { what: &'static str },
     #[error(
-        "E3365 the backup revokes the certificate that {nodes} of this cluster uses; nothing was restored: issue a new \
-         one with `tidelog certs issue --node`, copy it there, send SIGHUP, and repeat the restore"
-    )]
-    RevokedInBackup { nodes: String },
-    #[error(
         "E3400 {}: cannot start the job: {source}; its record has not failed: correct the command or its permissions, then \
          start the worker again",
         program.display()
@@ -473,6 +396,8 @@ pub enum CliError {
     )]
     UnknownCode { asked: String },
     #[error(transparent)]
+    Operation(OperationError),
+    #[error(transparent)]
     Checkpoint(#[from] tidelog_state::archived::UnknownCheckpoint),
     #[error(transparent)]
     Archive(#[from] tidelog_archive::ArchiveError),
@@ -486,6 +411,21 @@ pub enum CliError {
     Client(#[from] ClientError),
     #[error(transparent)]
     Tls(#[from] tidelog_tls::TlsError),
+}
+
+impl From<OperationError> for CliError {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors have their codes already")]
+    fn from(error: OperationError) -> Self {
+        match error {
+            OperationError::UnknownChannel { channel } => ClientError::UnknownChannel { channel }.into(),
+            OperationError::UnknownPartition { channel, log, partitions } => {
+                ClientError::UnknownPartition { channel, partition: log.partition.get(), partitions }.into()
+            }
+            OperationError::NotRemoved { path, source } => Self::File { path, action: "remove", source },
+            OperationError::NoResult => Self::Runtime { source: io::Error::other(error) },
+            error => Self::Operation(error),
+        }
+    }
 }
 
 impl CliError {
@@ -511,6 +451,7 @@ impl CliError {
                 | Self::InMemory { .. }
                 | Self::UnknownCode { .. }
                 | Self::Offline(OfflineError::NothingHere { .. })
+                | Self::Operation(OperationError::Offline(OfflineError::NothingHere { .. }))
                 | Self::Repair(RepairError::Offline(OfflineError::NothingHere { .. }))
         );
         if is_wrong_usage {

@@ -7,9 +7,12 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_client::{Client, ClientError, ClientOptions, Profile};
+use tidelog_node::runtime::{SystemClock, TokioExecutor};
+use tidelog_operations::AdminClient;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::NodeStatus;
 use tokio::task::JoinSet;
@@ -72,6 +75,15 @@ pub(crate) fn connect(profile: Option<&Path>, timeouts: Timeouts) -> Result<Clie
         },
     };
     Ok(Client::new(profile, options)?)
+}
+
+/// Returns `client` for operations, with the time and the threads of this process.
+pub(crate) fn admin(client: &Client) -> AdminClient {
+    AdminClient::new(
+        Arc::new(client.clone()),
+        Arc::new(TokioExecutor::current()),
+        Arc::new(SystemClock::default()),
+    )
 }
 
 /// Returns a client of the cluster that `profile` names, once one of its nodes answers.

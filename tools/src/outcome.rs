@@ -3,6 +3,7 @@
 //! It describes the step that the error names. Steps that were complete before remain.
 
 use tidelog_client::Outcome;
+use tidelog_operations::OperationError;
 
 use crate::arguments::{Channel, Command};
 use crate::commands::access::acl::Permission;
@@ -62,12 +63,10 @@ impl CliError {
     pub(crate) fn outcome(&self) -> Outcome {
         match self {
             Self::Client(error) => error.outcome(),
+            Self::Operation(error) => outcome_of(error),
             Self::NotCommitted { source, .. } => source.outcome(),
-            // The cluster continues with the change. Or the records were appended, and some
-            // replicas are behind.
-            Self::NotSettled { .. } | Self::NotCaughtUp { .. } | Self::ResultUnwritten { .. } => {
-                Outcome::Committed
-            }
+            // The cluster continues with the change.
+            Self::NotSettled { .. } | Self::ResultUnwritten { .. } => Outcome::Committed,
             // These records count as removed now, so a repetition would succeed without them.
             Self::RecordsGone { .. } => Outcome::Committed,
             Self::QueuesUnfinished { outcome, .. } => *outcome,
@@ -85,9 +84,6 @@ impl CliError {
             | Self::JobsUnconfirmed { .. }
             | Self::ReaderGone
             | Self::Archive(_)
-            | Self::NotBackedUp { .. }
-            | Self::NoBarrier { .. }
-            | Self::PartlyRestored { .. }
             | Self::PartlyImported { .. }
             | Self::RecordsMissing { .. }
             | Self::Recover(_)
@@ -122,7 +118,6 @@ impl CliError {
             | Self::StepNotSafe { .. }
             | Self::WrongStep { .. }
             | Self::NotRevoked { .. }
-            | Self::RevokedInBackup { .. }
             | Self::CannotRevoke { .. }
             | Self::CertificatesUnknown { .. }
             | Self::Input(_)
@@ -142,8 +137,6 @@ impl CliError {
             | Self::ReplicasNotCompared { .. }
             | Self::NotFullyVerified { .. }
             | Self::NotRepaired { .. }
-            | Self::SourceMismatch { .. }
-            | Self::BadSource { .. }
             | Self::MembersUnknown { .. }
             | Self::UnsafeChange { .. }
             | Self::RemovalCancelled { .. }
@@ -152,7 +145,6 @@ impl CliError {
             | Self::NoTransferTarget { .. }
             | Self::NotCreated { .. }
             | Self::NoCursor { .. }
-            | Self::NoGroup { .. }
             | Self::JobNotStarted { .. }
             | Self::NoDelays { .. }
             | Self::NoShareGroup { .. }
@@ -173,19 +165,43 @@ impl CliError {
             | Self::BadArchive { .. }
             | Self::Checkpoint(_)
             | Self::WhichCluster { .. }
-            | Self::NoBackup { .. }
             | Self::NoArchive
-            | Self::NotArchived { .. }
-            | Self::SeveralArchived { .. }
-            | Self::OtherPartitions { .. }
-            | Self::WithoutDelays { .. }
-            | Self::QueueAhead { .. }
-            | Self::QueueLacksLetters { .. }
-            | Self::BeyondUntil { .. }
-            | Self::OneNewName { .. }
-            | Self::OlderRecords { .. }
             | Self::NotConfirmed { .. } => Outcome::NotCommitted,
         }
+    }
+}
+
+fn outcome_of(error: &OperationError) -> Outcome {
+    use OperationError as Error;
+    match error {
+        Error::Request(error) if error.may_have_committed() => Outcome::Unknown,
+        // The records were appended, and some replicas are behind.
+        Error::NotCaughtUp { .. } => Outcome::Committed,
+        Error::NotRemoved { .. }
+        | Error::NoResult
+        | Error::Archive(_)
+        | Error::Offline(_)
+        | Error::NotBackedUp { .. }
+        | Error::NoBarrier { .. }
+        | Error::PartlyRestored { .. } => Outcome::Unknown,
+        Error::Request(_)
+        | Error::Checkpoint(_)
+        | Error::UnknownChannel { .. }
+        | Error::UnknownPartition { .. }
+        | Error::SourceMismatch { .. }
+        | Error::BadSource { .. }
+        | Error::NoGroup { .. }
+        | Error::NotArchived { .. }
+        | Error::SeveralArchived { .. }
+        | Error::BeyondUntil { .. }
+        | Error::OneNewName { .. }
+        | Error::OlderRecords { .. }
+        | Error::OtherPartitions { .. }
+        | Error::WithoutDelays { .. }
+        | Error::QueueAhead { .. }
+        | Error::QueueLacksLetters { .. }
+        | Error::NoBackup { .. }
+        | Error::RevokedInBackup { .. } => Outcome::NotCommitted,
     }
 }
 

@@ -9,12 +9,10 @@
 use std::cell::Cell;
 use std::fmt::Display;
 use std::io::{self, Write as _};
-use std::ops::Range;
 
 use serde::Serialize;
 use serde_json::Value;
 use tidelog_client::Outcome;
-use tidelog_wire::ids::Offset;
 
 use crate::error::CliError;
 
@@ -111,36 +109,6 @@ impl Output {
             self.line(&to_json(&Failure { error: error.to_string(), outcome }));
         }
         drop(writeln!(io::stderr(), "error: {error}"));
-    }
-}
-
-/// Ranges of offsets: `3..5, 8..9` or `-` in text, and pairs of start and end in JSON.
-#[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Ranges(Vec<[u64; 2]>);
-
-impl Ranges {
-    pub(crate) fn of(ranges: impl IntoIterator<Item = Range<Offset>>) -> Self {
-        Self(ranges.into_iter().map(|range| [range.start.get(), range.end.get()]).collect())
-    }
-
-    pub(crate) const fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// The highest end of a range, without those above `limit`. 0 if there is none.
-    pub(crate) fn last_end_up_to(&self, limit: Offset) -> Offset {
-        self.0.iter().map(|[_, end]| Offset(*end)).filter(|end| *end <= limit).max().unwrap_or_default()
-    }
-}
-
-impl Display for Ranges {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let ranges: Vec<String> = self.0.iter().map(|[start, end]| format!("{start}..{end}")).collect();
-        or_dash(Some(ranges.join(", ")).filter(|text| !text.is_empty())).fmt(out)
     }
 }
 

@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use tidelog_operations::Progress;
 
 use crate::error::{CliError, Result};
 use crate::signals::interrupted;
@@ -28,6 +29,24 @@ pub(crate) fn bytes(count: u64, what: &'static str) -> ProgressBar {
         ProgressBar::new(count).with_message(what),
         "{msg} {bar:30} {bytes} of {total_bytes}, {bytes_per_sec}, {eta}",
     )
+}
+
+/// The bar of an operation, which sets its length.
+pub(crate) struct Bar(pub(crate) ProgressBar);
+
+impl Progress for Bar {
+    fn start(&self, total: u64) {
+        self.0.set_length(total);
+        self.0.reset();
+    }
+
+    fn advance(&self, units: u64) {
+        self.0.inc(units);
+    }
+
+    fn finish(&self) {
+        self.0.finish_and_clear();
+    }
 }
 
 /// A spinner with the elapsed time, for a wait of unknown length.

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, ValueHint};
 use tidelog_client::Start;
-use tidelog_wire::ids::{Offset, TimestampMs};
+use tidelog_operations::restore::Until;
+use tidelog_wire::ids::Offset;
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use crate::times;
@@ -145,15 +146,6 @@ pub(crate) fn delimiter(text: &str) -> Result<u8, &'static str> {
         b"\\t" => Ok(b'\t'),
         _ => Err("expected one byte, or `\\t` for a tab"),
     }
-}
-
-/// Where a restore ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Until {
-    /// Before the first batch that was appended at this time or later.
-    Time(TimestampMs),
-    /// Before the first batch that reaches beyond this offset, in each partition.
-    Offset(Offset),
 }
 
 /// Reads where a restore ends.

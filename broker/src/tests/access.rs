@@ -27,6 +27,7 @@ const FREE: &[(&str, &str)] = &[
     ("call", "the node that answers has the check"),
     ("call_node", "the node that answers has the check"),
     ("call_all", "the node that answers has the check"),
+    ("effects", "says nothing about the cluster"),
     ("report_limit", "part of the start"),
     ("budget", "part of the start"),
     ("attach_admin_certificate", "part of the start"),

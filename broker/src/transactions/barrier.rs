@@ -9,7 +9,7 @@
 //!
 //! A hold is replicated, so it survives a failover. A timer ends it if the tool does not.
 //!
-//! Not here: the order of the steps (`tidelog backup`), and saving the copies (`tidelog_node::maintenance`).
+//! Not here: the order of the steps (`tidelog_operations::backup`), and saving the copies (`tidelog_node::maintenance`).
 
 use futures_util::future::try_join_all;
 use tidelog_consensus::core::ProposeError;

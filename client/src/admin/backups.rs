@@ -1,6 +1,4 @@
-//! The requests with which `tidelog backup` takes a backup.
-
-use std::time::Duration;
+//! The single requests of a backup. `tidelog backup` sends them in the right order.
 
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 use tidelog_wire::protocol::{Answer, ArchiveInfo, BackupProgress, BackupStep, BarrierStep, Request};
@@ -24,23 +22,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], for example because the nodes have no archive; [`ClientError::Timeout`].
     pub async fn back_up(&self, step: BackupStep) -> Result<BackupProgress, ClientError> {
-        self.back_up_for(step, None).await
-    }
-
-    /// As [`Client::back_up`]. If the step completes the backup, the cluster deletes it after the time `keep`.
-    ///
-    /// # Errors
-    /// As [`Client::back_up`]. The nodes refuse `keep` until an upgrade from release 0.1 is finished.
-    pub async fn back_up_for(
-        &self,
-        step: BackupStep,
-        keep: Option<Duration>,
-    ) -> Result<BackupProgress, ClientError> {
-        let request = match keep.map(|keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX)) {
-            Some(keep_ms) => Request::ExpiringBackup { step, keep_ms },
-            None => Request::Backup(step),
-        };
-        ask!(self, Target::Any, request, Answer::Backup(progress) => progress)
+        ask!(self, Target::Any, Request::Backup(step), Answer::Backup(progress) => progress)
     }
 
     /// Takes a step of the barrier of a backup in one group. For [`BarrierStep::Note`], returns the last entry in the copy.

@@ -6,7 +6,8 @@ use axum::response::{IntoResponse, Response};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tidelog_broker::BrokerError;
-use tidelog_wire::protocol::{Answer, ErrorCode, ErrorReply, Retry};
+use tidelog_operations::OperationError;
+use tidelog_wire::protocol::{Answer, ErrorCode, ErrorReply, RequestError, Retry};
 
 /// A request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,6 +173,27 @@ impl From<ErrorReply> for Problem {
 impl From<BrokerError> for Problem {
     fn from(error: BrokerError) -> Self {
         error.reply().into()
+    }
+}
+
+impl From<OperationError> for Problem {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other errors belong to operations that admin HTTP lacks"
+    )]
+    fn from(error: OperationError) -> Self {
+        match error {
+            OperationError::Request(RequestError { reply: Some(reply), .. }) => reply.into(),
+            OperationError::NoGroup { name } => Self::missing(format!("consumer group `{name}`")),
+            OperationError::UnknownChannel { channel } => {
+                BrokerError::UnknownChannel { name: channel }.into()
+            }
+            OperationError::UnknownPartition { log, partitions, .. } => {
+                let reason = format!("the channel has {partitions} partitions, counted from 0");
+                BrokerError::UnknownLog { log, reason }.into()
+            }
+            error => Self::bug(error),
+        }
     }
 }
 

@@ -12,21 +12,24 @@
 //!
 //! Not here: what a hold does (`tidelog_broker`), and saving the copies.
 
-use tidelog_client::{BarrierStep, Client, ClientError};
+use std::time::Duration;
+
+use tidelog_engine::seeded;
+use tidelog_node::runtime::Executor;
 use tidelog_state::versions::TRANSACTIONS_VERSION;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
-use tidelog_wire::protocol::{HOLD_MAX, NodeState};
-use tokio::time::{Duration, Instant, timeout};
+use tidelog_wire::protocol::{BarrierStep, HOLD_MAX, NodeState, RequestError};
 
 use super::{Barrier, Entries, GROUPS_AT_ONCE, PAUSE, stalled};
+use crate::client::AdminClient;
 use crate::concurrently::each;
-use crate::error::{CliError, Result};
+use crate::error::{OperationError, Result};
 
 /// The answer of a group to a step. If it has copied its state, the last entry of that copy.
-type Noted = Result<Option<(Term, RaftIndex)>, ClientError>;
+type Noted = Result<Option<(Term, RaftIndex)>, RequestError>;
 
 /// Whether every node supports transactions. Until then there are none, and a node may not know barriers.
-pub(super) async fn is_needed(client: &Client) -> Result<bool> {
+pub(super) async fn is_needed(client: &AdminClient) -> Result<bool> {
     let nodes = client.cluster().await?.nodes;
     Ok(nodes
         .iter()
@@ -34,24 +37,22 @@ pub(super) async fn is_needed(client: &Client) -> Result<bool> {
 }
 
 /// Waits at most `limit` until all `groups` answer.
-pub(super) async fn probe(client: &Client, groups: &[GroupId], limit: Duration) -> Result<()> {
-    let deadline = Instant::now() + limit;
-    let probe = |group| {
-        let client = client.clone();
-        async move {
-            let mut cause = "no leader has answered".to_owned();
-            while Instant::now() < deadline {
-                match tokio::time::timeout_at(deadline, client.barrier(0, group, BarrierStep::Probe)).await {
-                    Ok(Err(error @ (ClientError::Timeout { .. } | ClientError::Unreachable { .. }))) => {
-                        cause = error.to_string();
-                        tokio::time::sleep(PAUSE).await;
-                    }
-                    Ok(answer) => return answer.map(drop).map_err(CliError::from),
-                    Err(_) => {}
+pub(super) async fn probe(client: &AdminClient, groups: &[GroupId], limit: Duration) -> Result<()> {
+    let deadline = client.now() + limit;
+    let probe = |group| async move {
+        let mut cause = "no leader has answered".to_owned();
+        while client.now() < deadline {
+            let left = deadline.saturating_sub(client.now());
+            match client.executor.timeout(left, client.barrier(0, group, BarrierStep::Probe)).await {
+                Ok(Err(error)) if error.is_unavailable() => {
+                    cause = error.to_string();
+                    client.sleep(PAUSE).await;
                 }
+                Ok(answer) => return answer.map(drop).map_err(OperationError::from),
+                Err(_) => {}
             }
-            Err(stalled(group, limit, &cause))
         }
+        Err(stalled(group, limit, &cause))
     };
     each(groups.iter().copied(), GROUPS_AT_ONCE, probe).await.map(drop)
 }
@@ -59,18 +60,16 @@ pub(super) async fn probe(client: &Client, groups: &[GroupId], limit: Duration) 
 /// Makes a barrier. The token of the ends is that of the backup. After an error, another attempt with new tokens may
 /// succeed.
 pub(super) async fn make(
-    client: &Client,
+    client: &AdminClient,
     tokens: &Barrier<u64>,
     groups: &[GroupId],
 ) -> Result<Barrier<Entries>, String> {
-    let ask = |token: u64, group: GroupId, step: BarrierStep| {
-        let client = client.clone();
-        async move { client.barrier(token, group, step).await }
-    };
-    take_steps(&ask, tokens, groups).await
+    let ask = |token: u64, group: GroupId, step: BarrierStep| client.barrier(token, group, step);
+    take_steps(client.executor.as_ref(), &ask, tokens, groups).await
 }
 
-async fn take_steps<F: Future<Output = Noted> + Send + 'static>(
+async fn take_steps<F: Future<Output = Noted>>(
+    executor: &dyn Executor,
     ask: &impl Fn(u64, GroupId, BarrierStep) -> F,
     tokens: &Barrier<u64>,
     groups: &[GroupId],
@@ -80,19 +79,24 @@ async fn take_steps<F: Future<Output = Noted> + Send + 'static>(
     let noted = async {
         in_all(ask, token, groups, BarrierStep::Hold).await?;
         let positions = in_all(ask, tokens.positions, groups, BarrierStep::Note).await?;
+        if seeded!(ReleaseBeforeEnds) {
+            in_all(ask, token, groups, BarrierStep::Release).await?;
+        }
         let ends = in_all(ask, token, groups, BarrierStep::Note).await?;
         Ok::<_, String>(Barrier { positions, ends })
     };
     // This time begins before every hold. So it also excludes a hold that ended, and that a late request began again.
-    let noted = timeout(HOLD_MAX, noted).await.map_err(late).and_then(|noted| noted);
-    let released = timeout(HOLD_MAX, in_all(ask, token, groups, BarrierStep::Release)).await;
+    let noted = executor.timeout(HOLD_MAX, noted).await.map_err(late).and_then(|noted| noted);
+    let released = executor.timeout(HOLD_MAX, in_all(ask, token, groups, BarrierStep::Release)).await;
     let noted = noted?;
-    released.map_err(late)??;
+    if !seeded!(ReleaseBeforeEnds) {
+        released.map_err(late)??;
+    }
     Ok(noted)
 }
 
 /// Takes a step in all groups, also if some fail.
-async fn in_all<F: Future<Output = Noted> + Send + 'static>(
+async fn in_all<F: Future<Output = Noted>>(
     ask: &impl Fn(u64, GroupId, BarrierStep) -> F,
     token: u64,
     groups: &[GroupId],
@@ -100,11 +104,10 @@ async fn in_all<F: Future<Output = Noted> + Send + 'static>(
 ) -> Result<Entries, String> {
     let take = |group| {
         let answer = ask(token, group, step);
-        async move { Ok((group, answer.await)) }
+        async move { Ok::<_, String>((group, answer.await)) }
     };
-    let answers = each(groups.iter().copied(), GROUPS_AT_ONCE, take).await;
     let mut entries = Entries::new();
-    for (group, answer) in answers.map_err(|error| error.to_string())? {
+    for (group, answer) in each(groups.iter().copied(), GROUPS_AT_ONCE, take).await? {
         let noted = answer.map_err(|error| format!("group {group}: {error}"))?;
         entries.extend(noted.map(|(term, index)| (group, term, index)));
     }
@@ -113,6 +116,9 @@ async fn in_all<F: Future<Output = Noted> + Send + 'static>(
 
 #[cfg(test)]
 mod tests {
+    use tidelog_node::runtime::TokioExecutor;
+    use tokio::time::Instant;
+
     use super::*;
 
     /// Regression: each raft group noted its readers and its log ends at a moment of its own. The group behind a slow
@@ -125,8 +131,8 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(if group == GroupId(2) { 30 } else { 1 })).await;
             Noted::Ok(Some((Term(1), RaftIndex(begun.elapsed().as_millis().try_into().unwrap()))))
         };
-        let barrier =
-            take_steps(&ask, &Barrier { positions: 1, ends: 2 }, &[GroupId(1), GroupId(2)]).await.unwrap();
+        let (executor, tokens) = (TokioExecutor::current(), Barrier { positions: 1, ends: 2 });
+        let barrier = take_steps(&executor, &ask, &tokens, &[GroupId(1), GroupId(2)]).await.unwrap();
         let last_position = barrier.positions.iter().map(|(.., index)| *index).max().unwrap();
         let first_end = barrier.ends.iter().map(|(.., index)| *index).min().unwrap();
         assert!(last_position <= first_end, "{barrier:?}");

@@ -1,118 +1,67 @@
-//! `tidelog backup list`: the backups in an archive, the bytes that they hold, and which of their records are missing.
+//! Lists the backups in an archive, the bytes that they hold, and which of their records are missing.
 //!
 //! It compares the manifests of backups and segments with the names and lengths in the store. It reads no piece,
 //! so it does not see changed bytes. It chooses the segments of a backup as a restore does.
 
 use std::collections::BTreeMap;
 
-use indicatif::HumanBytes;
 use serde::Serialize;
 use tidelog_archive::{
     Absent, Archive, ArchivedSegment, Backup, BackupLog, StoredCheckpoint, StoredLog, history_up_to,
 };
 use tidelog_engine::replica::EntryId;
 use tidelog_state::archived::ArchivedState;
-use tidelog_wire::ids::{LogId, Partition};
+use tidelog_wire::ids::{LogId, Partition, TimestampMs};
 
 use crate::concurrently::each;
 use crate::error::Result;
-use crate::output::{Answer, Ranges, row, table};
-use crate::times;
+use crate::ranges::Ranges;
 
 /// Manifests of segments that are read at the same time.
 const MANIFESTS_AT_ONCE: usize = 32;
 
+/// The backups of one cluster.
 #[derive(Debug, Serialize)]
-pub(super) struct Listed {
-    cluster: String,
+#[expect(missing_docs, reason = "the names explain the other fields")]
+pub struct Listed {
+    pub cluster: String,
     /// The oldest first.
-    backups: Vec<ListedBackup>,
+    pub backups: Vec<ListedBackup>,
     /// Backups without a manifest: they are running, or have failed.
-    unfinished: Vec<String>,
+    pub unfinished: Vec<String>,
     /// Backups whose manifest is damaged.
-    damaged: Vec<String>,
+    pub damaged: Vec<String>,
 }
 
+/// A backup with a valid manifest.
 #[derive(Debug, Serialize)]
-struct ListedBackup {
-    name: String,
-    created: String,
+#[expect(missing_docs, reason = "the names explain the other fields")]
+pub struct ListedBackup {
+    pub name: String,
+    pub created: String,
     /// `None`: never.
-    expires: Option<String>,
+    pub expires: Option<String>,
     /// Of its segments, which the logs and other backups may share.
-    bytes: u64,
+    pub bytes: u64,
     /// Of those that the nodes remove if only this backup is deleted.
-    exclusive_bytes: u64,
+    pub exclusive_bytes: u64,
     /// Whether it has only some channels.
-    partial: bool,
+    pub partial: bool,
     /// Groups whose checkpoint is gone.
-    missing_checkpoints: usize,
-    partitions: Vec<ListedPartition>,
+    pub missing_checkpoints: usize,
+    pub partitions: Vec<ListedPartition>,
 }
 
+/// A log in a backup.
 #[derive(Debug, Serialize)]
-struct ListedPartition {
-    channel: String,
-    partition: Partition,
-    offsets: [u64; 2],
+#[expect(missing_docs, reason = "the names explain the other fields")]
+pub struct ListedPartition {
+    pub channel: String,
+    pub partition: Partition,
+    pub offsets: [u64; 2],
     /// Empty, because retention and trims remove nothing from a backup. Scripts for release 0.1 read it.
-    removed: Ranges,
-    missing: Ranges,
-}
-
-impl Answer for Listed {
-    fn text(&self) -> String {
-        let backups = self.backups.iter().map(|backup| {
-            let offsets: u64 = backup
-                .partitions
-                .iter()
-                .map(|ListedPartition { offsets: [start, end], .. }| end.saturating_sub(*start))
-                .sum();
-            let of = if backup.partial { "some channels" } else { "the cluster" };
-            let (bytes, exclusive) = (HumanBytes(backup.bytes), HumanBytes(backup.exclusive_bytes));
-            let (expires, partitions) =
-                (backup.expires.as_deref().unwrap_or("never"), backup.partitions.len());
-            row(&[
-                &backup.name,
-                &backup.created,
-                &expires,
-                &of,
-                &partitions,
-                &offsets,
-                &bytes,
-                &exclusive,
-                &backup.state(),
-            ])
-        });
-        let others =
-            [(&self.unfinished, "unfinished"), (&self.damaged, "damaged manifest; holds all segments")]
-                .into_iter();
-        let others = others.flat_map(|(names, state)| {
-            names.iter().map(move |name| row(&[name, &"-", &"-", &"-", &"-", &"-", &"-", &"-", &state]))
-        });
-        let head =
-            ["backup", "created", "expires", "of", "partitions", "offsets", "bytes", "exclusive", "state"];
-        let mut text = format!("cluster {}\n{}", self.cluster, table(&head, backups.chain(others)));
-        let mut gaps = Vec::new();
-        for ListedBackup { name, partitions, .. } in &self.backups {
-            let with_gaps = partitions.iter().filter(|log| !log.missing.is_empty());
-            gaps.extend(with_gaps.map(|log| row(&[name, &log.channel, &log.partition, &log.missing])));
-        }
-        if !gaps.is_empty() {
-            text += &format!("\n\n{}", table(&["backup", "channel", "partition", "missing"], gaps));
-        }
-        text
-    }
-}
-
-impl ListedBackup {
-    fn state(&self) -> &'static str {
-        if self.missing_checkpoints > 0 || self.partitions.iter().any(|log| !log.missing.is_empty()) {
-            "objects are missing"
-        } else {
-            "listed in the store"
-        }
-    }
+    pub removed: Ranges,
+    pub missing: Ranges,
 }
 
 /// The segments with a valid manifest, and with pieces of its length. Each has the bytes of its pieces.
@@ -124,7 +73,7 @@ async fn whole_segments(archive: &Archive) -> Result<BTreeMap<ArchivedSegment, u
             (archive.isolating(), pieces.get(&(segment.log, segment.base, segment.chain_end)).copied());
         async move {
             match archive.manifest(&segment).await {
-                Err(error) if error.is_loss() => Ok(None),
+                Err(error) if error.is_loss() => Result::<_>::Ok(None),
                 manifest => Ok((bytes >= Some(manifest?.len)).then_some((segment, bytes.unwrap_or(0)))),
             }
         }
@@ -199,7 +148,11 @@ impl Store {
     }
 }
 
-pub(super) async fn list(archive: &Archive) -> Result<Listed> {
+/// Lists the backups in `archive`. `time_text` formats their times.
+///
+/// # Errors
+/// The store does not answer, or a checkpoint is of a later release.
+pub async fn list(archive: &Archive, time_text: fn(TimestampMs) -> String) -> Result<Listed> {
     let (mut found, mut unfinished, mut damaged) = (Vec::new(), Vec::new(), Vec::new());
     for name in archive.backups().await? {
         match archive.backup(&name).await {
@@ -225,8 +178,8 @@ pub(super) async fn list(archive: &Archive) -> Result<Listed> {
         };
         backups.push(ListedBackup {
             name: name.to_string(),
-            created: times::rfc3339(backup.created),
-            expires: backup.expires().map(times::rfc3339),
+            created: time_text(backup.created),
+            expires: backup.expires().map(time_text),
             bytes,
             exclusive_bytes,
             partial: backup.is_partial,

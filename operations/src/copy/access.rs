@@ -14,58 +14,65 @@
 //! Not here: why all salts of a cluster must belong together (`tidelog_tls::scram`).
 
 use serde::Serialize;
-use tidelog_client::{Client, ClientError};
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::protocol::{ArchivedAccess, NodeState};
+use tidelog_wire::protocol::{AccessRequest, ArchivedAccess, NodeState, Request, RequestError};
 use tidelog_wire::quotas::{QuotaChange, Quotas, Rates};
 
-use crate::error::{CliError, Result};
-use crate::output::printable;
+use crate::client::AdminClient;
+use crate::error::{OperationError, Result};
 
-/// The result of [`restore_access`].
+/// The users, permissions, quotas and revocations that a restore has set.
 #[derive(Debug, Default, Serialize)]
-pub(in crate::commands) struct RestoredAccess {
+pub struct RestoredAccess {
     /// Users that have their archived password now.
-    pub(in crate::commands) users: usize,
+    pub users: usize,
     /// Archived rules that are in effect now.
-    pub(in crate::commands) rules: usize,
+    pub rules: usize,
     /// Archived revocations that are in effect now.
-    pub(in crate::commands) revocations: usize,
+    pub revocations: usize,
     /// Archived quotas that are in effect now.
-    pub(in crate::commands) quotas: usize,
+    pub quotas: usize,
     /// Each revocation, user, rule and quota that the cluster refused, with the reason.
-    pub(in crate::commands) failed_access: Vec<String>,
+    pub failed_access: Vec<String>,
     /// Each one that somebody has removed since an earlier restore, as a whole or in part.
-    pub(in crate::commands) removed_access: Vec<String>,
+    pub removed_access: Vec<String>,
 }
 
 /// What a restore does with the removals since an earlier one.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::commands) enum Removals {
+pub(crate) enum Removals {
     Keep,
     Undo,
 }
 
 impl RestoredAccess {
     /// Restores `item`. Returns whether all of it is in effect, and notes the reason otherwise.
-    async fn restore(&mut self, client: &Client, removals: Removals, item: ArchivedAccess) -> Result<bool> {
+    async fn restore(
+        &mut self,
+        client: &AdminClient,
+        removals: Removals,
+        item: ArchivedAccess,
+    ) -> Result<bool> {
         let name = name_of(&item);
-        let restored = match (client.restore_access(item.clone()).await, removals) {
-            (Ok(false) | Err(ClientError::Refused { .. }), Removals::Undo) => {
-                add(client, item).await.map(|()| true)
-            }
-            (restored, _) => restored,
-        };
+        let mut restored = client.restore_access(item.clone()).await;
+        let is_left_out =
+            restored.as_ref().map_or_else(|error| error.refusal().is_some(), |is_whole| !is_whole);
+        if is_left_out && matches!(removals, Removals::Undo) {
+            restored = add(client, item).await.map(|()| true);
+        }
         match restored {
             Ok(true) => return Ok(true),
             Ok(false) => self.removed_access.push(name),
-            Err(ClientError::Refused { reply, .. }) => {
-                self.failed_access.push(format!("{name}: {}", reply.message));
-            }
-            Err(error) => return Err(error.into()),
+            Err(error) => self.failed_access.push(format!("{name}: {}", why_refused(error)?)),
         }
         Ok(false)
     }
+}
+
+/// The message of the node that has refused a request. Any other error ends the restore.
+fn why_refused(error: RequestError) -> Result<String> {
+    let why = error.refusal().map(|reply| reply.message.clone());
+    why.ok_or_else(|| error.into())
 }
 
 fn name_of(item: &ArchivedAccess) -> String {
@@ -73,25 +80,30 @@ fn name_of(item: &ArchivedAccess) -> String {
         ArchivedAccess::User { name, .. } => format!("user {name}"),
         ArchivedAccess::Rule(rule) => format!("permissions of {} for {}", rule.principal, rule.resource),
         ArchivedAccess::Revocation { id, .. } => format!("revocation of certificate {id}"),
-        ArchivedAccess::Quota { entity, .. } => format!("quota of {}", printable(&entity.to_string())),
+        ArchivedAccess::Quota { entity, .. } => format!("quota of {entity}"),
     }
 }
 
 /// Adds `item` as an administrator would by hand.
-async fn add(client: &Client, item: ArchivedAccess) -> Result<(), ClientError> {
-    match item {
-        ArchivedAccess::User { name, keys } => client.add_user(&name, keys).await,
-        ArchivedAccess::Rule(rule) => client.allow(rule).await,
-        ArchivedAccess::Revocation { id, revocation } => client.revoke(id, revocation, false).await,
-        ArchivedAccess::Quota { entity, rates } => client.change_quota(QuotaChange::set(entity, rates)).await,
-    }
+async fn add(client: &AdminClient, item: ArchivedAccess) -> Result<(), RequestError> {
+    let request = match item {
+        ArchivedAccess::User { name, keys } => AccessRequest::AddUser { name, keys: Box::new(keys) },
+        ArchivedAccess::Rule(rule) => AccessRequest::Allow(rule),
+        ArchivedAccess::Revocation { id, revocation } => {
+            AccessRequest::Revoke { id, revocation, force: false }
+        }
+        ArchivedAccess::Quota { entity, rates } => {
+            AccessRequest::ChangeQuota { change: Box::new(QuotaChange::set(entity, rates)), dry_run: false }
+        }
+    };
+    client.change(Request::Access(request)).await
 }
 
 /// Refuses a restore whose revocations would cut off a node of this cluster.
 ///
 /// # Errors
 /// Also if a node does not answer, because its certificate is then unknown.
-pub(in crate::commands) async fn check_revocations(client: &Client, catalogue: &Catalogue) -> Result<()> {
+pub(crate) async fn check_revocations(client: &AdminClient, catalogue: &Catalogue) -> Result<()> {
     if catalogue.revoked().is_empty() {
         return Ok(());
     }
@@ -102,15 +114,15 @@ pub(in crate::commands) async fn check_revocations(client: &Client, catalogue: &
             nodes.push(format!("node {}", status.node));
         }
     }
-    if nodes.is_empty() { Ok(()) } else { Err(CliError::RevokedInBackup { nodes: nodes.join(", ") }) }
+    if nodes.is_empty() { Ok(()) } else { Err(OperationError::RevokedInBackup { nodes: nodes.join(", ") }) }
 }
 
 /// Restores the users and permissions of `catalogue`. A repeated call changes nothing, and returns the same.
 ///
 /// # Errors
 /// The cluster does not answer. A refusal is not an error: the result names it.
-pub(in crate::commands) async fn restore_access(
-    client: &Client,
+pub(crate) async fn restore_access(
+    client: &AdminClient,
     removals: Removals,
     catalogue: &Catalogue,
 ) -> Result<RestoredAccess> {
@@ -146,8 +158,8 @@ pub(in crate::commands) async fn restore_access(
 ///
 /// # Errors
 /// The cluster does not answer.
-pub(in crate::commands) async fn restore_quotas(
-    client: &Client,
+pub(crate) async fn restore_quotas(
+    client: &AdminClient,
     removals: Removals,
     quotas: &Quotas,
 ) -> Result<RestoredAccess> {
@@ -157,11 +169,10 @@ pub(in crate::commands) async fn restore_quotas(
     }
     let existing: Quotas = match client.quotas().await {
         Ok(existing) => existing.into_iter().collect(),
-        Err(ClientError::Refused { reply, .. }) => {
-            restored.failed_access.push(format!("quotas: {}", reply.message));
+        Err(error) => {
+            restored.failed_access.push(format!("quotas: {}", why_refused(error)?));
             return Ok(restored);
         }
-        Err(error) => return Err(error.into()),
     };
     for (entity, archived) in quotas {
         let known = existing.get(entity).copied().unwrap_or_default();

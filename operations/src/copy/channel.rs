@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_client::{
-    ChannelOptions, ChannelStart, ChannelState, Client, ClientError, ErrorCode, NewChannel, SettingInfo,
-};
 use tidelog_engine::replica::LogConfig;
 use tidelog_state::channels::settings::{Setting, Settings};
 use tidelog_state::cluster::Replication;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Chain, Generation, Offset};
+use tidelog_wire::protocol::{
+    ChannelOptions, ChannelStart, ChannelState, ErrorCode, NewChannel, RequestError, SettingInfo,
+};
 
 use super::changes::{PAUSE, TRIES_MAX, configure};
-use crate::error::{CliError, Result};
+use crate::client::AdminClient;
+use crate::error::{OperationError, Result};
 
 /// The setting of a channel that waits for its share groups.
 pub(super) const HELD: (&str, &str) = (Setting::RetentionFinished.name(), "false");
@@ -30,8 +31,8 @@ const REMOVING: [Setting; 8] = [
 ];
 
 /// A channel that will be created like its source.
-pub(in crate::commands) struct Template {
-    pub(in crate::commands) name: String,
+pub(crate) struct Template {
+    pub(crate) name: String,
     replicas: Option<u32>,
     segment_bytes: u64,
     settings: Vec<(String, String)>,
@@ -47,11 +48,7 @@ pub(in crate::commands) struct Template {
 impl Template {
     /// Describes the channel `name` as generation `generation` in `catalogue`, or with default settings if the
     /// catalogue does not know it.
-    pub(in crate::commands) fn new(
-        name: String,
-        catalogue: Option<&Catalogue>,
-        generation: Generation,
-    ) -> Self {
+    pub(crate) fn new(name: String, catalogue: Option<&Catalogue>, generation: Generation) -> Self {
         let known = catalogue.and_then(|catalogue| Some((catalogue, catalogue.channel_of(generation)?)));
         let group = known.and_then(|(catalogue, channel)| catalogue.group(*channel.groups.first()?));
         Self {
@@ -74,9 +71,9 @@ impl Template {
 
     /// Leaves the inherited values to the defaults of this cluster where these are equal. A client that may not read the
     /// defaults keeps all values.
-    pub(in crate::commands) async fn for_cluster(mut self, client: &Client) -> Result<Self, ClientError> {
+    pub(crate) async fn for_cluster(mut self, client: &AdminClient) -> Result<Self, RequestError> {
         let defaults = match client.settings(&format!("{}*", self.name)).await {
-            Err(error) if error.reply().is_some_and(|reply| reply.code == ErrorCode::Unauthorized) => {
+            Err(error) if error.refusal().is_some_and(|reply| reply.code == ErrorCode::Unauthorized) => {
                 return Ok(self);
             }
             defaults => defaults?,
@@ -96,7 +93,7 @@ impl Template {
     }
 
     /// Resets the own values of the copy that its source had from defaults, where those of this cluster are equal.
-    pub(in crate::commands) async fn inherit_again(&self, client: &Client) -> Result<(), ClientError> {
+    pub(crate) async fn inherit_again(&self, client: &AdminClient) -> Result<(), RequestError> {
         let mut own = client.settings(&self.name).await?;
         own.retain(|own| own.is_set && self.is_redundant(&own.name, &own.value));
         let reset: Vec<String> = own.into_iter().map(|own| own.name).collect();
@@ -120,9 +117,9 @@ impl Template {
 
     /// Compares the channel with this name, which existed before, with its source. Returns the settings that
     /// differ. With `corrects`, it changes them if the cluster allows that. `is_copy` is false for the source itself.
-    pub(in crate::commands) async fn compare(
+    pub(crate) async fn compare(
         &self,
-        client: &Client,
+        client: &AdminClient,
         corrects: bool,
         is_copy: bool,
     ) -> Result<Vec<String>> {
@@ -143,7 +140,7 @@ impl Template {
                     Ok(()) => true,
                     // This cluster may have fewer replicas than a setting asks for, or no archive.
                     Err(error)
-                        if error.reply().is_some_and(|reply| reply.code == ErrorCode::InvalidRequest) =>
+                        if error.refusal().is_some_and(|reply| reply.code == ErrorCode::InvalidRequest) =>
                     {
                         false
                     }
@@ -160,20 +157,20 @@ impl Template {
 }
 
 /// The channel that gets the copies.
-pub(in crate::commands) struct Created {
-    pub(in crate::commands) generation: Generation,
+pub(crate) struct Created {
+    pub(crate) generation: Generation,
     /// Whether this command has created it.
-    pub(in crate::commands) is_new: bool,
+    pub(crate) is_new: bool,
 }
 
 /// Settings by name, without those that only nodes set.
-pub(in crate::commands) fn as_text(settings: &Settings) -> Vec<(String, String)> {
+pub(crate) fn as_text(settings: &Settings) -> Vec<(String, String)> {
     let own = settings.iter().filter(|(setting, _)| setting.can_change());
     own.map(|(setting, value)| (setting.name().to_owned(), setting.text(value))).collect()
 }
 
 /// Whether a channel removes records by the setting with this name.
-pub(in crate::commands) fn is_removing(name: &str) -> bool {
+pub(crate) fn is_removing(name: &str) -> bool {
     REMOVING.iter().any(|setting| setting.name() == name)
 }
 
@@ -186,8 +183,8 @@ fn inherited(own: &Settings, effective: &Settings) -> Vec<(String, String)> {
 
 /// Creates the channel, unless an interrupted command has done it. `begins` has the first offset of each
 /// partition, and the chain there.
-pub(in crate::commands) async fn create(
-    client: &Client,
+pub(crate) async fn create(
+    client: &AdminClient,
     template: &Template,
     begins: Vec<(Offset, Chain)>,
 ) -> Result<Created> {
@@ -197,11 +194,15 @@ pub(in crate::commands) async fn create(
         if let Some(channel) = known.channels.iter().find(|channel| channel.state == ChannelState::Active) {
             let (found, expected) = (channel.partitions.len(), begins.len());
             if found != expected {
-                return Err(CliError::OtherPartitions { channel: template.name.clone(), found, expected });
+                return Err(OperationError::OtherPartitions {
+                    channel: template.name.clone(),
+                    found,
+                    expected,
+                });
             }
             let delays = |own: &SettingInfo| own.name == Setting::DeliveryDelay.name() && own.value == "true";
             if template.has_delays && !client.settings(&template.name).await?.iter().any(delays) {
-                return Err(CliError::WithoutDelays { channel: template.name.clone() });
+                return Err(OperationError::WithoutDelays { channel: template.name.clone() });
             }
             return Ok(Created { generation: channel.generation, is_new: false });
         }
@@ -215,18 +216,18 @@ pub(in crate::commands) async fn create(
         };
         tries += 1;
         // After a lost answer or an interrupted command, the channel may exist, but not be active yet.
-        let may_exist = |error: &ClientError| {
+        let may_exist = |error: &RequestError| {
             error.may_have_committed()
-                || error.reply().is_some_and(|reply| reply.code == ErrorCode::ChannelExists)
+                || error.refusal().is_some_and(|reply| reply.code == ErrorCode::ChannelExists)
         };
         let options = ChannelOptions {
             start: ChannelStart::Restored(begins.clone()),
             settings: template.settings(true),
         };
-        match client.create_channel_with(new, options).await {
-            Ok((generation, _)) => return Ok(Created { generation, is_new: true }),
+        match client.create_channel(new, options).await {
+            Ok(generation) => return Ok(Created { generation, is_new: true }),
             Err(error) if tries < TRIES_MAX && may_exist(&error) => {
-                tokio::time::sleep(PAUSE).await;
+                client.sleep(PAUSE).await;
             }
             Err(error) => return Err(error.into()),
         }

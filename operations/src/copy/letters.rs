@@ -8,23 +8,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_archive::BackupLog;
-use tidelog_client::{ChannelInfo, Client, ClientError, DEAD_LETTER_CHANNEL};
 use tidelog_state::machine::Catalogue;
-use tidelog_state::queues::{Letter, Queue, QueueKey};
+use tidelog_state::queues::{DEAD_LETTERS, Letter, Queue, QueueKey};
 use tidelog_wire::ids::{Generation, LogId, Offset};
-use tidelog_wire::protocol::OffsetSpec;
+use tidelog_wire::protocol::{ChannelInfo, OffsetSpec, RequestError};
 
 use super::History;
 use super::changes::repeated;
 use super::saved_queue::Letters;
 use super::target::{Copied, Copies, Target};
+use crate::client::AdminClient;
 
 /// Copies that fit into one request. Letters in further ones are reported as missing.
 const COPIES_MAX: usize = 1_024;
 
 /// The `copies`, and the logs with letters of their `saved` queues that an earlier command has copied.
 pub(super) async fn with_earlier_copies(
-    client: &Client,
+    client: &AdminClient,
     saved: &BTreeMap<&QueueKey, &Queue>,
     copies: &Copies,
     backed_up: &[BackupLog],
@@ -42,9 +42,9 @@ pub(super) async fn with_earlier_copies(
 }
 
 /// The partition with the name and number of `source`, if it has all its records.
-async fn earlier_copy(client: &Client, source: &BackupLog) -> Option<Copied> {
+async fn earlier_copy(client: &AdminClient, source: &BackupLog) -> Option<Copied> {
     let BackupLog { start, end, chain, .. } = *source;
-    let log = client.log(&source.channel, source.log.partition.get()).await.ok()?;
+    let log = client.log(&source.channel, source.log.partition).await.ok()?;
     let target = Target { client: client.clone(), channel: source.channel.clone(), log, is_restore: true };
     target.check_prefix(History { end, chain }).await.ok()?;
     let first = client.offset_at(&source.channel, log, OffsetSpec::Earliest).await.ok()?;
@@ -72,8 +72,7 @@ pub(super) fn copies_by_group(
     }
     let mut by_group: BTreeMap<String, BTreeSet<LogId>> = BTreeMap::new();
     for (name, group) in source.share_groups().iter() {
-        let logs =
-            group.settings.get(DEAD_LETTER_CHANNEL).and_then(|target| by_name.get(&Some(target.as_str())));
+        let logs = group.settings.get(DEAD_LETTERS).and_then(|target| by_name.get(&Some(target.as_str())));
         by_group.extend(logs.map(|logs| (name.to_owned(), logs.clone())));
     }
     // A group may have had another dead-letter channel before.
@@ -95,7 +94,7 @@ pub(super) fn copies_by_group(
 /// Those of the `held` copies whose letters `retention.finished` could remove. The nodes spare only a channel that a group with
 /// queues names, and a copy may have another name or come before its group. In doubt, a copy is among them.
 pub(super) async fn unprotected(
-    client: &Client,
+    client: &AdminClient,
     source: &Catalogue,
     saved: &BTreeMap<&QueueKey, &Queue>,
     held: &BTreeMap<&String, Generation>,
@@ -127,18 +126,18 @@ pub(super) async fn unprotected(
 }
 
 /// Whether `group` certainly has queues here, and this dead-letter channel.
-async fn protects(client: &Client, group: &str, channel: &str) -> bool {
+async fn protects(client: &AdminClient, group: &str, channel: &str) -> bool {
     let Ok(Some(found)) = client.share_group(group).await else { return false };
-    let is_target = found.settings.iter().any(|own| own.name == DEAD_LETTER_CHANNEL && own.value == channel);
+    let is_target = found.settings.iter().any(|own| own.name == DEAD_LETTERS && own.value == channel);
     is_target && !(found.queues.is_empty() && found.unknown.is_empty())
 }
 
 /// Points the letters of all queues of `group` to the `copies`. Returns the failures.
 pub(super) async fn relink(
-    client: &Client,
+    client: &AdminClient,
     group: &str,
     copies: &[(LogId, Letter)],
-) -> Result<Vec<String>, ClientError> {
+) -> Result<Vec<String>, RequestError> {
     let Some(found) = client.share_group(group).await? else { return Ok(Vec::new()) };
     let mut failures = Vec::new();
     for channel in client.metadata(None).await?.channels {
@@ -153,7 +152,8 @@ pub(super) async fn relink(
                 continue;
             }
             let left =
-                repeated(|| client.relink_letters(group, &channel.name, queue.log, copies.to_vec())).await?;
+                repeated(client, || client.relink_letters(group, &channel.name, queue.log, copies.to_vec()))
+                    .await?;
             failures.extend((left > 0).then(|| {
                 format!(
                     "{}: {left} dead letters still depend on a deleted channel, and a retry would drop them. Restore that \

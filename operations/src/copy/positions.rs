@@ -4,42 +4,36 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tidelog_archive::BackupLog;
-use tidelog_client::Client;
 use tidelog_state::checkpoint::Positions;
 use tidelog_state::groups::{CommittedLog, CommittedOffset, ConsumerGroup};
 use tidelog_state::logs::Marks;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::protocol::Commit;
+use tidelog_wire::protocol::{Commit, ConsumerRequest, Request, RequestError};
 
 use super::queues::{CopiedQueues, Scope, set_queues};
 use super::target::{Copied, Copies};
+use crate::client::AdminClient;
 use crate::error::Result;
 
 /// The cursors and groups that were set.
 #[derive(Debug, Default, Serialize)]
-pub(in crate::commands) struct Positioned {
-    pub(in crate::commands) cursors: usize,
+pub struct Positioned {
+    /// Cursors that did not exist before.
+    pub cursors: usize,
     /// Consumer groups that have a commit now for each copied log for which the source had one.
-    pub(in crate::commands) consumer_groups: usize,
+    pub consumer_groups: usize,
+    /// The share groups.
     #[serde(flatten)]
-    pub(in crate::commands) queues: CopiedQueues,
+    pub queues: CopiedQueues,
     /// Consumer groups and share groups that could not be set, with the reason.
-    pub(in crate::commands) failed_groups: Vec<String>,
-}
-
-impl Positioned {
-    /// One line for each group without its offsets, and for each note.
-    pub(in crate::commands) fn failures(&self) -> String {
-        let notes = self.queues.queue_notes.iter().map(|note| format!("\nnote: {note}"));
-        self.failed_groups.iter().map(|failed| format!("\nnot copied: {failed}")).chain(notes).collect()
-    }
+    pub failed_groups: Vec<String>,
 }
 
 /// Sets the cursors and the commits of consumer groups of all copied logs, at most to their ends. Leaves each one
 /// alone that exists already, because clients may have moved it. So a repeated call sets those that are missing.
 /// Then it copies the share groups. `catalogue` is that of the source, and `backed_up` has its logs if it is a backup.
-pub(in crate::commands) async fn set_positions(
-    client: &Client,
+pub(crate) async fn set_positions(
+    client: &AdminClient,
     catalogue: Option<&Catalogue>,
     positions: &[Positions],
     logs: &Copies,
@@ -65,7 +59,7 @@ pub(in crate::commands) async fn set_positions(
             if commits.is_empty() {
                 continue;
             }
-            match client.add_commits(name, &commits).await {
+            match add_commits(client, name, &commits).await {
                 Ok(()) => set.consumer_groups += 1,
                 Err(error) => set.failed_groups.push(format!("consumer group {name}: {error}")),
             }
@@ -74,6 +68,16 @@ pub(in crate::commands) async fn set_positions(
     set.queues =
         set_queues(client, catalogue, positions, logs, backed_up, scope, &mut set.failed_groups).await?;
     Ok(set)
+}
+
+/// Gives a consumer group those `commits` for whose logs it has none.
+async fn add_commits(client: &AdminClient, name: &str, commits: &[Commit]) -> Result<(), RequestError> {
+    for commits in Commit::portions(commits) {
+        client
+            .change(Request::Consumers(ConsumerRequest::AddCommits { name: name.to_owned(), commits }))
+            .await?;
+    }
+    Ok(())
 }
 
 /// The commits of a consumer group for the copies of its logs.

@@ -25,22 +25,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use tidelog_archive::BackupLog;
-use tidelog_client::{ChannelState, Client, ClientError, DEAD_LETTER_CHANNEL, QueueInfo, ShareGroupInfo};
 use tidelog_state::checkpoint::Positions;
 use tidelog_state::command::Owner;
 use tidelog_state::machine::Catalogue;
-use tidelog_state::queues::{Queue, QueueKey};
+use tidelog_state::queues::{DEAD_LETTERS, Queue, QueueKey};
 use tidelog_wire::fields::Field as _;
-use tidelog_wire::ids::{Generation, LogId, Offset, Partition, QueueId};
+use tidelog_wire::ids::{Generation, LogId, Offset, Partition, QueueId, TimestampMs};
+use tidelog_wire::protocol::{ChannelState, QueueInfo, QueueRequest, RequestError, ShareGroupInfo};
 
-use super::changes::{configure, repeated};
+use super::changes::{change_group, configure, repeated};
 use super::channel::{HELD, Template, holds_retention};
 use super::letters::{copies_by_group, relink, unprotected, with_earlier_copies};
 use super::saved_queue::{Fitted, Letters};
 use super::target::Copies;
+use crate::client::AdminClient;
 use crate::concurrently::each;
-use crate::error::{CliError, Result};
-use crate::times;
+use crate::error::{OperationError, Result};
 
 /// Share groups that are copied at the same time, and queues of one group.
 const GROUPS_AT_ONCE: usize = 16;
@@ -57,26 +57,26 @@ const PRINCIPAL: &str = "errors.deadletterqueue.principal";
 
 /// Which share groups to copy, and where to.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::commands) struct Scope {
+pub(crate) struct Scope {
     /// Also the groups and subscriptions that belong to no channel.
-    pub(in crate::commands) is_all: bool,
+    pub(crate) is_all: bool,
     /// Whether the source is an earlier state of the same cluster.
-    pub(in crate::commands) is_own: bool,
+    pub(crate) is_own: bool,
 }
 
 /// The share groups that were copied.
 #[derive(Debug, Default, Serialize)]
-pub(in crate::commands) struct CopiedQueues {
+pub struct CopiedQueues {
     /// Share groups that have their settings, and skip no unfinished record.
-    pub(in crate::commands) share_groups: usize,
+    pub share_groups: usize,
     /// Differences from the source that skip no copied record.
-    pub(in crate::commands) queue_notes: Vec<String>,
+    pub queue_notes: Vec<String>,
     /// Whether a group with a copied queue has a dead-letter channel.
     #[serde(skip)]
-    pub(in crate::commands) has_letters: bool,
+    pub(crate) has_letters: bool,
     /// Whether the first unfinished record of such a queue is no longer in its log.
     #[serde(skip)]
-    pub(in crate::commands) lacks_unfinished: bool,
+    pub(crate) lacks_unfinished: bool,
 }
 
 /// A share group of the source.
@@ -115,7 +115,7 @@ struct Outcome {
 
 /// Copies the share groups of the `copies`. Adds to `failures` what it could not do.
 pub(super) async fn set_queues(
-    client: &Client,
+    client: &AdminClient,
     catalogue: Option<&Catalogue>,
     positions: &[Positions],
     copies: &Copies,
@@ -139,7 +139,7 @@ pub(super) async fn set_queues(
     let originals = here.iter().map(|channel| channel.generation).collect();
     let all_copies = with_earlier_copies(client, &saved, copies, backed_up).await;
     let letters = Letters { source: catalogue, copies: &all_copies, originals };
-    let mut groups = plan(&saved, positions, copies, &letters, scope);
+    let mut groups = plan(&saved, positions, copies, &letters, scope, client.clock.wall());
     let mut copied = CopiedQueues::of(&groups, catalogue, copies);
     let (mut with_letters, mut to_relink) = (copies_by_group(&saved, &letters, &here), Vec::new());
     // A cluster of an older release knows no share groups, and may get a source without any.
@@ -150,7 +150,7 @@ pub(super) async fn set_queues(
     }
     let copy = |(name, group): (String, Group)| {
         let client = client.clone();
-        async move { Ok::<_, CliError>(group.copy(&client, &name, scope).await) }
+        async move { Ok::<_, OperationError>(group.copy(&client, &name, scope).await) }
     };
     for outcome in each(groups, GROUPS_AT_ONCE, copy).await? {
         copied.share_groups += usize::from(outcome.failures.is_empty());
@@ -195,8 +195,9 @@ fn plan(
     copies: &Copies,
     letters: &Letters<'_>,
     scope: Scope,
+    now: TimestampMs,
 ) -> BTreeMap<String, Group> {
-    let (catalogue, now) = (letters.source, times::now());
+    let catalogue = letters.source;
     let (all, mut groups) = (catalogue.share_groups(), BTreeMap::<String, Group>::new());
     for (name, group) in all.iter().filter(|_| scope.is_all) {
         let is_absent = |name: &str| catalogue.channel(name).is_none_or(|channel| !channel.is_live());
@@ -284,10 +285,10 @@ impl Group {
     }
 
     fn has_target(&self) -> bool {
-        self.settings.get(DEAD_LETTER_CHANNEL).is_some_and(|name| !name.is_empty())
+        self.settings.get(DEAD_LETTERS).is_some_and(|name| !name.is_empty())
     }
 
-    async fn copy(self, client: &Client, name: &str, scope: Scope) -> Outcome {
+    async fn copy(self, client: &AdminClient, name: &str, scope: Scope) -> Outcome {
         let mut outcome = Outcome::default();
         if let Err(error) = self.try_copy(client, name, scope, &mut outcome).await {
             outcome.failures.push(format!("share group {name}: {error}"));
@@ -298,19 +299,21 @@ impl Group {
 
     async fn try_copy(
         &self,
-        client: &Client,
+        client: &AdminClient,
         name: &str,
         scope: Scope,
         outcome: &mut Outcome,
-    ) -> Result<(), ClientError> {
+    ) -> Result<(), RequestError> {
         // The settings first, so that no worker gives up a record without its dead letter.
         if self.existing.is_none() && !self.settings.is_empty() {
-            let set = || self.settings.clone().into_iter().collect();
-            repeated(|| client.configure_share_group(name, set(), Vec::new())).await?;
+            let (group, set) = (name.to_owned(), self.settings.clone().into_iter().collect());
+            change_group(client, QueueRequest::Configure { group, set, reset: Vec::new(), only_new: false })
+                .await?;
         }
         if self.is_emptied && self.existing.iter().flatten().all(|channel| channel == NO_CHANNEL) {
-            repeated(|| client.subscribe(name, NO_CHANNEL, &[NO_START])).await?;
-            repeated(|| client.delete_share_group(name, Some(NO_CHANNEL))).await?;
+            subscribe(client, name, NO_CHANNEL, vec![NO_START], None).await?;
+            let (group, channel) = (name.to_owned(), Some(NO_CHANNEL.to_owned()));
+            change_group(client, QueueRequest::Delete { group, channel }).await?;
         }
         let mut used = BTreeMap::new();
         for (channel, queues) in &self.channels {
@@ -358,9 +361,20 @@ impl Group {
     }
 }
 
+async fn subscribe(
+    client: &AdminClient,
+    group: &str,
+    channel: &str,
+    starts: Vec<(LogId, Offset)>,
+    tenant: Option<u64>,
+) -> Result<(), RequestError> {
+    let (group, channel) = (group.to_owned(), channel.to_owned());
+    change_group(client, QueueRequest::Subscribe { group, channel, starts, tenant }).await
+}
+
 /// Subscribes a group to a channel, and gives the copied logs their `queues`. Returns the logs whose queues are in use.
 async fn copy_queues(
-    client: &Client,
+    client: &AdminClient,
     group: &str,
     channel: &str,
     tenant: Option<u64>,
@@ -369,15 +383,15 @@ async fn copy_queues(
     let mut starts: Vec<_> =
         queues.iter().take(STARTS_MAX).map(|saved| (saved.log, saved.fitted.start)).collect();
     starts.extend(starts.is_empty().then_some(NO_START));
-    repeated(|| client.subscribe_for(group, channel, &starts, tenant)).await?;
+    subscribe(client, group, channel, starts, tenant).await?;
     let restore = |place: usize| {
         let copy = queues.get(place);
         let copy = copy.map(|saved| (saved.log, saved.fitted.queue.clone().into_change().to_bytes()));
         let (client, group, channel) = (client.clone(), group.to_owned(), channel.to_owned());
         async move {
-            let Some((log, encoded)) = copy else { return Ok(None) };
+            let Some((log, encoded)) = copy else { return Ok::<_, RequestError>(None) };
             let is_replaced =
-                repeated(|| client.restore_queue(&group, &channel, log, encoded.clone())).await?;
+                repeated(&client, || client.restore_queue(&group, &channel, log, encoded.clone())).await?;
             Ok((!is_replaced).then_some(log))
         }
     };
@@ -385,14 +399,20 @@ async fn copy_queues(
 }
 
 /// Checks that a queue in use, which begins at `found`, delivers or lists each job that its source has not finished.
-async fn check_kept(client: &Client, group: &str, channel: &str, saved: &Saved, found: Offset) -> Result<()> {
+async fn check_kept(
+    client: &AdminClient,
+    group: &str,
+    channel: &str,
+    saved: &Saved,
+    found: Offset,
+) -> Result<()> {
     let (partition, expected) = (saved.log.partition.get(), saved.fitted.start);
     if found > expected {
-        return Err(CliError::QueueAhead { partition, found, expected });
+        return Err(OperationError::QueueAhead { partition, found, expected });
     }
     let (mut lacking, mut from) = (saved.fitted.given_up_below(found), Offset::ZERO);
     while let Some(first) = lacking.range(from..).next().copied() {
-        let listed = client.dead_letters(group, channel, saved.log, first, u32::MAX, false).await?;
+        let listed = client.dead_letters(group, channel, saved.log, first).await?;
         let Some(last) = listed.last() else { break };
         from = last.offset.plus(1);
         for dead in &listed {
@@ -400,7 +420,9 @@ async fn check_kept(client: &Client, group: &str, channel: &str, saved: &Saved, 
         }
     }
     let count = lacking.len();
-    lacking.first().map_or(Ok(()), |&first| Err(CliError::QueueLacksLetters { partition, count, first }))
+    lacking
+        .first()
+        .map_or(Ok(()), |&first| Err(OperationError::QueueLacksLetters { partition, count, first }))
 }
 
 impl Outcome {
@@ -412,7 +434,7 @@ impl Outcome {
     /// Reports the queues that the command has left alone. It is a failure if one may lack jobs of its source.
     async fn check_used(
         &mut self,
-        client: &Client,
+        client: &AdminClient,
         group: &str,
         channel: &str,
         kept: &[&Saved],
@@ -485,12 +507,12 @@ impl Outcome {
 
 /// Gives a channel that has [`HELD`] the setting of its source, unless it `is_waiting`. Returns whether it had to change.
 async fn resume_retention(
-    client: &Client,
+    client: &AdminClient,
     name: &str,
     catalogue: &Catalogue,
     generation: Generation,
     is_waiting: bool,
-) -> Result<bool, ClientError> {
+) -> Result<bool, RequestError> {
     let template = Template::new(name.to_owned(), Some(catalogue), generation).for_cluster(client).await?;
     let wanted = template.own_value(HELD.0);
     if wanted.as_deref() == Some(HELD.1) {

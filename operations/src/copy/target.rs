@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
-use tidelog_client::{ChannelInfo, Client, ClientError};
 use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
-use tidelog_wire::protocol::OffsetSpec;
-use tokio::time::{Duration, Instant};
+use tidelog_wire::protocol::{ChannelInfo, OffsetSpec};
 
-use super::History;
-use crate::commands::status::view::shown;
-use crate::error::{CliError, Result};
+use super::{History, shown};
+use crate::client::AdminClient;
+use crate::error::{OperationError, Result};
 
 /// Time limit for replicas to catch up after the last acknowledgement.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,58 +21,58 @@ const ASK_EVERY: Duration = Duration::from_millis(500);
 
 /// Which replicas to compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::commands) enum Of {
+pub(crate) enum Of {
     All,
     Leader,
 }
 
 /// The copy of a log.
 #[derive(Clone, Debug)]
-pub(in crate::commands) struct Copied {
-    pub(in crate::commands) channel: String,
-    pub(in crate::commands) log: LogId,
-    pub(in crate::commands) offsets: Range<Offset>,
+pub(crate) struct Copied {
+    pub(crate) channel: String,
+    pub(crate) log: LogId,
+    pub(crate) offsets: Range<Offset>,
     /// The end of its last gap that stands for records which the source could not deliver. 0 without one.
-    pub(in crate::commands) lost_to: Offset,
+    pub(crate) lost_to: Offset,
 }
 
 /// The copies, by the log of their source.
-pub(in crate::commands) type Copies = BTreeMap<LogId, Copied>;
+pub(crate) type Copies = BTreeMap<LogId, Copied>;
 
 /// The partition that receives the records.
 #[derive(Clone)]
-pub(in crate::commands) struct Target {
-    pub(in crate::commands) client: Client,
-    pub(in crate::commands) channel: String,
-    pub(in crate::commands) log: LogId,
+pub(crate) struct Target {
+    pub(crate) client: AdminClient,
+    pub(crate) channel: String,
+    pub(crate) log: LogId,
     /// Whether the records come from an archive. No limit of the channel refuses those.
-    pub(in crate::commands) is_restore: bool,
+    pub(crate) is_restore: bool,
 }
 
 impl Target {
     /// The log end, as the leader knows it.
-    pub(in crate::commands) async fn end(&self) -> Result<Offset> {
+    pub(crate) async fn end(&self) -> Result<Offset> {
         Ok(self.client.offset_at(&self.channel, self.log, OffsetSpec::Latest).await?)
     }
 
     /// Waits until the replicas have the records below `end`, and checks that their chain there is `chain`.
     /// Returns the compared nodes. It omits nodes that do not answer.
-    pub(in crate::commands) async fn prove(&self, end: Offset, chain: Chain, of: Of) -> Result<Vec<NodeId>> {
+    pub(crate) async fn prove(&self, end: Offset, chain: Chain, of: Of) -> Result<Vec<NodeId>> {
         self.prove_with(self.client.channel(&self.channel).await?, History { end, chain }, of).await
     }
 
     /// As [`Target::prove`], and asks the replicas in `info` first. A channel may have thousands of partitions.
-    pub(in crate::commands) async fn prove_with(
+    pub(crate) async fn prove_with(
         &self,
         mut info: Arc<ChannelInfo>,
         History { end, chain }: History,
         of: Of,
     ) -> Result<Vec<NodeId>> {
-        let deadline = Instant::now() + TIMEOUT;
-        let (mut compared, mut asked_at) = (Vec::new(), Instant::now());
+        let deadline = self.client.now() + TIMEOUT;
+        let (mut compared, mut asked_at) = (Vec::new(), self.client.now());
         loop {
-            if asked_at.elapsed() > ASK_EVERY {
-                (info, asked_at) = (self.client.channel(&self.channel).await?, Instant::now());
+            if self.client.now() > asked_at + ASK_EVERY {
+                (info, asked_at) = (self.client.channel(&self.channel).await?, self.client.now());
             }
             let partition = info.partitions.iter().find(|partition| partition.log == self.log);
             let nodes = partition.map(|partition| match of {
@@ -88,23 +87,23 @@ impl Target {
                 match self.client.chain_at(node, self.log, end).await {
                     Ok(found) if found == chain => compared.push(node),
                     Ok(found) => return Err(self.other(end, chain, found, node)),
-                    Err(ClientError::Refused { .. }) => behind = true,
-                    Err(ClientError::Timeout { .. } | ClientError::Unreachable { .. }) => {}
+                    Err(error) if error.refusal().is_some() => behind = true,
+                    Err(error) if error.is_unavailable() => {}
                     Err(error) => return Err(error.into()),
                 }
             }
             if !behind && !compared.is_empty() {
                 return Ok(compared);
             }
-            if Instant::now() >= deadline {
-                return Err(CliError::NotCaughtUp { seconds: TIMEOUT.as_secs(), records: end.get() });
+            if self.client.now() >= deadline {
+                return Err(OperationError::NotCaughtUp { seconds: TIMEOUT.as_secs(), records: end.get() });
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            self.client.sleep(LOOK_EVERY).await;
         }
     }
 
     /// Checks that the leader, which has more records, has the same ones up to the end of `history`.
-    pub(in crate::commands) async fn check_prefix(&self, History { end, chain }: History) -> Result<()> {
+    pub(crate) async fn check_prefix(&self, History { end, chain }: History) -> Result<()> {
         let info = self.client.channel(&self.channel).await?;
         let leader =
             info.partitions.iter().find(|partition| partition.log == self.log).and_then(|found| found.leader);
@@ -112,15 +111,15 @@ impl Target {
         match self.client.chain_at(node, self.log, end).await {
             Ok(found) if found == chain => Ok(()),
             Ok(found) => Err(self.other(end, chain, found, node)),
-            Err(error @ ClientError::Refused { .. }) => {
-                Err(CliError::SourceMismatch { log: self.log, offset: end, why: error.to_string() })
+            Err(error) if error.refusal().is_some() => {
+                Err(OperationError::SourceMismatch { log: self.log, offset: end, why: error.to_string() })
             }
             Err(error) => Err(error.into()),
         }
     }
 
-    fn other(&self, offset: Offset, expected: Chain, found: Chain, node: NodeId) -> CliError {
-        CliError::SourceMismatch {
+    fn other(&self, offset: Offset, expected: Chain, found: Chain, node: NodeId) -> OperationError {
+        OperationError::SourceMismatch {
             log: self.log,
             offset,
             why: format!(

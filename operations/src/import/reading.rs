@@ -8,31 +8,23 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 use tidelog_engine::offline::{self, Dumped, LogFiles};
-use tidelog_engine::storage::os::OsStorage;
+use tidelog_engine::storage::Storage;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{Chain, Offset};
-use tokio::sync::mpsc;
 
 use super::transactions::Aborted;
-use crate::commands::copying::{History, Step};
-use crate::error::{CliError, Result};
+use crate::copy::{History, Step, pipe};
+use crate::error::{OperationError, Result};
 
 /// A skipped part of the source.
 #[derive(Debug, Serialize)]
-pub(super) struct Skipped {
-    pub(super) log: String,
+#[expect(missing_docs, reason = "the names explain the other fields")]
+pub struct Skipped {
+    pub log: String,
     /// The lost records; `None` if only an index is damaged, or if nothing says which records there were.
-    pub(super) offsets: Option<[u64; 2]>,
-    pub(super) file: PathBuf,
-    pub(super) why: String,
-}
-
-impl Skipped {
-    pub(super) fn line(&self) -> String {
-        let Self { log, offsets, file, why } = self;
-        let lost = offsets.map(|[start, end]| format!(", offsets {start}..{end}")).unwrap_or_default();
-        format!("\nskipped: log {log}{lost}: {}: {why}", file.display())
-    }
+    pub offsets: Option<[u64; 2]>,
+    pub file: PathBuf,
+    pub why: String,
 }
 
 /// What the source has besides the copied records.
@@ -45,9 +37,10 @@ pub(super) struct Contents {
 
 /// Reads a log and sends its batches.
 struct Reading<'a> {
+    storage: &'a dyn Storage,
     files: &'a LogFiles,
     skip_damaged: bool,
-    steps: mpsc::Sender<Step>,
+    steps: pipe::Sender,
     history: History,
     /// Whether records before the next batch are lost.
     is_broken: bool,
@@ -58,15 +51,17 @@ struct Reading<'a> {
 
 /// Sends every batch of a log. A checkpoint knows records up to `known_end`.
 pub(super) fn read_all(
+    storage: &dyn Storage,
     files: &LogFiles,
     history: History,
     is_broken: bool,
     known_end: Offset,
     skip_damaged: bool,
-    steps: mpsc::Sender<Step>,
+    steps: pipe::Sender,
 ) -> Result<Contents> {
     let (contents, wanted) = (Contents::default(), history.end..Offset(u64::MAX));
-    let mut reading = Reading { files, skip_damaged, steps, history, is_broken, aborted: None, contents };
+    let mut reading =
+        Reading { storage, files, skip_damaged, steps, history, is_broken, aborted: None, contents };
     let mut failed = None;
     let mut take = |dumped: Dumped<'_>| {
         reading.take(dumped).unwrap_or_else(|error| {
@@ -74,7 +69,7 @@ pub(super) fn read_all(
             ControlFlow::Break(())
         })
     };
-    offline::dump(&OsStorage, files, &wanted, &mut |_| {}, &mut take)?;
+    offline::dump(storage, files, &wanted, &mut |_| {}, &mut take)?;
     if let Some(failed) = failed {
         return Err(failed);
     }
@@ -114,8 +109,8 @@ impl Reading<'_> {
         self.contents.skipped.push(Skipped { log, offsets, file, why });
     }
 
-    fn refused(&self, why: String) -> CliError {
-        CliError::BadSource { path: self.files.dir.clone(), why }
+    fn refused(&self, why: String) -> OperationError {
+        OperationError::BadSource { path: self.files.dir.clone(), why }
     }
 
     /// Sends a batch, behind which the log has `chain`.
@@ -138,7 +133,7 @@ impl Reading<'_> {
             return self.send(|history| Ok(history.batch(batch, chain)));
         }
         if self.aborted.is_none() {
-            self.aborted = Some(Aborted::find(self.files, start)?);
+            self.aborted = Some(Aborted::find(self.storage, self.files, start)?);
         }
         if self.aborted.as_ref().is_some_and(|aborted| aborted.contains(batch)) {
             self.contents.aborted += u64::from(batch.count());
@@ -186,17 +181,15 @@ impl Reading<'_> {
 
     fn send(&mut self, step: impl FnOnce(&mut History) -> Result<Step, String>) -> Result<ControlFlow<()>> {
         let step = step(&mut self.history).map_err(|why| self.refused(why))?;
-        // The receiver ends after a failure, which it reports.
-        Ok(match self.steps.blocking_send(step) {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(_) => ControlFlow::Break(()),
-        })
+        Ok(if self.steps.send(step) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
     use tidelog_engine::offline::Durability;
+    use tidelog_engine::storage::os::OsStorage;
 
     use super::*;
 
@@ -216,9 +209,10 @@ mod tests {
             only: None,
         };
         for skip_damaged in [false, true] {
-            let (steps, mut sent) = mpsc::channel(1);
+            let (steps, mut sent) = pipe::with_capacity(1);
             let (history, contents) = (History { end: Offset(3), chain: Chain(9) }, Contents::default());
             let mut reading = Reading {
+                storage: &OsStorage,
                 files: &files,
                 skip_damaged,
                 steps,
@@ -230,7 +224,7 @@ mod tests {
             assert_eq!(reading.lose(Offset(5)).is_ok(), skip_damaged);
             let listed = reading.contents.skipped.iter().filter_map(|skipped| skipped.offsets);
             assert_eq!(listed.collect::<Vec<_>>(), if skip_damaged { vec![[3, 5]] } else { Vec::new() });
-            assert_eq!(sent.try_recv().is_ok(), skip_damaged);
+            assert_eq!(sent.next_window().now_or_never().flatten().is_some(), skip_damaged);
         }
     }
 }

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use tidelog_engine::directory::lock;
 use tidelog_engine::offline::{self, Durability, LogFiles};
 use tidelog_engine::replica::{Checkpoint, LogState};
-use tidelog_engine::storage::DirectoryLock;
-use tidelog_engine::storage::os::OsStorage;
+use tidelog_engine::storage::{DirectoryLock, Storage};
 use tidelog_state::channels::ChannelState;
 use tidelog_state::checkpoint::Positions;
 use tidelog_state::command::LOGS_PER_ENTRY_MAX;
@@ -15,11 +15,11 @@ use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, Partition};
 
 use super::reading::Skipped;
-use crate::error::{CliError, Result};
-use crate::files;
+use crate::error::{OperationError, Result};
 
 /// Data directories that no process uses.
-pub(super) struct Source {
+pub struct Source {
+    pub(super) storage: Arc<dyn Storage>,
     dirs: Vec<PathBuf>,
     logs: Vec<LogFiles>,
     /// What the newest checkpoints know. An embedded engine has neither channels nor cursors.
@@ -44,14 +44,17 @@ pub(super) struct Begin {
 }
 
 impl Source {
-    pub(super) fn open(paths: &[PathBuf]) -> Result<Self> {
-        let dirs: Vec<PathBuf> = paths.iter().map(|dir| files::absolute(dir)).collect::<Result<_>>()?;
+    /// Locks the directories with these absolute paths, and reads their checkpoints.
+    ///
+    /// # Errors
+    /// A process uses one, or it is no data directory.
+    pub fn open(storage: Arc<dyn Storage>, dirs: Vec<PathBuf>) -> Result<Self> {
         let (mut held, mut logs) = (Vec::new(), Vec::<LogFiles>::new());
         let mut newest: BTreeMap<GroupId, Checkpoint> = BTreeMap::new();
         for dir in &dirs {
-            let refused = |why: String| CliError::BadSource { path: dir.clone(), why };
-            held.push(lock::take(&OsStorage, dir).map_err(|error| refused(error.to_string()))?);
-            let found = offline::find(&OsStorage, dir)?;
+            let refused = |why: String| OperationError::BadSource { path: dir.clone(), why };
+            held.push(lock::take(storage.as_ref(), dir).map_err(|error| refused(error.to_string()))?);
+            let found = offline::find(storage.as_ref(), dir)?;
             // Logs that only a checkpoint has are listed without files. The file of a new log is empty until its first
             // record.
             let has_records = |files: &LogFiles| files.segments.iter().any(|segment| segment.len > 0);
@@ -63,8 +66,15 @@ impl Source {
                 }
             }
         }
-        let mut source =
-            Self { dirs, logs, states: BTreeMap::new(), catalogue: None, positions: Vec::new(), _held: held };
+        let mut source = Self {
+            storage,
+            dirs,
+            logs,
+            states: BTreeMap::new(),
+            catalogue: None,
+            positions: Vec::new(),
+            _held: held,
+        };
         for (group, checkpoint) in newest {
             source.add(group, checkpoint)?;
         }
@@ -86,8 +96,8 @@ impl Source {
         Ok(())
     }
 
-    fn refused(&self, why: String) -> CliError {
-        CliError::BadSource { path: self.dirs.first().cloned().unwrap_or_default(), why }
+    fn refused(&self, why: String) -> OperationError {
+        OperationError::BadSource { path: self.dirs.first().cloned().unwrap_or_default(), why }
     }
 
     /// The channel to import: the one that was named, that the nodes called `channel`, or the only one.
@@ -164,7 +174,7 @@ impl Source {
             let begin = Begin { chain: Chain(0), ..begin };
             return Ok((begin, Some(self.missing(log, offsets, why, skip_missing)?)));
         };
-        let Some((offset, chain)) = files.begin(&OsStorage, state.start) else {
+        let Some((offset, chain)) = files.begin(self.storage.as_ref(), state.start) else {
             let why = "its first segment has no valid header: repair it from a copy";
             self.missing(log, None, why, skip_missing)?;
             // Reading reports the damage.

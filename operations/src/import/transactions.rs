@@ -13,19 +13,19 @@ use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 use serde::Serialize;
-use tidelog_engine::offline::{self, Dumped, LogFiles};
-use tidelog_engine::storage::os::OsStorage;
+use tidelog_engine::offline::{self, Dumped, LogFiles, OfflineError};
+use tidelog_engine::storage::Storage;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::Offset;
 use tidelog_wire::records::{ControlRecord, TransactionEnd, transaction_end};
 
-use crate::error::Result;
-
 /// What the files say about a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Fate {
+pub enum Fate {
+    /// A control batch commits it.
     Committed,
+    /// A control batch aborts it.
     Aborted,
     /// It is open, or its end is damaged or in other files.
     Unknown,
@@ -33,7 +33,7 @@ pub(crate) enum Fate {
 
 /// The transactions without a commit by producer id, each as a range of offsets.
 #[derive(Debug, Default)]
-pub(crate) struct Aborted {
+pub struct Aborted {
     ranges: BTreeMap<i64, Vec<(Range<Offset>, Fate)>>,
     /// First offset of each transaction whose end was not read yet.
     open: BTreeMap<i64, Offset>,
@@ -41,7 +41,10 @@ pub(crate) struct Aborted {
 
 impl Aborted {
     /// Reads the log from offset `from` on. Ignores damage, which the caller reports.
-    pub(crate) fn find(files: &LogFiles, from: Offset) -> Result<Self> {
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn find(storage: &dyn Storage, files: &LogFiles, from: Offset) -> Result<Self, OfflineError> {
         let mut found = Self::default();
         let mut take = |dumped: Dumped<'_>| {
             if let Dumped::Batch { bytes, .. } = dumped
@@ -51,7 +54,7 @@ impl Aborted {
             }
             ControlFlow::Continue(())
         };
-        offline::dump(&OsStorage, files, &(from..Offset(u64::MAX)), &mut |_| {}, &mut take)?;
+        offline::dump(storage, files, &(from..Offset(u64::MAX)), &mut |_| {}, &mut take)?;
         for (producer, start) in std::mem::take(&mut found.open) {
             found.ranges.entry(producer).or_default().push((start..Offset(u64::MAX), Fate::Unknown));
         }
@@ -83,7 +86,8 @@ impl Aborted {
     }
 
     /// The fate of a transactional batch.
-    pub(crate) fn fate(&self, batch: &AnyBatch) -> Fate {
+    #[must_use]
+    pub fn fate(&self, batch: &AnyBatch) -> Fate {
         let ranges = self.ranges.get(&batch.header().producer_id);
         let Some((ranges, base)) = ranges.zip(batch.base_offset()) else { return Fate::Committed };
         let behind = ranges.partition_point(|(range, _)| range.end <= base);
@@ -101,12 +105,10 @@ mod tests {
 
     use super::*;
 
-    const RECORD: &[u8] =
-        include_bytes!("../../../../wire/testdata/kafka-batches/java-4.3.0-transactional.bin");
+    const RECORD: &[u8] = include_bytes!("../../../wire/testdata/kafka-batches/java-4.3.0-transactional.bin");
     const COMMIT: &[u8] =
-        include_bytes!("../../../../wire/testdata/kafka-batches/kafka-format-commit-marker.bin");
-    const ABORT: &[u8] =
-        include_bytes!("../../../../wire/testdata/kafka-batches/kafka-format-abort-marker.bin");
+        include_bytes!("../../../wire/testdata/kafka-batches/kafka-format-commit-marker.bin");
+    const ABORT: &[u8] = include_bytes!("../../../wire/testdata/kafka-batches/kafka-format-abort-marker.bin");
 
     /// The batch at another offset and of another producer.
     fn batch(bytes: &[u8], base: i64, producer: i64) -> AnyBatch {

@@ -4,36 +4,32 @@
 //! is appended.
 
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use indicatif::ProgressBar;
 use tidelog_archive::{Absent, Archive, Manifest, salvage};
-use tidelog_client::{ChannelInfo, Client};
-use tidelog_engine::storage::Storage as _;
-use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::OffsetSpec;
-use tokio::sync::mpsc;
+use tidelog_wire::protocol::{ChannelInfo, OffsetSpec};
 
 use super::plan::{SavedChannel, SavedLog};
 use super::reading::Reading;
 use super::report::RestoredLog;
-use crate::commands::copying::{self, Created, History, Of, Target, WINDOW, copy_batches};
-use crate::commands::status::view::shown;
-use crate::error::{CliError, Result};
-use crate::output::Ranges;
-use crate::values::Until;
+use super::{Scratch, Until};
+use crate::Progress;
+use crate::client::AdminClient;
+use crate::copy::{self, Created, History, Of, Target, WINDOW, copy_batches, shown};
+use crate::error::{OperationError, Result};
+use crate::ranges::Ranges;
 
 /// What all partitions of a restore share.
 pub(super) struct Copier {
-    pub(super) client: Client,
+    pub(super) client: AdminClient,
     pub(super) archive: Archive,
     /// Whether it is the archive of the client's cluster.
     pub(super) is_own: bool,
     pub(super) until: Option<Until>,
-    pub(super) scratch: PathBuf,
-    pub(super) bar: ProgressBar,
+    pub(super) scratch: Scratch,
+    pub(super) progress: Arc<dyn Progress>,
 }
 
 /// A partition, and the log that it gets.
@@ -95,7 +91,7 @@ impl Copier {
         let (SavedChannel { template, logs }, client) = (channel, &self.client);
         let template = template.for_cluster(client).await?;
         let Created { generation, is_new } =
-            copying::create(client, &template, logs.iter().map(SavedLog::begin).collect()).await?;
+            copy::create(client, &template, logs.iter().map(SavedLog::begin).collect()).await?;
         let (info, mut partitions) = (client.channel(&template.name).await?, Vec::new());
         for saved in logs {
             let log = LogId { generation, partition: saved.log.partition };
@@ -123,7 +119,7 @@ impl Copier {
         let Partition { target, info, saved, found_start, resumed_at } = partition;
         let pass = match Box::pin(self.pass(partition, true)).await {
             // Behind a lost object, the partition has other chains than the archive.
-            Err(CliError::SourceMismatch { .. }) => Box::pin(self.pass(partition, false)).await?,
+            Err(OperationError::SourceMismatch { .. }) => Box::pin(self.pass(partition, false)).await?,
             Ok(pass) if pass.reading.needs_skipped() => Box::pin(self.pass(partition, false)).await?,
             pass => pass?,
         };
@@ -131,7 +127,7 @@ impl Copier {
         let (History { end, chain }, channel, number) =
             (reading.history, target.channel.clone(), target.log.partition.get());
         if *resumed_at > end && (self.until.is_some() || saved.ends_at_known) {
-            return Err(CliError::BeyondUntil { channel, partition: number });
+            return Err(OperationError::BeyondUntil { channel, partition: number });
         }
         let compared = target.prove_with(Arc::clone(info), reading.history, Of::All).await?;
         let first = saved.start.max(saved.begin().0).min(end);
@@ -186,7 +182,7 @@ impl Copier {
         let backup_end = || saved.recorded.transactions.oldest().unwrap_or_else(|| saved.end());
         let as_of = if saved.ends_at_known { backup_end() } else { Offset(u64::MAX) };
         for segment in &saved.segments {
-            self.bar.inc(u64::from(skips));
+            self.progress.advance(u64::from(skips));
             if !pass.reading.wants_more() {
                 continue;
             }
@@ -222,20 +218,18 @@ impl Copier {
     }
 
     async fn copy_segment(&self, partition: &Partition, manifest: Manifest, mut pass: Pass) -> Result<Pass> {
-        // Other restores may use the same directory.
-        let path = self.scratch.join(format!("tidelog-restore-{:016x}.seg", fastrand::u64(..)));
-        let lost = salvage(&self.archive, &manifest, &OsStorage, &path).await?;
+        let Scratch { storage, dir, next_number } = &self.scratch;
+        let path =
+            dir.join(format!("tidelog-restore-{:016x}.seg", next_number.fetch_add(1, Ordering::Relaxed)));
+        let lost = salvage(&self.archive, &manifest, storage.as_ref(), &path).await?;
         pass.losses.extend(lost.iter().map(ToString::to_string));
-        let ((steps, read), cluster) = (mpsc::channel(WINDOW), self.archive.cluster());
-        let reading = tokio::task::spawn_blocking(move || {
-            let read = pass.reading.read(cluster, &manifest, &path, &steps);
-            OsStorage.remove(&path).map_err(|source| CliError::File { path, action: "remove", source })?;
+        let (storage, cluster) = (Arc::clone(storage), self.archive.cluster());
+        let read = move |steps| {
+            let read = pass.reading.read(storage.as_ref(), cluster, &manifest, &path, &steps);
+            storage.remove(&path).map_err(|source| OperationError::NotRemoved { path, source })?;
             read.map(|()| pass)
-        });
-        let copied = copy_batches(&partition.target, read, partition.resumed_at, |_| {}).await;
-        let pass =
-            reading.await.map_err(|error| CliError::Runtime { source: std::io::Error::other(error) })?;
-        copied.and(pass)
+        };
+        Ok(copy_batches(&partition.target, partition.resumed_at, |_| {}, read).await?.1)
     }
 }
 
@@ -246,7 +240,7 @@ async fn existing(target: &Target, saved: &SavedLog) -> Result<Range<Offset>> {
     let (expected, _) = saved.begin();
     if found < expected {
         let (channel, partition) = (target.channel.clone(), target.log.partition.get());
-        return Err(CliError::OlderRecords { channel, partition, found, expected });
+        return Err(OperationError::OlderRecords { channel, partition, found, expected });
     }
     Ok(found..target.end().await?)
 }

@@ -9,16 +9,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_client::{Client, ClientError, SettingInfo};
 use tidelog_state::channels::settings::Settings;
 use tidelog_state::machine::Catalogue;
+use tidelog_wire::protocol::SettingInfo;
 
-use crate::commands::copying::{Template, as_text, configure, is_removing};
-use crate::error::{CliError, Result};
+use crate::client::AdminClient;
+use crate::copy::{Template, as_text, configure, is_removing};
+use crate::error::Result;
 
 /// The defaults of a source, and how far they are restored.
 pub(super) struct Defaults<'a> {
-    client: &'a Client,
+    client: &'a AdminClient,
     catalogue: &'a Catalogue,
     /// The prefixes whose defaults this cluster lacks, with the reason.
     missing: BTreeMap<&'a str, String>,
@@ -28,7 +29,7 @@ pub(super) struct Defaults<'a> {
 
 impl<'a> Defaults<'a> {
     /// Step 1.
-    pub(super) async fn begin(client: &'a Client, catalogue: &'a Catalogue) -> Result<Self> {
+    pub(super) async fn begin(client: &'a AdminClient, catalogue: &'a Catalogue) -> Result<Self> {
         let mut defaults = Self { client, catalogue, missing: BTreeMap::new(), older: BTreeSet::new() };
         defaults.set_all(&BTreeSet::new()).await?;
         Ok(defaults)
@@ -65,7 +66,7 @@ impl<'a> Defaults<'a> {
                     "they would change the existing channel `{name}`, and might remove its records; give it these \
                      settings with values of its own, and repeat the restore"
                 ),
-                Err(refusal @ CliError::Client(ClientError::Refused { .. })) => refusal.to_string(),
+                Err(refusal) if refusal.is_refusal() => refusal.to_string(),
                 Err(error) => return Err(error),
             };
             self.missing.insert(prefix, why);

@@ -11,18 +11,22 @@ use tidelog_archive::{ArchivedSegment, BackupLog, PieceBytes, StoredLog};
 use tidelog_state::archived::Extent;
 use tidelog_wire::ids::{Chain, Generation, LogId, Offset, Partition};
 
+use super::Until;
 use super::report::Restored;
 use super::source::Source;
 use super::transactions::Recorded;
-use crate::commands::copying::Template;
-use crate::error::{CliError, Result};
-use crate::values::Until;
+use crate::copy::Template;
+use crate::error::{OperationError, Result};
 
-/// The channels that the operator wants.
-pub(super) struct Wanted {
-    pub(super) channels: Vec<String>,
-    pub(super) generation: Option<Generation>,
-    pub(super) new_name: Option<String>,
+/// The channels that the operator wants. The default is all that the cluster had.
+#[derive(Debug, Default)]
+pub struct Wanted {
+    /// Only these, also if they were deleted.
+    pub channels: Vec<String>,
+    /// Only the one with this generation.
+    pub generation: Option<Generation>,
+    /// Another name for the one channel.
+    pub new_name: Option<String>,
 }
 
 /// A channel in the archive.
@@ -271,7 +275,7 @@ fn choose(found: &BTreeMap<Generation, ChannelTrace>, wanted: &Wanted) -> Result
     if let Some(generation) = wanted.generation.filter(|_| wanted.channels.is_empty()) {
         let has_name =
             found.get(&generation).is_some_and(|channel| channel.name.is_some() || wanted.new_name.is_some());
-        let unknown = || CliError::NotArchived { channel: format!("of generation {generation}") };
+        let unknown = || OperationError::NotArchived { channel: format!("of generation {generation}") };
         return has_name.then(|| [generation].into()).ok_or_else(unknown);
     }
     let one = |name: &String| {
@@ -281,11 +285,14 @@ fn choose(found: &BTreeMap<Generation, ChannelTrace>, wanted: &Wanted) -> Result
                 && wanted.generation.is_none_or(|wanted| wanted == **generation)
         });
         match named.map(|(generation, _)| *generation).collect::<Vec<_>>().as_slice() {
-            [] => Err(CliError::NotArchived { channel: format!("`{name}`") }),
+            [] => Err(OperationError::NotArchived { channel: format!("`{name}`") }),
             [only] => Ok(*only),
             several => {
                 let generations: Vec<String> = several.iter().map(ToString::to_string).collect();
-                Err(CliError::SeveralArchived { channel: name.clone(), generations: generations.join(", ") })
+                Err(OperationError::SeveralArchived {
+                    channel: name.clone(),
+                    generations: generations.join(", "),
+                })
             }
         }
     };

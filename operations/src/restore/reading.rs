@@ -12,16 +12,15 @@ use std::path::Path;
 
 use tidelog_archive::Manifest;
 use tidelog_engine::offline::{self, Dumped, Durability, LogFiles, SegmentPath};
-use tidelog_engine::storage::os::OsStorage;
+use tidelog_engine::storage::Storage;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{Chain, ClusterId, Offset};
-use tokio::sync::mpsc;
 
+use super::Until;
 use super::plan::SavedLog;
 use super::transactions::Tracker;
-use crate::commands::copying::{History, Step};
-use crate::error::{CliError, Result};
-use crate::values::Until;
+use crate::copy::{History, Step, pipe};
+use crate::error::{OperationError, Result};
 
 /// Most offsets in one gap frame.
 const GAP_MAX: u64 = 1 << 30;
@@ -114,10 +113,11 @@ impl Reading {
     /// Sends the valid batches of the next segment, which is in the file `path`. Blocks its thread.
     pub(super) fn read(
         &mut self,
+        storage: &dyn Storage,
         cluster: ClusterId,
         manifest: &Manifest,
         path: &Path,
-        steps: &mpsc::Sender<Step>,
+        steps: &pipe::Sender,
     ) -> Result<()> {
         let file = SegmentPath {
             base: manifest.segment.base,
@@ -143,11 +143,11 @@ impl Reading {
                 ControlFlow::Break(())
             })
         };
-        offline::dump(&OsStorage, &files, &(Offset::ZERO..Offset(u64::MAX)), &mut |_| {}, &mut take)?;
-        failed.map_or(Ok(()), |why| Err(CliError::BadSource { path: path.to_path_buf(), why }))
+        offline::dump(storage, &files, &(Offset::ZERO..Offset(u64::MAX)), &mut |_| {}, &mut take)?;
+        failed.map_or(Ok(()), |why| Err(OperationError::BadSource { path: path.to_path_buf(), why }))
     }
 
-    fn take(&mut self, dumped: Dumped<'_>, steps: &mpsc::Sender<Step>) -> Flow {
+    fn take(&mut self, dumped: Dumped<'_>, steps: &pipe::Sender) -> Flow {
         match dumped {
             Dumped::Batch { appended, bytes, chain, .. } => {
                 let batch = AnyBatch::parse(bytes, BatchLimits::CAP).map_err(|error| error.to_string())?;
@@ -221,7 +221,7 @@ impl Reading {
         offsets: Range<Offset>,
         batch: Option<&AnyBatch>,
         chain: Chain,
-        steps: &mpsc::Sender<Step>,
+        steps: &pipe::Sender,
     ) -> Flow {
         if offsets.start < self.history.end {
             return Err(format!(
@@ -253,8 +253,7 @@ impl Reading {
             });
             self.note_present(offsets);
         }
-        // The receiver ends after a failure, which it reports.
-        let is_sent = due.into_iter().all(|step| steps.blocking_send(step).is_ok());
+        let is_sent = due.into_iter().all(|step| steps.send(step));
         Ok(if is_sent { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     }
 

@@ -5,61 +5,65 @@ use tidelog_archive::{ArchiveId, BackupName};
 use tidelog_wire::ids::{LogId, NodeId, Offset};
 
 use super::transactions::Ended;
-use crate::commands::copying::{Copied, Positioned, RestoredAccess};
-use crate::error::{CliError, Result};
-use crate::output::{Answer, Ranges, row, table};
+use crate::copy::{Copied, Positioned, RestoredAccess};
+use crate::error::{OperationError, Result};
+use crate::ranges::Ranges;
 
+/// What a restore has done, and what it lacks.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Restored {
-    cluster: String,
-    backup: Option<String>,
-    complete: bool,
-    pub(super) partitions: Vec<RestoredLog>,
+#[expect(missing_docs, reason = "the names explain the other fields")]
+pub struct Restored {
+    pub cluster: String,
+    pub backup: Option<String>,
+    pub complete: bool,
+    pub partitions: Vec<RestoredLog>,
     /// What is missing besides the lost offsets of the partitions, and why those are lost.
-    pub(super) missing: Vec<String>,
+    pub missing: Vec<String>,
     /// Archived records that do not belong to the restored state.
-    pub(super) left_out: Vec<String>,
+    pub left_out: Vec<String>,
     /// `None` if the archive shows no transaction.
-    transactions: Option<Transactions>,
+    pub transactions: Option<Transactions>,
     /// Why a record may be finished in its queue, and yet have no letter in the dead-letter channel.
-    may_lack_dead_letters: Option<&'static str>,
+    pub may_lack_dead_letters: Option<&'static str>,
     /// Why a reader may continue behind records whose results are not restored.
-    may_lack_results: Option<&'static str>,
+    pub may_lack_results: Option<&'static str>,
     #[serde(flatten)]
-    positions: Positioned,
+    pub positions: Positioned,
     #[serde(flatten)]
-    access: RestoredAccess,
+    pub access: RestoredAccess,
 }
 
 /// The open transactions that the restore has ended, and why others may be restored only in part.
 #[derive(Debug, Serialize)]
-struct Transactions {
+#[expect(missing_docs, reason = "the names explain the other fields")]
+pub struct Transactions {
     #[serde(flatten)]
-    ended: Ended,
-    may_be_torn: Option<&'static str>,
+    pub ended: Ended,
+    pub may_be_torn: Option<&'static str>,
 }
 
 /// A restored partition.
 #[derive(Debug, Serialize)]
-pub(super) struct RestoredLog {
-    pub(super) channel: String,
-    pub(super) partition: u32,
+#[expect(missing_docs, reason = "the names explain the other fields")]
+pub struct RestoredLog {
+    pub channel: String,
+    pub partition: u32,
     /// Its log in the archive.
     #[serde(serialize_with = "as_text")]
-    pub(super) from: LogId,
+    pub from: LogId,
     /// Its log here.
     #[serde(serialize_with = "as_text")]
-    pub(super) log: LogId,
+    pub log: LogId,
     /// First offset and end.
-    pub(super) offsets: [Offset; 2],
+    pub offsets: [Offset; 2],
     /// Chain at the end, on all compared nodes. It is that of the archive, unless records before it are lost.
-    pub(super) chain: String,
-    pub(super) compared: Vec<NodeId>,
+    pub chain: String,
+    pub compared: Vec<NodeId>,
     /// Offsets that the cluster had, and the archive cannot deliver.
-    pub(super) lost: Ranges,
+    pub lost: Ranges,
     /// Offsets that retention or a trim has removed since. For a backup: only from the copy, during the restore.
     /// With `--until`, also those that it had removed before.
-    pub(super) removed: Ranges,
+    pub removed: Ranges,
     /// `None` if the command has read no batch of a transaction.
     #[serde(skip)]
     pub(super) ended: Option<Ended>,
@@ -118,9 +122,9 @@ impl Restored {
 
     /// Decides whether the restore is complete. `why_torn` is why even a complete one may have torn a transaction,
     /// or separated a record from its dead letter or its result.
-    pub(super) fn finish(&mut self, has_transactions: bool, why_torn: Option<&'static str>) -> Result<()> {
+    pub(super) fn finish(&mut self, has_transactions: bool, why_torn: Option<&'static str>) {
         self.partitions.sort_by_key(|log| log.from);
-        let (gaps, others) = (self.partitions.iter().map(|log| log.lost.len()).sum(), self.missing.len());
+        let (gaps, others) = (self.gaps(), self.missing.len());
         self.complete = gaps == 0 && others == 0;
         let ended = self.partitions.iter().filter_map(|log| log.ended).reduce(|sum, more| Ended {
             committed: sum.committed + more.committed,
@@ -137,53 +141,18 @@ impl Restored {
         self.may_lack_results = may_be_torn.filter(|_| readers > 0);
         let ended = ended.or(has_transactions.then(Ended::default));
         self.transactions = ended.map(|ended| Transactions { ended, may_be_torn });
-        if self.complete { Ok(()) } else { Err(CliError::PartlyRestored { gaps, others }) }
     }
-}
 
-impl Answer for Restored {
-    fn text(&self) -> String {
-        let rows = self.partitions.iter().map(|log| {
-            let ([start, end], compared) = (log.offsets, log.compared.len());
-            row(&[&log.channel, &log.partition, &start, &end, &log.chain, &compared, &log.removed, &log.lost])
-        });
-        let head =
-            ["channel", "partition", "start", "end", "chain", "replicas", "removed by retention", "lost"];
-        let point =
-            self.backup.as_ref().map_or("the newest state".to_owned(), |name| format!("backup {name}"));
-        let mut lines = vec![format!("{point} of cluster {}", self.cluster), table(&head, rows)];
-        lines.extend(self.left_out.iter().map(|what| format!("left out: {what}")));
-        lines.extend(self.access.removed_access.iter().map(|what| {
-            format!("left out: {what}, as far as somebody has removed that since an earlier restore")
-        }));
-        lines.extend(self.missing.iter().map(|what| format!("missing: {what}")));
-        if let Some(Transactions { ended: Ended { committed, aborted }, may_be_torn }) = &self.transactions {
-            lines.push(format!("open transactions, by partition: {committed} committed, {aborted} aborted"));
-            lines.push(
-                may_be_torn
-                    .map_or("each transaction is restored completely or not at all".to_owned(), |why| {
-                        format!("TRANSACTIONS MAY BE TORN: {why}")
-                    }),
-            );
-        }
-        lines.extend(self.may_lack_dead_letters.map(|why| format!("DEAD LETTERS MAY BE MISSING: {why}")));
-        lines
-            .extend(self.may_lack_results.map(|why| format!("READERS MAY BE AHEAD OF THEIR RESULTS: {why}")));
-        lines.extend(self.positions.queues.queue_notes.iter().map(|note| format!("note: {note}")));
-        let share_groups = self.positions.queues.share_groups;
-        let (Positioned { cursors, consumer_groups, .. }, RestoredAccess { users, rules, .. }) =
-            (&self.positions, &self.access);
-        let verdict =
-            if self.complete { "restored, and verified by chain" } else { "NOT COMPLETE; restored the rest" };
-        lines.push(format!(
-            "{verdict}; also {cursors} cursors, {consumer_groups} consumer groups, {share_groups} share groups, {users} users and {rules} permissions"
-        ));
-        if self.access.quotas > 0 {
-            lines.push(format!("{} quotas are in effect again", self.access.quotas));
-        }
-        if self.access.revocations > 0 {
-            lines.push(format!("{} certificates are revoked again", self.access.revocations));
-        }
-        lines.join("\n")
+    fn gaps(&self) -> usize {
+        self.partitions.iter().map(|log| log.lost.len()).sum()
+    }
+
+    /// Checks that the restore is complete.
+    ///
+    /// # Errors
+    /// [`OperationError::PartlyRestored`]: everything else is restored.
+    pub fn check(&self) -> Result<()> {
+        let (gaps, others) = (self.gaps(), self.missing.len());
+        if self.complete { Ok(()) } else { Err(OperationError::PartlyRestored { gaps, others }) }
     }
 }

@@ -9,11 +9,10 @@ use tidelog_archive::{Archive, Backup, BackupName, StoredCheckpoint, StoredLog};
 use tidelog_engine::replica::EntryId;
 use tidelog_state::archived::ArchivedState;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::ids::{GroupId, LogId, RaftIndex, Term};
+use tidelog_wire::ids::{GroupId, LogId, RaftIndex, Term, TimestampMs};
 
 use super::report::Restored;
-use crate::error::{CliError, Result};
-use crate::times;
+use crate::error::{OperationError, Result};
 
 /// The last entries of the checkpoints to read. A backup has up to two of a data group: for its readers, and for its logs.
 type Points = BTreeSet<(GroupId, Term, RaftIndex)>;
@@ -32,13 +31,14 @@ impl Source {
     pub(super) async fn open(
         archive: Archive,
         backup: Option<&BackupName>,
+        now: TimestampMs,
         restored: &mut Restored,
     ) -> Result<Self> {
         let checkpoints = archive.checkpoints().await?;
         let stored = archive.stored_logs().await?;
         let mut source = Self { archive, state: ArchivedState::default(), stored, backup: None };
         match backup {
-            Some(name) => source.read_backup(name, &checkpoints, restored).await?,
+            Some(name) => source.read_backup(name, &checkpoints, now, restored).await?,
             None => source.read_newest(&checkpoints, restored).await?,
         }
         Ok(source)
@@ -82,6 +82,7 @@ impl Source {
         &mut self,
         name: &BackupName,
         checkpoints: &[StoredCheckpoint],
+        now: TimestampMs,
         restored: &mut Restored,
     ) -> Result<()> {
         let why = match self.archive.backup(name).await {
@@ -98,14 +99,14 @@ impl Source {
         let points = points_of(checkpoints.iter().filter(|stored| stored.backup.as_ref() == Some(name)));
         let points = newest(&points, 2);
         if !has_group(&points, GroupId::META) {
-            return Err(CliError::NoBackup { name: name.to_string() });
+            return Err(OperationError::NoBackup { name: name.to_string() });
         }
         restored.missing.push(format!("the proof that backup {name} is complete: {why}"));
         self.read(&points, checkpoints, restored).await?;
         self.note_unknown_groups(&points, restored);
         let logs = self.state.backup_logs(&self.archive, &self.stored, &[]).await?;
         self.backup = Some(Backup {
-            created: times::now(),
+            created: now,
             keep_ms: None,
             token: 0,
             is_partial: false,

@@ -11,17 +11,18 @@
 //! Each end is a control batch that depends only on the archive. It is copied like every other batch, so a repeated
 //! restore finds it by its chain, and ends nothing twice.
 //!
-//! Not here: why a backup tears no transaction (`crate::commands::backup`).
+//! Not here: why a backup tears no transaction (`crate::backup`).
 
 use std::collections::BTreeSet;
 
 use serde::Serialize;
+use tidelog_engine::seeded;
 use tidelog_engine::transactions::{LogTransactions, TransactionStep};
 use tidelog_wire::batch::{AnyBatch, Batch};
 use tidelog_wire::ids::{Offset, ProducerId, TimestampMs};
 use tidelog_wire::records::{ControlRecord, TransactionEnd};
 
-use crate::values::Until;
+use super::Until;
 
 /// What the archived checkpoint says about the transactions of a log.
 #[derive(Clone, Debug, Default)]
@@ -35,9 +36,10 @@ pub(super) struct Recorded {
 
 /// The transactions that a restore has ended. One counts once for each of its partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub(super) struct Ended {
-    pub(super) committed: usize,
-    pub(super) aborted: usize,
+#[expect(missing_docs, reason = "the names explain the fields")]
+pub struct Ended {
+    pub committed: usize,
+    pub aborted: usize,
 }
 
 /// Follows the transactions of one log through its copy.
@@ -146,7 +148,7 @@ impl Tracker {
         // Compaction may have removed the commit between that transaction and the next one, which is open.
         let next_first = recorded.map(|next| next.first).filter(|first| was_committed && *first < at);
         let is_committed = self.to_commit.contains(&producer) || was_committed && next_first.is_none();
-        let (end, count) = match is_committed {
+        let (end, count) = match is_committed || seeded!(CommitOpenTransactions) {
             true => (TransactionEnd::Committed, &mut self.ended.committed),
             false => (TransactionEnd::Aborted, &mut self.ended.aborted),
         };

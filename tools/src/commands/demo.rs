@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use tidelog_client::{Client, ConsumerOptions, NewChannel};
+use tidelog_operations::OperationError;
 use tidelog_wire::ids::{NodeId, Offset};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -307,7 +308,7 @@ async fn agreed(profile: &Path, records: u64) -> Result<Vec<(NodeId, Option<tide
         let have_all = replicas.len() == 3 && replicas.iter().all(|replica| replica.offset.get() >= records);
         Ok(have_all.then(|| replicas.iter().map(|replica| (replica.node, replica.chain)).collect()))
     };
-    wait_for(caught_up, CliError::NotCaughtUp { seconds: TIMEOUT.as_secs(), records }).await
+    wait_for(caught_up, OperationError::NotCaughtUp { seconds: TIMEOUT.as_secs(), records }.into()).await
 }
 
 /// Repeats `check` until it finds a result or fails. Returns `late` after [`TIMEOUT`].

@@ -17,10 +17,8 @@ pub(crate) mod work;
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use tidelog_client::{Client, ClientError, DeadLetterAction, Start};
-use tidelog_wire::ids::{Generation, LogId, Offset};
-use tidelog_wire::protocol::OffsetSpec;
-use tokio::task::JoinSet;
+use tidelog_client::{Client, DeadLetterAction, Start};
+use tidelog_wire::ids::Generation;
 
 use crate::error::Result;
 use crate::output::{Output, or_unknown};
@@ -130,22 +128,4 @@ fn behind(seconds: Option<u64>) -> String {
 pub(super) async fn channel_names(client: &Client) -> Result<BTreeMap<Generation, String>> {
     let channels = client.metadata(None).await?.channels;
     Ok(channels.into_iter().map(|channel| (channel.generation, channel.name)).collect())
-}
-
-/// Asks the leaders of partitions for an offset. The partitions have the names of their channels.
-async fn offsets_at(
-    client: &Client,
-    partitions: &[(String, LogId)],
-    at: OffsetSpec,
-) -> BTreeMap<LogId, Result<Offset, ClientError>> {
-    let mut offsets = BTreeMap::new();
-    for partitions in partitions.chunks(ASKED_AT_ONCE) {
-        let mut asked = JoinSet::new();
-        for (channel, log) in partitions.iter().cloned() {
-            let client = client.clone();
-            asked.spawn(async move { (log, client.offset_at(&channel, log, at).await) });
-        }
-        offsets.extend(asked.join_all().await);
-    }
-    offsets
 }

@@ -2,7 +2,7 @@
 //!
 //! **From data directories** of an embedded engine or of nodes: creates the channel like its source, and copies
 //! every batch with its offsets and its producer. So cursors keep their meaning, and the chain of each log is
-//! that of the source (`directory`).
+//! that of the source (`tidelog_operations::import`).
 //!
 //! **From a stream** of lines, as in `produce`: there is no chain to compare. If the input is a file, the import
 //! reads all records back and compares them with the file (`stream`).
@@ -11,23 +11,25 @@
 //! source. The import verifies that, by chain or record by record, and continues after them. The partition must
 //! have no other writer: the import notices a foreign record and stops before it appends anything after it.
 
-mod directory;
-mod reading;
-mod source;
 mod stream;
-pub(crate) mod transactions;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use clap::{Args, ValueHint};
+use serde::Serialize;
 use tidelog_client::Client;
+use tidelog_engine::storage::os::OsStorage;
+use tidelog_operations::Positioned;
+use tidelog_operations::import::{self, ImportedChannel, Skipped, Source};
 use tidelog_wire::ids::Generation;
 
 use crate::commands::produce::input::KeyColumn;
-use crate::error::Result;
-use crate::output::Output;
+use crate::error::{CliError, Result};
+use crate::output::{Answer, Failure, Output, row, table};
+use crate::progress::{self, Bar};
 use crate::values::{channel_name, delimiter};
-use source::Source;
+use crate::{files, online};
 
 /// The flags of `tidelog import`.
 #[derive(Debug, Args)]
@@ -69,6 +71,54 @@ pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Res
         );
         return Ok(());
     }
-    let (source, generation) = (Source::open(&data_dirs)?, generation.map(Generation));
-    Box::pin(directory::import(client, channel, source, generation, skip_damaged)).await?.report(output)
+    let dirs = data_dirs.iter().map(|dir| files::absolute(dir)).collect::<Result<_>>()?;
+    let (source, generation) = (Source::open(Arc::new(OsStorage), dirs)?, generation.map(Generation));
+    let (admin, bar) = (online::admin(client), Bar(progress::bytes(0, "importing")));
+    let channel = Box::pin(import::run(&admin, channel, source, generation, skip_damaged, &bar)).await?;
+    let is_partial = !channel.positions.failed_groups.is_empty();
+    let error = is_partial.then(|| CliError::PartlyImported { channel: channel.channel.clone() });
+    let failure = error.as_ref().map(|error| Failure::new(error, error.outcome()));
+    output.print(&Imported { channel, failure });
+    error.map_or(Ok(()), Err)
+}
+
+/// The result of an import from data directories. It has failed if a group was not copied.
+#[derive(Debug, Serialize)]
+struct Imported {
+    #[serde(flatten)]
+    channel: ImportedChannel,
+    #[serde(flatten)]
+    failure: Option<Failure>,
+}
+
+impl Answer for Imported {
+    fn text(&self) -> String {
+        let ImportedChannel { channel, partitions, positions, skipped, aborted, warnings } = &self.channel;
+        let rows = partitions.iter().map(|log| {
+            let [start, end] = log.offsets;
+            row(&[&log.partition, &log.from, &start, &end, &end.saturating_sub(log.resumed_at), &log.chain])
+        });
+        let head = ["partition", "source", "start", "end", "copied now", "chain"];
+        let Positioned { cursors, consumer_groups, queues, failed_groups } = positions;
+        let notes = queues.queue_notes.iter().map(|note| format!("\nnote: {note}"));
+        let failed: String =
+            failed_groups.iter().map(|failed| format!("\nnot copied: {failed}")).chain(notes).collect();
+        let skipped: String = skipped.iter().map(skipped_line).collect();
+        let aborted = match aborted {
+            0 => String::new(),
+            records => format!("\nomitted: {records} records of aborted or unfinished transactions"),
+        };
+        let warnings: String = warnings.iter().flat_map(|text| ["\nwarning: ", text]).collect();
+        format!(
+            "{}\nimported into channel {channel}, and verified by chain on all replicas; also {cursors} cursors, \
+             {consumer_groups} consumer groups and {} share groups{failed}{skipped}{aborted}{warnings}",
+            table(&head, rows),
+            queues.share_groups
+        )
+    }
+}
+
+fn skipped_line(Skipped { log, offsets, file, why }: &Skipped) -> String {
+    let lost = offsets.map(|[start, end]| format!(", offsets {start}..{end}")).unwrap_or_default();
+    format!("\nskipped: log {log}{lost}: {}: {why}", file.display())
 }

@@ -5,18 +5,86 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 
-use super::{Answer, ErrorReply, Request};
-use crate::ids::NodeId;
+use super::{Answer, ErrorReply, Request, Retry};
+use crate::ids::{LogId, NodeId};
 
 /// The answer to a request, or the reason why there is none.
-pub type PendingAnswer<'a> = Pin<Box<dyn Future<Output = Result<Answer, ErrorReply>> + Send + 'a>>;
+pub type PendingAnswer<'a, E> = Pin<Box<dyn Future<Output = Result<Answer, E>> + Send + 'a>>;
 
 /// Takes requests to the nodes of a cluster.
 pub trait Cluster: Debug + Send + Sync {
-    /// Lets the node answer that must do so: the leader or the coordinator. Repeats the request for a limited time, but
-    /// only while the errors say that nothing was done.
-    fn call(&self, request: Request, payload: Bytes) -> PendingAnswer<'_>;
+    /// [`ErrorReply`] within a node, and [`RequestError`] for clients.
+    type Error;
 
-    /// Lets `node` answer, once. The caller limits the time, and how many such requests are open.
-    fn send(&self, node: NodeId, request: Request) -> PendingAnswer<'_>;
+    /// Lets the node answer that must do so: the leader or the coordinator. Repeats the request for a limited time, but
+    /// never so that it takes effect twice.
+    fn call(&self, request: Request, payload: Bytes) -> PendingAnswer<'_, Self::Error>;
+
+    /// As [`Cluster::call`], for the leader of a log. A client finds that by the name of the channel.
+    fn call_leader(
+        &self,
+        _channel: &str,
+        _log: LogId,
+        request: Request,
+        payload: Bytes,
+    ) -> PendingAnswer<'_, Self::Error> {
+        self.call(request, payload)
+    }
+
+    /// Lets `node` answer, and no other one. A node asks once, and its caller limits the time and the open requests.
+    fn send(&self, node: NodeId, request: Request) -> PendingAnswer<'_, Self::Error>;
+}
+
+/// Why the request of a client has failed, after all retries.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct RequestError {
+    /// The cause, for programs.
+    pub kind: RequestErrorKind,
+    /// The cause, for people. It begins with an error code.
+    pub message: String,
+    /// The error of the node that has ended the request, if there is one.
+    pub reply: Option<ErrorReply>,
+}
+
+/// What a [`RequestError`] means for its caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestErrorKind {
+    /// Nothing was done, and a repetition would fail too.
+    Permanent,
+    /// Nothing was done, because no node could take the request in time.
+    Unavailable,
+    /// The request may have taken effect, or may still do so.
+    MayHaveCommitted,
+}
+
+impl RequestError {
+    /// The error of a node that has refused the request for good.
+    #[must_use]
+    pub fn refusal(&self) -> Option<&ErrorReply> {
+        self.reply.as_ref().filter(|_| self.kind == RequestErrorKind::Permanent)
+    }
+
+    /// Whether nothing was done, and a later attempt may succeed.
+    #[must_use]
+    pub fn is_unavailable(&self) -> bool {
+        self.kind == RequestErrorKind::Unavailable
+    }
+
+    /// Whether the request may have taken effect.
+    #[must_use]
+    pub fn may_have_committed(&self) -> bool {
+        self.kind == RequestErrorKind::MayHaveCommitted
+    }
+}
+
+impl From<ErrorReply> for RequestError {
+    fn from(reply: ErrorReply) -> Self {
+        let kind = match reply.retry {
+            Retry::Never => RequestErrorKind::Permanent,
+            Retry::Here { .. } | Retry::Leader => RequestErrorKind::Unavailable,
+            Retry::MayHaveCommitted => RequestErrorKind::MayHaveCommitted,
+        };
+        Self { kind, message: reply.message.clone(), reply: Some(reply) }
+    }
 }

@@ -46,6 +46,31 @@ pub struct Commit {
     pub metadata: String,
 }
 
+impl Commit {
+    /// Splits commits into portions that each fit into one [`ConsumerRequest::AddCommits`].
+    #[must_use]
+    pub fn portions(commits: &[Self]) -> Vec<Vec<Self>> {
+        let bytes_of = |commit: &Self| commit.metadata.len().saturating_add(COMMIT_BYTES);
+        let (mut left, mut portions) = (commits.iter().peekable(), Vec::new());
+        while let Some(first) = left.next() {
+            let (mut portion, mut bytes) = (vec![first.clone()], bytes_of(first));
+            while portion.len() < OFFSETS_PER_REQUEST_MAX
+                && let Some(next) =
+                    left.next_if(|next| bytes.saturating_add(bytes_of(next)) <= COMMITS_BYTES_MAX)
+            {
+                bytes = bytes.saturating_add(bytes_of(next));
+                portion.push(next.clone());
+            }
+            portions.push(portion);
+        }
+        portions
+    }
+}
+
+/// Most bytes of commits in one request. A node accepts 64 KiB with the name of the consumer group.
+const COMMITS_BYTES_MAX: usize = 48 << 10;
+/// Upper limit for the bytes of a commit without its metadata.
+const COMMIT_BYTES: usize = 48;
 /// Most offsets in one request.
 pub const OFFSETS_PER_REQUEST_MAX: usize = 1000;
 /// Most consumer groups that one request deletes.

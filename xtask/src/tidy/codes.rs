@@ -16,7 +16,7 @@ const INDEX_START: &str = "- [Error codes](errors/README.md)\n";
 /// The sections of a page, in their order.
 const SECTIONS: [&str; 3] = ["## Cause", "## Risk to data", "## What to do"];
 /// The first two digits of each crate's codes.
-const RANGES: [(&str, &[&str]); 11] = [
+const RANGES: [(&str, &[&str]); 12] = [
     ("engine", &["E01", "E02"]),
     // E21: errors of proposals; E24: of transactions. The front-ends return them to clients unchanged.
     ("consensus", &["E11", "E12", "E13", "E21"]),
@@ -28,6 +28,8 @@ const RANGES: [(&str, &[&str]); 11] = [
     ("broker", &["E21", "E22", "E24"]),
     ("frontends", &["E21", "E22"]),
     ("client", &["E31"]),
+    // The command line had these errors first, and no code ever changes.
+    ("operations", &["E32", "E33", "E34"]),
     ("tools", &["E32", "E33", "E34"]),
 ];
 

@@ -1,11 +1,11 @@
 //! A crate depends only on the crates that the map in ARCHITECTURE.md allows. The listeners use only the broker,
-//! and the replicated state uses neither tokio nor the network.
+//! and the replicated state and the operations use neither tokio nor the network.
 
 use super::{Report, numbered};
 use crate::tree::Tree;
 
 /// The folder of each crate, and the folders of our crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 17] = [
+const LAYERS: [(&str, &[&str]); 18] = [
     ("wire", &[]),
     ("tls", &["wire"]),
     ("engine", &["wire"]),
@@ -14,10 +14,17 @@ const LAYERS: [(&str, &[&str]); 17] = [
     ("state", &["archive", "consensus", "engine", "tls", "wire"]),
     ("node", &["archive", "consensus", "engine", "state", "tls", "wire"]),
     ("broker", &["archive", "consensus", "engine", "node", "state", "tls", "wire"]),
-    ("frontends", &["archive", "broker", "consensus", "engine", "node", "state", "tls", "wire"]),
+    ("operations", &["archive", "engine", "node", "state", "wire"]),
+    (
+        "frontends",
+        &["archive", "broker", "consensus", "engine", "node", "operations", "state", "tls", "wire"],
+    ),
     ("client", &["tls", "wire"]),
-    ("tools", &["archive", "client", "engine", "node", "state", "tls", "wire"]),
-    ("testing/sim", &["archive", "broker", "consensus", "engine", "node", "pairs", "state", "tls", "wire"]),
+    ("tools", &["archive", "client", "engine", "node", "operations", "state", "tls", "wire"]),
+    (
+        "testing/sim",
+        &["archive", "broker", "consensus", "engine", "node", "operations", "pairs", "state", "tls", "wire"],
+    ),
     ("testing/crash", &["archive", "consensus", "engine", "state", "wire"]),
     ("testing/chaos", &["client", "engine", "pairs", "tls", "tools", "wire"]),
     ("testing/pairs", &[]),
@@ -31,16 +38,24 @@ const LISTENERS: [&str; 3] = ["frontends/src/admin", "frontends/src/kafka", "fro
 /// The crates that a listener reaches only through the broker.
 const BEHIND_BROKER: [&str; 3] = ["tidelog_consensus", "tidelog_node", "tidelog_state"];
 
-/// The manifest of the replicated state.
-const STATE: &str = "state/Cargo.toml";
-/// Libraries with tasks, sockets or clocks. With them, an outcome could differ between replicas.
-const NOT_IN_STATE: [&str; 3] = ["tokio", "quinn", "jiff"];
+/// The crates whose results must not depend on the machine: replicas must agree, and the simulator must repeat a run.
+const DETERMINISTIC: [&str; 2] = ["state", "operations"];
+/// Libraries with tasks, sockets or clocks.
+const NOT_DETERMINISTIC: [&str; 3] = ["tokio", "quinn", "jiff"];
 
 pub(super) fn check(tree: &Tree, report: &mut Report) {
     check_manifests(tree, report);
-    for (line, content) in numbered(tree.text(STATE).unwrap_or_default()) {
-        if let Some(library) = NOT_IN_STATE.iter().find(|library| content.starts_with(*library)) {
-            report.add(STATE, line, format!("state must not depend on {library}; see ARCHITECTURE.md"));
+    for folder in DETERMINISTIC {
+        let manifest = format!("{folder}/Cargo.toml");
+        let lines = numbered(tree.text(&manifest).unwrap_or_default());
+        for (line, content) in lines.take_while(|(_, content)| *content != "[dev-dependencies]") {
+            if let Some(library) = NOT_DETERMINISTIC.iter().find(|library| content.starts_with(*library)) {
+                report.add(
+                    &manifest,
+                    line,
+                    format!("{folder} must not depend on {library}; see ARCHITECTURE.md"),
+                );
+            }
         }
     }
     for (path, text) in

@@ -12,6 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use tidelog_broker::{Broker, BrokerError, Isolation};
+use tidelog_operations::reset_offsets::{Reset, ResetTo};
 use tidelog_wire::access::{Acl, Operation, ResourceKind};
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 use tidelog_wire::lengths::narrow;
@@ -25,7 +26,7 @@ use super::routes::PROMETHEUS;
 use super::{Call, answers};
 use crate::admin::operations::{
     self, COMPARED_MAX, Chains, ChannelDraft, ComparedPartition, ComparedReplica, GroupDetail, ListedChannel,
-    NamedQueue, NewRecord, RecordQuery, Reset, ResetPreview, ResetTo,
+    NamedQueue, NewRecord, RecordQuery, ResetPreview,
 };
 use crate::admin::problem::Problem;
 use crate::log_lines::LOG_LINES;

@@ -1,7 +1,7 @@
 //! Consumer groups: list, describe, reset and delete.
 //!
 //! A reset has two steps. The preview turns a target into offsets, and changes nothing. The second step sets
-//! exactly these offsets, however many records have arrived since.
+//! exactly these offsets, however many records have arrived since. It also works for a share group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,10 +10,12 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidelog_broker::Broker;
-use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
+use tidelog_operations::AdminClient;
+use tidelog_operations::reset_offsets::{self, Plan, PlannedOffset, Reset, Unfinished};
+use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 use tidelog_wire::protocol::{
-    Answer, ConsumerGroupInfo, ConsumerRequest, GroupLagDetail, GroupLags, OFFSETS_PER_REQUEST_MAX,
-    OffsetSpec, Request, UsageAnswer, UsageRequest,
+    Answer, ConsumerGroupInfo, ConsumerRequest, GroupLagDetail, GroupLags, OffsetSpec, Request, UsageAnswer,
+    UsageRequest,
 };
 
 use super::call;
@@ -33,27 +35,6 @@ pub(crate) struct GroupDetail {
     pub(crate) lag: Option<GroupLagDetail>,
     /// The names of the channels in `info`, as far as the caller may see them.
     pub(crate) channels: BTreeMap<Generation, String>,
-}
-
-/// Where a consumer group continues.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ResetTo {
-    Earliest,
-    Latest,
-    /// At the first record with this timestamp or a later one.
-    Time(TimestampMs),
-    /// At this offset, or at the nearest one that the partition has.
-    Offset(Offset),
-}
-
-/// A reset to preview.
-#[derive(Clone, Debug)]
-pub(crate) struct Reset {
-    pub(crate) to: ResetTo,
-    /// `None`: all partitions that the group has read.
-    pub(crate) channel: Option<String>,
-    /// Only this partition of `channel`.
-    pub(crate) partition: Option<Partition>,
 }
 
 /// What a reset would do: the answer of a preview, and the body that carries it out.
@@ -108,36 +89,22 @@ pub(crate) async fn preview_reset(
     reset: Reset,
 ) -> Result<ResetPreview, Problem> {
     let broker = caller.viewing()?;
-    let group = describe(&broker, name).await?;
-    let (members, known) = group.map_or((0, Vec::new()), |group| (group.members.len(), group.partitions));
-    let committed: BTreeMap<_, _> = known.into_iter().map(|known| (known.log, known.committed)).collect();
-    let mut chosen: Vec<(String, LogId)> = match (reset.channel, reset.partition) {
-        (Some(channel), Some(partition)) => {
-            let log = log_of(&find_channel(&broker, &channel, None).await?, partition)?;
-            vec![(channel, log)]
-        }
-        (Some(channel), None) => {
-            let info = find_channel(&broker, &channel, None).await?;
-            info.partitions.iter().map(|partition| (channel.clone(), partition.log)).collect()
-        }
-        (None, Some(_)) => return Err(Problem::malformed("it names a partition, but no channel")),
-        (None, None) if committed.is_empty() => return Err(no_group(name)),
-        (None, None) => {
-            let names = channel_names(&broker)?;
-            committed.keys().filter_map(|log| Some((names.get(&log.generation)?.clone(), *log))).collect()
-        }
-    };
-    chosen.sort();
-    let mut steps = Vec::with_capacity(chosen.len());
-    for (channel, log) in chosen {
-        let (broker, committed) = (&broker, committed.get(&log).copied().flatten());
-        steps.push(async move {
-            let (LogId { generation, partition }, to) = (log, target(broker, log, reset.to).await?);
-            Ok::<_, Problem>(ResetStep { channel, generation, partition, committed, to })
-        });
+    if let Some(channel) = &reset.channel {
+        // Names a missing permission, and waits for a channel that another node has just created.
+        find_channel(&broker, channel, None).await?;
+    } else if reset.partition.is_some() {
+        return Err(Problem::malformed("it names a partition, but no channel"));
     }
-    let partitions = futures_util::stream::iter(steps).buffered(ASKED_AT_ONCE).try_collect().await?;
-    Ok(ResetPreview { members, partitions })
+    let Plan { members, offsets, .. } =
+        reset_offsets::plan(&admin(broker), name, reset, ASKED_AT_ONCE).await?;
+    let step = |PlannedOffset { channel, log: LogId { generation, partition }, committed, to }| ResetStep {
+        channel,
+        generation,
+        partition,
+        committed,
+        to,
+    };
+    Ok(ResetPreview { members, partitions: offsets.into_iter().map(step).collect() })
 }
 
 /// Sets the offsets of a preview. Fails while the group has members, and if a channel was created again.
@@ -164,18 +131,19 @@ pub(crate) async fn apply_reset(caller: &HttpCaller, name: &str, steps: &[ResetS
     };
     let checks: Vec<_> = offsets.iter().copied().map(within_log).collect();
     futures_util::stream::iter(checks).buffered(ASKED_AT_ONCE).try_collect::<()>().await?;
-    let mut done = 0;
-    for part in offsets.chunks(OFFSETS_PER_REQUEST_MAX) {
-        let request = ConsumerRequest::SetOffsets { name: name.to_owned(), offsets: part.to_vec() };
-        match call(&broker, Request::Consumers(request)).await {
-            Ok(_) => done += part.len(),
-            Err(problem) if done == 0 => return Err(problem),
-            Err(problem) => {
-                return Err(Refusal::PartlyReset { done, all: offsets.len(), cause: problem.message }.into());
-            }
-        }
-    }
-    Ok(())
+    let client = admin(broker);
+    let kind = reset_offsets::kind_of(&client, name).await?;
+    reset_offsets::apply(&client, name, kind, &offsets).await.map_err(|Unfinished { done, cause }| match done
+    {
+        0 => cause.into(),
+        done => Refusal::PartlyReset { done, all: offsets.len(), cause: cause.to_string() }.into(),
+    })
+}
+
+/// The client through which an operation has the permissions of `broker`.
+fn admin(broker: Arc<Broker>) -> AdminClient {
+    let effects = broker.effects().clone();
+    AdminClient::new(broker, effects.executor, effects.clock)
 }
 
 /// Deletes a consumer group with its offsets. Fails while it has members.
@@ -191,19 +159,6 @@ async fn describe(broker: &Broker, name: &str) -> Result<Option<ConsumerGroupInf
         call(broker, Request::Consumers(ConsumerRequest::Describe { name: name.to_owned() })).await?;
     let Answer::ConsumerGroup(group) = answer else { return Err(Problem::unexpected(&answer)) };
     Ok(group.map(|group| *group))
-}
-
-/// The offset that `to` stands for.
-async fn target(broker: &Broker, log: LogId, to: ResetTo) -> Result<Offset, Problem> {
-    match to {
-        ResetTo::Earliest => offset_at(broker, log, OffsetSpec::Earliest).await,
-        ResetTo::Latest => offset_at(broker, log, OffsetSpec::Latest).await,
-        ResetTo::Time(time) => offset_at(broker, log, OffsetSpec::Time(time)).await,
-        ResetTo::Offset(offset) => {
-            let start = offset_at(broker, log, OffsetSpec::Earliest).await?;
-            Ok(offset.min(offset_at(broker, log, OffsetSpec::Latest).await?).max(start))
-        }
-    }
 }
 
 async fn offset_at(broker: &Broker, log: LogId, at: OffsetSpec) -> Result<Offset, Problem> {

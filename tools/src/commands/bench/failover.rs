@@ -24,6 +24,7 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::ProgressBar;
 use tidelog_client::{Client, NewChannel};
+use tidelog_operations::OperationError;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex};
 use tidelog_wire::protocol::ReplicaRole;
 use tokio::time::Instant;
@@ -209,6 +210,7 @@ impl Rounds {
             }
             Ok((settled > 0 && settled >= goals.len()).then_some(()))
         };
-        wait_for(settling, CliError::NotCaughtUp { seconds: TIMEOUT.as_secs(), records: 0 }).await
+        wait_for(settling, OperationError::NotCaughtUp { seconds: TIMEOUT.as_secs(), records: 0 }.into())
+            .await
     }
 }

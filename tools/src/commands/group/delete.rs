@@ -5,10 +5,11 @@
 
 use serde_json::json;
 use tidelog_client::Client;
+use tidelog_operations::OperationError;
 
 use super::queues;
 use crate::concurrently::each;
-use crate::error::{CliError, Result};
+use crate::error::Result;
 use crate::output::{Output, printable};
 use crate::progress;
 
@@ -21,7 +22,7 @@ pub(super) async fn one(client: &Client, name: String, output: &Output) -> Resul
     // The deletion of a missing group succeeds, so that the client can repeat it.
     if client.consumer_group(&name).await?.is_none() {
         if queues::find(client, &name).await?.is_none() {
-            return Err(CliError::NoGroup { name });
+            return Err(OperationError::NoGroup { name }.into());
         }
         client.delete_share_group(&name, None).await?;
         output.show(&printable(&format!("deleted share group {name}")), &json!({ "group": name }));

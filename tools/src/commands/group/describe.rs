@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 use tidelog_client::{Client, ConsumerGroupInfo, ConsumerMemberInfo, GroupLagDetail, PartitionLag};
+use tidelog_operations::OperationError;
 
 use super::{behind, channel_names, queues};
-use crate::error::{CliError, Result};
+use crate::error::Result;
 use crate::output::{Output, or_dash, or_unknown, printable, row, table, with};
 
 /// Why the end of a partition is unknown.
@@ -17,11 +18,13 @@ const NO_END: &str = "its leader did not answer: see `tidelog health`";
 
 pub(super) async fn describe(client: &Client, name: String, output: &Output) -> Result<()> {
     let Some(group) = client.consumer_group(&name).await? else {
-        let Some(group) = queues::find(client, &name).await? else { return Err(CliError::NoGroup { name }) };
+        let Some(group) = queues::find(client, &name).await? else {
+            return Err(OperationError::NoGroup { name }.into());
+        };
         return queues::describe(client, &name, group, output).await;
     };
     let Some(GroupLagDetail { lag, partitions }) = client.group_lag(&name).await? else {
-        return Err(CliError::NoGroup { name });
+        return Err(OperationError::NoGroup { name }.into());
     };
     let ConsumerGroupInfo { state, assignor, members, partitions: assigned } = group;
     let names = channel_names(client).await?;

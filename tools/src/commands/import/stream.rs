@@ -5,17 +5,18 @@ use std::path::Path;
 
 use serde::Serialize;
 use tidelog_client::{Client, Consumer, ConsumerOptions, Start};
-use tidelog_wire::ids::{Chain, LogId, Offset};
+use tidelog_operations::OperationError;
+use tidelog_operations::import::first_offset;
+use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::OffsetSpec;
 
 use crate::commands::consume::reading::next_records;
-use crate::commands::copying::{Of, Target};
 use crate::commands::produce;
 use crate::commands::produce::Shape;
 use crate::commands::produce::input::{KeyColumn, Line, read_ahead};
 use crate::error::{CliError, Result};
 use crate::output::Answer;
-use crate::progress;
+use crate::{online, progress};
 
 /// Largest number of records per batch.
 const BATCH_RECORDS: u32 = 500;
@@ -45,25 +46,15 @@ impl Answer for ImportedLines {
 
 /// The partition that receives the lines.
 struct Receiver {
-    target: Target,
+    client: Client,
+    channel: String,
+    log: LogId,
     /// The first offset that the partition ever had. It is above 0 if the partition continues an
     /// earlier generation of its channel.
     first: Offset,
 }
 
 impl Receiver {
-    /// No record precedes the first offset, so the chain there is 0. If the partition was trimmed, its first
-    /// offset is unknown and taken to be 0.
-    async fn new(client: &Client, channel: String, log: LogId) -> Result<Self> {
-        let start = client.offset_at(&channel, log, OffsetSpec::Earliest).await?;
-        let target = Target { client: client.clone(), channel, log, is_restore: false };
-        match target.prove(start, Chain(0), Of::Leader).await {
-            Ok(_) => Ok(Self { target, first: start }),
-            Err(CliError::SourceMismatch { .. }) => Ok(Self { target, first: Offset::ZERO }),
-            Err(error) => Err(error),
-        }
-    }
-
     /// The number of records that were appended before `end`.
     const fn records(&self, end: Offset) -> u64 {
         end.get().saturating_sub(self.first.get())
@@ -74,10 +65,10 @@ impl Receiver {
     /// A trim to the current log start changes nothing, but it goes through the group's raft log.
     /// So when it returns, all earlier entries are applied.
     async fn settled_end(&self) -> Result<Offset> {
-        let Target { client, channel, log, .. } = &self.target;
+        let Self { client, channel, log, .. } = self;
         let start = client.offset_at(channel, *log, OffsetSpec::Earliest).await?;
         client.trim(channel, *log, start).await?;
-        self.target.end().await
+        Ok(client.offset_at(channel, *log, OffsetSpec::Latest).await?)
     }
 }
 
@@ -90,7 +81,8 @@ pub(super) async fn import(
     key: Option<KeyColumn>,
 ) -> Result<ImportedLines> {
     let log = client.log(&channel, partition).await?;
-    let receiver = Receiver::new(client, channel, log).await?;
+    let first = first_offset(&online::admin(client), &channel, log).await?;
+    let receiver = Receiver { client: client.clone(), channel, log, first };
     let resumed_at = receiver.settled_end().await?;
     let records_max = usize::try_from(BATCH_RECORDS).unwrap_or(usize::MAX);
     let mut lines = produce::lines(file, key)?;
@@ -106,7 +98,7 @@ pub(super) async fn import(
     let chunks = read_ahead(lines, records_max).map_err(|source| CliError::Runtime { source })?;
     let shape = Shape { batch_records: BATCH_RECORDS, partition: Some(partition), ..Shape::default() };
     let counted = |records| bar.set_position(records);
-    let sent = Box::pin(produce::send(client, &receiver.target.channel, shape, chunks, counted)).await?;
+    let sent = Box::pin(produce::send(client, &receiver.channel, shape, chunks, counted)).await?;
     bar.finish_and_clear();
     if let Some(failure) = sent.failure {
         return Err(failure);
@@ -115,7 +107,7 @@ pub(super) async fn import(
     let appended = sent.summary.records;
     if end.get() != resumed_at.get() + appended {
         let why = format!("it ends at {end} after an import of {} records", resumed_at.get() + appended);
-        return Err(CliError::SourceMismatch { log, offset: end, why });
+        return Err(OperationError::SourceMismatch { log, offset: end, why }.into());
     }
     let proof = match file.filter(|file| *file != Path::new("-")) {
         Some(file) => {
@@ -130,7 +122,7 @@ pub(super) async fn import(
         None => "all records were acknowledged; standard input cannot be read again to compare them",
     };
     let records = receiver.records(end);
-    let channel = receiver.target.channel;
+    let channel = receiver.channel;
     Ok(ImportedLines { channel, log: log.to_string(), resumed_at: existed, appended, records, proof })
 }
 
@@ -148,10 +140,10 @@ impl<'a> Comparing<'a> {
         let consumer = if end == receiver.first {
             None
         } else {
-            let partition = receiver.target.log.partition.get();
+            let partition = receiver.log.partition.get();
             let start = Start::Offset(receiver.first);
-            let consumer = receiver.target.client.consumer(
-                &receiver.target.channel,
+            let consumer = receiver.client.consumer(
+                &receiver.channel,
                 partition,
                 start,
                 ConsumerOptions { uncommitted: true, ..ConsumerOptions::default() },
@@ -170,7 +162,7 @@ impl<'a> Comparing<'a> {
         }
         let Some(record) = self.waiting.pop_front() else {
             return Err(CliError::Stalled {
-                log: self.receiver.target.log,
+                log: self.receiver.log,
                 offset: self.next,
                 end: self.next.plus(1),
             });
@@ -183,6 +175,7 @@ impl<'a> Comparing<'a> {
     }
 
     fn differs(&self, why: &str) -> CliError {
-        CliError::SourceMismatch { log: self.receiver.target.log, offset: self.next, why: why.to_owned() }
+        OperationError::SourceMismatch { log: self.receiver.log, offset: self.next, why: why.to_owned() }
+            .into()
     }
 }

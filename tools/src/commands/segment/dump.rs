@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde_json::json;
 use tidelog_engine::offline::{self, Dumped, Finding, LogFiles};
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_operations::import::{Aborted, Fate};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{Offset, Partition};
 use tidelog_wire::records::{Record, Records};
@@ -19,7 +20,6 @@ use super::arguments::Dump;
 use super::view::{finding_json, finding_line, log_name};
 use super::{find, progress};
 use crate::commands::consume::format::RecordLine;
-use crate::commands::import::transactions::{Aborted, Fate};
 use crate::error::{CliError, Result};
 use crate::output::Output;
 
@@ -85,7 +85,8 @@ impl Dumping<'_> {
         let mut transaction = None;
         if batch.is_transactional() && !batch.is_control() {
             let (files, from) = (self.files, batch.base_offset().unwrap_or_default());
-            let Ok(aborted) = self.aborted.get_or_insert_with(|| Aborted::find(files, from)) else {
+            let Ok(aborted) = self.aborted.get_or_insert_with(|| Ok(Aborted::find(&OsStorage, files, from)?))
+            else {
                 return Ok(ControlFlow::Break(()));
             };
             transaction = Some(aborted.fate(batch));

@@ -3,6 +3,7 @@
 //! The preview of a reset carries its offsets in the form. So the operator gets exactly what the page showed.
 
 use maud::{Markup, html};
+use tidelog_operations::reset_offsets::Reset;
 use tidelog_wire::ids::Partition;
 use tidelog_wire::lengths::wide;
 
@@ -11,7 +12,7 @@ use crate::admin::console::text;
 use crate::admin::console::visit::{Outcome, Page, Visit, link};
 use crate::admin::console::widgets::Column::{Number, Text};
 use crate::admin::console::widgets::{self, Button, Field, Tone, form, heading, hidden, prose};
-use crate::admin::operations::{self, Reset, ResetPreview, ResetStep};
+use crate::admin::operations::{self, ResetPreview, ResetStep};
 use crate::admin::problem::Problem;
 
 /// Partitions that a preview lists. Its sums count all.

@@ -6,10 +6,10 @@ use std::fmt;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Span, SpanRelativeTo, Timestamp};
+use tidelog_operations::reset_offsets::ResetTo;
 use tidelog_wire::ids::{Generation, Offset, Partition, TimestampMs};
 
 use crate::admin::console::visit::number;
-use crate::admin::operations::ResetTo;
 use crate::admin::problem::Problem;
 
 /// What [`position`] accepts.

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use tidelog_broker::Isolation;
+use tidelog_operations::reset_offsets::ResetTo;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{Generation, Offset, Partition};
 use tidelog_wire::lengths::{narrow, wide};
@@ -23,7 +24,7 @@ use crate::admin::console::contents::{Format, excerpt};
 use crate::admin::console::text;
 use crate::admin::console::visit::{Page, Visit, link, within};
 use crate::admin::console::widgets::{Field, Tone, heading, hidden, prose};
-use crate::admin::operations::{self, RecordQuery, ResetTo};
+use crate::admin::operations::{self, RecordQuery};
 use crate::admin::problem::Problem;
 
 /// Records on one page.

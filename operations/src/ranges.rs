@@ -1,0 +1,39 @@
+//! Ranges of offsets in results.
+
+use std::fmt;
+use std::ops::Range;
+
+use serde::Serialize;
+use tidelog_wire::ids::Offset;
+
+/// Ranges of offsets: `3..5, 8..9` or `-` in text, and pairs of start and end in JSON.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Ranges(Vec<[u64; 2]>);
+
+impl Ranges {
+    pub(crate) fn of(ranges: impl IntoIterator<Item = Range<Offset>>) -> Self {
+        Self(ranges.into_iter().map(|range| [range.start.get(), range.end.get()]).collect())
+    }
+
+    pub(crate) const fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether there is no range.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The highest end of a range, without those above `limit`. 0 if there is none.
+    pub(crate) fn last_end_up_to(&self, limit: Offset) -> Offset {
+        self.0.iter().map(|[_, end]| Offset(*end)).filter(|end| *end <= limit).max().unwrap_or_default()
+    }
+}
+
+impl fmt::Display for Ranges {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ranges: Vec<String> = self.0.iter().map(|[start, end]| format!("{start}..{end}")).collect();
+        if self.is_empty() { out.pad("-") } else { out.pad(&ranges.join(", ")) }
+    }
+}

@@ -1,0 +1,195 @@
+//! `tidelog backup`: takes, lists and deletes backups.
+//!
+//! Listing and deleting use the store directly, so they also work after the cluster is lost.
+//!
+//! Not here: the steps of a backup (`tidelog_operations::backup`).
+
+mod place;
+
+use std::path::Path;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use indicatif::HumanBytes;
+use serde_json::json;
+use tidelog_archive::BackupName;
+use tidelog_client::Client;
+use tidelog_operations::OperationError;
+use tidelog_operations::backup::list::{Listed, ListedBackup, ListedPartition, list};
+use tidelog_operations::backup::{self, Options, Taken};
+use tidelog_wire::ids::{LogId, Partition};
+
+use crate::error::Result;
+use crate::online::{self, Timeouts};
+use crate::output::{Answer, Output, row, table};
+use crate::progress::{self, Bar};
+use crate::times;
+use crate::values::{channel_name, positive_duration};
+pub(super) use place::ArchiveFlags;
+
+/// The flags of `tidelog backup`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct Backup {
+    #[command(subcommand)]
+    action: Option<Action>,
+    #[command(flatten)]
+    take: Take,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Lists the backups, the bytes that they hold in the archive, and which of their records are missing.
+    List(ArchiveFlags),
+    /// Deletes a backup. The nodes then remove the archived records that no channel and no other backup keeps.
+    Delete {
+        /// Name of the backup.
+        name: BackupName,
+        #[command(flatten)]
+        place: ArchiveFlags,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Take {
+    /// Name of the backup: up to 40 lower-case letters, digits, `-` and `.`. Default: the time in UTC.
+    #[arg(long, value_name = "NAME")]
+    name: Option<BackupName>,
+    /// Only this channel, with its cursors, offsets, share groups and their dead-letter channels. Can be repeated.
+    /// Default: the whole cluster.
+    #[arg(long = "channel", value_name = "NAME", value_parser = channel_name)]
+    channels: Vec<String>,
+    /// The cluster deletes the backup at this age, such as 12h or 30d. Until then the archive keeps its records,
+    /// whatever retention and trims remove. Default: until you delete it.
+    #[arg(long, value_name = "AGE", value_parser = positive_duration)]
+    keep: Option<Duration>,
+    /// Checks only the manifests and lengths of segments that were archived before. That finds lost
+    /// objects, but not changed bytes.
+    #[arg(long)]
+    quick: bool,
+    /// Longest time without progress.
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    wait_seconds: u64,
+}
+
+impl Backup {
+    pub(crate) const fn has_side_effects(&self) -> bool {
+        !matches!(self.action, Some(Action::List(_)))
+    }
+}
+
+/// `is_named` says whether the `profile` is on the command line.
+pub(crate) async fn run(
+    backup: Backup,
+    profile: Option<&Path>,
+    is_named: bool,
+    output: &Output,
+) -> Result<()> {
+    match backup.action {
+        None => take(backup.take, &online::reach(profile, Timeouts::Work).await?, output).await?,
+        Some(Action::List(place)) => {
+            output.print(&list(&place.open_alone(profile).await?, times::rfc3339).await?);
+        }
+        Some(Action::Delete { name, place }) => {
+            let archive = place.open_alone(profile).await?;
+            if let Some(profile) = profile.filter(|_| is_named) {
+                place.check_owner(archive.id(), profile).await?;
+            }
+            if !archive.backups().await?.contains(&name) {
+                return Err(OperationError::NoBackup { name: name.to_string() }.into());
+            }
+            archive.remove_backup(&name).await?;
+            let cluster = archive.id().to_string();
+            let json = json!({ "deleted": name.to_string(), "cluster": cluster });
+            output.show(&format!("deleted backup {name} of cluster {cluster}"), &json);
+        }
+    }
+    Ok(())
+}
+
+async fn take(
+    Take { name, channels, keep, quick, wait_seconds }: Take,
+    client: &Client,
+    output: &Output,
+) -> Result<()> {
+    let (seed, timeout) = (fastrand::u64(..), Duration::from_secs(wait_seconds));
+    let name = name.map_or_else(|| default_name(seed), |name| name.to_string());
+    let options = Options { name: name.clone(), channels, keep, reads_back: !quick, timeout, seed };
+    let bar = Bar(progress::steps(0, "saving groups"));
+    let Taken { cluster, channels } = backup::take(&online::admin(client), options, &bar).await?;
+    let (mut rows, mut partitions) = (Vec::new(), Vec::new());
+    for (channel, generation, ends) in channels {
+        for (partition, end) in (0..).map(Partition).zip(ends) {
+            let log = LogId { generation, partition }.to_string();
+            rows.push(row(&[&channel, &partition, &end]));
+            partitions
+                .push(json!({ "channel": channel, "partition": partition, "log": log, "archived": end }));
+        }
+    }
+    let cluster = cluster.to_string();
+    let checked = if quick { "the store lists all its objects" } else { "read back from the store" };
+    let table = table(&["channel", "partition", "end"], rows);
+    let json = json!({ "name": name, "cluster": cluster, "read_back": !quick, "partitions": partitions });
+    output.show(&format!("{table}\ncluster {cluster}\nbackup {name} is complete, and {checked}"), &json);
+    Ok(())
+}
+
+/// For example `20261226-013000-9f3a`. The random end keeps two backups in one second apart.
+fn default_name(seed: u64) -> String {
+    let digits: String = times::rfc3339(times::now()).chars().filter(char::is_ascii_digit).take(14).collect();
+    let (day, time) = digits.split_at_checked(8).unwrap_or_default();
+    format!("{day}-{time}-{:04x}", seed & 0xffff)
+}
+
+impl Answer for Listed {
+    fn text(&self) -> String {
+        let backups = self.backups.iter().map(|backup| {
+            let offsets: u64 = backup
+                .partitions
+                .iter()
+                .map(|ListedPartition { offsets: [start, end], .. }| end.saturating_sub(*start))
+                .sum();
+            let of = if backup.partial { "some channels" } else { "the cluster" };
+            let (bytes, exclusive) = (HumanBytes(backup.bytes), HumanBytes(backup.exclusive_bytes));
+            let (expires, partitions) =
+                (backup.expires.as_deref().unwrap_or("never"), backup.partitions.len());
+            row(&[
+                &backup.name,
+                &backup.created,
+                &expires,
+                &of,
+                &partitions,
+                &offsets,
+                &bytes,
+                &exclusive,
+                &state(backup),
+            ])
+        });
+        let others =
+            [(&self.unfinished, "unfinished"), (&self.damaged, "damaged manifest; holds all segments")]
+                .into_iter();
+        let others = others.flat_map(|(names, state)| {
+            names.iter().map(move |name| row(&[name, &"-", &"-", &"-", &"-", &"-", &"-", &"-", &state]))
+        });
+        let head =
+            ["backup", "created", "expires", "of", "partitions", "offsets", "bytes", "exclusive", "state"];
+        let mut text = format!("cluster {}\n{}", self.cluster, table(&head, backups.chain(others)));
+        let mut gaps = Vec::new();
+        for ListedBackup { name, partitions, .. } in &self.backups {
+            let with_gaps = partitions.iter().filter(|log| !log.missing.is_empty());
+            gaps.extend(with_gaps.map(|log| row(&[name, &log.channel, &log.partition, &log.missing])));
+        }
+        if !gaps.is_empty() {
+            text += &format!("\n\n{}", table(&["backup", "channel", "partition", "missing"], gaps));
+        }
+        text
+    }
+}
+
+fn state(backup: &ListedBackup) -> &'static str {
+    if backup.missing_checkpoints > 0 || backup.partitions.iter().any(|log| !log.missing.is_empty()) {
+        "objects are missing"
+    } else {
+        "listed in the store"
+    }
+}

@@ -1,0 +1,47 @@
+//! `group reset`: shows the new offsets of a group, or sets them with `--apply`.
+
+use serde_json::json;
+use tidelog_client::{Client, Start};
+use tidelog_operations::reset_offsets::{self, Plan, PlannedOffset, ResetTo};
+use tidelog_wire::ids::Partition;
+
+use super::{ASKED_AT_ONCE, Reset};
+use crate::error::Result;
+use crate::online;
+use crate::output::{Output, or_dash, row, table};
+
+/// Plans the reset, and carries it out with `--apply`.
+pub(super) async fn reset(client: &Client, reset: Reset, output: &Output) -> Result<()> {
+    let (Reset { name, to, channel, partition, apply }, admin) = (reset, online::admin(client));
+    let to = match to {
+        Start::Earliest => ResetTo::Earliest,
+        Start::Latest => ResetTo::Latest,
+        Start::Time(time) => ResetTo::Time(time),
+        Start::Offset(offset) => ResetTo::Offset(offset),
+    };
+    let reset = reset_offsets::Reset { to, channel, partition: partition.map(Partition) };
+    let Plan { kind, members, offsets } = reset_offsets::plan(&admin, &name, reset, ASKED_AT_ONCE).await?;
+    if apply {
+        let offsets: Vec<_> = offsets.iter().map(|planned| (planned.log, planned.to)).collect();
+        reset_offsets::apply(&admin, &name, kind, &offsets).await.map_err(|unfinished| unfinished.cause)?;
+    }
+    let (mut rows, mut steps) = (Vec::new(), Vec::new());
+    for PlannedOffset { channel, log, committed, to } in offsets {
+        let partition = log.partition;
+        rows.push(row(&[&channel, &partition, &or_dash(committed), &to]));
+        steps.push(json!({ "channel": channel, "partition": partition, "committed": committed, "to": to }));
+    }
+    let count = steps.len();
+    let last = match (apply, members) {
+        (true, _) => format!("set {count} offsets"),
+        (false, 0) => format!("planned {count} offsets; repeat the command with --apply"),
+        // The offsets can only be set while the group has no members.
+        (false, members) => format!(
+            "planned {count} offsets; stop the {members} members of the group, then repeat the command with --apply"
+        ),
+    };
+    let text = format!("{}\n{last}", table(&["channel", "partition", "committed", "new offset"], rows));
+    let json = json!({ "group": name, "applied": apply, "members": members, "partitions": steps });
+    output.show(&text, &json);
+    Ok(())
+}

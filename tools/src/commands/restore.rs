@@ -1,0 +1,114 @@
+//! `tidelog restore`: copies a backup, or the newest state in an archive, into a running cluster.
+//!
+//! Not here: the steps of a restore (`tidelog_operations::restore`).
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::{ArgGroup, Args, ValueHint};
+use tidelog_archive::BackupName;
+use tidelog_client::Client;
+use tidelog_engine::storage::os::OsStorage;
+use tidelog_operations::restore::{self, Ended, Options, Restored, Scratch, Transactions, Until, Wanted};
+use tidelog_operations::{Positioned, RestoredAccess};
+use tidelog_wire::ids::Generation;
+
+use crate::commands::backup::ArchiveFlags;
+use crate::error::Result;
+use crate::online;
+use crate::output::{Answer, Output, printable, row, table};
+use crate::progress::{self, Bar};
+use crate::values::{channel_name, until};
+
+/// The flags of `tidelog restore`.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("chosen").args(["channels", "generation"]).multiple(true))]
+pub(crate) struct Restore {
+    #[command(flatten)]
+    place: ArchiveFlags,
+    /// Restores this backup. Default: the newest state in the archive.
+    #[arg(long, value_name = "NAME")]
+    backup: Option<BackupName>,
+    /// Restores only this channel, also if it was deleted. Can be repeated. Default: everything that the
+    /// cluster had.
+    #[arg(long = "channel", value_name = "NAME", value_parser = channel_name)]
+    channels: Vec<String>,
+    /// Restores only the channel with this generation. A channel that was created again has a higher one.
+    #[arg(long, value_name = "G")]
+    generation: Option<u64>,
+    /// Restores the one channel of --channel or --generation under this name, for example beside the original.
+    #[arg(long = "as", value_name = "NAME", value_parser = channel_name, requires = "chosen")]
+    new_name: Option<String>,
+    /// Restores only records that were appended before a time, or that are below an offset: an offset, an
+    /// age (90s, 15m, 6h, 7d), or a date with or without a time.
+    #[arg(long, value_name = "TIME|OFFSET", value_parser = until)]
+    until: Option<Until>,
+    /// Directory for four segments at a time. Default: the directory for temporary files.
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    scratch: Option<PathBuf>,
+    /// Also restores the users, permissions, quotas and revocations that somebody has removed since an earlier restore.
+    #[arg(long, conflicts_with = "chosen")]
+    undo_removals: bool,
+}
+
+pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> Result<()> {
+    let Restore { place, backup, channels, generation, new_name, until, scratch, undo_removals } = restore;
+    let wanted = Wanted { channels, generation: generation.map(Generation), new_name };
+    let (admin, options) = (online::admin(client), Options { backup, wanted, until, undo_removals });
+    restore::check(&admin, &options).await?;
+    let (archive, own) = place.open(client).await?;
+    let dir = scratch.unwrap_or_else(std::env::temp_dir);
+    let scratch = Scratch { storage: Arc::new(OsStorage), dir, next_number: fastrand::u64(..).into() };
+    let bar = Arc::new(Bar(progress::steps(0, "restoring segments")));
+    let restored = restore::run(&admin, &archive, own, options, scratch, bar).await?;
+    output.print(&restored);
+    Ok(restored.check()?)
+}
+
+impl Answer for Restored {
+    fn text(&self) -> String {
+        let rows = self.partitions.iter().map(|log| {
+            let ([start, end], compared) = (log.offsets, log.compared.len());
+            row(&[&log.channel, &log.partition, &start, &end, &log.chain, &compared, &log.removed, &log.lost])
+        });
+        let head =
+            ["channel", "partition", "start", "end", "chain", "replicas", "removed by retention", "lost"];
+        let point =
+            self.backup.as_ref().map_or("the newest state".to_owned(), |name| format!("backup {name}"));
+        let mut lines = vec![format!("{point} of cluster {}", self.cluster), table(&head, rows)];
+        lines.extend(self.left_out.iter().map(|what| format!("left out: {what}")));
+        lines.extend(self.access.removed_access.iter().map(|what| {
+            let what = printable(what);
+            format!("left out: {what}, as far as somebody has removed that since an earlier restore")
+        }));
+        lines.extend(self.missing.iter().map(|what| format!("missing: {}", printable(what))));
+        if let Some(Transactions { ended: Ended { committed, aborted }, may_be_torn }) = &self.transactions {
+            lines.push(format!("open transactions, by partition: {committed} committed, {aborted} aborted"));
+            lines.push(
+                may_be_torn
+                    .map_or("each transaction is restored completely or not at all".to_owned(), |why| {
+                        format!("TRANSACTIONS MAY BE TORN: {why}")
+                    }),
+            );
+        }
+        lines.extend(self.may_lack_dead_letters.map(|why| format!("DEAD LETTERS MAY BE MISSING: {why}")));
+        lines
+            .extend(self.may_lack_results.map(|why| format!("READERS MAY BE AHEAD OF THEIR RESULTS: {why}")));
+        lines.extend(self.positions.queues.queue_notes.iter().map(|note| format!("note: {note}")));
+        let share_groups = self.positions.queues.share_groups;
+        let (Positioned { cursors, consumer_groups, .. }, RestoredAccess { users, rules, .. }) =
+            (&self.positions, &self.access);
+        let verdict =
+            if self.complete { "restored, and verified by chain" } else { "NOT COMPLETE; restored the rest" };
+        lines.push(format!(
+            "{verdict}; also {cursors} cursors, {consumer_groups} consumer groups, {share_groups} share groups, {users} users and {rules} permissions"
+        ));
+        if self.access.quotas > 0 {
+            lines.push(format!("{} quotas are in effect again", self.access.quotas));
+        }
+        if self.access.revocations > 0 {
+            lines.push(format!("{} certificates are revoked again", self.access.revocations));
+        }
+        lines.join("\n")
+    }
+}
