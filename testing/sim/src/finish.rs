@@ -95,7 +95,8 @@ impl World {
         let record = if waiting.is_none() { self.unfinished_record() } else { None };
         let waiting = waiting.or_else(|| record.as_ref().map(|record| record.seen.clone()));
         let waiting = waiting.or_else(|| self.clients.waiting()).or_else(|| self.unfinished_channel());
-        let waiting = waiting.or_else(|| self.node_with_wrong_time());
+        let waiting =
+            waiting.or_else(|| self.node_with_wrong_time()).or_else(|| self.backups.as_ref()?.waiting());
         let damaged = self.damaged_log()?;
         let waiting = waiting.or(damaged).or_else(|| self.unwritten_checkpoint());
         // The cluster may still have to move voters into other zones.

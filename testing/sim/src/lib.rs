@@ -8,6 +8,7 @@
 //!
 //! Not simulated: the byte format of the transport, raft-engine, threads, and the operating system.
 
+pub mod backups;
 pub mod chance;
 pub mod clients;
 pub mod coverage;

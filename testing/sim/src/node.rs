@@ -360,7 +360,7 @@ impl SimNode {
                 interval: Duration::from_micros(settings.checkpoint_micros),
             },
             producer_expiry_delay: Duration::from_micros(settings.expiry_micros),
-            retention_pause: Duration::from_millis(400),
+            retention_pause: Duration::from_micros(settings.maintenance_micros),
             // One of four nodes needs several runs.
             compaction_keys_max: if self.sessions.is_multiple_of(4) { KEYS_MAX } else { usize::MAX },
             scrub_interval: Duration::from_micros(settings.scrub_micros),

@@ -10,6 +10,7 @@ use crate::coverage::{Coverage, Seen};
 const FEATURES: &[(Name, Seen)] = &[
     ("added_partitions", Seen::PartitionsAdded),
     ("archive", Seen::OnlyArchived),
+    ("backups", Seen::BackupRestored),
     ("changed_settings", Seen::SettingChanged),
     ("compaction", Seen::CompactionBegun),
     ("consumer_groups", Seen::Committed),

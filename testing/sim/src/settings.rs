@@ -56,6 +56,17 @@ pub struct TransactionSettings {
     pub clocks_race: bool,
 }
 
+/// The backups of a run. Each complete one is restored at its end.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BackupSettings {
+    /// No backup begins once so many are complete. 0 in most runs.
+    pub count: usize,
+    /// Longest pause before a backup.
+    pub pause_micros: u64,
+    /// Number of nodes that a backup is restored to.
+    pub new_nodes: u64,
+}
+
 /// Parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -85,6 +96,8 @@ pub struct Settings {
     pub transactions: TransactionSettings,
     /// The work queues.
     pub queues: QueueSettings,
+    /// The backups.
+    pub backups: BackupSettings,
     /// Whether a user reads whose permission comes and goes.
     pub has_guest: bool,
     /// The quota of all producers together, on each node. `None` in most runs.
@@ -97,6 +110,8 @@ pub struct Settings {
     pub archive_cache_bytes: u64,
     /// Time between two restore drills.
     pub drill_micros: u64,
+    /// Time between two passes of retention, and of compaction.
+    pub maintenance_micros: u64,
     /// One of so many requests of clients is late by seconds.
     pub late_request_one_in: u64,
     /// One of so many produce requests has a batch that was damaged on its way.
@@ -346,6 +361,7 @@ impl Settings {
             restart_one_in: chance.between(10, 100),
             transactions: TransactionSettings::default(),
             queues: QueueSettings::default(),
+            backups: BackupSettings::default(),
             has_guest: chance.one_in(4),
             quota_bytes_per_second: Chance::new(seed).fork(170).sometimes(5, 4_000..=30_000),
             // Longer than the broker's own limit, or much shorter.
@@ -355,6 +371,7 @@ impl Settings {
             store_read_fails_one_in: 12,
             archive_cache_bytes: 64 << 20,
             drill_micros: 3_000_000,
+            maintenance_micros: 400_000,
             in_flight: chance.pick(&[1, 2, 3, 5, 5]).unwrap_or(5),
             pause_micros: chance.between(300, 10_000),
             channels: chance.between(1, 3),
@@ -402,6 +419,7 @@ impl Settings {
         let seed = self.seed;
         self.with_limits()
             .focused(Chance::new(seed).fork(2))
+            .with_backups(Chance::new(seed).fork(572))
             .with_queues(Chance::new(seed).fork(132))
             .with_zones(Chance::new(seed).fork(7))
             .with_transactions(Chance::new(seed).fork(32))
@@ -413,7 +431,7 @@ impl Settings {
 
     /// A quarter of the runs has a few transactions beside its other clients.
     fn with_transactions(mut self, mut chance: Chance) -> Self {
-        if self.focus != Some(Focus::Transactions) && chance.one_in(4) {
+        if self.transactions.clients == 0 && chance.one_in(4) {
             let (clients, pause_micros) = (chance.between(2, 4), chance.between(50_000, 300_000));
             self.transactions = TransactionSettings {
                 clients,
@@ -488,6 +506,7 @@ mod tests {
         let mut pairs = Pairs::default();
         for settings in (1..=3_000).map(Settings::of) {
             let features = [
+                ("backups", settings.backups.count > 0),
                 ("changes", settings.kept.change_micros.is_some()),
                 ("consumer groups", settings.members > 0),
                 ("defaults", !settings.kept.by_prefix.is_empty()),

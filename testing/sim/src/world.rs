@@ -6,8 +6,8 @@
 //! 3. Events are what people, clients and hardware do: requests, faults, changes of the cluster.
 //!
 //! [`World::run`] first simulates a phase with faults. Then it repairs everything, and the cluster
-//! must work again and all replicas must agree. The trace records what happened. The first violation
-//! ends the run.
+//! must work again and all replicas must agree. At last it restores the backups of the run. The trace
+//! records what happened. The first violation ends the run.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use tidelog_node::runtime::{NodeHandle, Start, StartError};
 use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::ids::{ChannelUuid, GroupId, NodeId, Term};
 
+use crate::backups::Backups;
 use crate::chance::Chance;
 use crate::clients::Clients;
 use crate::clients::connections::{Arrival, Connections};
@@ -68,6 +69,8 @@ pub(crate) enum Event {
     Volumes,
     /// The next trouble while nodes found their cluster.
     DisturbFounding,
+    /// Begins a backup, or looks whether the running one has ended.
+    Backup,
     FaultEnd(FaultEnd),
     Restart {
         node: NodeId,
@@ -144,6 +147,8 @@ pub(crate) struct World {
     pub(crate) converged: bool,
     pub(crate) focused: Focused,
     pub(crate) volumes: Volumes,
+    /// `None` in a run without backups.
+    pub(crate) backups: Option<Backups>,
 }
 
 impl World {
@@ -158,6 +163,7 @@ impl World {
         let clients = Clients::new(&settings, &mut chance);
         let mut world = Self {
             schedule: Schedule::default(),
+            backups: Backups::of(&settings, &processes),
             processes,
             links,
             store,
@@ -243,6 +249,9 @@ impl World {
         if self.settings.operator_micros > 0 && !self.settings.operator.is_empty() {
             self.schedule.after(self.settings.operator_micros, Event::Operate);
         }
+        if self.backups.is_some() {
+            self.schedule.after(1_000_000, Event::Backup);
+        }
         self.schedule.after(self.settings.storm_micros, Event::StormEnds);
     }
 
@@ -281,7 +290,7 @@ impl World {
             }
             self.crash_stopped();
         }
-        Ok(())
+        self.restore_backups()
     }
 
     fn count(&mut self) -> Result<(), Violation> {
@@ -329,6 +338,10 @@ impl World {
             }
             Event::DisturbFounding => {
                 self.disturb_founding();
+                Ok(())
+            }
+            Event::Backup => {
+                self.tend_backups();
                 Ok(())
             }
             Event::FaultEnd(end) => self.fault_ends(end),
@@ -399,6 +412,7 @@ impl World {
         if let Some(running) = &mut state.running {
             running.handle = Some(handle);
         }
+        self.backups.iter().for_each(|backups| backups.tool.add(state));
         self.check_absent(node)
     }
 
@@ -542,6 +556,7 @@ impl World {
         for node in self.node_ids() {
             self.kill(node, Crash::ProcessOnly);
         }
+        self.backups.iter().for_each(|backups| drop(self.processes.kill(backups.tool.process.number)));
         self.trace
     }
 }

@@ -55,3 +55,9 @@ fn transactions_of_a_run_with_faults_are_atomic() {
         &[Seen::TransactionCommitted, Seen::TransactionAborted, Seen::AbortedHidden],
     );
 }
+
+#[test]
+fn backups_of_a_run_with_faults_can_be_restored() {
+    let last = play_until(Focus::Backups, &[Seen::BackupRestored, Seen::TransactionRestored]);
+    assert_eq!(play(last.seed, None, false).trace_hash, last.trace_hash, "seed {}", last.seed);
+}

@@ -35,7 +35,7 @@ mod producer;
 pub mod protocol;
 mod queue_admin;
 mod reader;
-mod serve;
+pub(crate) mod serve;
 mod serve_queues;
 mod serve_transactions;
 mod transactor;

@@ -185,7 +185,7 @@ async fn execute(
 }
 
 /// Responses are small here.
-pub(super) struct Unlimited;
+pub(crate) struct Unlimited;
 
 impl ResponseBudget for Unlimited {
     async fn grow(&mut self, _: usize) {}

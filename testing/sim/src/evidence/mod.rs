@@ -421,6 +421,9 @@ impl World {
                     self.follow_directories(command, outcome);
                     self.record_transactions(group, command, outcome)?;
                     self.record_queues(committed, command, outcome)?;
+                    if self.backups.is_some() {
+                        self.oracles.backups.applied(command, outcome, self.schedule.now());
+                    }
                 }
             }
         }

@@ -85,6 +85,7 @@ impl World {
             }
             Focus::RefusedOperations
             | Focus::Queues
+            | Focus::Backups
             | Focus::Transactions
             | Focus::NewGroups
             | Focus::OnlyReplicas

@@ -151,7 +151,7 @@ impl Compaction {
 }
 
 /// The records of one batch.
-pub(super) fn records(batch: &Bytes) -> Vec<Record> {
+pub(crate) fn records(batch: &Bytes) -> Vec<Record> {
     let parsed = AnyBatch::parse(batch.clone(), BatchLimits::CAP);
     let records = parsed.ok().and_then(|batch| Records::of(batch).ok());
     records.into_iter().flatten().filter_map(std::result::Result::ok).collect()

@@ -33,6 +33,7 @@
 //! | [`compaction`] | a compacted log has the last record of each key |
 //! | [`transactions`] | a transaction is visible completely and once, or not at all |
 //! | [`queues`] | a record is delivered until it is accepted or given up, and never after a confirmed accept |
+//! | [`backups`] | a restored backup has everything that was acknowledged before it, and no part of a transaction |
 //! | [`broker::delivery`] | a batch that its producer reports as delivered is stored |
 //! | [`broker::committed_offsets`] | an acknowledged commit is never lost or undone |
 //! | [`broker::membership`] | a member keeps its place and its partitions during its session |
@@ -41,6 +42,7 @@
 //! [`raft::raft_logs`], [`segments`], [`broker::register`] and [`history`] are not checkers. They provide data to the checkers.
 
 pub(crate) mod acknowledged_durability;
+pub(crate) mod backups;
 pub(crate) mod broker;
 pub(crate) mod chain_agreement;
 pub(crate) mod compaction;
@@ -126,6 +128,7 @@ pub(crate) struct Oracles {
     pub(crate) permissions: broker::permissions::Permissions,
     pub(crate) transactions: transactions::Transactions,
     pub(crate) queues: queues::Queues,
+    pub(crate) backups: backups::Backups,
 }
 
 impl Oracles {

@@ -7,7 +7,7 @@
 //!
 //! Not here: the trouble itself (`crate::faults`).
 
-use super::{FaultKind, OperatorKind, Settings, TransactionSettings};
+use super::{BackupSettings, FaultKind, OperatorKind, Settings, TransactionSettings};
 use crate::chance::Chance;
 
 /// The one kind of trouble that a run is about.
@@ -55,11 +55,13 @@ pub enum Focus {
     Transactions,
     /// Workers of share groups accept, release and reject records, stall and die.
     Queues,
+    /// One backup follows the other, while transactions commit and leaders change.
+    Backups,
 }
 
 impl Focus {
     /// All kinds.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::RefusedOperations,
         Self::NewGroups,
         Self::OnlyReplicas,
@@ -81,14 +83,15 @@ impl Focus {
         Self::Zones,
         Self::Transactions,
         Self::Queues,
+        Self::Backups,
     ];
 }
 
 impl Settings {
-    /// Gives most runs a focus. Those with work queues are chosen among the others.
+    /// Gives most runs a focus. Those with backups or work queues are chosen among the others.
     pub(super) fn focused(self, mut chance: Chance) -> Self {
         // Those about the broker are for one of five of the other runs.
-        let [of_nodes @ .., _, _, _, _, _, _, _] = Focus::ALL;
+        let [of_nodes @ .., _, _, _, _, _, _, _, _] = Focus::ALL;
         let of_broker = [Focus::Groups, Focus::Groups, Focus::CutOff, Focus::FullDisks, Focus::Recreation];
         let focus = match chance.one_in(3) {
             true => chance.pick(&of_nodes),
@@ -97,6 +100,23 @@ impl Settings {
         let focus = focus.or_else(|| chance.one_in(12).then_some(Focus::Zones));
         let focus = focus.or_else(|| chance.one_in(6).then_some(Focus::Transactions));
         let Some(focus) = focus else { return self };
+        self.only(focus, &mut chance)
+    }
+
+    /// Gives one of seven runs without a focus the focus [`Focus::Backups`]. Half of the others take one backup, if they
+    /// have an archive.
+    pub(super) fn with_backups(mut self, mut chance: Chance) -> Self {
+        if chance.one_in(7) && self.focus.is_none() {
+            return self.only(Focus::Backups, &mut chance);
+        }
+        if self.archived_beyond.is_some() && chance.one_in(2) {
+            self.backups = BackupSettings { count: 1, pause_micros: 4_000_000, new_nodes: 1 };
+        }
+        self
+    }
+
+    /// The run with this focus, and without other trouble.
+    fn only(self, focus: Focus, chance: &mut Chance) -> Self {
         let few = Self {
             focus: Some(focus),
             nodes: 3,
@@ -111,7 +131,7 @@ impl Settings {
             storm_micros: chance.between(6_000_000, 10_000_000),
             ..self
         };
-        few.with(focus, &mut chance)
+        few.with(focus, chance)
     }
 
     /// What is special about the runs with this focus.
@@ -144,8 +164,7 @@ impl Settings {
             Focus::SingleNode | Focus::LostMajority => {
                 self.nodes = if focus == Focus::SingleNode { 1 } else { 3 };
                 self.data_groups = chance.between(2, 3);
-                self.channels = 3;
-                self.admin_micros = 0;
+                (self.channels, self.admin_micros) = (3, 0);
                 self.checkpoint_bytes = chance.between(500, 50_000);
                 self.storm_micros = chance.between(4_000_000, 8_000_000);
             }
@@ -181,6 +200,7 @@ impl Settings {
             }
             Focus::Zones => self.spread_over_zones(chance),
             Focus::Transactions => self.run_transactions(chance),
+            Focus::Backups => self.take_backups(chance),
             Focus::Queues => unreachable!("`with_queues` chooses these runs"),
             Focus::Groups | Focus::CutOff | Focus::FullDisks | Focus::Recreation => {
                 self.trouble_broker(focus, chance);
@@ -252,6 +272,29 @@ impl Settings {
             }
             _ => {}
         }
+    }
+
+    /// Several backups, while transactions commit in more than one group.
+    fn take_backups(&mut self, chance: &mut Chance) {
+        use FaultKind::{CutLink, CutPower, Isolate, KillProcess, Pause, SlowDisk, Transfer};
+        let new_nodes = if chance.one_in(3) { 3 } else { 1 };
+        self.backups = BackupSettings { count: 3, pause_micros: 1_000_000, new_nodes };
+        self.archived_beyond.get_or_insert((2 * self.segment_bytes).cast_signed());
+        (self.data_groups, self.partitions) = (chance.between(2, 3), self.partitions.max(2));
+        (self.readers, self.pause_micros, self.expiry_micros) = (1, 60_000, 3_600_000_000);
+        // Only a run without deletions has offsets in its transactions.
+        self.admin_micros = if chance.one_in(2) { chance.between(500_000, 2_000_000) } else { 0 };
+        self.network.loss_permille /= 2;
+        self.fault_micros = chance.between(1_000_000, 3_000_000);
+        self.faults = vec![(Transfer, 3), (Pause, 1), (Isolate, 1), (CutLink, 1), (SlowDisk, 1)];
+        self.faults.extend([(KillProcess, 2), (CutPower, 1)]);
+        self.transactions = TransactionSettings {
+            clients: 3,
+            pause_micros: 40_000,
+            abort_one_in: 4,
+            stall_one_in: 50,
+            clocks_race: false,
+        };
     }
 
     /// Three to six nodes in three zones, also in zones of different sizes. No channel is deleted or has one replica.

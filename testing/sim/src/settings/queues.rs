@@ -165,12 +165,13 @@ impl ShareGroup {
 
 impl Settings {
     /// Gives one of eight runs without a focus the focus [`Focus::Queues`], and a fifth of all others queues, too.
+    /// With the focus [`Focus::Backups`], half of the runs have them.
     pub(super) fn with_queues(mut self, mut chance: Chance) -> Self {
         let is_focus = chance.one_in(8) && self.focus.is_none();
         // Without a queue, `retention.finished` must remove nothing.
         self.queues.removes_finished = chance.one_in(3);
         self.queues.grows_from_micros = chance.sometimes(4, 2_000_000..=5_000_000);
-        if !is_focus && !chance.one_in(5) {
+        if !is_focus && !chance.one_in(if self.focus == Some(Focus::Backups) { 2 } else { 5 }) {
             return self;
         }
         // The workers must keep up with the producers.

@@ -13,6 +13,7 @@ use tidelog_node::runtime::{Clock, Executor, Fatal, Job, NodeThread};
 use tidelog_wire::ids::TimestampMs;
 
 use super::{End, Processes, Ready, Task, Thread, WaitsFor, locked};
+use crate::schedule::Micros;
 
 /// One process of a node: its executor and its clock.
 pub struct Process<R> {
@@ -40,6 +41,12 @@ impl<R: Send + 'static> Process<R> {
     #[must_use]
     pub fn is_alive(&self) -> bool {
         locked(&self.processes.state).processes.contains_key(&self.number)
+    }
+
+    /// The current virtual time.
+    #[must_use]
+    pub fn time(&self) -> Micros {
+        self.processes.now()
     }
 
     /// Whether the process is paused.

@@ -17,7 +17,7 @@ mod dead_letters;
 mod ledger;
 mod letters;
 pub(crate) mod locks;
-mod records;
+pub(super) mod records;
 mod responses;
 #[cfg(test)]
 mod tests;
@@ -116,6 +116,11 @@ impl Queues {
     /// A node knows the number of a group's subscription.
     pub(crate) fn numbered(&mut self, queue: QueueId, group: &str) {
         self.owners.entry(queue).or_insert_with(|| group.to_owned());
+    }
+
+    /// The group of a subscription.
+    pub(crate) fn owner(&self, queue: QueueId) -> Option<&str> {
+        self.owners.get(&queue).map(String::as_str)
     }
 
     /// The subscription of a group is active.

@@ -80,6 +80,6 @@ pub(super) fn header<'a>(record: &'a Record, key: &str) -> Option<&'a str> {
 }
 
 /// The delivery time of a record.
-pub(super) fn due(record: &Record) -> Option<TimestampMs> {
+pub(crate) fn due(record: &Record) -> Option<TimestampMs> {
     header(record, DELIVER_AT)?.parse().ok().map(TimestampMs)
 }

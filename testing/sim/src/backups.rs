@@ -1,0 +1,135 @@
+//! Takes backups during the faults of a run, and restores them at its end. Both use the code of the command line.
+//!
+//! 1. A [`Tool`] takes one backup after the other. A backup may fail, and one that runs when the faults end may finish.
+//! 2. After the run, each complete backup is restored into a new cluster ([`restore`]).
+//! 3. The checker compares what that cluster serves with the history of the old one (`crate::oracle::backups`).
+
+mod new_cluster;
+mod tool;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_archive::{Archive, ArchiveId};
+use tidelog_node::runtime::Executor;
+use tidelog_operations::OperationError;
+use tidelog_operations::backup::{self, Options, Taken};
+use tokio::sync::oneshot;
+
+use crate::chance::Chance;
+use crate::coverage::Seen;
+use crate::environment::processes::Processes;
+use crate::environment::store::Store;
+use crate::node::Report;
+use crate::oracle::Violation;
+use crate::oracle::backups::{COMPLETE, Period};
+use crate::schedule::Micros;
+use crate::settings::Settings;
+use crate::world::{Event, World};
+pub use new_cluster::{RestoredCluster, RestoredLog, restore};
+pub use tool::Tool;
+
+/// Time between two looks at a running backup.
+const LOOK_MICROS: u64 = 20_000;
+/// A backup fails after this time without progress.
+const TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The backups of a run.
+#[derive(Debug)]
+pub(crate) struct Backups {
+    pub(crate) tool: Arc<Tool>,
+    chance: Chance,
+    /// Whether the pause before the next one has begun.
+    has_paused: bool,
+    running: Option<Running>,
+    complete: Vec<Complete>,
+}
+
+#[derive(Debug)]
+struct Running {
+    name: String,
+    began: Micros,
+    result: oneshot::Receiver<Result<Taken, OperationError>>,
+}
+
+#[derive(Clone, Debug)]
+struct Complete {
+    name: String,
+    cluster: ArchiveId,
+    period: Period,
+}
+
+impl Backups {
+    /// `None` for a run without backups.
+    pub(crate) fn of(settings: &Settings, processes: &Arc<Processes<Report>>) -> Option<Self> {
+        let mut chance = Chance::new(settings.seed).fork(573);
+        (settings.backups.count > 0).then(|| {
+            let tool =
+                Tool::new(processes.begin(Arc::default()), chance.fork(1), chance.between(500, 20_000));
+            Self { tool, chance, has_paused: false, running: None, complete: Vec::new() }
+        })
+    }
+
+    /// At the end of a run: describes the backup that still runs.
+    pub(crate) fn waiting(&self) -> Option<String> {
+        self.running.as_ref().map(|running| format!("{} has not ended", running.name))
+    }
+
+    fn begin(&mut self, now: Micros) {
+        let (name, reads_back, seed) =
+            (format!("backup-{}", now.0), !self.chance.one_in(4), self.chance.draw());
+        let options = Options {
+            name: name.clone(),
+            channels: Vec::new(),
+            keep: None,
+            reads_back,
+            timeout: TIMEOUT,
+            seed,
+        };
+        let (client, executor): (_, &dyn Executor) = (self.tool.client(), &self.tool.process);
+        let result = executor.start(async move { backup::take(&client, options, &()).await });
+        self.running = Some(Running { name, began: now, result });
+    }
+}
+
+impl World {
+    /// Notes the end of the running backup, or begins the next one.
+    pub(crate) fn tend_backups(&mut self) {
+        let (Some(backups), now) = (&mut self.backups, self.schedule.now()) else { return };
+        if let Some(Running { name, began, result }) = &mut backups.running {
+            let Ok(result) = result.try_recv() else {
+                return self.schedule.after(LOOK_MICROS, Event::Backup);
+            };
+            self.trace.words(now, "backup", &format!("{name}: {result:?}"));
+            self.coverage.note(if result.is_ok() { Seen::BackupTaken } else { Seen::BackupFailed });
+            let (name, period) = (name.clone(), Period { began: *began, ended: now });
+            backups.complete.extend(result.map(|Taken { cluster, .. }| Complete { name, cluster, period }));
+            backups.running = None;
+        }
+        if self.calm || backups.complete.len() >= self.settings.backups.count {
+            return;
+        }
+        if std::mem::take(&mut backups.has_paused) {
+            backups.begin(now);
+            return self.schedule.after(LOOK_MICROS, Event::Backup);
+        }
+        backups.has_paused = true;
+        self.schedule.after(backups.chance.below(self.settings.backups.pause_micros), Event::Backup);
+    }
+
+    /// Restores each complete backup, and checks it.
+    pub(crate) fn restore_backups(&mut self) -> Result<(), Violation> {
+        let complete = self.backups.as_ref().map(|backups| backups.complete.clone()).unwrap_or_default();
+        for Complete { name, cluster, period } in complete {
+            let named =
+                |Violation { property, seen }| Violation::of(property, format!("{name}, {period:?}: {seen}"));
+            let archive = Archive::new(Arc::<Store>::clone(&self.store), cluster);
+            let restored =
+                restore(archive, &name, &self.settings).map_err(|why| named(Violation::of(COMPLETE, why)))?;
+            let ends: Vec<_> = restored.logs.iter().map(|(id, log)| (id, &log.offsets)).collect();
+            self.trace.words(self.schedule.now(), "restored", &format!("{name}: {ends:?}"));
+            self.oracles.check_restored(period, &restored, &mut self.coverage).map_err(named)?;
+        }
+        Ok(())
+    }
+}
