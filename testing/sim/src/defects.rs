@@ -60,6 +60,7 @@ pub const fn catcher(defect: Defect) -> Catcher {
         | ReleaseAnyLock | NewSequenceForLetter | FinishWithoutLetter | MarkWithoutOffset | SkipByClock
         | LaterLogAtEnd | SkipCompactedJobs | LettersWithoutRights => Search(Some(Focus::Queues)),
 
+        ReleaseBeforeEnds | CommitOpenTransactions => Search(Some(Focus::Backups)),
         SkipKeptDataSync => Test("engine/tests/scenarios/recovery_under_consensus.rs"),
         ReportMembersEarly => Test("consensus/src/core/tests/members.rs"),
         SearchOnlyOldEntries => Test("consensus/src/core/tests/memory.rs"),

@@ -67,3 +67,9 @@ fn each_defect_that_no_search_covers_is_in_its_test() {
         assert!(source.expect(file).contains(&format!("Defect::{defect:?}")), "{file} lacks {defect:?}");
     }
 }
+
+#[test]
+fn backups_of_a_run_with_faults_can_be_restored() {
+    let last = play_until(Focus::Backups, &[Seen::BackupRestored, Seen::TransactionRestored]);
+    assert_eq!(play(last.seed, None, false).trace_hash, last.trace_hash, "seed {}", last.seed);
+}

@@ -1,0 +1,282 @@
+//! Takes and lists backups.
+//!
+//! The nodes do the work of a backup, so the command that takes one needs no access to the store:
+//! 1. It asks which data groups are in use. Their leaders copy the positions of all readers, and then the ends of all
+//!    logs (`barrier`).
+//! 2. It asks each leader to save the first copy, and then the second one with its segments. A new leader has no copy,
+//!    and saves a later state. Then the command begins again, and finds most segments in the store.
+//! 3. It gives their results to the leader of the meta group, which completes the backup.
+//!
+//! Nodes of release 0.1 make no copies, and save their current state. The order of step 2 is enough for them, because
+//! they have no transactions.
+//!
+//! [`list`] uses the store directly, so it also works after the cluster is lost.
+//!
+//! Not here: what the nodes check (`tidelog_node::maintenance`).
+
+mod barrier;
+pub mod list;
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use fastrand::Rng;
+use tidelog_archive::ArchiveId;
+use tidelog_state::queues::DEAD_LETTERS;
+use tidelog_wire::ids::{Generation, GroupId, Offset, RaftIndex, Term};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::protocol::{BackupProgress, BackupStep, ChannelState, ShareGroupInfo};
+
+use crate::Progress;
+use crate::client::AdminClient;
+use crate::concurrently::each;
+use crate::error::{OperationError, Result};
+
+/// Groups that are saved at the same time.
+const GROUPS_AT_ONCE: usize = 64;
+/// Attempts to save the state of a barrier. Each may delay commits.
+const BARRIERS_MAX: u32 = 8;
+/// Pause after a request without an answer.
+const PAUSE: Duration = Duration::from_millis(250);
+/// No channel has this name. So a step that names only this one saves a checkpoint, and no segment.
+const NO_CHANNEL: &str = "";
+
+/// The last entry in the state of each data group.
+type Entries = Vec<(GroupId, Term, RaftIndex)>;
+
+/// A value for each of the two copies of a barrier.
+#[derive(Debug, PartialEq, Eq)]
+struct Barrier<T> {
+    positions: T,
+    ends: T,
+}
+
+/// The backup to take.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Its name.
+    pub name: String,
+    /// Only these channels, with the dead-letter channels of their share groups. Empty: the whole cluster.
+    pub channels: Vec<String>,
+    /// The cluster deletes it at this age. `None`: never.
+    pub keep: Option<Duration>,
+    /// Whether the nodes read all archived bytes. Otherwise they check only manifests and lengths.
+    pub reads_back: bool,
+    /// Longest time without progress.
+    pub timeout: Duration,
+    /// A random number. The tokens follow from it, by which the nodes tell this backup from all others.
+    pub seed: u64,
+}
+
+/// A complete backup.
+#[derive(Clone, Debug)]
+pub struct Taken {
+    /// The name of its cluster in the store.
+    pub cluster: ArchiveId,
+    /// Its channels, with the end of each partition.
+    pub channels: Vec<(String, Generation, Vec<Offset>)>,
+}
+
+/// Takes a backup. On return, the store has everything that was acknowledged before the call. `progress` counts raft groups.
+///
+/// # Errors
+/// The backup may be incomplete. After [`OperationError::NoBarrier`], it certainly is.
+pub async fn take(client: &AdminClient, options: Options, progress: &dyn Progress) -> Result<Taken> {
+    let Options { name, channels, keep, reads_back, timeout: limit, seed } = options;
+    let info = client.archive().await?;
+    if keep.is_some() && !barrier::is_needed(client).await? {
+        let why = "--keep works only after all nodes are upgraded from release 0.1".to_owned();
+        return Err(OperationError::NotBackedUp { why });
+    }
+    for channel in &channels {
+        client.channel(channel).await?;
+    }
+    let channels = with_dead_letters(client, channels, limit).await?;
+    let step =
+        BackupStep { name, token: seed, channels, reads_back, group: GroupId::META, saved: Vec::new() };
+    let asking = Asking { client, keep, limit, progressed: Mutex::new(client.now()), progress };
+    let last = save_data_groups(&asking, step, Rng::with_seed(seed)).await?;
+    let BackupProgress::Complete { channels } = asking.until_done(last).await? else {
+        return Err(unexpected(GroupId::META));
+    };
+    progress.finish();
+    Ok(Taken { cluster: ArchiveId { cluster: info.cluster, origin: info.origin }, channels })
+}
+
+/// Adds the dead-letter channels of the share groups of `channels`, and the former ones that still have their letters. A letter
+/// may be the only copy of its job.
+async fn with_dead_letters(
+    client: &AdminClient,
+    mut channels: Vec<String>,
+    limit: Duration,
+) -> Result<Vec<String>> {
+    // Nodes of release 0.1 know no share groups.
+    if channels.is_empty() || !barrier::is_needed(client).await? {
+        return Ok(channels);
+    }
+    let (mut groups, mut existing) = (client.share_groups().await?, client.metadata(None).await?.channels);
+    existing.retain(|channel| channel.state != ChannelState::Deleting);
+    while let Some(place) =
+        groups.iter().position(|group| group.channels.iter().any(|name| channels.contains(name)))
+    {
+        let name = groups.swap_remove(place).name;
+        let Some(group) = with_all_queues(client, &name, limit).await? else { continue };
+        let target = group.settings.iter().find(|own| own.name == DEAD_LETTERS);
+        let used: BTreeSet<_> = group.queues.iter().flat_map(|queue| &queue.letter_channels).collect();
+        for channel in &existing {
+            let has_letters = used.contains(&channel.generation);
+            let is_needed = has_letters || target.is_some_and(|own| own.value == channel.name);
+            if is_needed && !channels.contains(&channel.name) {
+                channels.push(channel.name.clone());
+            }
+        }
+    }
+    Ok(channels)
+}
+
+/// Describes a share group. Waits at most `limit` until the leaders of all its queues answer.
+async fn with_all_queues(
+    client: &AdminClient,
+    group: &str,
+    limit: Duration,
+) -> Result<Option<ShareGroupInfo>> {
+    let deadline = client.now() + limit;
+    while client.now() < deadline {
+        let found = client.share_group(group).await?;
+        if found.as_ref().is_none_or(|found| found.unknown.is_empty()) {
+            return Ok(found);
+        }
+        client.sleep(PAUSE).await;
+    }
+    let why = format!("a queue of share group {group} has had no leader for {} s", limit.as_secs());
+    Err(OperationError::NotBackedUp { why })
+}
+
+/// Saves all data groups in the state of one barrier. Returns the step that completes the backup.
+async fn save_data_groups(asking: &Asking<'_>, mut step: BackupStep, mut random: Rng) -> Result<BackupStep> {
+    let (client, mut why) = (asking.client, String::new());
+    for _ in 0..BARRIERS_MAX {
+        let tokens = Barrier { positions: random.u64(..), ends: random.u64(..) };
+        let (groups, mut noted) = (client.archive().await?.groups, None);
+        if barrier::is_needed(client).await? {
+            barrier::probe(client, &groups, asking.limit).await?;
+            let began = client.now();
+            match barrier::make(client, &tokens, &groups).await {
+                Ok(entries) => noted = Some(entries),
+                Err(reason) => {
+                    why = reason;
+                    // Commits get at least as much time as they have waited.
+                    client.sleep(client.now().saturating_sub(began).max(PAUSE)).await;
+                    continue;
+                }
+            }
+        }
+        let channels = vec![NO_CHANNEL.to_owned()];
+        let first = BackupStep { token: tokens.positions, channels, ..step.clone() };
+        let positions = asking.save(&groups, &first).await?;
+        // Such a group may have results of the readers, or may have decided a commit.
+        if let Some(new) = client.archive().await?.groups.iter().find(|group| !groups.contains(group)) {
+            why = format!("the cluster has begun to use group {new}");
+            continue;
+        }
+        step.token = tokens.ends;
+        let saved = Barrier { positions, ends: asking.save(&groups, &step).await? };
+        let is_whole = match noted {
+            Some(noted) => noted == saved,
+            None => !barrier::is_needed(client).await?,
+        };
+        if is_whole {
+            let mut saved = [saved.positions, saved.ends].concat();
+            saved.sort_unstable();
+            // An idle group has the same state in both.
+            saved.dedup();
+            return Ok(BackupStep { saved, ..step });
+        }
+        "a leader has changed, a trim has removed records, or an upgrade has ended".clone_into(&mut why);
+        // This round has checked the older segments, and each upload reads its segment back.
+        step.reads_back = false;
+    }
+    Err(OperationError::NoBarrier { attempts: BARRIERS_MAX, why })
+}
+
+fn unexpected(group: GroupId) -> OperationError {
+    OperationError::NotBackedUp {
+        why: format!("the leader of group {group} gave an answer for another step"),
+    }
+}
+
+fn stalled(group: GroupId, limit: Duration, cause: &str) -> OperationError {
+    let why = format!("group {group} has made no progress for {} s: {cause}", limit.as_secs());
+    OperationError::NotBackedUp { why }
+}
+
+/// Asks leaders for their steps.
+struct Asking<'a> {
+    client: &'a AdminClient,
+    /// The age at which the backup expires.
+    keep: Option<Duration>,
+    /// Longest time without progress in any group. The groups of one node share its uploads.
+    limit: Duration,
+    progressed: Mutex<Duration>,
+    progress: &'a dyn Progress,
+}
+
+impl Asking<'_> {
+    /// Carries out `step` in all `groups`.
+    async fn save(&self, groups: &[GroupId], step: &BackupStep) -> Result<Entries> {
+        self.note_progress();
+        // The last unit is the meta group.
+        self.progress.start(wide(groups.len() + 1));
+        let save = |group| async move {
+            let BackupProgress::Saved { term, index } =
+                self.until_done(BackupStep { group, ..step.clone() }).await?
+            else {
+                return Err(unexpected(group));
+            };
+            Ok((group, term, index))
+        };
+        each(groups.iter().copied(), GROUPS_AT_ONCE, save).await
+    }
+
+    /// Repeats a step until it has ended well.
+    async fn until_done(&self, step: BackupStep) -> Result<BackupProgress> {
+        let (mut verified, mut cause) = (0, "no leader has answered".to_owned());
+        loop {
+            let left = self.progressed().saturating_add(self.limit).saturating_sub(self.client.now());
+            if left.is_zero() {
+                return Err(stalled(step.group, self.limit, &cause));
+            }
+            match self.client.executor.timeout(left, self.client.back_up(step.clone(), self.keep)).await {
+                Ok(Ok(BackupProgress::Working { segments, waits_for })) => {
+                    if std::mem::replace(&mut verified, segments) < segments {
+                        self.note_progress();
+                    }
+                    cause = waits_for.unwrap_or_else(|| "the store is slow".to_owned());
+                }
+                Ok(Ok(BackupProgress::Failed { reason })) => {
+                    return Err(OperationError::NotBackedUp { why: reason });
+                }
+                Ok(Ok(done @ (BackupProgress::Saved { .. } | BackupProgress::Complete { .. }))) => {
+                    self.note_progress();
+                    self.progress.advance(1);
+                    return Ok(done);
+                }
+                Ok(Err(error)) if error.is_unavailable() => {
+                    cause = error.to_string();
+                    self.client.sleep(PAUSE).await;
+                }
+                Ok(Err(error)) => return Err(error.into()),
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn note_progress(&self) {
+        *self.progressed() = self.client.now();
+    }
+
+    fn progressed(&self) -> MutexGuard<'_, Duration> {
+        self.progressed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

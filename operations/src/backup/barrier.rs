@@ -1,0 +1,140 @@
+//! Makes the barrier of a backup, which finds a consistent point of all data groups.
+//!
+//! All groups finish each step before any begins the next:
+//! 1. They hold commits back.
+//! 2. They copy their state. A restore takes the positions of readers from this copy: cursors, offsets and queues.
+//! 3. They copy it again. A restore takes the logs from this copy.
+//! 4. They let commits continue.
+//!
+//! A reader moves its position only after its results are acknowledged. So the second copies have the results of every
+//! position in the first ones, however late a request arrives. The barrier counts only if every hold has lasted from before
+//! the first copy until after the last one. So no transaction commits between its offsets and its records.
+//!
+//! Not here: what a hold does (`tidelog_broker`), and saving the copies.
+
+use std::time::Duration;
+
+use tidelog_engine::seeded;
+use tidelog_node::runtime::Executor;
+use tidelog_state::versions::TRANSACTIONS_VERSION;
+use tidelog_wire::ids::{GroupId, RaftIndex, Term};
+use tidelog_wire::protocol::{BarrierStep, HOLD_MAX, NodeState, RequestError};
+
+use super::{Barrier, Entries, GROUPS_AT_ONCE, PAUSE, stalled};
+use crate::client::AdminClient;
+use crate::concurrently::each;
+use crate::error::{OperationError, Result};
+
+/// The answer of a group to a step. If it has copied its state, the last entry of that copy.
+type Noted = Result<Option<(Term, RaftIndex)>, RequestError>;
+
+/// Whether every node supports transactions. Until then there are none, and a node may not know barriers.
+pub(super) async fn is_needed(client: &AdminClient) -> Result<bool> {
+    let nodes = client.cluster().await?.nodes;
+    Ok(nodes
+        .iter()
+        .all(|node| node.state == NodeState::Removed || node.apply_version >= TRANSACTIONS_VERSION))
+}
+
+/// Waits at most `limit` until all `groups` answer.
+pub(super) async fn probe(client: &AdminClient, groups: &[GroupId], limit: Duration) -> Result<()> {
+    let deadline = client.now() + limit;
+    let probe = |group| async move {
+        let mut cause = "no leader has answered".to_owned();
+        while client.now() < deadline {
+            let left = deadline.saturating_sub(client.now());
+            match client.executor.timeout(left, client.barrier(0, group, BarrierStep::Probe)).await {
+                Ok(Err(error)) if error.is_unavailable() => {
+                    cause = error.to_string();
+                    client.sleep(PAUSE).await;
+                }
+                Ok(answer) => return answer.map(drop).map_err(OperationError::from),
+                Err(_) => {}
+            }
+        }
+        Err(stalled(group, limit, &cause))
+    };
+    each(groups.iter().copied(), GROUPS_AT_ONCE, probe).await.map(drop)
+}
+
+/// Makes a barrier. The token of the ends is that of the backup. After an error, another attempt with new tokens may
+/// succeed.
+pub(super) async fn make(
+    client: &AdminClient,
+    tokens: &Barrier<u64>,
+    groups: &[GroupId],
+) -> Result<Barrier<Entries>, String> {
+    let ask = |token: u64, group: GroupId, step: BarrierStep| client.barrier(token, group, step);
+    take_steps(client.executor.as_ref(), &ask, tokens, groups).await
+}
+
+async fn take_steps<F: Future<Output = Noted>>(
+    executor: &dyn Executor,
+    ask: &impl Fn(u64, GroupId, BarrierStep) -> F,
+    tokens: &Barrier<u64>,
+    groups: &[GroupId],
+) -> Result<Barrier<Entries>, String> {
+    let token = tokens.ends;
+    let late = |_| format!("the groups have not answered within {} s", HOLD_MAX.as_secs());
+    let noted = async {
+        in_all(ask, token, groups, BarrierStep::Hold).await?;
+        let positions = in_all(ask, tokens.positions, groups, BarrierStep::Note).await?;
+        if seeded!(ReleaseBeforeEnds) {
+            in_all(ask, token, groups, BarrierStep::Release).await?;
+        }
+        let ends = in_all(ask, token, groups, BarrierStep::Note).await?;
+        Ok::<_, String>(Barrier { positions, ends })
+    };
+    // This time begins before every hold. So it also excludes a hold that ended, and that a late request began again.
+    let noted = executor.timeout(HOLD_MAX, noted).await.map_err(late).and_then(|noted| noted);
+    let released = executor.timeout(HOLD_MAX, in_all(ask, token, groups, BarrierStep::Release)).await;
+    let noted = noted?;
+    if !seeded!(ReleaseBeforeEnds) {
+        released.map_err(late)??;
+    }
+    Ok(noted)
+}
+
+/// Takes a step in all groups, also if some fail.
+async fn in_all<F: Future<Output = Noted>>(
+    ask: &impl Fn(u64, GroupId, BarrierStep) -> F,
+    token: u64,
+    groups: &[GroupId],
+    step: BarrierStep,
+) -> Result<Entries, String> {
+    let take = |group| {
+        let answer = ask(token, group, step);
+        async move { Ok::<_, String>((group, answer.await)) }
+    };
+    let mut entries = Entries::new();
+    for (group, answer) in each(groups.iter().copied(), GROUPS_AT_ONCE, take).await? {
+        let noted = answer.map_err(|error| format!("group {group}: {error}"))?;
+        entries.extend(noted.map(|(term, index)| (group, term, index)));
+    }
+    Ok(entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_node::runtime::TokioExecutor;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    /// Regression: each raft group noted its readers and its log ends at a moment of its own. The group behind a slow
+    /// link had accepted jobs, and the other one lacked their results.
+    #[tokio::test]
+    async fn no_group_notes_its_log_ends_before_the_slowest_has_noted_its_readers() {
+        let begun = Instant::now();
+        // Each group applies one entry in a millisecond.
+        let ask = |_: u64, group: GroupId, _: BarrierStep| async move {
+            tokio::time::sleep(Duration::from_millis(if group == GroupId(2) { 30 } else { 1 })).await;
+            Noted::Ok(Some((Term(1), RaftIndex(begun.elapsed().as_millis().try_into().unwrap()))))
+        };
+        let (executor, tokens) = (TokioExecutor::current(), Barrier { positions: 1, ends: 2 });
+        let barrier = take_steps(&executor, &ask, &tokens, &[GroupId(1), GroupId(2)]).await.unwrap();
+        let last_position = barrier.positions.iter().map(|(.., index)| *index).max().unwrap();
+        let first_end = barrier.ends.iter().map(|(.., index)| *index).min().unwrap();
+        assert!(last_position <= first_end, "{barrier:?}");
+    }
+}

@@ -1,0 +1,207 @@
+//! Copies channels with their offsets and chains, for `import` and `restore`.
+//!
+//! 1. [`create`] creates the channel. Its logs begin at the offsets and with the chains of the source.
+//! 2. A thread reads the batches of a log, and [`copy_batches`] appends them. Several are on their way at the
+//!    same time.
+//! 3. [`set_positions`] sets cursors, the offsets of consumer groups, and share groups.
+//!
+//! Each copy names the offset and the chain at which the log must end, and the node refuses every other one.
+//! So a lost answer, a new leader or another writer can neither repeat nor reorder records: after a failure,
+//! the copying asks for the end of the log and continues there. It continues in the same way if the command is
+//! repeated.
+
+mod access;
+mod changes;
+mod channel;
+mod letters;
+pub(crate) mod pipe;
+mod positions;
+mod queues;
+mod saved_queue;
+mod target;
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_engine::segment::frame::chain_after;
+use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits, CHAIN_FROM};
+use tidelog_wire::ids::{Chain, Offset};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::protocol::{Request, RequestError};
+use tidelog_wire::records::ControlRecord;
+
+use crate::error::{OperationError, Result};
+pub use access::RestoredAccess;
+pub(crate) use access::{Removals, check_revocations, restore_access, restore_quotas};
+pub(crate) use changes::configure;
+pub(crate) use channel::{Created, Template, as_text, create, is_removing};
+pub use positions::Positioned;
+pub(crate) use positions::set_positions;
+pub use queues::CopiedQueues;
+pub(crate) use queues::Scope;
+pub(crate) use target::{Copied, Copies, Of, Target};
+
+/// Batches that are on their way at the same time.
+pub(crate) const WINDOW: usize = 32;
+/// Attempts without a copied batch, after which the copying gives up.
+const TRIES_MAX: u32 = 20;
+/// Pause before the next attempt.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// A batch, and the log before and after it.
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    batch: Bytes,
+    base: Offset,
+    before: Chain,
+    pub(crate) end: Offset,
+    chain: Chain,
+    /// No producer could send this batch here, because records are missing in it or before it.
+    has_gaps: bool,
+}
+
+/// The part of a log that was read: its end, and the chain there.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct History {
+    pub(crate) end: Offset,
+    pub(crate) chain: Chain,
+}
+
+impl History {
+    /// Adds the next batch. `chain` is the chain behind it in the source. `None` if records before it are lost: then
+    /// the chain differs from that of the source, so that nobody takes the copy for a whole one.
+    pub(crate) fn batch(&mut self, batch: &AnyBatch, chain: Option<Chain>) -> Step {
+        let Self { end: base, chain: before } = *self;
+        let last_delta = u64::from(batch.header().last_offset_delta.unsigned_abs());
+        let (end, batch) = (base.plus(last_delta).plus(1), batch.bytes().clone());
+        let covered = batch.get(CHAIN_FROM..).unwrap_or_default();
+        let expected = chain_after(before, base, &[covered]);
+        let chain = chain.unwrap_or(expected);
+        let has_gaps = expected != chain || !is_whole(&batch);
+        *self = Self { end, chain };
+        Step { batch, base, before, end, chain, has_gaps }
+    }
+
+    /// Adds offsets up to `end`, which have no records. `chain` is as for a batch.
+    ///
+    /// # Errors
+    /// No log has so many offsets without records, or they lie before the last batch.
+    pub(crate) fn gap(&mut self, end: Offset, chain: Option<Chain>) -> Result<Step, String> {
+        let count = end.get().saturating_sub(self.end.get());
+        if count == 0 || i32::try_from(count).is_err() {
+            return Err(format!("{count} offsets without records at offset {}", self.end));
+        }
+        Ok(self.batch(&AnyBatch::removed(count), chain))
+    }
+}
+
+/// Whether a producer or the end of a transaction could have appended this batch.
+fn is_whole(batch: &Bytes) -> bool {
+    Batch::parse(batch.clone(), BatchLimits::CAP).is_ok()
+        || Batch::parse_transactional(batch.clone(), BatchLimits::CAP).is_ok()
+        || ControlRecord::of(batch).is_some()
+}
+
+/// A chain as text: 16 hexadecimal digits.
+pub(crate) fn shown(chain: Chain) -> String {
+    format!("{:016x}", chain.get())
+}
+
+/// Runs `read` in a thread, and copies the batches that it sends, after those that the partition has already. `copied`
+/// gets their bytes. Returns the end and the chain after the last one, and the result of `read`.
+pub(crate) async fn copy_batches<T: Send + 'static>(
+    target: &Target,
+    resumed_at: Offset,
+    copied: impl Fn(u64),
+    read: impl FnOnce(pipe::Sender) -> Result<T> + Send + 'static,
+) -> Result<(Option<History>, T)> {
+    let (steps, mut received) = pipe::with_capacity(target.client.read_ahead);
+    let reading = target.client.executor.start_blocking(async move { read(steps) });
+    let copy = async move {
+        let mut last = None;
+        while let Some(window) = received.next_window().await {
+            target.copy_window(&window, resumed_at).await?;
+            last = window.last().map(|step| History { end: step.end, chain: step.chain });
+            copied(wide(window.iter().map(|step| step.batch.len()).sum()));
+        }
+        Ok::<_, OperationError>(last)
+    };
+    // A failed copy drops the receiver, so the thread ends too.
+    let last = copy.await;
+    let read = reading.await.map_err(|_| OperationError::NoResult)?;
+    Ok((last?, read?))
+}
+
+impl Target {
+    /// Copies those of at most [`WINDOW`] consecutive `steps` that end behind `resumed_at`.
+    pub(crate) async fn copy_window(&self, steps: &[Step], resumed_at: Offset) -> Result<()> {
+        if let Some(step) = steps.iter().find(|step| step.base < resumed_at && step.end >= resumed_at) {
+            self.check_resumed(step, resumed_at).await?;
+        }
+        let known = steps.partition_point(|step| step.end <= resumed_at);
+        copy_all(self, steps.get(known..).unwrap_or_default()).await
+    }
+
+    /// Checks that the partition has the records of the source up to `resumed_at`, which is in `step`.
+    async fn check_resumed(&self, step: &Step, resumed_at: Offset) -> Result<()> {
+        if step.end == resumed_at {
+            return self.prove(step.end, step.chain, Of::Leader).await.map(|_| ());
+        }
+        let why = format!("it ends within the batch {}..{} of the source", step.base, step.end);
+        Err(OperationError::SourceMismatch { log: self.log, offset: resumed_at, why })
+    }
+}
+
+/// Copies consecutive batches. After a failure, continues at the end of the log.
+async fn copy_all(target: &Target, steps: &[Step]) -> Result<()> {
+    let (mut left, mut tries) = (steps, 0);
+    while !left.is_empty() {
+        let Some(error) = send_all(target, left).await else { return Ok(()) };
+        let end = target.end().await?;
+        let done = left.iter().take_while(|step| step.end <= end).count();
+        tries = if done > 0 { 0 } else { tries + 1 };
+        let is_final = error.refusal().is_some() && done == 0 && tries > 2;
+        if is_final || tries > TRIES_MAX {
+            return Err(error.into());
+        }
+        left = left.get(done..).unwrap_or_default();
+        target.client.sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Sends all copies in order, and waits for the answers. Returns the first error.
+async fn send_all(target: &Target, steps: &[Step]) -> Option<RequestError> {
+    type Copy<'a> = Pin<Box<dyn Future<Output = Result<(), RequestError>> + Send + 'a>>;
+    let copy = |step: &Step| -> Copy<'_> {
+        let after = step.has_gaps.then_some(step.chain);
+        let (log, base, chain) = (target.log, step.base, step.before);
+        let request = match target.is_restore {
+            true => Request::Copy { log, base, chain, after },
+            false => Request::Import { log, base, chain, after },
+        };
+        Box::pin(target.client.append(&target.channel, log, request, step.batch.clone()))
+    };
+    let mut copies: Vec<Option<Copy<'_>>> = steps.iter().map(|step| Some(copy(step))).collect();
+    let mut first = None;
+    // The first poll of a copy sends it, so they are sent in this order.
+    poll_fn(|context| {
+        let mut is_ready = true;
+        for waiting in &mut copies {
+            let Some(copy) = waiting else { continue };
+            match copy.as_mut().poll(context) {
+                Poll::Ready(result) => {
+                    first = first.take().or(result.err());
+                    *waiting = None;
+                }
+                Poll::Pending => is_ready = false,
+            }
+        }
+        if is_ready { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+    first
+}

@@ -1,0 +1,190 @@
+//! Imports a channel from data directories: that of an embedded engine, or copies of those of nodes.
+//!
+//! 1. It locks the directories, so that they do not change, and finds the logs of the channel (`source`).
+//! 2. It creates the channel. Its logs begin at the offsets and with the chains of the source.
+//! 3. It copies the batches with their offsets, so the chain after each one is that of the source
+//!    (`crate::copy`).
+//! 4. It compares the chains of all replicas, and sets cursors, the offsets of consumer groups and share groups,
+//!    if the directories have them.
+//!
+//! Damage in the source stops the import unless it may be skipped. Then the offsets of lost records stay free,
+//! so that no consumer takes another record for one of them. The chain differs from there on, so
+//! that a later import from a better copy does not take this one for complete.
+
+mod reading;
+mod source;
+mod transactions;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::Serialize;
+use tidelog_engine::storage::Storage;
+use tidelog_wire::ids::{Chain, Generation, LogId, NodeId, Offset};
+use tidelog_wire::protocol::OffsetSpec;
+
+use crate::Progress;
+use crate::client::AdminClient;
+use crate::copy::{self, Copied, History, Of, Positioned, Scope, Target, Template, shown};
+use crate::error::{OperationError, Result};
+pub use reading::Skipped;
+use reading::{Contents, read_all};
+use source::Begin;
+pub use source::Source;
+pub use transactions::{Aborted, Fate};
+
+/// An import reads checkpoints, and no raft log. It cannot tell whether they are current.
+const WITHOUT_SETTINGS: &str = "the source has no settings of this channel, so none are copied, and no share group. If it is a \
+     node that was killed, they may be only in its raft log: queues would then deliver delayed records at once";
+const WITH_LETTERS: &str = "unless the source was stopped cleanly, a queue and its dead-letter channel may be of different \
+     moments: recent letters may be missing, and a recent `group retry` may be lost; see docs/applications/queues.md";
+
+/// The result of an import.
+#[derive(Debug, Serialize)]
+#[expect(missing_docs, reason = "the names explain the other fields")]
+pub struct ImportedChannel {
+    pub channel: String,
+    pub partitions: Vec<ImportedLog>,
+    #[serde(flatten)]
+    pub positions: Positioned,
+    /// Damaged ranges and missing partitions that were skipped.
+    pub skipped: Vec<Skipped>,
+    /// Records of aborted and unfinished transactions, which were omitted.
+    pub aborted: u64,
+    /// What the copy may lack, besides records.
+    pub warnings: Vec<&'static str>,
+}
+
+/// An imported partition.
+#[derive(Debug, Serialize)]
+#[expect(missing_docs, reason = "the names explain the other fields")]
+pub struct ImportedLog {
+    pub partition: u32,
+    /// Its log in the source, and here.
+    pub from: String,
+    pub log: String,
+    /// First offset and end.
+    pub offsets: [u64; 2],
+    /// The end before this call, from an interrupted import.
+    pub resumed_at: u64,
+    /// Chain at the end, on all compared nodes. It is that of the source, unless records are lost.
+    pub chain: String,
+    pub compared: Vec<NodeId>,
+}
+
+/// Imports a channel: that with this `generation`, or else with this name, or else the only one. `progress` counts bytes.
+/// The result names the groups that were not copied.
+///
+/// # Errors
+/// The source is damaged, the channel has other records, or the cluster does not answer. A repeated call continues.
+pub async fn run(
+    client: &AdminClient,
+    channel: String,
+    source: Source,
+    generation: Option<Generation>,
+    skip_damaged: bool,
+    progress: &dyn Progress,
+) -> Result<ImportedChannel> {
+    let generation = source.generation(&channel, generation)?;
+    let mut all = Contents::default();
+    let begins = source.begins(generation, skip_damaged, &mut all.skipped)?;
+    let template =
+        Template::new(channel.clone(), source.catalogue.as_ref(), generation).for_cluster(client).await?;
+    let at = begins.iter().map(|begin| (begin.offset, begin.chain)).collect();
+    copy::create(client, &template, at).await?;
+    let bytes = begins.iter().filter_map(|begin| begin.files.as_ref()).flat_map(|files| &files.segments);
+    progress.start(bytes.map(|segment| segment.len).sum());
+    let (mut partitions, mut logs) = (Vec::new(), BTreeMap::new());
+    for begin in begins {
+        let log = client.log(&channel, begin.log.partition).await?;
+        let target = Target { client: client.clone(), channel: channel.clone(), log, is_restore: false };
+        let (from, start) = (begin.log, source.start(begin.log).unwrap_or_default().max(begin.offset));
+        let compacted_to = begin
+            .files
+            .as_ref()
+            .map_or(Offset::ZERO, |files| files.compacted_to_max(source.storage.as_ref()));
+        let (resumed_at, copied, contents) =
+            copy_log(&target, &source.storage, begin, skip_damaged, progress).await?;
+        let compared = target.prove(copied.end, copied.chain, Of::All).await?;
+        let start = start.min(copied.end);
+        client.trim(&channel, log, start).await?;
+        let lost = contents.skipped.iter().filter_map(|skipped| skipped.offsets);
+        let lost_to = lost.map(|[_, end]| Offset(end)).max().unwrap_or_default();
+        let offsets = start..copied.end;
+        logs.insert(from, Copied { channel: channel.clone(), log, offsets, lost_to, compacted_to });
+        all.skipped.extend(contents.skipped);
+        all.aborted += contents.aborted;
+        partitions.push(ImportedLog {
+            partition: log.partition.get(),
+            from: from.to_string(),
+            log: log.to_string(),
+            offsets: [start.get(), copied.end.get()],
+            resumed_at: resumed_at.get(),
+            chain: shown(copied.chain),
+            compared,
+        });
+    }
+    progress.finish();
+    let positions = copy::set_positions(
+        client,
+        source.catalogue.as_ref(),
+        &source.positions,
+        &logs,
+        &[],
+        Scope::default(),
+    )
+    .await?;
+    let Contents { skipped, aborted } = all;
+    let is_unknown = source.catalogue.as_ref().is_none_or(|known| known.channel_of(generation).is_none());
+    let warnings =
+        [is_unknown.then_some(WITHOUT_SETTINGS), positions.queues.has_letters.then_some(WITH_LETTERS)];
+    let warnings = warnings.into_iter().flatten().collect();
+    Ok(ImportedChannel { channel, partitions, positions, skipped, aborted, warnings })
+}
+
+/// Copies the log after the records that the partition has already. Returns where it began to copy, the end and
+/// what else the source has.
+async fn copy_log(
+    target: &Target,
+    storage: &Arc<dyn Storage>,
+    Begin { log, offset, chain, is_broken, known_end, files }: Begin,
+    skip_damaged: bool,
+    progress: &dyn Progress,
+) -> Result<(Offset, History, Contents)> {
+    let (begin, resumed_at) = (History { end: offset, chain }, target.end().await?);
+    let other = |why: String| OperationError::SourceMismatch { log: target.log, offset: resumed_at, why };
+    if resumed_at < offset {
+        let why = format!(
+            "the source begins at {offset}: delete the channel if it is empty, the import creates it"
+        );
+        return Err(other(why));
+    }
+    let (mut last, mut contents) = (begin, Contents::default());
+    if let Some(files) = files {
+        let storage = Arc::clone(storage);
+        let read =
+            move |steps| read_all(storage.as_ref(), &files, begin, is_broken, known_end, skip_damaged, steps);
+        let (copied, found) =
+            copy::copy_batches(target, resumed_at, |bytes| progress.advance(bytes), read).await?;
+        (last, contents) = (copied.unwrap_or(begin), found);
+    }
+    if last.end < resumed_at {
+        return Err(other(format!("the source {log} ends at {}", last.end)));
+    }
+    Ok((resumed_at, last, contents))
+}
+
+/// The first offset that a log ever had, for an import that counts its records. It is above 0 if the log continues an
+/// earlier generation of its channel. If the log was trimmed, that offset is unknown and taken to be 0.
+///
+/// # Errors
+/// The leader does not answer.
+pub async fn first_offset(client: &AdminClient, channel: &str, log: LogId) -> Result<Offset> {
+    let start = client.offset_at(channel, log, OffsetSpec::Earliest).await?;
+    let target = Target { client: client.clone(), channel: channel.to_owned(), log, is_restore: false };
+    // No record precedes the first offset, so the chain there is 0.
+    match target.prove(start, Chain(0), Of::Leader).await {
+        Err(OperationError::SourceMismatch { .. }) => Ok(Offset::ZERO),
+        proven => proven.map(|_| start),
+    }
+}

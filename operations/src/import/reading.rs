@@ -1,0 +1,230 @@
+//! Reads the batches of a log in a data directory.
+//!
+//! **Transactions** are not copied as such. Records of committed ones lose the mark of their transaction. Control
+//! batches and the records of all other transactions become offsets without records. See `transactions`.
+
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+
+use serde::Serialize;
+use tidelog_engine::offline::{self, Dumped, LogFiles};
+use tidelog_engine::storage::Storage;
+use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::ids::{Chain, Offset};
+
+use super::transactions::Aborted;
+use crate::copy::{History, Step, pipe};
+use crate::error::{OperationError, Result};
+
+/// A skipped part of the source.
+#[derive(Debug, Serialize)]
+#[expect(missing_docs, reason = "the names explain the other fields")]
+pub struct Skipped {
+    pub log: String,
+    /// The lost records; `None` if only an index is damaged, or if nothing says which records there were.
+    pub offsets: Option<[u64; 2]>,
+    pub file: PathBuf,
+    pub why: String,
+}
+
+/// What the source has besides the copied records.
+#[derive(Debug, Default)]
+pub(super) struct Contents {
+    pub(super) skipped: Vec<Skipped>,
+    /// Number of records of aborted and unfinished transactions.
+    pub(super) aborted: u64,
+}
+
+/// Reads a log and sends its batches.
+struct Reading<'a> {
+    storage: &'a dyn Storage,
+    files: &'a LogFiles,
+    skip_damaged: bool,
+    steps: pipe::Sender,
+    history: History,
+    /// Whether records before the next batch are lost.
+    is_broken: bool,
+    /// Read when the first transaction is found.
+    aborted: Option<Aborted>,
+    contents: Contents,
+}
+
+/// Sends every batch of a log. A checkpoint knows records up to `known_end`.
+pub(super) fn read_all(
+    storage: &dyn Storage,
+    files: &LogFiles,
+    history: History,
+    is_broken: bool,
+    known_end: Offset,
+    skip_damaged: bool,
+    steps: pipe::Sender,
+) -> Result<Contents> {
+    let (contents, wanted) = (Contents::default(), history.end..Offset(u64::MAX));
+    let mut reading =
+        Reading { storage, files, skip_damaged, steps, history, is_broken, aborted: None, contents };
+    let mut failed = None;
+    let mut take = |dumped: Dumped<'_>| {
+        reading.take(dumped).unwrap_or_else(|error| {
+            failed = Some(error);
+            ControlFlow::Break(())
+        })
+    };
+    offline::dump(storage, files, &wanted, &mut |_| {}, &mut take)?;
+    if let Some(failed) = failed {
+        return Err(failed);
+    }
+    // No other record may get the offset of a lost one.
+    let lost = reading.contents.skipped.iter().filter_map(|skipped| skipped.offsets);
+    let end = lost.map(|[_, end]| Offset(end)).max().unwrap_or_default();
+    reading.lose(end.max(known_end))?;
+    Ok(reading.contents)
+}
+
+impl Reading<'_> {
+    fn take(&mut self, dumped: Dumped<'_>) -> Result<ControlFlow<()>> {
+        match dumped {
+            Dumped::Batch { bytes, chain, .. } => {
+                let batch = AnyBatch::parse(bytes, BatchLimits::CAP);
+                self.batch(&batch.map_err(|error| self.refused(error.to_string()))?, chain)
+            }
+            Dumped::Removed { offsets, chain } => {
+                self.lose(offsets.start)?;
+                self.leave_out(offsets.end, chain)
+            }
+            Dumped::Damage(finding) if self.skip_damaged => {
+                let offsets = finding.offsets.map(|lost| [lost.start.get(), lost.end.get()]);
+                self.skip(offsets, finding.path, finding.why.to_string());
+                Ok(ControlFlow::Continue(()))
+            }
+            Dumped::Damage(finding) => {
+                let (place, why) = (finding.path.display(), finding.why);
+                let next = "repair it from a copy, or skip it with --skip-damaged";
+                Err(self.refused(format!("{place} is damaged: {why}; {next}")))
+            }
+        }
+    }
+
+    fn skip(&mut self, offsets: Option<[u64; 2]>, file: PathBuf, why: String) {
+        let log = self.files.log.map(|log| log.to_string()).unwrap_or_default();
+        self.contents.skipped.push(Skipped { log, offsets, file, why });
+    }
+
+    fn refused(&self, why: String) -> OperationError {
+        OperationError::BadSource { path: self.files.dir.clone(), why }
+    }
+
+    /// Sends a batch, behind which the log has `chain`.
+    fn batch(&mut self, batch: &AnyBatch, chain: Chain) -> Result<ControlFlow<()>> {
+        let (Some(start), Some(last)) = (batch.base_offset(), batch.last_offset()) else {
+            return Err(self.refused("a batch has a negative offset".to_owned()));
+        };
+        let end = self.history.end;
+        if start < end {
+            return Err(
+                self.refused(format!("a batch begins at offset {start}, and the one before ends at {end}"))
+            );
+        }
+        self.lose(start)?;
+        if batch.is_control() {
+            return self.leave_out(last.plus(1), chain);
+        }
+        if !batch.is_transactional() {
+            let chain = self.known(chain);
+            return self.send(|history| Ok(history.batch(batch, chain)));
+        }
+        if self.aborted.is_none() {
+            self.aborted = Some(Aborted::find(self.storage, self.files, start)?);
+        }
+        if self.aborted.as_ref().is_some_and(|aborted| aborted.contains(batch)) {
+            self.contents.aborted += u64::from(batch.count());
+            return self.leave_out(last.plus(1), chain);
+        }
+        let chain = self.known(chain);
+        self.send(|history| Ok(history.batch(&batch.without_transaction(), chain)))
+    }
+
+    /// The chain in the source, if it can continue the copied one.
+    fn known(&self, chain: Chain) -> Option<Chain> {
+        (!self.is_broken).then_some(chain)
+    }
+
+    /// Sends the offsets up to `end`, whose records are lost.
+    fn lose(&mut self, end: Offset) -> Result<()> {
+        let from = self.history.end;
+        if end <= from {
+            return Ok(());
+        }
+        let is_listed = |skipped: &Skipped| {
+            skipped.offsets.is_some_and(|[start, behind]| start < end.get() && from.get() < behind)
+        };
+        if !self.contents.skipped.iter().any(is_listed) {
+            // The power failed before the records were synced. Only the raft log or another node has them.
+            if !self.skip_damaged {
+                let next = "name the directories of other nodes too, or skip them with --skip-damaged";
+                return Err(self.refused(format!("the records {from}..{end} are missing; {next}")));
+            }
+            let why = "the files lack these records".to_owned();
+            self.skip(Some([from.get(), end.get()]), self.files.dir.clone(), why);
+        }
+        self.is_broken = true;
+        self.leave_out(end, Chain(0)).map(|_| ())
+    }
+
+    /// Sends the offsets up to `end` without records.
+    fn leave_out(&mut self, end: Offset, chain: Chain) -> Result<ControlFlow<()>> {
+        if end <= self.history.end {
+            return Ok(ControlFlow::Continue(()));
+        }
+        let chain = self.known(chain);
+        self.send(|history| history.gap(end, chain))
+    }
+
+    fn send(&mut self, step: impl FnOnce(&mut History) -> Result<Step, String>) -> Result<ControlFlow<()>> {
+        let step = step(&mut self.history).map_err(|why| self.refused(why))?;
+        Ok(if self.steps.send(step) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use tidelog_engine::offline::Durability;
+    use tidelog_engine::storage::os::OsStorage;
+
+    use super::*;
+
+    /// The power failed before a node had synced the end of a segment, but a later segment survived. That is no
+    /// damage, because the raft log has the records. The import left them out without a word.
+    #[test]
+    fn records_that_no_damage_explains_are_not_left_out_silently() {
+        let files = LogFiles {
+            dir: PathBuf::from("/data/logs/7/0"),
+            log: None,
+            cluster: None,
+            is_identified: false,
+            known: Durability::Nothing,
+            consensus: true,
+            segments: Vec::new(),
+            foreign: Vec::new(),
+            only: None,
+        };
+        for skip_damaged in [false, true] {
+            let (steps, mut sent) = pipe::with_capacity(1);
+            let (history, contents) = (History { end: Offset(3), chain: Chain(9) }, Contents::default());
+            let mut reading = Reading {
+                storage: &OsStorage,
+                files: &files,
+                skip_damaged,
+                steps,
+                history,
+                is_broken: false,
+                aborted: None,
+                contents,
+            };
+            assert_eq!(reading.lose(Offset(5)).is_ok(), skip_damaged);
+            let listed = reading.contents.skipped.iter().filter_map(|skipped| skipped.offsets);
+            assert_eq!(listed.collect::<Vec<_>>(), if skip_damaged { vec![[3, 5]] } else { Vec::new() });
+            assert_eq!(sent.next_window().now_or_never().flatten().is_some(), skip_damaged);
+        }
+    }
+}

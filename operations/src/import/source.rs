@@ -1,0 +1,229 @@
+//! The data directories from which a channel is imported.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tidelog_engine::directory::lock;
+use tidelog_engine::offline::{self, Durability, LogFiles};
+use tidelog_engine::replica::{Checkpoint, LogState};
+use tidelog_engine::storage::{DirectoryLock, Storage};
+use tidelog_state::channels::ChannelState;
+use tidelog_state::checkpoint::Positions;
+use tidelog_state::command::LOGS_PER_ENTRY_MAX;
+use tidelog_state::machine::Catalogue;
+use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, Partition};
+
+use super::reading::Skipped;
+use crate::error::{OperationError, Result};
+
+/// Data directories that no process uses.
+pub struct Source {
+    pub(super) storage: Arc<dyn Storage>,
+    dirs: Vec<PathBuf>,
+    logs: Vec<LogFiles>,
+    /// What the newest checkpoints know. An embedded engine has neither channels nor cursors.
+    states: BTreeMap<LogId, LogState>,
+    pub(super) catalogue: Option<Catalogue>,
+    pub(super) positions: Vec<Positions>,
+    _held: Vec<Box<dyn DirectoryLock>>,
+}
+
+/// Where a log of the source begins.
+pub(super) struct Begin {
+    pub(super) log: LogId,
+    pub(super) offset: Offset,
+    /// The chain there.
+    pub(super) chain: Chain,
+    /// Whether the chain is unknown, because the beginning is damaged.
+    pub(super) is_broken: bool,
+    /// The end in the newest checkpoint.
+    pub(super) known_end: Offset,
+    /// `None` if the log has no records, or if no directory has them.
+    pub(super) files: Option<LogFiles>,
+}
+
+impl Source {
+    /// Locks the directories with these absolute paths, and reads their checkpoints.
+    ///
+    /// # Errors
+    /// A process uses one, or it is no data directory.
+    pub fn open(storage: Arc<dyn Storage>, dirs: Vec<PathBuf>) -> Result<Self> {
+        let (mut held, mut logs) = (Vec::new(), Vec::<LogFiles>::new());
+        let mut newest: BTreeMap<GroupId, Checkpoint> = BTreeMap::new();
+        for dir in &dirs {
+            let refused = |why: String| OperationError::BadSource { path: dir.clone(), why };
+            held.push(lock::take(storage.as_ref(), dir).map_err(|error| refused(error.to_string()))?);
+            let found = offline::find(storage.as_ref(), dir)?;
+            // Logs that only a checkpoint has are listed without files. The file of a new log is empty until its first
+            // record.
+            let has_records = |files: &LogFiles| files.segments.iter().any(|segment| segment.len > 0);
+            logs.extend(found.logs.into_iter().filter(has_records));
+            for checkpoint in found.checkpoints {
+                let known = newest.get(&checkpoint.group);
+                if known.is_none_or(|known| known.applied.index < checkpoint.applied.index) {
+                    newest.insert(checkpoint.group, checkpoint);
+                }
+            }
+        }
+        let mut source = Self {
+            storage,
+            dirs,
+            logs,
+            states: BTreeMap::new(),
+            catalogue: None,
+            positions: Vec::new(),
+            _held: held,
+        };
+        for (group, checkpoint) in newest {
+            source.add(group, checkpoint)?;
+        }
+        Ok(source)
+    }
+
+    fn add(&mut self, group: GroupId, checkpoint: Checkpoint) -> Result<()> {
+        let unread = |why: String| format!("its checkpoint of group {group} cannot be read: {why}");
+        self.states.extend(checkpoint.logs.into_iter().map(|log| (log.log, log.state)));
+        if checkpoint.state.is_empty() {
+            // An embedded engine has neither channels nor cursors.
+        } else if group == GroupId::META {
+            let decoded = Catalogue::decode(&checkpoint.state);
+            self.catalogue = Some(decoded.map_err(|fault| self.refused(unread(fault.to_string())))?);
+        } else {
+            let decoded = Positions::decode(&checkpoint.state);
+            self.positions.push(decoded.map_err(|fault| self.refused(unread(fault.to_string())))?);
+        }
+        Ok(())
+    }
+
+    fn refused(&self, why: String) -> OperationError {
+        OperationError::BadSource { path: self.dirs.first().cloned().unwrap_or_default(), why }
+    }
+
+    /// The channel to import: the one that was named, that the nodes called `channel`, or the only one.
+    pub(super) fn generation(&self, channel: &str, wanted: Option<Generation>) -> Result<Generation> {
+        let found: BTreeSet<Generation> = self.logs.iter().filter_map(|files| files.log).map(of).collect();
+        let catalogue = self.catalogue.as_ref();
+        let named = catalogue.and_then(|catalogue| catalogue.channel(channel));
+        let named = named.filter(|channel| channel.state == ChannelState::Active);
+        let describe = |generation: &Generation| {
+            let name = catalogue.and_then(|catalogue| catalogue.name_of(*generation));
+            name.map_or_else(|| generation.to_string(), |name| format!("{generation} ({name})"))
+        };
+        let all = || found.iter().map(describe).collect::<Vec<_>>().join(", ");
+        match (wanted.or(named.map(|channel| channel.generation)), found.first()) {
+            (_, None) => Err(self.refused("it has no log".to_owned())),
+            (Some(chosen), _) if found.contains(&chosen) => Ok(chosen),
+            (Some(chosen), _) => {
+                Err(self.refused(format!("it has no log of generation {chosen}; it has: {}", all())))
+            }
+            (None, Some(only)) if found.len() == 1 => Ok(*only),
+            (None, _) => {
+                Err(self.refused(format!("it has several channels, name one with --generation: {}", all())))
+            }
+        }
+    }
+
+    /// Where the partitions of a channel begin. With `skip_missing`, also those of which nothing is left, which
+    /// it adds to `skipped`.
+    pub(super) fn begins(
+        &self,
+        generation: Generation,
+        skip_missing: bool,
+        skipped: &mut Vec<Skipped>,
+    ) -> Result<Vec<Begin>> {
+        let known = self.catalogue.as_ref().and_then(|catalogue| catalogue.channel_of(generation));
+        let last = self.logs.iter().filter_map(|files| files.log).filter(|log| of(*log) == generation).max();
+        let seen = last.map_or(0, |last| narrow(last.partition.get()).saturating_add(1));
+        let partitions = seen.max(known.map_or(0, |channel| channel.groups.len()));
+        if partitions > LOGS_PER_ENTRY_MAX {
+            return Err(self.refused(format!("generation {generation} has {partitions} partitions")));
+        }
+        let mut begins = Vec::with_capacity(partitions);
+        for partition in (0_u32..).map(Partition).take(partitions) {
+            let log = LogId { generation, partition };
+            let (begin, missing) = self.begin(log, skip_missing)?;
+            skipped.extend(missing);
+            begins.push(begin);
+        }
+        Ok(begins)
+    }
+
+    /// Where a log begins, and which records before that are missing.
+    fn begin(&self, log: LogId, skip_missing: bool) -> Result<(Begin, Option<Skipped>)> {
+        let state = self.states.get(&log).cloned().unwrap_or_default();
+        let begin = Begin {
+            log,
+            offset: state.end,
+            chain: state.chain,
+            is_broken: false,
+            known_end: state.end,
+            files: self.newest(log).cloned(),
+        };
+        let Some(files) = &begin.files else {
+            let is_known = self.states.contains_key(&log);
+            // An embedded engine writes nothing for a log without records.
+            let is_embedded = self.catalogue.is_none() && !self.logs.iter().any(|files| files.consensus);
+            let is_empty = if is_known { state.start == state.end } else { is_embedded };
+            if is_empty {
+                return Ok((begin, None));
+            }
+            let offsets = is_known.then_some([state.start.get(), state.end.get()]);
+            let why = "no directory has its records: name those of other nodes too";
+            // With another chain than in the source, nobody takes the copy for a whole one.
+            let begin = Begin { chain: Chain(0), ..begin };
+            return Ok((begin, Some(self.missing(log, offsets, why, skip_missing)?)));
+        };
+        let Some((offset, chain)) = files.begin(self.storage.as_ref(), state.start) else {
+            let why = "its first segment has no valid header: repair it from a copy";
+            self.missing(log, None, why, skip_missing)?;
+            // Reading reports the damage.
+            let offset = files.segments.first().map_or(Offset::ZERO, |first| first.base);
+            return Ok((Begin { offset, chain: Chain(0), is_broken: true, ..begin }, None));
+        };
+        let archived =
+            self.positions.iter().find_map(|positions| positions.marks.get(&log)?.archived_from.as_ref());
+        let missing = match archived.filter(|from| **from < offset) {
+            Some(from) => {
+                let why = "only the archive has its oldest records: copy the channel with `tidelog restore`";
+                Some(self.missing(log, Some([from.get(), offset.get()]), why, skip_missing)?)
+            }
+            None => None,
+        };
+        Ok((Begin { offset, chain, ..begin }, missing))
+    }
+
+    /// The copy of a log with the newest records.
+    fn newest(&self, log: LogId) -> Option<&LogFiles> {
+        let copies = self.logs.iter().filter(|files| files.log == Some(log));
+        copies.max_by_key(|files| {
+            let known = match &files.known {
+                Durability::Checkpoint { state, .. } => state.end,
+                Durability::Nothing | Durability::Unnamed => Offset::ZERO,
+            };
+            files.segments.last().map(|last| (last.base, known, last.len))
+        })
+    }
+
+    /// Records that are missing, unless that is an error.
+    fn missing(&self, log: LogId, offsets: Option<[u64; 2]>, why: &str, may_skip: bool) -> Result<Skipped> {
+        if !may_skip {
+            return Err(self.refused(format!("log {log}: {why}, or skip it with --skip-damaged")));
+        }
+        let file = self.dirs.first().cloned().unwrap_or_default();
+        Ok(Skipped { log: log.to_string(), offsets, file, why: why.to_owned() })
+    }
+
+    /// The log start, if a checkpoint has it. Older records may still be in the files.
+    pub(super) fn start(&self, log: LogId) -> Option<Offset> {
+        self.states.get(&log).map(|state| state.start)
+    }
+}
+
+const fn of(log: LogId) -> Generation {
+    log.generation
+}
+
+fn narrow(number: u32) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
+}
