@@ -281,6 +281,15 @@ impl Client {
         ask!(self, Target::Any, request, Answer::SaltCluster(cluster) => cluster)
     }
 
+    /// Adds a user with the keys from a backup. Succeeds if the user has these keys already.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if the user has other keys, or if the salts of the existing users belong to
+    /// another cluster; [`ClientError::Timeout`].
+    pub async fn add_user(&self, name: &str, keys: UserKeys) -> Result<(), ClientError> {
+        self.change_access(AccessRequest::AddUser { name: name.to_owned(), keys: Box::new(keys) }).await
+    }
+
     /// Adds a user, or changes the password of an existing one. `tidelog_tls::scram::user_keys`
     /// computes the keys of a password for [`Client::salt_cluster`]. The password never leaves the caller.
     ///
@@ -674,9 +683,35 @@ impl Client {
     /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::Timeout`]: nothing was appended.
     /// [`ClientError::MayHaveCommitted`]: the batch may have been appended, or may still be.
     pub async fn append(&self, channel: &str, log: LogId, batch: Bytes) -> Result<Appended, ClientError> {
-        let request = Request::Produce { log };
-        let call =
-            Call { lane: Lane::Produce, payload: batch, ..self.call_of(leader_of(channel, log), &request) };
+        self.append_with(channel, log, Request::Produce { log }, batch).await
+    }
+
+    /// Appends one record batch unchanged, if the log ends at `base` with `chain`. So this call can be
+    /// repeated, and the client repeats it after a lost answer. `after` is the chain behind the batch in the
+    /// source, if compaction has removed records of it there. The limits of the channel do not hold for a client
+    /// with `alter` on the cluster.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], for example because the log ends elsewhere;
+    /// [`ClientError::ChannelChanged`]: nothing was appended. [`ClientError::Timeout`]: repeat the call.
+    pub async fn copy(
+        &self,
+        channel: &str,
+        log: LogId,
+        (base, chain, after): (Offset, Chain, Option<Chain>),
+        batch: Bytes,
+    ) -> Result<Appended, ClientError> {
+        self.append_with(channel, log, Request::Copy { log, base, chain, after }, batch).await
+    }
+
+    async fn append_with(
+        &self,
+        channel: &str,
+        log: LogId,
+        request: Request,
+        payload: Bytes,
+    ) -> Result<Appended, ClientError> {
+        let call = Call { lane: Lane::Produce, payload, ..self.call_of(leader_of(channel, log), &request) };
         match self.answer(call).await? {
             (_, Answer::Produced { base_offset, last_offset, chain, .. }) => {
                 Ok(Appended { base_offset, last_offset, chain })
