@@ -77,8 +77,8 @@ pub use tidelog_wire::protocol::{
     ShareGroupSummary,
 };
 pub use tidelog_wire::protocol::{
-    ArchiveInfo, BackupProgress, BackupStep, BadRange, BarrierStep, ChannelInfo, ChannelOptions,
-    ChannelStart, ChannelState, ClusterInfo, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo,
+    ArchiveInfo, BackupProgress, BackupStep, BadRange, ChannelInfo, ChannelOptions, ChannelStart,
+    ChannelState, ClusterInfo, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo,
     ConsumerPartitionInfo, CreatedChannel, CursorInfo, ErrorCode, ErrorReply, MemberGroup, MemberNode,
     MetadataInfo, NewChannel, NodeInfo, NodeState, NodeStatus, PartitionInfo, Retry, SettingInfo,
     VerifiedPart, Want, WantedReplica,

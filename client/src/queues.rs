@@ -135,23 +135,9 @@ impl Client {
         channel: &str,
         starts: &[(LogId, Offset)],
     ) -> Result<(), ClientError> {
-        self.subscribe_for(group, channel, starts, None).await
-    }
-
-    /// For restores: as [`Client::subscribe`], but a new subscription gets the `tenant` that a checkpoint names. That needs
-    /// `alter` on the cluster.
-    ///
-    /// # Errors
-    /// As [`Client::subscribe`].
-    pub async fn subscribe_for(
-        &self,
-        group: &str,
-        channel: &str,
-        starts: &[(LogId, Offset)],
-        tenant: Option<u64>,
-    ) -> Result<(), ClientError> {
         let (group, channel) = (group.to_owned(), channel.to_owned());
-        self.change_queues(QueueRequest::Subscribe { group, channel, starts: starts.to_vec(), tenant }).await
+        self.change_queues(QueueRequest::Subscribe { group, channel, starts: starts.to_vec(), tenant: None })
+            .await
     }
 
     /// Lets queues begin again at these offsets. They forget their waiting records, their delivery counts, and the

@@ -1,7 +1,6 @@
 //! The single requests of a backup. `tidelog backup` sends them in the right order.
 
-use tidelog_wire::ids::{GroupId, RaftIndex, Term};
-use tidelog_wire::protocol::{Answer, ArchiveInfo, BackupProgress, BackupStep, BarrierStep, Request};
+use tidelog_wire::protocol::{Answer, ArchiveInfo, BackupProgress, BackupStep, Request};
 
 use super::{ask, unexpected};
 use crate::client::{Client, Target};
@@ -23,18 +22,5 @@ impl Client {
     /// [`ClientError::Refused`], for example because the nodes have no archive; [`ClientError::Timeout`].
     pub async fn back_up(&self, step: BackupStep) -> Result<BackupProgress, ClientError> {
         ask!(self, Target::Any, Request::Backup(step), Answer::Backup(progress) => progress)
-    }
-
-    /// Takes a step of the barrier of a backup in one group. For [`BarrierStep::Note`], returns the last entry in the copy.
-    ///
-    /// # Errors
-    /// [`ClientError::Refused`], for example because the hold has ended; [`ClientError::Timeout`].
-    pub async fn barrier(
-        &self,
-        token: u64,
-        group: GroupId,
-        step: BarrierStep,
-    ) -> Result<Option<(Term, RaftIndex)>, ClientError> {
-        ask!(self, Target::Any, Request::Barrier { token, group, step }, Answer::Barrier { noted } => noted)
     }
 }

@@ -2,8 +2,10 @@
 
 use std::os::unix::fs::FileExt as _;
 
-use tidelog_client::{BackupProgress, BackupStep, BarrierStep, Client};
-use tidelog_wire::ids::GroupId;
+use bytes::Bytes;
+use tidelog_client::{BackupProgress, BackupStep, Client};
+use tidelog_wire::ids::{GroupId, RaftIndex, Term};
+use tidelog_wire::protocol::{self, Answer, BarrierStep, Request, RequestError};
 
 use super::queues::{accept, client_of, start};
 use super::{archived_cluster, incomplete, objects, records};
@@ -19,6 +21,19 @@ fn leader_of(cluster: &Cluster, channel: &str) -> u64 {
     let found =
         cluster.wait_for(&describe, "a leader", |it| it.pointer(leader).is_some_and(|it| it.is_u64()));
     number(&found, leader)
+}
+
+/// Takes one step of a barrier. A copy returns its last entry.
+pub(super) async fn take_step(
+    client: &Client,
+    token: u64,
+    group: GroupId,
+    step: BarrierStep,
+) -> Result<Option<(Term, RaftIndex)>, RequestError> {
+    let answer =
+        protocol::Cluster::call(client, Request::Barrier { token, group, step }, Bytes::new()).await?;
+    let Answer::Barrier { noted } = answer else { panic!("{answer:?}") };
+    Ok(noted)
 }
 
 async fn save(client: &Client, step: BackupStep) {
@@ -50,7 +65,7 @@ async fn a_restore_takes_all_readers_from_the_first_copy_and_the_logs_from_the_s
         cluster.json(&["cursor", "set", "jobs", "mirror", position]);
         cluster.json(&["group", "reset", "billing", "--channel", "jobs", "--to", position, "--apply"]);
         for group in client.archive().await.unwrap().groups {
-            let (term, index) = client.barrier(token, group, BarrierStep::Note).await.unwrap().unwrap();
+            let (term, index) = take_step(&client, token, group, BarrierStep::Note).await.unwrap().unwrap();
             save(&client, step(token, group, Vec::new())).await;
             saved.push((group, term, index));
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde_json::{Value, json};
 use tidelog_archive::{Archive, ArchiveId, remote};
 use tidelog_client::{
@@ -10,6 +11,7 @@ use tidelog_client::{
 };
 use tidelog_state::archived::ArchivedState;
 use tidelog_wire::ids::{GroupId, Offset};
+use tidelog_wire::protocol::{self, QueueRequest, Request};
 
 use super::{incomplete, objects, records};
 use crate::cluster::{Cluster, flights};
@@ -369,7 +371,9 @@ async fn a_restore_keeps_the_tenants_of_subscriptions() {
     old.send("jobs", &records(0..1));
     let client = client_of(&old);
     for (channel, tenant) in [("jobs", 7), ("not-created", 8)] {
-        client.subscribe_for("senders", channel, &[], Some(tenant)).await.unwrap();
+        let (group, channel) = ("senders".to_owned(), channel.to_owned());
+        let subscribe = QueueRequest::Subscribe { group, channel, starts: Vec::new(), tenant: Some(tenant) };
+        protocol::Cluster::call(&client, Request::Queues(subscribe), Bytes::new()).await.unwrap();
     }
     old.json(&["backup", "--name", "night"]);
     drop(old);

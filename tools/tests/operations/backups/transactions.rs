@@ -1,12 +1,14 @@
 //! docs/operations/archive.md: a restore leaves no transaction open, and shows no aborted record.
 
 use serde_json::{Value, json};
-use tidelog_client::{BackupProgress, BackupStep, BarrierStep, Client, ClientOptions, Profile};
+use tidelog_client::{BackupProgress, BackupStep, Client, ClientOptions, Profile};
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{ProducerId, TimestampMs};
 use tidelog_wire::kafka::{self, ErrorCode, Request, Response};
+use tidelog_wire::protocol::BarrierStep;
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
+use super::barrier::take_step;
 use super::{archived_cluster, incomplete, objects};
 use crate::cluster::{Cluster, Kafka, number};
 
@@ -203,10 +205,10 @@ async fn a_step_saves_the_state_of_its_barrier() {
     producer.write(0, "open");
     let client = Client::new(Profile::load(&cluster.0).unwrap(), ClientOptions::default()).unwrap();
     let group = client.channel("orders").await.unwrap().partitions[0].group;
-    client.barrier(7, group, BarrierStep::Hold).await.unwrap();
-    let (term, index) = client.barrier(7, group, BarrierStep::Note).await.unwrap().unwrap();
-    client.barrier(7, group, BarrierStep::Release).await.unwrap();
-    let ended = client.barrier(7, group, BarrierStep::Release).await.unwrap_err();
+    take_step(&client, 7, group, BarrierStep::Hold).await.unwrap();
+    let (term, index) = take_step(&client, 7, group, BarrierStep::Note).await.unwrap().unwrap();
+    take_step(&client, 7, group, BarrierStep::Release).await.unwrap();
+    let ended = take_step(&client, 7, group, BarrierStep::Release).await.unwrap_err();
     assert!(ended.to_string().contains("E2415"), "{ended}");
     producer.end(true);
 
