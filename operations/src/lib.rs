@@ -10,7 +10,7 @@
 
 pub mod backup;
 mod client;
-mod concurrently;
+pub mod concurrently;
 mod copy;
 mod error;
 pub mod import;

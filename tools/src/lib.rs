@@ -9,7 +9,6 @@
 mod arguments;
 pub mod checker;
 mod commands;
-mod concurrently;
 mod doctor;
 pub mod error;
 pub mod files;

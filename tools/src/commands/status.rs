@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use tidelog_client::{Client, ClientError};
+use tidelog_operations::concurrently::each;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex};
 use tidelog_wire::protocol::{
     ChannelInfo, GroupInfo, LogInfo, MetadataInfo, NodeStatus, PartitionInfo, RemovedInfo, ReplicaRole,
@@ -19,7 +20,6 @@ use tidelog_wire::protocol::{
 
 use crate::commands::health;
 use crate::commands::local::TWO_NODES;
-use crate::concurrently::each;
 use crate::error::Result;
 use crate::online::{self, Answers, Timeouts, ask};
 use crate::output::Output;
@@ -182,14 +182,11 @@ async fn channel_views(
         })
         .collect();
     // A report has the chain at the log end. Only a replica that is ahead of the others is asked.
-    let complete = |(log, mut view): (LogId, PartitionView)| {
-        let client = client.clone();
-        async move {
-            for replica in view.replicas.iter_mut().filter(|replica| replica.chain.is_none()) {
-                replica.chain = client.chain_at(replica.node, log, replica.offset).await.ok();
-            }
-            Ok(view)
+    let complete = |(log, mut view): (LogId, PartitionView)| async move {
+        for replica in view.replicas.iter_mut().filter(|replica| replica.chain.is_none()) {
+            replica.chain = client.chain_at(replica.node, log, replica.offset).await.ok();
         }
+        Ok::<_, ClientError>(view)
     };
     let mut views = each(views, ASKED_MAX, complete).await?.into_iter();
     let view = |channel: &ChannelInfo| ChannelView {

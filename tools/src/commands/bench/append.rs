@@ -25,13 +25,13 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use tidelog_client::{Client, ClientOptions, NewChannel, Profile};
+use tidelog_operations::concurrently::each;
 use tidelog_wire::ids::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::commands::demo::on_own_cluster;
 use crate::commands::local::server_program;
-use crate::concurrently::each;
 use crate::error::{CliError, Result};
 use crate::files;
 use crate::local::{self, Shape};
@@ -112,11 +112,8 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
     let client = clients.first().cloned().ok_or(CliError::Interrupted)?;
     let prefix = format!("bench-{}", std::process::id());
     let channels: Vec<String> = (0..asked.channels).map(|number| format!("{prefix}-{number}")).collect();
-    let create = |name| {
-        let (client, new) =
-            (client.clone(), NewChannel { name, partitions: 1, replicas: None, segment_bytes: None });
-        async move { Ok(client.create_channel(new).await?) }
-    };
+    let create =
+        |name| client.create_channel(NewChannel { name, partitions: 1, replicas: None, segment_bytes: None });
     each(channels.clone(), OPENED_AT_ONCE, create).await?;
     let Payload { value, batch } =
         Payload::new(1, usize::try_from(asked.record_bytes).unwrap_or(usize::MAX))?;
@@ -132,10 +129,8 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
     let seen = pages::around(&nodes, asked.slots() > 1, appends).await?;
     let report = report::report(&asked, nodes.len(), &load.take(), &baseline, &seen);
     load.close().await;
-    let delete = |name: String| {
-        let client = client.clone();
-        async move { Ok(client.delete_channel(&name, None).await?) }
-    };
+    let client = &client;
+    let delete = |name: String| async move { client.delete_channel(&name, None).await };
     each(channels, OPENED_AT_ONCE, delete).await?;
     Ok(report)
 }

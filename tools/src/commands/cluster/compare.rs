@@ -20,13 +20,13 @@ use serde::Serialize;
 use tidelog_client::Client;
 use tidelog_engine::offline::{self, LogFiles};
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_operations::concurrently::each;
 use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
 use tidelog_wire::protocol::{ChannelInfo, PartitionInfo};
 
 use super::arguments::Compare;
 use crate::commands::status::ask_all;
 use crate::commands::status::view::shown;
-use crate::concurrently::each;
 use crate::error::{CliError, Result};
 use crate::online::{self, Answers, Timeouts};
 use crate::output::{Answer, Output};
@@ -166,7 +166,7 @@ async fn chains_of(client: &Client, channels: &[ChannelInfo], nodes: &Answers) -
     }
     let ask = |(name, log, common)| {
         let (found, bar) = (chains(client.clone(), name, log, common), bar.clone());
-        async move { Ok(found.await).inspect(|_| bar.inc(1)) }
+        async move { Ok::<_, CliError>(found.await).inspect(|_| bar.inc(1)) }
     };
     for found in each(asked, ASKED_MAX, ask).await? {
         compared.add(found);

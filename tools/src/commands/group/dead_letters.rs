@@ -9,6 +9,7 @@
 use clap::{ArgGroup, Args};
 use serde::Serialize;
 use tidelog_client::{Client, ClientError, DeadLetterAction, DeadLetterInfo, Outcome, QueueInfo, Settled};
+use tidelog_operations::concurrently::each;
 use tidelog_state::queues::{DEAD_LETTERS_MAX, UNFINISHED_MAX};
 use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
@@ -16,7 +17,6 @@ use tidelog_wire::protocol::DEAD_LETTERS_PER_REQUEST_MAX;
 
 use super::{ASKED_AT_ONCE, channel_names, queues};
 use crate::commands::health::text::field;
-use crate::concurrently::each;
 use crate::error::{CliError, Result};
 use crate::output::{Answer, Failure, Output, printable};
 use crate::times::to_the_second;
@@ -275,13 +275,10 @@ pub(super) async fn settle(
 ) -> Result<()> {
     let (known, unfinished) = by_answer(selection.queues(client).await?);
     let only = selection.offset.map(Offset);
-    let settle = |queue: Queue| {
-        let client = client.clone();
-        async move {
-            let mut settled = Settled::default();
-            let error = queue.settle(&client, only, action, &mut settled).await.err();
-            Ok((queue, settled, error))
-        }
+    let settle = |queue: Queue| async move {
+        let mut settled = Settled::default();
+        let error = queue.settle(client, only, action, &mut settled).await.err();
+        Ok::<_, CliError>((queue, settled, error))
     };
     let mut report = Report { group: selection.name.clone(), unfinished, ..Report::default() };
     let (mut done, mut outcome) = (0, Outcome::NotCommitted);

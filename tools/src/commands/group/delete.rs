@@ -6,9 +6,9 @@
 use serde_json::json;
 use tidelog_client::Client;
 use tidelog_operations::OperationError;
+use tidelog_operations::concurrently::each;
 
 use super::queues;
-use crate::concurrently::each;
 use crate::error::Result;
 use crate::output::{Output, printable};
 use crate::progress;
@@ -43,9 +43,8 @@ pub(super) async fn empty(client: &Client, prefix: &str, apply: bool, output: &O
     let mut names: Vec<String> = chosen.iter().flat_map(|(_, names)| names.clone()).collect();
     let planned = names.len();
     if apply {
-        let delete = |(stored_by, names): (_, Vec<String>)| {
-            let client = client.clone();
-            async move { Ok(client.delete_empty_consumer_groups(stored_by, &names).await?) }
+        let delete = |(stored_by, names): (_, Vec<String>)| async move {
+            client.delete_empty_consumer_groups(stored_by, &names).await
         };
         names =
             progress::during("deleting consumer groups", each(chosen, ASKED_AT_ONCE, delete)).await?.concat();

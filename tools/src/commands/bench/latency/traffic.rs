@@ -21,6 +21,7 @@ use indicatif::ProgressBar;
 use tidelog_client::{
     Client, Consumer, ConsumerOptions, Delivered, Delivery, NewRecord, Producer, ProducerOptions, Start,
 };
+use tidelog_operations::concurrently::each;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -28,7 +29,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::arguments::Latency;
 use super::schedule::{Recorder, Run, Schedule, Sent, Sink, Stage, generate};
-use crate::concurrently::each;
 use crate::error::{CliError, Result};
 use crate::measure::load::OPENED_AT_ONCE;
 use crate::measure::payload::Payload;
