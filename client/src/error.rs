@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tidelog_tls::TlsError;
 use tidelog_wire::batch::BatchError;
 use tidelog_wire::ids::{ClusterId, Incarnation, LogId, NodeId, Offset};
-use tidelog_wire::protocol::{ErrorReply, ProtocolError, Request, Retry};
+use tidelog_wire::protocol::{ErrorReply, ProtocolError, Request, Retry, unexpected_answer};
 use tidelog_wire::records::{BuildError, RecordsError};
 
 /// Whether a failed request took effect.
@@ -144,10 +144,7 @@ pub enum ClientError {
     )]
     ChannelChanged { channel: String },
     /// The node sent the wrong kind of answer.
-    #[error(
-        "E3118 node {node} sent an unexpected answer to {what}; use matching releases for client \
-         and nodes"
-    )]
+    #[error("{}", unexpected_answer(Some(*node), what))]
     UnexpectedAnswer { node: NodeId, what: String, outcome: Outcome },
     /// An earlier record of the partition failed. The client did not send this one, to keep the
     /// order.

@@ -13,7 +13,7 @@ use tidelog_wire::protocol::{
     AccessRequest, Answer, ArchiveInfo, ArchivedAccess, BackupProgress, BackupStep, BarrierStep, ChannelInfo,
     ChannelOptions, Cluster, ClusterInfo, ConsumerGroupInfo, ConsumerRequest, CursorInfo, DeadLetterInfo,
     MetadataInfo, NewChannel, OffsetSpec, QueueAnswer, QueueRequest, Request, RequestError, RequestErrorKind,
-    SettingInfo, ShareGroupInfo, ShareGroupSummary,
+    SettingInfo, ShareGroupInfo, ShareGroupSummary, unexpected_answer,
 };
 use tidelog_wire::quotas::{Entity, Rates};
 
@@ -95,9 +95,7 @@ impl AdminClient {
             } else {
                 RequestErrorKind::Permanent
             },
-            message: format!(
-                "E3440 a node sent an unexpected answer to {what}; use matching releases for client and nodes"
-            ),
+            message: unexpected_answer(None, what),
             reply: None,
         })
     }

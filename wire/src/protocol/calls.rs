@@ -88,3 +88,10 @@ impl From<ErrorReply> for RequestError {
         Self { kind, message: reply.message.clone(), reply: Some(reply) }
     }
 }
+
+/// The message for an answer that does not belong to the request `what`. The caller of a [`Cluster`] knows no `node`.
+#[must_use]
+pub fn unexpected_answer(node: Option<NodeId>, what: &str) -> String {
+    let node = node.map_or_else(|| "a node".to_owned(), |node| format!("node {node}"));
+    format!("E3118 {node} sent an unexpected answer to {what}; use matching releases for client and nodes")
+}

@@ -20,7 +20,8 @@ const RANGES: [(&str, &[&str]); 12] = [
     ("state", &["E12", "E24"]),
     ("node", &["E11", "E12", "E13"]),
     ("tls", &["E14"]),
-    ("wire", &["E15"]),
+    // E3118: the client and the operations both report an answer of the wrong kind.
+    ("wire", &["E15", "E3118"]),
     ("archive", &["E16"]),
     ("broker", &["E21", "E22", "E24"]),
     ("frontends", &["E21", "E22"]),
