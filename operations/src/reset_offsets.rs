@@ -100,11 +100,13 @@ async fn find(client: &AdminClient, name: &str) -> Result<GroupBeforeReset> {
             committed: committed.collect(),
         });
     }
-    let found = match client.share_group(name).await {
-        // Nodes of release 0.1 have no share groups.
-        Err(error) if error.refusal().is_some_and(ErrorReply::is_undecodable) => None,
-        found => found?,
+    // The list comes first, because a node cannot forward a question about share groups to a coordinator of release 0.1.
+    let is_listed = match client.share_groups().await {
+        // Nodes of that release have no share groups.
+        Err(error) if error.refusal().is_some_and(ErrorReply::is_undecodable) => false,
+        listed => listed?.iter().any(|group| group.name == name),
     };
+    let found = if is_listed { client.share_group(name).await? } else { None };
     let Some(group) = found else {
         return Ok(GroupBeforeReset { kind: Kind::Consumer, members: 0, committed: BTreeMap::new() });
     };
@@ -195,4 +197,62 @@ pub async fn apply(
         done += part.len();
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use tidelog_node::runtime::{SystemClock, TokioExecutor};
+    use tidelog_wire::ids::NodeId;
+    use tidelog_wire::protocol::{
+        Answer, Cluster, PendingAnswer, QueueAnswer, RequestError, RequestErrorKind,
+    };
+
+    use super::*;
+
+    /// A node without groups, whose coordinators run release 0.1. It answers each request about consumers as `Describe`.
+    #[derive(Debug)]
+    struct DuringUpgrade;
+
+    impl Cluster for DuringUpgrade {
+        type Error = RequestError;
+
+        fn call(&self, request: Request, _: Bytes) -> PendingAnswer<'_, RequestError> {
+            let answer = if matches!(request, Request::Consumers(_)) {
+                Ok(Answer::ConsumerGroup(None))
+            } else if matches!(request, Request::Queues(QueueRequest::List)) {
+                Ok(Answer::Queues(QueueAnswer::Listed(Vec::new())))
+            } else {
+                let message = "the coordinator does not answer".to_owned();
+                Err(RequestError { kind: RequestErrorKind::Unavailable, message, reply: None })
+            };
+            Box::pin(std::future::ready(answer))
+        }
+
+        fn send(&self, _: NodeId, request: Request) -> PendingAnswer<'_, RequestError> {
+            self.call(request, Bytes::new())
+        }
+    }
+
+    fn client() -> AdminClient {
+        let (executor, clock) = (TokioExecutor::current(), SystemClock::default());
+        AdminClient::new(Arc::new(DuringUpgrade), Arc::new(executor), Arc::new(clock))
+    }
+
+    /// Regression: during an upgrade from release 0.1, the admin API could not give a new consumer group its offsets. It
+    /// asked an old coordinator whether the name is that of a share group.
+    #[tokio::test]
+    async fn a_new_consumer_group_needs_no_coordinator_of_share_groups() {
+        assert_eq!(kind_of(&client(), "billing").await.unwrap(), Kind::Consumer);
+    }
+
+    #[tokio::test]
+    async fn an_answer_of_the_wrong_kind_sets_no_offset_for_sure() {
+        let offsets = [(LogId::default(), Offset::ZERO)];
+        let Unfinished { done, cause } =
+            apply(&client(), "billing", Kind::Consumer, &offsets).await.unwrap_err();
+        assert!(done == 0 && cause.to_string().starts_with("E3118 "), "{done}: {cause}");
+    }
 }
