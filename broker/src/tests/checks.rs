@@ -84,6 +84,17 @@ async fn only_an_administrator_names_the_chain_behind_a_batch() {
     assert!(matches!(forged, Err(BrokerError::Denied { .. })), "{forged:?}");
 }
 
+#[tokio::test]
+async fn a_routed_copy_has_the_permissions_of_its_caller() {
+    let (_node, own) = TestNode::start_with_broker().await;
+    let shop = writer(&own).await;
+    let (log, chain) = log_with(&own, "retention.ms", "-1").await;
+    let copy = |after| Request::Copy { log, base: Offset(0), chain, after };
+    let denied = shop.call(copy(Some(Chain(1))), batch_of(&["forged"])).await.unwrap_err();
+    assert!(denied.message.starts_with("E2270 "), "{denied}");
+    own.call(copy(None), batch_of(&["paid"])).await.unwrap();
+}
+
 /// Regression: a user with a quota wrote and read at any rate through the admin API.
 #[tokio::test]
 async fn the_records_of_the_admin_api_wait_for_the_quota() {

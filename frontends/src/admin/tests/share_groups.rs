@@ -47,6 +47,34 @@ async fn a_caller_sees_the_queues_and_settings_that_its_permissions_allow() {
     }
 }
 
+#[tokio::test]
+async fn a_reader_of_a_share_group_and_of_its_channel_resets_it() {
+    let node = TestNode::start().await;
+    let served = Served::local(&node);
+    let jobs = create(&served, "jobs", 1).await[0];
+    served.broker.records().produce(jobs, batch_of(&["a", "b", "c"])).await.unwrap();
+    served.broker.queues().subscribe("mailer", "jobs", vec![(jobs, Offset(1))]).await.unwrap();
+    served.set_user("alice", "secret", &[("read", "channel:jobs"), ("read", "group:mailer")]).await;
+    served.set_user("bob", "secret", &[("describe", "channel:jobs"), ("read", "group:mailer")]).await;
+    served.set_user("eve", "secret", &[("read", "channel:jobs"), ("describe", "group:mailer")]).await;
+    let (alice, reset) = (served.client().logged_in("alice", "secret").await, "/v1/groups/mailer/reset");
+    let start = async || served.broker.queues().describe("mailer").await.unwrap().unwrap().queues[0].start;
+
+    let preview = alice.read(&format!("{reset}?to=latest")).await;
+    let step = &preview["partitions"][0];
+    assert_eq!((&step["channel"], &step["committed"], &step["to"]), (&json!("jobs"), &json!(1), &json!(3)));
+    assert_eq!(served.client().json("POST", reset, preview.clone()).await.refusal(), "401 E2250");
+    for user in ["bob", "eve"] {
+        let client = served.client().logged_in(user, "secret").await;
+        assert_eq!(client.json("POST", reset, preview.clone()).await.refusal(), "403 E2270", "{user}");
+    }
+    assert_eq!(start().await, Offset(1));
+
+    alice.ok("POST", reset, preview).await;
+    assert_eq!(start().await, Offset(3));
+    assert_eq!(alice.get("/v1/groups/mailer").await.refusal(), "404 E2258", "it is no consumer group");
+}
+
 const LETTERS: &str = "/v1/share-groups/mailer/dead-letters";
 
 struct Unlimited;
