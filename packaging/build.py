@@ -8,13 +8,13 @@
 
 The task fails if the Debian package is too large. OUT has only the results of this run.
 """
+
 import email.utils
 import gzip
 import hashlib
 import json
 import os
 import platform
-import shutil
 import subprocess
 import sys
 import tarfile
@@ -22,7 +22,7 @@ import tempfile
 import tomllib
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[1]
 PACKAGING = ROOT / "packaging"
 DEBIAN_BYTES_MAX = 20_000_000
 # Each program, and the folder of its crate.
@@ -71,10 +71,21 @@ def sboms(cyclonedx, scratch, environment):
         path = Path(os.fsdecode(name))
         if (path.suffix == ".rs" or path.name.startswith("Cargo.")) and (ROOT / path).is_file():
             write(scratch / path, (ROOT / path).read_bytes())
-    output(cyclonedx, "cyclonedx", "--quiet", "--format", "json", "--spec-version", "1.5", "--describe", "binaries",
-           cwd=scratch, env=environment)
-    read = lambda name, crate: (scratch / crate / f"{name}_bin.cdx.json").read_text().replace(str(scratch), "/tidelog")
-    return {name: read(name, crate) for name, crate in PROGRAMS.items()}
+    output(
+        cyclonedx,
+        "cyclonedx",
+        "--quiet",
+        "--format",
+        "json",
+        "--spec-version",
+        "1.5",
+        "--describe",
+        "binaries",
+        cwd=scratch,
+        env=environment,
+    )
+    files = {name: scratch / crate / f"{name}_bin.cdx.json" for name, crate in PROGRAMS.items()}
+    return {name: file.read_text().replace(str(scratch), "/tidelog") for name, file in files.items()}
 
 
 def third_party_licences(documents):
@@ -105,21 +116,37 @@ def stage_documents(stage, documents):
 def debian(cargo_deb, stage, out, version, environment):
     manifest = tomllib.loads((ROOT / "frontends/Cargo.toml").read_text())
     date = email.utils.formatdate(int(environment["SOURCE_DATE_EPOCH"])).replace("-0000", "+0000")
-    changes = (f"tidelog ({version}-1) stable; urgency=medium\n\n  * Release {version}: see changelog.gz.\n\n"
-               f" -- {manifest['package']['metadata']['deb']['maintainer']}  {date}\n")
+    changes = (
+        f"tidelog ({version}-1) stable; urgency=medium\n\n  * Release {version}: see changelog.gz.\n\n"
+        f" -- {manifest['package']['metadata']['deb']['maintainer']}  {date}\n"
+    )
     changelog = stage / "share/doc/tidelog/changelog.Debian.gz"
     write(changelog, changes.encode())
-    output(cargo_deb, "deb", "--package", "tidelog-frontends", "--no-build", "--no-strip", "--locked",
-           "--output", f"{out}/", cwd=ROOT, env=environment | {"CARGO_TARGET_DIR": str(stage.parent)})
+    output(
+        cargo_deb,
+        "deb",
+        "--package",
+        "tidelog-frontends",
+        "--no-build",
+        "--no-strip",
+        "--locked",
+        "--output",
+        f"{out}/",
+        cwd=ROOT,
+        env=environment | {"CARGO_TARGET_DIR": str(stage.parent)},
+    )
     changelog.unlink()
     [package] = out.glob("*.deb")
     return package
 
 
 def tar(stage, out, version, time):
-    for source, place in [("tidelog.service", "lib/systemd/system/tidelog.service"),
-                          ("tidelog.sysusers", "lib/sysusers.d/tidelog.conf"),
-                          ("container.toml", "container/config.toml"), ("Containerfile", "Containerfile")]:
+    for source, place in [
+        ("tidelog.service", "lib/systemd/system/tidelog.service"),
+        ("tidelog.sysusers", "lib/sysusers.d/tidelog.conf"),
+        ("container.toml", "container/config.toml"),
+        ("Containerfile", "Containerfile"),
+    ]:
         write(stage / place, (PACKAGING / source).read_bytes())
     (stage / "container/state/tidelog").mkdir(parents=True)
     write(stage / "share/doc/tidelog/LICENSE-APACHE", (ROOT / "LICENSE-APACHE").read_bytes())
@@ -158,8 +185,10 @@ def main(programs, out, cargo_deb, cyclonedx):
     for file in results:
         print(f"{file.stat().st_size / 1e6:6.1f} MB  {file}")
     if package.stat().st_size > DEBIAN_BYTES_MAX:
-        sys.exit(f"{package} has {package.stat().st_size} bytes, and the limit is {DEBIAN_BYTES_MAX}: "
-                 "package a build with the profile `dist`, or find the dependency that has grown")
+        sys.exit(
+            f"{package} has {package.stat().st_size} bytes, and the limit is {DEBIAN_BYTES_MAX}: "
+            "package a build with the profile `dist`, or find the dependency that has grown"
+        )
     sums = (f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in results)
     (out / "SHA256SUMS").write_text("".join(sums))
 

@@ -24,6 +24,7 @@ fn gate() -> Vec<Step> {
     vec![
         Step::task("format"),
         Step::task("tidy"),
+        Step::task("ruff").needs(PYTHON),
         Step::task("features"),
         Step::task("clippy").beside(),
         Step::task("build"),
@@ -62,7 +63,7 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::task("kafka-suite").needs(&[debian::PYTHON, debian::NPM]).needs(debian::LIBRDKAFKA_BUILD),
         Step::task("faults").needs(NAMESPACES).needs(&[debian::PROMETHEUS, debian::FAKETIME, debian::KCAT]),
         Step::task("monitoring").needs(&[debian::PYTHON, debian::PROMETHEUS]),
-        Step::task("console").needs(&[debian::CHROMIUM, debian::NPM]),
+        Step::task("console").needs(&[debian::PYTHON, debian::CHROMIUM, debian::NPM]),
         Step::task("stores").needs(&[debian::PYTHON, debian::NPM, debian::OPENSSL]),
         Step::task("certificates").needs(&[debian::PYTHON, debian::OPENSSL]),
         Step::task("three-machines").needs(NAMESPACES).needs(&[debian::KCAT]),
@@ -157,7 +158,7 @@ mod tests {
         let commands = steps.iter().flat_map(|step| &step.commands).map(String::as_str);
         let listed: BTreeSet<_> = commands.chain(others).filter_map(|line| line.split(' ').next()).collect();
         let tasks = crate::TASKS.iter().filter_map(|(usage, _)| usage.split(' ').next());
-        assert_eq!(listed, tasks.chain(crate::scripts::SCRIPTS.iter().map(|script| script.name)).collect());
+        assert_eq!(listed, tasks.chain(crate::system::TASKS.iter().map(|task| task.name)).collect());
         assert_eq!(steps.iter().map(|step| step.name).collect::<BTreeSet<_>>().len(), steps.len());
     }
 

@@ -8,27 +8,22 @@
 //! product depends on it.
 
 mod checks;
-mod console;
 mod debian;
-mod faults;
 mod fuzzing;
 mod gate;
-mod kafka_clients;
-mod monitoring;
-mod package;
 mod programs;
-mod scripts;
 mod steps;
-mod stores;
+mod system;
 mod tidy;
 mod tree;
 mod workflows;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::programs::{Failure, Result, Workspace};
 
-/// Every task with its options and its purpose, as `--help` prints them. [`scripts::SCRIPTS`] has further ones.
+/// Every task with its options and its purpose, as `--help` prints them. [`system::TASKS`] has further ones.
 const TASKS: &[(&str, &str)] = &[
     ("demo [ARGS]", "build the programs, then kill the leader of a cluster while a client writes to it"),
     ("build", "build the programs and the tests"),
@@ -49,8 +44,9 @@ const TASKS: &[(&str, &str)] = &[
     ("advisories", "check all dependencies against today's security advisories"),
     ("features", "check that a server gets no seeded defects and no other feature for tests"),
     ("workflows", "check the workflows for GitHub Actions with actionlint"),
+    ("ruff", "lint the Python of testing/system and packaging, and check its formatting"),
     ("clippy", "lint every target; a warning is an error"),
-    ("clippy-variants", "lint a server without seeded defects, and the interleavings"),
+    ("clippy-variants", "lint a server without seeded defects, one with traces, and the interleavings"),
     ("docs", "build the documentation of every crate; a broken link is an error"),
     ("book", "render docs/ with a search, to TARGET/book/index.html"),
     ("simulation [--seeds A..B]", "simulate a cluster with injected faults, once for each seed"),
@@ -70,43 +66,9 @@ const TASKS: &[(&str, &str)] = &[
         "disaster [ARGS]",
         "lose and restore whole clusters: --seeds A..B, --jobs N; see docs/testing/disaster.md",
     ),
-    (
-        "kafka-clients [--quick] [NAME...]",
-        "run real Kafka clients against a cluster; the names select clients and scenarios, --quick those of the gate",
-    ),
-    (
-        "kafka-leader-changes [ARGS]",
-        "change leaders under librdkafka and Java producers, then compare reports and logs: --changes N, --seed N",
-    ),
-    (
-        "kafka-rolling-restart",
-        "restart each node under consumer groups: no rebalance, and no record read twice",
-    ),
-    (
-        "kafka-suite [--librdkafka DIR] [N...]",
-        "run librdkafka's own tests, or those of its built source tree DIR; see docs/testing/kafka-librdkafka.md",
-    ),
-    (
-        "faults [NAME...]",
-        "provoke faults on real nodes; verdict, alerts and the doctor must see and heal them",
-    ),
-    (
-        "monitoring",
-        "check alert rules, dashboard and traces with promtool, Prometheus and a receiver of OTLP",
-    ),
-    (
-        "monitoring-cost [--programs DIR] [ARGS]",
-        "measure verdict, scrapes and console with 10,000 partitions and 1,000 consumer groups",
-    ),
     ("package [--programs DIR]", "make the tar file, the Debian package and the SBOM in TARGET/packages"),
-    (
-        "package-check [ARGS]",
-        "install and run them, and the image; needs root: --root DIR, debian, systemd, image",
-    ),
     ("crates", "pack the embeddable crates, and compile each from its archive"),
-    ("console [NAME...]", "test the console in headless Chromium, and save screenshots: cluster, login"),
     ("catch-up [ARGS]", "measure how a node catches up with 1 GiB: --mib N, --channels N, --json"),
-    ("stores [NAME...]", "archive and restore with real object stores: azure, azure-tls, s3, s3-tls"),
     ("after-kill [ARGS]", "measure how a killed node with 10 GiB restarts: --mib N, --rounds N, --json"),
 ];
 
@@ -140,41 +102,28 @@ fn help() -> String {
     for (usage, about) in TASKS {
         help.push_str(&format!("  {usage:<32} {about}\n"));
     }
-    for script in scripts::SCRIPTS {
-        let usage = format!("{} [--programs DIR] [ARGS]", script.name);
-        help.push_str(&format!("  {usage:<32} {}\n", script.about));
+    for system::Task { name, about, .. } in system::TASKS {
+        help.push_str(&format!("  {:<32} {about}\n", format!("{name} [ARGS]")));
     }
     help.push_str("\nThe task passes ARGS to the program that it starts. Add --help to list them.\n");
+    help.push_str(
+        "From `kafka-clients` on, that is pytest: -k selects tests, and --programs DIR replaces the build.\n",
+    );
     help
 }
 
 /// Runs the task `name`. Rejects unknown arguments before it starts anything.
 fn run(workspace: &Workspace, name: &str, mut options: pico_args::Arguments) -> Result<()> {
-    if let Some(script) = scripts::find(name) {
-        return script.run(workspace, scripts::programs_option(&mut options)?, &options.finish());
+    if let Some(task) = system::TASKS.iter().find(|task| task.name == name) {
+        return task.run(workspace, programs_option(&mut options)?, &options.finish());
     }
     match name {
         "demo" => steps::demo(workspace, &options.finish()),
-        "kafka-clients" => kafka_clients::run(workspace, &options.finish()),
-        "kafka-leader-changes" => kafka_clients::disturb(workspace, "leader_changes.py", &options.finish()),
-        "kafka-rolling-restart" => kafka_clients::disturb(workspace, "rolling_restart.py", &options.finish()),
-        "kafka-suite" => {
-            let source =
-                options.opt_value_from_os_str("--librdkafka", |source| std::path::absolute(source))?;
-            kafka_clients::suite(workspace, source, &options.finish())
-        }
-        "faults" => faults::run(workspace, &options.finish()),
-        "monitoring-cost" => {
-            monitoring::cost(workspace, scripts::programs_option(&mut options)?, &options.finish())
-        }
         "package" => {
-            let programs = scripts::programs_option(&mut options)?;
+            let programs = programs_option(&mut options)?;
             reject_remaining(options)?;
-            package::build(workspace, programs)
+            steps::package(workspace, programs)
         }
-        "package-check" => package::check(workspace, &options.finish()),
-        "console" => console::run(workspace, &options.finish()),
-        "stores" => stores::run(workspace, &options.finish()),
         "interleavings" => steps::interleavings(workspace, &options.finish()),
         "soak-engine" => steps::soak_engine(workspace, &options.finish()),
         "catch-up" | "after-kill" => steps::measure_restart(workspace, name, &options.finish()),
@@ -234,10 +183,15 @@ fn task_without_options(name: &str) -> Result<Task> {
         "book" => steps::book,
         "build" => steps::build,
         "defects" => steps::defects,
-        "monitoring" => monitoring::run,
-        "crates" => package::crates,
+        "ruff" => system::ruff,
+        "crates" => steps::crates,
         _ => return Err(Failure::Usage { problem: format!("there is no task `{name}`") }),
     })
+}
+
+/// Takes the option `--programs DIR`, as an absolute path.
+fn programs_option(options: &mut pico_args::Arguments) -> Result<Option<PathBuf>> {
+    Ok(options.opt_value_from_os_str("--programs", |folder| std::path::absolute(folder))?)
 }
 
 fn reject_remaining(options: pico_args::Arguments) -> Result<()> {
@@ -277,6 +231,6 @@ mod tests {
 
     #[test]
     fn the_help_has_one_line_for_each_task() {
-        assert_eq!(help().lines().count(), TASKS.len() + scripts::SCRIPTS.len() + 4);
+        assert_eq!(help().lines().count(), TASKS.len() + system::TASKS.len() + 5);
     }
 }

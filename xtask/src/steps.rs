@@ -24,6 +24,15 @@ pub(crate) const GATE_TEST_SEED: u64 = 1;
 const CARGO_DENY: Tool = Tool { package: "cargo-deny", program: "cargo-deny", version: "0.20.2" };
 /// Renders the book.
 const MDBOOK: Tool = Tool { package: "mdbook", program: "mdbook", version: "0.5.2" };
+/// Make the Debian package and the SBOM.
+const PACKAGERS: [Tool; 2] = [
+    Tool { package: "cargo-deb", program: "cargo-deb", version: "3.8.0" },
+    Tool { package: "cargo-cyclonedx", program: "cargo-cyclonedx", version: "0.5.10" },
+];
+/// The folder of the packages, below the target directory.
+pub(crate) const PACKAGES: &str = "packages";
+/// The crates that users put into their programs, and those that these need.
+const EMBEDDABLE: [&str; 4] = ["tidelog-wire", "tidelog-engine", "tidelog-tls", "tidelog-client"];
 
 /// Features of our crates that only tests may enable.
 const TEST_FEATURES: [&str; 4] = ["defects", "fuzzing", "interleave", "test-node"];
@@ -91,9 +100,10 @@ pub(crate) fn clippy(workspace: &Workspace) -> Result<()> {
     strict_clippy(workspace, &["--workspace", "--all-targets"])
 }
 
-/// Lints the code that [`clippy`] does not see: that of a server without seeded defects, and of the interleavings.
+/// Lints the code that [`clippy`] does not see: that of a server without seeded defects, of traces, and of the interleavings.
 pub(crate) fn clippy_variants(workspace: &Workspace) -> Result<()> {
     strict_clippy(workspace, &[])?;
+    strict_clippy(workspace, &["--features", "tidelog-frontends/otlp"])?;
     strict_clippy(workspace, &[["--workspace"].as_slice(), &INTERLEAVED].concat())
 }
 
@@ -154,6 +164,20 @@ pub(crate) fn build(workspace: &Workspace) -> Result<()> {
 pub(crate) fn optimized(workspace: &Workspace, profile: &str) -> Result<PathBuf> {
     workspace.run(&cargo(["build", "--locked", "--profile", profile]))?;
     Ok(workspace.target.join(profile))
+}
+
+/// Packages the programs in the folder `programs`. Without one, it builds them with link-time optimization.
+pub(crate) fn package(workspace: &Workspace, programs: Option<PathBuf>) -> Result<()> {
+    let tools = PACKAGERS.iter().map(|tool| tool.install(workspace)).collect::<Result<Vec<_>>>()?;
+    let programs = programs.map_or_else(|| optimized(workspace, "dist"), Ok)?;
+    let script = Program::new("python3").arguments(["-B", "packaging/build.py"]);
+    workspace.run(&script.arguments([programs, workspace.folder(Path::new(PACKAGES))?]).arguments(tools))
+}
+
+/// Packs the embeddable crates as crates.io would get them, and compiles each from its archive.
+pub(crate) fn crates(workspace: &Workspace) -> Result<()> {
+    let packages = EMBEDDABLE.into_iter().flat_map(|name| ["--package", name]);
+    workspace.run(&cargo(["package", "--locked", "--allow-dirty"]).arguments(packages))
 }
 
 /// Builds all programs, and returns the one with the given name.

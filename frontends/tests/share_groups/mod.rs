@@ -1,4 +1,4 @@
-//! Share groups over real connections: what no real client sends. `cargo xtask kafka-clients queues` runs those.
+//! Share groups over real connections: what no real client sends. `cargo xtask kafka-clients -k queues` runs those.
 
 use tidelog_wire::ids::ChannelUuid;
 

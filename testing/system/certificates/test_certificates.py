@@ -1,222 +1,112 @@
 """Revokes certificates and replaces both authorities of a real cluster under load.
 
-    python run.py PROGRAMS
-
-Follows docs/operations/certificates.md with three nodes on a loopback address of their own. A Kafka
-producer and a native producer write all the time. In the end, each acknowledged record must be there.
+Follows docs/operations/certificates.md with three nodes on a loopback address of their own. A Kafka producer and a
+native producer write all the time. In the end, each acknowledged record must be there.
 """
 
-import json
 import os
 import shutil
 import signal
-import subprocess
-import sys
-import tempfile
-import threading
-import time
-from pathlib import Path
 
-from confluent_kafka import Producer
+import pytest
 
-sys.path.insert(0, str(Path(__file__).parent.parent / "hosts"))
-from load import Load  # noqa: E402
+from system.harness.kafka import Kafka, compare
+from system.harness.load import Load, NativeLoad
+from system.harness.processes import run, until
 
-PROGRAMS = Path(sys.argv[1]).resolve()
 HOST = f"127.77.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
+# How long a removed user may keep its access.
 BOUND_SECONDS = 10
-"""How long a removed user may keep its access."""
-PROCESSES = []
-
-
-def until(what, condition, seconds=60):
-    deadline = time.monotonic() + seconds
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"not within {seconds} s: {what}"
-        time.sleep(0.1)
-    return found
-
-
-def spawn(argv, **options):
-    PROCESSES.append(subprocess.Popen([str(word) for word in argv], start_new_session=True, **options))
-    return PROCESSES[-1]
-
-
-def passed(what):
-    print(f"ok: {what}", flush=True)
 
 
 def certificate_id(path):
     """Computes the id as the documentation describes it."""
-    command = f"openssl x509 -in {path} -pubkey -noout | openssl pkey -pubin -outform der | sha256sum"
-    return subprocess.check_output(command, shell=True, text=True)[:32]
+    return run("sh", "-c", 'openssl x509 -in "$0" -pubkey -noout | openssl pkey -pubin -outform der | sha256sum', path)[
+        :32
+    ]
 
 
 class Site:
-    """The files and processes of one cluster. Each node and client has its own copies."""
+    """A cluster whose Kafka clients need a certificate of the authority in the folder `kafka_ca`."""
 
-    def __init__(self, folder, port, nodes, kafka_ca):
-        self.folder, self.port, self.nodes, self.kafka_ca = folder, port, range(nodes), kafka_ca
-        self.ca, self.running = folder / "ca", {}
-        self.cluster_id = self.json("certs", "create", "--dir", self.ca)["cluster_id"]
-        self.issue_client("admin")
+    def __init__(self, cluster, port, nodes, kafka_ca):
+        self.cluster, self.nodes, self.kafka_ca, self.archive = (
+            cluster,
+            range(nodes),
+            kafka_ca,
+            cluster.folder / "archive",
+        )
+        self.archive.mkdir()
+        cluster.found([HOST] * nodes, port)
         for node in self.nodes:
-            self.issue_node(node)
             self.issue_host(node)
             self.start(node, "--bootstrap")
-        until("the cluster serves", lambda: self.run("health").returncode == 0)
+        until("the cluster serves", lambda: cluster.succeeds("health"))
 
-    def argv(self, *words, client="admin"):
-        profile = self.folder / client / "client.toml"
-        return [PROGRAMS / "tidelog", *(["--profile", profile] if profile.exists() else []), *words]
-
-    def run(self, *words, client="admin"):
-        return subprocess.run(self.argv(*words, client=client), capture_output=True, text=True, timeout=90)
-
-    def json(self, *words, client="admin"):
-        done = self.run(*words, "--json", client=client)
-        assert done.returncode == 0, f"{words}: {done.stderr}"
-        return json.loads(done.stdout)
-
-    def refused(self, expected, *words, client="admin"):
-        done = self.run(*words, client=client)
-        assert done.returncode == 1 and expected in done.stderr, f"{words}: {done.stdout}{done.stderr}"
-        return done.stderr
-
-    def copy(self, source, holder, name):
-        (self.folder / holder).mkdir(exist_ok=True)
-        shutil.copy(source, self.folder / holder / "new")
-        os.replace(self.folder / holder / "new", self.folder / holder / name)
-
-    def install(self, issued, holder, name):
-        self.copy(issued["key"], holder, f"{name}.key")
-        self.copy(issued["cert"], holder, f"{name}.pem")
-        return issued["id"]
-
-    def issue_client(self, name):
-        self.copy(self.ca / "ca.pem", name, "ca.pem")
-        issued = self.json("certs", "issue", "--dir", self.ca, "--client", name)
-        nodes = ", ".join(f'{{ id = {n}, native = "{HOST}:{self.port + 10 * n}" }}' for n in self.nodes)
-        (self.folder / name / "client.toml").write_text(
-            f'cluster_id = "{self.cluster_id}"\nca = "ca.pem"\ncert = "own.pem"\nkey = "own.key"\n'
-            f"nodes = [{nodes}]\n")
-        return self.install(issued, name, "own")
-
-    def issue_node(self, node):
-        self.copy(self.ca / "ca.pem", f"node-{node}", "ca.pem")
-        issued = self.json("certs", "issue", "--dir", self.ca, "--node", str(node))
-        return self.install(issued, f"node-{node}", "own")
+    def start(self, name, *flags, node=None):
+        files = {
+            "kafka_tls_cert": "kafka-own.pem",
+            "kafka_tls_key": "kafka-own.key",
+            "kafka_tls_client_ca": "kafka-ca.pem",
+        }
+        settings = {"kafka_security": "tls", "access_admins": "client:*,user:*", "archive_url": self.archive.as_uri()}
+        self.cluster.start_node(name, *flags, node=node, **files, **settings)
 
     def issue_host(self, node):
-        issued = self.json("certs", "kafka", "--dir", self.kafka_ca, "--host", HOST)
-        self.copy(self.kafka_ca / "ca.pem", f"node-{node}", "kafka-ca.pem")
-        self.install(issued, f"node-{node}", "kafka")
+        issued = self.cluster.json("certs", "kafka", "--dir", self.kafka_ca, "--host", HOST)
+        self.cluster.install(issued, self.kafka_ca, f"node-{node}", "kafka-")
 
     def issue_user(self, name):
         """Returns the id, and the settings of librdkafka. No later certificate replaces their files."""
-        issued = self.json("certs", "kafka", "--dir", self.kafka_ca, "--user", name)
-        self.install(issued, issued["id"], "own")
-        self.copy(self.kafka_ca / "ca.pem", issued["id"], "ca.pem")
-        files = self.folder / issued["id"]
-        return issued["id"], {
-            "security.protocol": "SSL", "ssl.ca.location": str(files / "ca.pem"),
-            "ssl.certificate.location": str(files / "own.pem"), "ssl.key.location": str(files / "own.key")}
+        issued = self.cluster.json("certs", "kafka", "--dir", self.kafka_ca, "--user", name)
+        folder = self.cluster.dir / self.cluster.install(issued, self.kafka_ca, issued["id"])
+        files = {"ca": "ca.pem", "certificate": "own.pem", "key": "own.key"}
+        settings = {f"ssl.{kind}.location": str(folder / file) for kind, file in files.items()}
+        return issued["id"], {"security.protocol": "SSL", **settings}
 
-    def start(self, node, *flags, holder=None):
-        holder = holder or f"node-{node}"
-        peers = ", ".join(f'{{ node = {n}, address = "{HOST}:{self.port + 10 * n + 1}" }}' for n in self.nodes)
-        config = self.folder / holder / "config.toml"
-        config.write_text(f"""node = {node}
-data_dir = "data"
-host = "{HOST}"
-base_port = {self.port}
-peers = [{peers}]
-[tls]
-ca = "ca.pem"
-cert = "own.pem"
-key = "own.key"
-[kafka]
-listen = "{HOST}:{self.port + 10 * node + 2}"
-security = "tls"
-tls_cert = "kafka.pem"
-tls_key = "kafka.key"
-tls_client_ca = "kafka-ca.pem"
-[access]
-admins = ["client:*", "user:*"]
-[archive]
-url = "file://{self.folder}/archive"
-""")
-        (self.folder / "archive").mkdir(exist_ok=True)
-        with open(self.folder / holder / "log", "a") as log:
-            self.running[holder] = spawn([PROGRAMS / "tidelogd", "--config", config, *flags], stdout=log, stderr=log)
+    def new_load(self, topic):
+        load = Load(self.cluster, Kafka(self.cluster.servers, self.issue_user("load")[1]), topic, partitions=3)
+        load.wait_for_progress()
+        return load
 
-    def kill(self, holder):
-        self.running[holder].kill()
-        self.running.pop(holder).wait()
-
-    def reload(self, node):
-        self.running[f"node-{node}"].send_signal(signal.SIGHUP)
-
-    def log(self, holder):
-        return (self.folder / holder / "log").read_text()
+    def follow(self, name):
+        """A running native consumer with the certificate of the client `reader`."""
+        return self.cluster.spawn(name, *self.cluster.line("consume", "native", "--follow", profile=self.reader))
 
     def logs(self):
-        return "".join(self.log(f"node-{node}") for node in self.nodes)
-
-    def bootstrap(self):
-        return ",".join(f"{HOST}:{self.port + 10 * node + 2}" for node in self.nodes)
+        return "".join(map(self.cluster.log, self.nodes))
 
     def connected(self):
         """The ids of the certificates of all connected clients."""
-        nodes = json.loads(self.run("certs", "status", "--json").stdout)["nodes"]
-        return {client["id"] for node in nodes for client in node.get("clients", [])}
+        return {
+            one["id"] for node in self.cluster.report("certs", "status")["nodes"] for one in node.get("clients", [])
+        }
 
     def step(self, name, folder, *flags):
         """Repeats a step of a replacement until the nodes have loaded their files."""
-        words = ("certs", "authority", name, "--dir", folder, *flags)
-        until(f"step {name}", lambda: self.run(*words).returncode == 0)
+        until(f"step {name}", lambda: self.cluster.succeeds("certs", "authority", name, "--dir", folder, *flags))
 
+    def refuses_step(self, name, folder, text):
+        return self.cluster.refuses(text, "certs", "authority", name, "--dir", folder)
 
-class NativeLoad:
-    """One `tidelog produce` that gets a numbered line every 20 ms."""
-
-    def __init__(self, site, client, channel):
-        site.json("channel", "create", channel, "--partitions", "1")
-        self.site, self.channel, self.sent, self.stopping = site, channel, 0, threading.Event()
-        self.process = spawn(site.argv("produce", channel, client=client), text=True, bufsize=1,
-                             stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)
-        self.thread = threading.Thread(target=self.feed, daemon=True)
-        self.thread.start()
-
-    def feed(self):
-        while not self.stopping.wait(0.02):
-            self.process.stdin.write(f"{self.sent}\n")
-            self.sent += 1
-
-    def verify(self):
-        self.stopping.set()
-        self.thread.join()
-        self.process.stdin.close()
-        assert self.process.wait(60) == 0, "the native producer has failed"
-        found = self.site.run("consume", self.channel, "--from", "0", "--until-end").stdout.split()
-        assert found == [str(number) for number in range(self.sent)], f"{len(found)} of {self.sent} records"
-        return self.sent
+    def distribute(self, folder, name, *clients):
+        for holder in [*clients, *(f"node-{node}" for node in self.nodes)]:
+            self.cluster.hand_out(folder / "ca.pem", holder, name)
+        self.cluster.signal(signal.SIGHUP, *self.nodes)
 
 
 class KafkaUser:
     """A connected Kafka producer that notes its errors."""
 
-    def __init__(self, site, settings):
-        self.errors, self.written = [], 0
-        self.producer = Producer({"bootstrap.servers": site.bootstrap(), "log_level": 0, "error_cb": self.errors.append,
-                                  "reconnect.backoff.max.ms": 500, **settings})
+    def __init__(self, cluster, settings):
+        self.errors, self.written = [], []
+        more = {"error_cb": self.errors.append, "reconnect.backoff.max.ms": 500}
+        self.producer = Kafka(cluster.servers, settings).producer(more, is_idempotent=False)
 
     def write(self):
-        def note(error, _):
-            self.written += error is None
-        self.producer.produce("others", b"record", on_delivery=note)
+        self.producer.produce("others", b"record", on_delivery=lambda error, _: self.written.append(error is None))
         self.producer.poll(0.1)
-        return self.written
+        return any(self.written)
 
     def has_error(self, text):
         self.write()
@@ -227,190 +117,158 @@ class KafkaUser:
         self.producer = None
 
 
-def revoke_native_client(site):
-    stolen = site.issue_client("reader")
-    assert certificate_id(site.ca / "reader.pem") == stolen
-    reader = spawn(site.argv("consume", "native", "--follow", client="reader"), text=True,
-                   stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
+@pytest.fixture(scope="module")
+def cluster(new_cluster):
+    with new_cluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def site(cluster):
+    site = Site(cluster, 7400, 3, cluster.folder / "kafka-ca")
+    for channel in "others", "native":
+        cluster.create(channel)
+    cluster.issue_client("writer")
+    site.native = NativeLoad(cluster, "native", cluster.dir / "writer/client.toml")
+    site.load, site.reader = site.new_load("first"), cluster.dir / "reader/client.toml"
+    return site
+
+
+def test_a_native_client_is_revoked_reinstated_and_issued_again(cluster, site):
+    stolen = cluster.issue_client("reader")
+    assert certificate_id(cluster.ca / "reader.pem") == stolen
+    reader = site.follow("stolen")
     until("the status lists the reader", lambda: stolen in site.connected())
-    revoked = site.json("certs", "revoke", stolen, "--reason", "lost")
-    assert revoked == {"id": stolen, "holder": "client reader", "unconfirmed": []}, revoked
+    revoked = cluster.json("certs", "revoke", stolen, "--reason", "lost")
+    assert revoked == {"id": stolen, "holder": "client reader", "unconfirmed": []}
     until("its connections end", lambda: stolen not in site.connected(), BOUND_SECONDS)
-    site.refused("E1413", "channel", "list", client="reader")
-    errors = reader.communicate(timeout=60)[1]
+    cluster.refuses("E1413", "channel", "list", profile=site.reader)
+    reader.wait(60)
     # Its open request may be refused a moment before its connection ends.
-    assert "E1413" in errors or "E2190" in errors, f"the running client does not name the cause: {errors}"
+    assert "E1413" in reader.output() or "E2190" in reader.output(), "the running client does not name the cause"
     assert f"E1413 the certificate {stolen} of client reader" in site.logs()
-    site.json("certs", "reinstate", stolen)
-    site.json("channel", "list", client="reader")
-    site.refused("E3362", "certs", "reinstate", stolen)
-    site.json("certs", "revoke", site.ca / "reader.pem")
-    site.issue_client("reader")
-    site.json("channel", "list", client="reader")
-    site.refused("E2192", "certs", "revoke", site.ca / "admin.pem")
-    site.refused("E3363", "certs", "revoke", site.ca / "ca.pem")
-    site.refused("E3363", "certs", "revoke", site.kafka_ca / "ca.pem")
-    assert f"revoked certificate {stolen} (client reader: lost)" in site.run("events").stdout
-    passed("a native client is revoked, reinstated and issued again")
+    cluster.run("certs", "reinstate", stolen)
+    cluster.run("channel", "list", profile=site.reader)
+    cluster.refuses("E3362", "certs", "reinstate", stolen)
+    cluster.run("certs", "revoke", cluster.ca / "reader.pem")
+    cluster.issue_client("reader")
+    cluster.run("channel", "list", profile=site.reader)
+    cluster.refuses("E2192", "certs", "revoke", cluster.ca / "admin.pem")
+    cluster.refuses("E3363", "certs", "revoke", cluster.ca / "ca.pem")
+    cluster.refuses("E3363", "certs", "revoke", site.kafka_ca / "ca.pem")
+    assert f"revoked certificate {stolen} (client reader: lost)" in cluster.run("events")
 
 
-def revoke_kafka_user(site):
-    """Returns the settings of the revoked user."""
-    stolen, settings = site.issue_user("eve")
-    eve = KafkaUser(site, settings)
+def test_a_revoked_node_is_out_and_returns_only_with_a_new_certificate(cluster, site):
+    cluster.run("certs", "revoke", cluster.ca / "node-2.pem")
+    until("the node logs the cause", lambda: "E1413" in cluster.log(2), BOUND_SECONDS)
+    cluster.refuses("E2191", "certs", "revoke", cluster.ca / "node-1.pem")
+    site.load.wait_for_progress()
+    cluster.kill(2)
+    shutil.copytree(cluster.node(2), cluster.node("thief"), ignore=shutil.ignore_patterns("data", "log"))
+    site.start("thief", "--join", node=2)
+    until("both nodes refuse the thief", lambda: cluster.log("thief").count("E1413") >= 2)
+    site.load.wait_for_progress()
+    assert not list(cluster.node("thief").rglob("*.seg")), "the thief has got records"
+    cluster.kill("thief")
+    site.start(2)
+    until("the node is refused again", lambda: cluster.log(2).count("E1413") >= 2)
+    cluster.issue_node(2)
+    until("the node has started", lambda: cluster.succeeds("certs", "status"))
+    cluster.signal(signal.SIGHUP, 2)
+    until("the node is back", lambda: cluster.succeeds("health"))
+
+
+def test_the_authority_of_the_cluster_is_replaced(cluster, site):
+    clients, ca = ["admin", "writer"], cluster.ca
+    cluster.run("certs", "authority", "begin", "--dir", ca)
+    site.refuses_step("switch", ca, "node 1 does not trust")
+    site.distribute(ca, "ca.pem", *clients, "reader")
+    cluster.signal(signal.SIGSTOP, 1)
+    site.refuses_step("switch", ca, "node 1 did not answer")
+    cluster.signal(signal.SIGCONT, 1)
+    site.step("switch", ca)
+    for client in clients:
+        cluster.issue_client(client)
+    for node in site.nodes:
+        site.refuses_step("finish", ca, f"node {node} has no valid certificate")
+        cluster.issue_node(node)
+        cluster.signal(signal.SIGHUP, node)
+    left = site.follow("left")
+    until(
+        "the step names that client", lambda: "client reader is connected" in site.refuses_step("finish", ca, "E3360")
+    )
+    site.step("finish", ca, "--disconnect-clients")
+    site.refuses_step("verify", ca, "node 2 still trusts")
+    site.distribute(ca, "ca.pem", *clients)
+    site.step("verify", ca)
+    site.load.wait_for_progress()
+    left.wait(60)
+    assert "E1415" in left.output(), "the client with an old certificate is out"
+    assert "E1414" in site.logs() and "E1415 the certificate of client reader" in site.logs()
+
+
+def test_the_authority_of_kafka_clients_is_replaced(cluster, site):
+    ca = site.kafka_ca
+    cluster.run("certs", "authority", "begin", "--dir", ca)
+    site.refuses_step("switch", ca, "node 0 does not trust")
+    site.distribute(ca, "kafka-ca.pem")
+    old_id, old_settings = site.issue_user("left")
+    left = KafkaUser(cluster, old_settings)
+    until("a user with both authorities and an old certificate writes", left.write)
+    site.step("switch", ca)
+    first, site.load = site.load, site.new_load("second")
+    first.verify()
+    site.refuses_step("finish", ca, "node 0 has no valid certificate")
+    for node in site.nodes:
+        site.issue_host(node)
+        cluster.signal(signal.SIGHUP, node)
+    site.refuses_step("finish", ca, "user left is connected")
+    site.step("finish", ca, "--disconnect-clients")
+    site.distribute(ca, "kafka-ca.pem")
+    site.step("verify", ca)
+    until("the old user's connections end", lambda: old_id not in site.connected(), BOUND_SECONDS)
+    # librdkafka sends no certificate if the node does not name its authority.
+    until("its client gets an alert", lambda: left.has_error("certificate required"))
+    left.close()
+    site.load.wait_for_progress()
+
+
+def test_a_kafka_user_is_revoked_and_issued_again(cluster, site):
+    stolen, site.revoked_user = site.issue_user("eve")
+    eve = KafkaUser(cluster, site.revoked_user)
     until("the user writes", eve.write)
-    site.json("certs", "revoke", stolen)
+    cluster.run("certs", "revoke", stolen)
     until("its connections end", lambda: stolen not in site.connected(), BOUND_SECONDS)
     until("the client names the cause", lambda: eve.has_error("certificate revoked"))
     # A node limits the rate of these lines, and has just refused another client from this address.
     until("a node logs the cause", lambda: eve.write() and f"E1413 the certificate {stolen} of user eve" in site.logs())
     eve.close()
-    again = KafkaUser(site, site.issue_user("eve")[1])
+    again = KafkaUser(cluster, site.issue_user("eve")[1])
     until("a new certificate of the same user writes", again.write)
     again.close()
-    passed("a Kafka user is revoked, and issued again")
-    return settings
 
 
-def revoke_node(site, load):
-    site.json("certs", "revoke", site.ca / "node-2.pem")
-    until("the node logs the cause", lambda: "E1413" in site.log("node-2"), BOUND_SECONDS)
-    site.refused("E2191", "certs", "revoke", site.ca / "node-1.pem")
-    load.wait_for_progress()
-    site.kill("node-2")
-    shutil.copytree(site.folder / "node-2", site.folder / "thief", ignore=shutil.ignore_patterns("data", "log"))
-    site.start(2, "--join", holder="thief")
-    until("both nodes refuse the thief", lambda: site.log("thief").count("E1413") >= 2)
-    load.wait_for_progress()
-    assert not list((site.folder / "thief").rglob("*.seg")), "the thief has got records"
-    site.kill("thief")
-    site.start(2)
-    until("the node is refused again", lambda: site.log("node-2").split("E1413")[2:])
-    site.issue_node(2)
-    until("the node has started", lambda: site.run("certs", "status").returncode == 0)
-    site.reload(2)
-    until("the node is back", lambda: site.run("health").returncode == 0)
-    passed("a revoked node is out, a thief cannot join, and the node returns with a new certificate")
+def test_each_acknowledged_record_is_there(cluster, site):
+    site.load.verify()
+    site.native.stop()
+    compare(cluster.values("native", "--from", 0, "--until-end"), site.native.sent)
 
 
-def distribute(site, source, name, holders=()):
-    for holder in holders:
-        site.copy(source, holder, name)
-    for node in site.nodes:
-        site.copy(source, f"node-{node}", name)
-        site.reload(node)
-
-
-def replace_cluster_authority(site, load):
-    clients, authority = ["admin", "writer"], ("certs", "authority")
-    site.json(*authority, "begin", "--dir", site.ca)
-    site.refused("node 1 does not trust", *authority, "switch", "--dir", site.ca)
-    distribute(site, site.ca / "ca.pem", "ca.pem", [*clients, "reader"])
-    site.running["node-1"].send_signal(signal.SIGSTOP)
-    site.refused("node 1 did not answer", *authority, "switch", "--dir", site.ca)
-    site.running["node-1"].send_signal(signal.SIGCONT)
-    site.step("switch", site.ca)
-    for client in clients:
-        site.issue_client(client)
-    for node in site.nodes:
-        site.refused(f"node {node} has no valid certificate", *authority, "finish", "--dir", site.ca)
-        site.issue_node(node)
-        site.reload(node)
-    left = spawn(site.argv("consume", "native", "--follow", client="reader"), text=True,
-                 stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
-    until("the step names the client with an old certificate",
-          lambda: "client reader is connected" in site.refused("E3360", *authority, "finish", "--dir", site.ca))
-    site.step("finish", site.ca, "--disconnect-clients")
-    site.refused("node 2 still trusts", *authority, "verify", "--dir", site.ca)
-    distribute(site, site.ca / "ca.pem", "ca.pem", clients)
-    site.step("verify", site.ca)
-    load.wait_for_progress()
-    assert "E1415" in left.communicate(timeout=60)[1], "the client with an old certificate is out"
-    assert "E1414" in site.logs() and "E1415 the certificate of client reader" in site.logs()
-    passed("the authority of the cluster is replaced")
-
-
-def replace_kafka_authority(site, load):
-    """Returns the load that continues with the new authority."""
-    authority, folder = ("certs", "authority"), site.kafka_ca
-    site.json(*authority, "begin", "--dir", folder)
-    site.refused("node 0 does not trust", *authority, "switch", "--dir", folder)
-    distribute(site, folder / "ca.pem", "kafka-ca.pem")
-    old_id, old_settings = site.issue_user("left")
-    left = KafkaUser(site, old_settings)
-    until("a user with both authorities and an old certificate writes", left.write)
-    site.step("switch", folder)
-    restarted = Load(site.bootstrap(), "second", site.issue_user("load")[1], partitions=3)
-    restarted.wait_for_progress()
-    passed(f"{load.verify()} acknowledged records of the first Kafka producer are there")
-    site.refused("node 0 has no valid certificate", *authority, "finish", "--dir", folder)
-    for node in site.nodes:
-        site.issue_host(node)
-        site.reload(node)
-    site.refused("user left is connected", *authority, "finish", "--dir", folder)
-    site.step("finish", folder, "--disconnect-clients")
-    distribute(site, folder / "ca.pem", "kafka-ca.pem")
-    site.step("verify", folder)
-    until("the old user's connections end", lambda: old_id not in site.connected(), BOUND_SECONDS)
-    # librdkafka sends no certificate if the node does not name its authority.
-    until("its client gets an alert", lambda: left.has_error("certificate required"))
-    left.close()
-    restarted.wait_for_progress()
-    passed("the authority of Kafka clients is replaced")
-    return restarted
-
-
-def restore(site, settings):
-    (folder := site.folder.parent / "restored").mkdir()
-    new = Site(folder, site.port + 100, 1, site.kafka_ca)
-    in_use = certificate_id(folder / "node-0" / "own.pem")
-    site.json("certs", "revoke", in_use)
-    site.json("backup")
-    revoked = site.json("certs", "revoked")
-    for holder in list(site.running):
-        site.kill(holder)
-    words = ("restore", "--from", f"file://{site.folder}/archive")
-    new.refused("E3365", *words)
-    assert new.json("certs", "revoked") != revoked and "native" not in new.run("channel", "list").stdout
-    passed("a restore that would revoke the certificate of a node does not begin")
-    new.issue_node(0)
-    new.reload(0)
-    until("the node has its new certificate", lambda: in_use not in new.run("certs", "status", "--json").stdout)
-    new.json(*words)
-    assert new.json("certs", "revoked") == revoked
-    eve = KafkaUser(new, settings)
-    until("the restored cluster refuses the user", lambda: eve.has_error("certificate revoked"))
-    eve.close()
-    passed("a restore keeps the revocations")
-
-
-def main(folder):
-    (folder / "first").mkdir()
-    site = Site(folder / "first", 7400, 3, folder / "kafka-ca")
-    site.json("channel", "create", "others")
-    site.issue_client("writer")
-    native = NativeLoad(site, "writer", "native")
-    load = Load(site.bootstrap(), "first", site.issue_user("load")[1], partitions=3)
-    load.wait_for_progress()
-    revoke_native_client(site)
-    revoke_node(site, load)
-    replace_cluster_authority(site, load)
-    load = replace_kafka_authority(site, load)
-    settings = revoke_kafka_user(site)
-    passed(f"{load.verify()} records of the second Kafka producer and {native.verify()} native ones are there")
-    restore(site, settings)
-
-
-if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    work = Path(tempfile.mkdtemp(prefix="tidelog-certificates-"))
-    try:
-        main(work)
-    except BaseException:
-        print(f"the files and logs are in {work}", file=sys.stderr)
-        raise
-    finally:
-        for process in PROCESSES:
-            process.kill()
-            process.wait()
-    shutil.rmtree(work)
+def test_a_restore_keeps_the_revocations_unless_one_hits_its_node(cluster, site, new_cluster):
+    with new_cluster() as new:
+        Site(new, 7500, 1, site.kafka_ca)
+        in_use = certificate_id(new.node(0) / "own.pem")
+        cluster.run("certs", "revoke", in_use)
+        cluster.run("backup")
+        revoked = cluster.json("certs", "revoked")
+        cluster.kill(*site.nodes)
+        new.refuses("E3365", "restore", "--from", site.archive.as_uri())
+        assert new.json("certs", "revoked") != revoked and "native" not in new.run("channel", "list")
+        new.issue_node(0)
+        new.signal(signal.SIGHUP, 0)
+        until("the node has its new certificate", lambda: in_use not in str(new.report("certs", "status")))
+        new.run("restore", "--from", site.archive.as_uri())
+        assert new.json("certs", "revoked") == revoked
+        eve = new.own(KafkaUser(new, site.revoked_user))
+        until("the restored cluster refuses the user", lambda: eve.has_error("certificate revoked"))

@@ -1,11 +1,12 @@
-"""What clients lack. The scenarios ask for it, and the table of the results names it."""
+"""The clients, and what each of them lacks."""
 
 import enum
+import functools
+
+from system.harness import install
 
 
-class Feature(enum.Enum):
-    """What some clients lack. The table of the results names it."""
-
+class Feature(enum.StrEnum):
     ADDED_PARTITIONS = "switch to added partitions"
     ADMINISTRATION = "administration"
     GROUPS = "consumer groups"
@@ -22,5 +23,33 @@ class Feature(enum.Enum):
     TRANSACTIONS = "transactions"
 
 
-class CannotApply(Exception):
-    """The client cannot take part in the scenario. The text says why."""
+class Client:
+    """`line()` installs the client, and returns the command line of its driver."""
+
+    def __init__(self, name, installer, *arguments, lacks=()):
+        self.name, self.line, self.lacks = name, functools.partial(installer, *arguments), set(lacks)
+
+
+F = Feature
+KCAT_LACKS = [F.ADMINISTRATION, F.REPEATED_TRANSACTIONS, F.STABLE_OFFSETS, F.TRANSACTION_OFFSETS]
+RSKAFKA_LACKS = [F.GROUPS, F.IDEMPOTENCE, F.REPEATED_HEADERS, F.SETTINGS, F.TRANSACTIONS]
+CLIENTS = [
+    Client("kcat", install.python, "kcat.py", lacks=KCAT_LACKS),
+    Client("confluent-kafka", install.python, "confluent.py"),
+    # The coordinator assigns the partitions of its groups.
+    Client("kip-848", install.python, "confluent.py", "group.protocol=consumer"),
+    Client("kafka-python", install.python, "kafka_python.py"),
+    Client("aiokafka", install.python, "aio.py", lacks=[F.STABLE_OFFSETS]),
+    Client("kafkajs", install.node, "kafkajs.mjs", lacks=[F.HEADER_ORDER, F.STABLE_OFFSETS]),
+    Client("platformatic", install.node, "platformatic.mjs", lacks=[F.STABLE_OFFSETS]),
+    Client("rskafka", install.rust, "rskafka", lacks=RSKAFKA_LACKS),
+    Client("java", install.java, "ApacheClient"),
+    Client("java-kip-848", install.java, "ApacheClient", "-Dgroup.protocol=consumer"),
+]
+SHARE_CLIENTS = [
+    Client("confluent-kafka", install.python, "confluent_share.py", lacks=[F.RECORD_LIMIT, F.RENEW]),
+    Client("java", install.java, "ApacheShare"),
+    Client("krafka", install.rust, "krafka", lacks=[F.ADDED_PARTITIONS, F.RECREATED_TOPICS]),
+]
+# The clients of the gate, whose time is limited.
+QUICK = ["kcat", "confluent-kafka", "kafka-python", "aiokafka"]

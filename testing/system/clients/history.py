@@ -14,9 +14,10 @@ import collections
 import enum
 import itertools
 
-from cluster import PARTITIONS
-from driver import HEARTBEAT_MS, SESSION_MS, ClientError
-from scenarios import compare, until
+from system.harness.cluster import PARTITIONS
+from system.harness.driver import HEARTBEAT_MS, SESSION_MS, ClientError
+from system.harness.kafka import compare
+from system.harness.processes import until
 
 TIMEOUT_MS = 60_000
 # A send fails after this time, unless a scenario wants it to fail sooner.
@@ -50,7 +51,7 @@ class History:
         self.run = run
         self.transactions = []
         self.records = None
-        run.cluster.create(run.topic)
+        run.cluster.create(run.topic, partitions=PARTITIONS)
 
     def add(self, inputs):
         self.transactions.append(Transaction(f"transaction-{len(self.transactions)}", inputs))
@@ -80,7 +81,7 @@ class History:
             problem = f"{transaction.name} is {transaction.outcome.value}, but the partitions have it {found} times"
             assert set(found) in allowed[transaction.outcome], problem
         assert not counts, f"nobody has written {list(counts)}"
-        compare(sorted(self.run.cluster.administer("consume", self.run.topic).splitlines()), sorted(values))
+        compare(sorted(self.run.cluster.values(self.run.topic)), sorted(values))
         return values
 
 
@@ -90,7 +91,7 @@ class Writer:
     def __init__(self, history, name, servers=None, timeout_ms=TIMEOUT_MS, send_ms=SEND_MS):
         self.history, self.run = history, history.run
         self.settings = {"id": f"{self.run.topic}-{name}", "timeout_ms": timeout_ms, "send_ms": send_ms}
-        self.driver = self.run.driver(servers or self.run.cluster.servers)
+        self.driver = self.run.driver(servers)
         self.current = None
         self.start()
 
@@ -175,7 +176,7 @@ class Writer:
         raise AssertionError(f"none of {ATTEMPTS_MAX} transactions was committed")
 
     def note(self, error):
-        with open(f"{self.run.folder}/logs/{self.run.topic}-errors.log", "a") as log:
+        with open(self.run.sandbox.folder / "errors.log", "a") as log:
             print(f"{self.current.name}: {error}", file=log)
 
 

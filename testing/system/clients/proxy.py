@@ -7,16 +7,19 @@ To delay a request, the proxy closes the client's side and keeps the node's side
 connection, and the node later gets the request on the old one. A network does the same when it recovers from a loss.
 """
 
+import concurrent.futures
 import contextlib
 import enum
-import itertools
 import math
 import socket
 import threading
 
+from system.harness.network import shut
+from system.harness.processes import background
+
 NODE_HOST = "127.0.0.1"
 # As long as the address of the nodes, so no length in an answer changes.
-HOSTS = itertools.cycle([f"127.0.{third}.{fourth}" for third in range(1, 10) for fourth in range(1, 10)])
+HOSTS = [f"127.0.{third}.{fourth}" for third in range(1, 10) for fourth in range(1, 10)]
 # Longest wait for the answer to a late request.
 ANSWER_SECONDS = 10
 
@@ -39,18 +42,6 @@ def frames(connection):
             yield length + stream.read(int.from_bytes(length, "big"))
 
 
-def shut(connection):
-    with contextlib.suppress(OSError):
-        connection.shutdown(socket.SHUT_RDWR)
-    connection.close()
-
-
-def spawn(work, *arguments):
-    thread = threading.Thread(target=work, args=arguments, daemon=True)
-    thread.start()
-    return thread
-
-
 class Link:
     """The two connections between a client and a node."""
 
@@ -58,7 +49,7 @@ class Link:
         self.client, self.node = client, node
         # The last request, if the client gets no answer to it.
         self.last = None
-        self.answers = spawn(self.pass_answers, host)
+        self.answers = background(self.pass_answers, host)
 
     def pass_answers(self, host):
         for answer in frames(self.node):
@@ -72,30 +63,30 @@ class Link:
         """Returns when the node has answered, or is gone."""
         with contextlib.suppress(OSError):
             self.node.sendall(self.last)
-        self.answers.join(ANSWER_SECONDS)
+        concurrent.futures.wait([self.answers], ANSWER_SECONDS)
         shut(self.node)
 
 
 class Proxy:
-    """Passes everything on until `disturb` is called. Leaving the context closes its ports."""
+    """Passes everything on until `disturb` is called."""
 
     def __init__(self, servers):
-        self.host = next(HOSTS)
+        ports = [int(server.split(":")[1]) for server in servers.split(",")]
+        # Other processes have proxies for the same cluster.
+        for host in HOSTS:
+            with contextlib.suppress(OSError):
+                self.host, self.listeners = host, [socket.create_server((host, port)) for port in ports]
+                break
         self.servers = servers.replace(NODE_HOST, self.host)
         self.lock = threading.Lock()
         self.api, self.fate, self.count = None, Fate.PASS, 0
         self.held, self.release_at = [], None
         # Requests that were sent late, by API.
         self.late = dict.fromkeys(Api, 0)
-        ports = [int(server.split(":")[1]) for server in servers.split(",")]
-        self.listeners = [socket.create_server((self.host, port)) for port in ports]
         for listener, port in zip(self.listeners, ports):
-            spawn(self.accept, listener, port)
+            background(self.accept, listener, port)
 
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
+    def close(self):
         for connection in self.listeners + [link.node for _, link in self.held]:
             shut(connection)
 
@@ -120,9 +111,8 @@ class Proxy:
         self.release_at = api
 
     def accept(self, listener, port):
-        with contextlib.suppress(OSError):
-            while True:
-                spawn(self.serve, listener.accept()[0], port)
+        while True:
+            background(self.serve, listener.accept()[0], port)
 
     def fate_of(self, api):
         with self.lock:

@@ -1,4 +1,4 @@
-"""What each share consumer must be able to do. A scenario returns if it passed.
+"""What each share consumer must be able to do.
 
 The client under test only consumes. confluent-kafka creates the topics, configures the group, produces, and reads the
 dead letters. To show that a record does not come back, a scenario sends a last record, which must be the next one.
@@ -7,26 +7,21 @@ The Java client sometimes fetches once more than its application polls. So an id
 """
 
 import collections
-import concurrent.futures
-import subprocess
+import functools
 import time
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
-from confluent_kafka.admin import (
-    AdminClient,
-    AlterConfigOpType,
-    ConfigEntry,
-    ConfigResource,
-    NewPartitions,
-    NewTopic,
-    ResourceType,
-)
+import pytest
+from confluent_kafka.admin import NewPartitions, NewTopic
 
-import install
-from cluster import NODES, Cluster
-from driver import ClientError
-from features import Feature
-from scenarios import SECONDS_MAX, compare, until
+from system.clients.features import SHARE_CLIENTS, Feature
+from system.clients.run import LeaderChanged
+from system.harness import install, processes
+from system.harness.cluster import NODES
+from system.harness.driver import ClientError
+from system.harness.kafka import Kafka, compare, only, send
+from system.harness.processes import SECONDS_MAX, during, until
+
+pytestmark = pytest.mark.clients(SHARE_CLIENTS)
 
 LOCK_MS = "share.record.lock.duration.ms"
 FAILURES_MAX = "share.delivery.count.limit"
@@ -34,19 +29,14 @@ FAILURES_MAX = "share.delivery.count.limit"
 Delivery = collections.namedtuple("Delivery", "partition offset count value")
 
 
-class LeaderChanged(Exception):
-    """An election has ended the locks of a scenario that counts deliveries exactly. A busy machine may cause one."""
-
-
 class Queue:
-    """The topic of a run, with its share group and a topic for dead letters. No lock expires unless `settings` say so."""
+    """The topic of a run, with its share group and dead letters. No lock expires unless `settings` say so."""
 
     def __init__(self, run, settings=(), partitions=1, topic_settings=()):
-        self.run, self.letters_topic = run, f"dlq.{run.group}"
-        self.connection = {"bootstrap.servers": run.cluster.servers, "log_level": 0}
-        self.admin = AdminClient(self.connection)
-        self.producer = self.new_producer()
-        self.create(NewTopic(run.topic, partitions, config=dict(topic_settings)), NewTopic(self.letters_topic, 1))
+        self.run, self.kafka, self.letters_topic = run, Kafka(run.cluster.servers), f"dlq.{run.group}"
+        self.producer = self.kafka.producer()
+        for topic in NewTopic(run.topic, partitions, config=dict(topic_settings)), NewTopic(self.letters_topic, 1):
+            only(self.kafka.admin.create_topics([topic]))
         settings = {
             "share.auto.offset.reset": "earliest",
             LOCK_MS: 3_600_000,
@@ -54,49 +44,29 @@ class Queue:
             "errors.deadletterqueue.copy.record.enable": "true",
             **dict(settings),
         }
-        group = ConfigResource(ResourceType.GROUP, run.group)
-        for name, value in settings.items():
-            group.add_incremental_config(ConfigEntry(name, str(value), incremental_operation=AlterConfigOpType.SET))
-        results(self.admin.incremental_alter_configs([group]))
-
-    def create(self, *topics):
-        results(self.admin.create_topics(list(topics)))
-
-    def new_producer(self, settings=()):
-        return Producer({**self.connection, "enable.idempotence": True, **dict(settings)})
+        self.kafka.configure_group(run.group, settings)
 
     def send(self, values, producer=None, partition=0, **fields):
-        """Returns once all records are acknowledged."""
-        producer, errors = self.producer if producer is None else producer, []
-        fields.update(partition=partition, on_delivery=lambda error, _: errors.append(error))
-        for value in values:
-            producer.produce(self.run.topic, value, **fields)
-        assert producer.flush(SECONDS_MAX) == 0 and not any(errors), f"not sent: {set(map(str, errors))}"
+        send(
+            self.producer if producer is None else producer, values, topic=self.run.topic, partition=partition, **fields
+        )
+
+    def partitions(self):
+        return self.kafka.admin.list_topics(self.run.topic).topics[self.run.topic].partitions.values()
 
     def worker(self, records_max=500, record_limit=False, driver=None):
         return Worker(driver or self.run.client, self.run, records_max, record_limit)
 
     def holder(self):
         """A worker of confluent-kafka that locks exactly one record."""
-        return self.worker(1, driver=self.run.driver(line=install.python("confluent_share.py")(None)))
+        return self.worker(1, driver=self.run.driver(line=install.python("confluent_share.py")))
 
     def letters(self, count):
         """Waits for so many dead letters. Returns all that exist then, each as value and headers."""
-        settings = {"group.id": "audit", "enable.auto.commit": False, "enable.partition.eof": True}
-        consumer = Consumer({**self.connection, **settings})
-        consumer.assign([TopicPartition(self.letters_topic, 0, OFFSET_BEGINNING)])
-        found = []
-
-        def has_all():
-            while (message := consumer.poll(0.3)) is not None and not message.error():
-                found.append((message.value().decode(), {name: value.decode() for name, value in message.headers()}))
-            return message is not None and message.error().code() == KafkaError._PARTITION_EOF and len(found) >= count
-
-        try:
-            until(f"{count} dead letters", has_all)
-        finally:
-            consumer.close()
-        return found
+        found = until(
+            f"{count} dead letters", lambda: len(read := self.kafka.read(self.letters_topic)) >= count and read
+        )
+        return [(one.value().decode(), {name: value.decode() for name, value in one.headers()}) for one in found]
 
     def is_finished(self, worker):
         """Checks that no earlier record of partition 0 is ready."""
@@ -123,7 +93,9 @@ class Worker:
     def settle(self, verdict):
         """`verdict` is a type, or a function from a delivery to one. Returns the error or `None` of each partition."""
         types = [verdict(one) if callable(verdict) else verdict for one in self.held]
-        return {int(partition): error for partition, error in self.driver.settle(worker=self.number, types=types).items()}
+        return {
+            int(partition): error for partition, error in self.driver.settle(worker=self.number, types=types).items()
+        }
 
     def confirm(self, verdict):
         expected = {one.partition: None for one in self.held}
@@ -135,23 +107,16 @@ class Worker:
     def work(self, count, verdict="accept"):
         """Settles at least `count` deliveries, and returns them."""
         found = []
-
-        def has_all():
-            while len(found) < count and time.monotonic() < end and self.poll():
-                found.extend(self.held)
+        for _ in during(SECONDS_MAX):
+            if len(found) >= count:
+                return found
+            if self.poll():
+                found += self.held
                 self.confirm(verdict)
-            return len(found) >= count
-
-        end = time.monotonic() + SECONDS_MAX
-        until(f"{count} deliveries", has_all)
-        return found
+        raise AssertionError(f"only {len(found)} of {count} deliveries within {SECONDS_MAX} s")
 
     def stop(self):
         self.driver.stop(worker=self.number)
-
-
-def results(futures):
-    return [future.result(SECONDS_MAX) for future in futures.values()]
 
 
 def normalized(errors):
@@ -171,8 +136,9 @@ def numbers(count):
     return [f"{number:06}" for number in range(count)]
 
 
-def verdicts(run):
-    """A released record returns with the next count. A rejected one, and one that fails too often, become dead letters."""
+@pytest.mark.quick
+def test_verdicts(run):
+    """A released record returns with the next count. One that is rejected or fails too often becomes a dead letter."""
     queue = Queue(run, {FAILURES_MAX: 3})
     queue.send(["accept", "release", "reject"], headers={"own": "header"})
     worker = queue.worker()
@@ -188,7 +154,7 @@ def verdicts(run):
     worker.stop()
 
 
-def expiry(run):
+def test_expiry(run):
     """Another worker gets a record whose lock has expired. The first one learns that, and continues."""
     queue, started = Queue(run, {LOCK_MS: 4_000}), time.monotonic()
     queue.send(["slow"])
@@ -205,15 +171,15 @@ def expiry(run):
     until("the next record", lambda: ("next", 1) in counts(slow.work(1)))
 
 
-def renew(run):
+@pytest.mark.needs(Feature.RENEW)
+def test_renew(run):
     """A worker keeps a record for more than twice the duration of its lock."""
-    run.needs(Feature.RENEW)
     queue = Queue(run, {LOCK_MS: 4_000})
     queue.send(["long"])
     worker = queue.worker()
     worker.take()
-    other, end = queue.worker(), time.monotonic() + 10
-    while time.monotonic() < end:
+    other = queue.worker()
+    for _ in during(10):
         worker.confirm("renew")
         compare(other.poll(), [])
     worker.confirm("accept")
@@ -221,10 +187,10 @@ def renew(run):
     queue.is_finished(other)
 
 
-def max_records(run):
+def test_max_records(run):
     """Workers that ask for 10 records of a compressed batch of 2,000 lock only those, in each mode."""
     queue, values = Queue(run), numbers(2_000)
-    queue.send(values, queue.new_producer({"compression.type": "zstd", "linger.ms": 1_000}))
+    queue.send(values, queue.kafka.producer({"compression.type": "zstd", "linger.ms": 1_000}))
     modes = [False, True] if run.has(Feature.RECORD_LIMIT) else [False]
     workers = [queue.worker(10, record_limit) for record_limit in modes]
     compare([len(worker.take()) for worker in workers], [10] * len(modes))
@@ -234,7 +200,7 @@ def max_records(run):
     assert len(set(found)) == len(found) and set(counts(found)) <= set(first_deliveries(values)), found
 
 
-def backoff(run):
+def test_backoff(run):
     """The pause after a release doubles, and other records pass meanwhile."""
     queue = Queue(run, {"share.release.backoff.mode": "exponential", "share.release.backoff.ms": 1_000})
     queue.send(["failing"])
@@ -249,7 +215,7 @@ def backoff(run):
         assert time.monotonic() - released >= seconds, f"delivery {count} came early"
 
 
-def delayed(run):
+def test_delayed(run):
     """Records come in the order of their delivery times, and none before it."""
     queue = Queue(run, topic_settings={"delivery.delay.enable": "true"})
     worker = queue.worker()
@@ -267,7 +233,7 @@ def delayed(run):
     queue.is_finished(worker)
 
 
-def key_order(run):
+def test_key_order(run):
     """A record waits while an earlier one with its key is locked or released. Other keys pass."""
     queue = Queue(run, {"share.order": "key"})
     for value in ["a1", "a2", "b1", "b2", "a3"]:
@@ -282,10 +248,10 @@ def key_order(run):
     compare(counts(other.work(3)), [("a1", 2), ("a2", 1), ("a3", 1)])
 
 
-def committed(run):
+def test_committed(run):
     """With `read_committed`, a worker gets no aborted record, and waits for an open transaction."""
     queue = Queue(run, {"share.isolation.level": "read_committed"})
-    producer = queue.new_producer({"transactional.id": run.topic})
+    producer = queue.kafka.producer({"transactional.id": run.topic})
     producer.init_transactions(SECONDS_MAX)
     for value, end in [("aborted", producer.abort_transaction), ("kept", producer.commit_transaction)] * 2:
         producer.begin_transaction()
@@ -302,11 +268,11 @@ def committed(run):
     queue.is_finished(worker)
 
 
-def sixteen(run):
+def test_sixteen(run):
     """16 workers hold different records of one partition at the same time, and finish each record once."""
     queue, values, found = Queue(run), numbers(16 * 10 * 5), []
     queue.send(values)
-    workers = [queue.worker(10, run.has(Feature.RECORD_LIMIT)) for _ in range(16)]
+    workers = [queue.worker(10, record_limit) for record_limit in [run.has(Feature.RECORD_LIMIT)] * 16]
     for _ in range(4):
         for worker in workers:
             found += worker.take()
@@ -324,7 +290,7 @@ def sixteen(run):
     compare(sorted(counts(found)), first_deliveries(values))
 
 
-def stuck(run):
+def test_stuck(run):
     """One record stays locked while 100,000 behind it are finished."""
     queue, values = Queue(run), numbers(100_000)
     queue.send(["stuck"])
@@ -338,19 +304,15 @@ def stuck(run):
     compare(counts(holder.take()), [("stuck", 2)])
 
 
-def backlog(run):
+def test_backlog(run):
     """One node has all the work. A client that waited 500 ms at each of the others would exceed the time limit."""
     queue, values = Queue(run, partitions=12), numbers(2 * SECONDS_MAX)
-
-    def leaders():
-        return {one.leader for one in queue.admin.list_topics(run.topic).topics[run.topic].partitions.values()}
-
-    until("a leader on each node", lambda: leaders() == set(range(NODES)))
+    until("a leader on each node", lambda: {one.leader for one in queue.partitions()} == set(range(NODES)))
     queue.send(values)
     compare(counts(queue.worker(1, run.has(Feature.RECORD_LIMIT)).work(len(values))), first_deliveries(values))
 
 
-def poison(run):
+def test_poison(run):
     """A record kills each worker that gets it. It becomes a dead letter, and its neighbours do not."""
     queue, accepted = Queue(run, {FAILURES_MAX: 2}), []
     queue.send([*"abcd", "poison", *"efgh"])
@@ -360,7 +322,7 @@ def poison(run):
             accepted += worker.held
             worker.confirm("accept")
         assert count == 1 or len(worker.held) == 1, f"not alone: {worker.held}"
-        worker.driver.kill()
+        worker.driver.close()
     worker = queue.worker()
     accepted += worker.work(8 - len(accepted))
     compare(sorted(one.value for one in accepted), list("abcdefgh"))
@@ -368,7 +330,7 @@ def poison(run):
     compare([(value, headers["__dlq.errors.delivery.count"]) for value, headers in queue.letters(1)], [("poison", "2")])
 
 
-def added_partition(run):
+def test_added_partition(run):
     """A group that starts at the end of its topic gets the first record of a later partition."""
     queue = Queue(run, {"share.auto.offset.reset": "latest"})
     queue.send(["before"])
@@ -376,24 +338,24 @@ def added_partition(run):
     until("a record after the start", lambda: queue.send(["after"]) or worker.poll())
     assert "before" not in [one.value for one in worker.held]
     worker.confirm("accept")
-    results(queue.admin.create_partitions([NewPartitions(run.topic, 2)]))
-    until("the new partition", lambda: len(queue.admin.list_topics(run.topic).topics[run.topic].partitions) == 2)
-    queue.send(["added"], queue.new_producer(), partition=1)
+    only(queue.kafka.admin.create_partitions([NewPartitions(run.topic, 2)]))
+    until("the new partition", lambda: len(queue.partitions()) == 2)
+    queue.send(["added"], queue.kafka.producer(), partition=1)
     if not run.has(Feature.ADDED_PARTITIONS):
         worker.stop()
         worker = queue.worker()
     until("the record of the new partition", lambda: ("added", 1) in counts(worker.work(1)))
 
 
-def recreated_topic(run):
+def test_recreated_topic(run):
     """A group gets all records of a topic that is created again, and none of the deleted one."""
     queue = Queue(run)
     worker = queue.worker()
     queue.is_finished(worker)
     queue.send(["deleted"])
     worker.take()
-    run.cluster.recreate(run.topic)
-    queue.producer = queue.new_producer()
+    run.recreate()
+    queue.producer = queue.kafka.producer()
     queue.send(["new"])
     assert worker.settle("accept").get(0, "no result") is not None, "confirmed for a deleted topic"
     if not run.has(Feature.RECREATED_TOPICS):
@@ -402,66 +364,51 @@ def recreated_topic(run):
     compare(counts(worker.work(1)), [("new", 1)])
 
 
-def taken_name(run):
+def test_taken_name(run):
     """A worker gets an error if a consumer group has the name of its group."""
     queue = Queue(run)
     queue.send(["job"])
-    consumer = Consumer({**queue.connection, "group.id": run.group})
-    consumer.commit(offsets=[TopicPartition(run.topic, 0, 0)], asynchronous=False)
-    consumer.close()
-    try:
-        found = queue.worker().take()
-    except ClientError as error:
-        # librdkafka drops the message of the error.
-        assert "E2433" in str(error) or "GROUP_ID_NOT_FOUND" in str(error), error
-    else:
-        raise AssertionError(f"delivered: {found}")
+    queue.kafka.commit(run.group, [(run.topic, 0, 0)])
+    # librdkafka drops the message of the error.
+    with pytest.raises(ClientError, match="E2433|GROUP_ID_NOT_FOUND"):
+        queue.worker().take()
 
 
-def killed_nodes(run):
+@pytest.mark.kills
+def test_killed_nodes(run):
     """Two workers accept, release and reject while each node is killed in turn."""
     queue, sent, history = Queue(run, {FAILURES_MAX: 1_000, LOCK_MS: 10_000}, partitions=6), [], []
-    workers, is_done = [queue.worker(20, driver=run.driver()) for _ in range(2)], []
 
     def work(worker):
-        while not is_done:
-            asked = time.monotonic()
-            if worker.poll():
-                errors = worker.settle(verdict_of)
-                now = time.monotonic()
-                confirmed = {partition: now for partition, error in errors.items() if error is None}
-                history.extend((one, asked, confirmed.get(one.partition)) for one in worker.held)
+        asked = time.monotonic()
+        if worker.poll():
+            errors, now = worker.settle(verdict_of), time.monotonic()
+            confirmed = {partition: now for partition, error in errors.items() if error is None}
+            history.extend((one, asked, confirmed.get(one.partition)) for one in worker.held)
 
-    def raise_errors():
-        for one in filter(concurrent.futures.Future.done, working):
-            one.result()
-
-    def send():
+    def send_more():
         for partition in range(6):
             values = [str(number) for number in range(len(sent), len(sent) + 7)]
             queue.send(values, partition=partition)
             sent.extend(values)
         time.sleep(0.1)
-        raise_errors()
 
-    def is_finished():
-        raise_errors()
-        return {one.value for one, _, _ in list(history) if verdict_of(one) != "release"} == set(sent)
+    def finished():
+        for loop in loops:
+            loop.check()
+        return {one.value for one, _, _ in list(history) if verdict_of(one) != "release"}
 
-    with concurrent.futures.ThreadPoolExecutor() as threads:
-        working = [threads.submit(work, worker) for worker in workers]
-        try:
-            until("the first delivery", lambda: send() or history)
-            run.is_under_way.set()
-            while not run.is_over.is_set():
-                send()
-            send()
-            until("a last delivery of each record", is_finished)
-            rejected = sorted(value for value in sent if int(value) % 10 == 0)
-            compare(sorted(value for value, _ in queue.letters(len(rejected))), rejected)
-        finally:
-            is_done.append(True)
-    raise_errors()
+    loops = [run.sandbox.loop(functools.partial(work, queue.worker(20, driver=run.driver()))) for _ in range(2)]
+    until("the first delivery", lambda: send_more() or finished())
+    with run.cluster.killing_each() as killing:
+        while not killing.done():
+            send_more()
+    send_more()
+    until("a last delivery of each record", lambda: finished() == set(sent))
+    rejected = sorted(value for value in sent if int(value) % 10 == 0)
+    compare(sorted(value for value, _ in queue.letters(len(rejected))), rejected)
+    for loop in loops:
+        loop.close()
     check_history(history)
 
 
@@ -484,18 +431,6 @@ def check_history(history):
             assert not final or one.count < max(final), f"delivered after a confirmed accept or reject: {entries}"
 
 
-def test_tools(tidelog, folder, line, output):
-    """The program of an admin client has the checks. It gets the servers."""
-    cluster = Cluster(tidelog, folder)
-    try:
-        cluster.settle()
-        subprocess.run([*line, cluster.servers], stdout=output, stderr=output, timeout=2 * SECONDS_MAX, check=True)
-    finally:
-        cluster.down()
-
-
-# Every node is killed while these run.
-DISTURBED = [killed_nodes]
-ALL = [verdicts, expiry, renew, max_records, backoff, delayed, key_order, committed, sixteen, stuck, backlog, poison]
-ALL += [added_partition, recreated_topic, taken_name, *DISTURBED]
-QUICK = [verdicts]
+def test_java_share_admin(cluster):
+    """The program has the checks."""
+    processes.run(*install.java("ApacheShareAdmin"), cluster.start().settle().servers)

@@ -1,13 +1,18 @@
 """The scenarios of transactions. `history` has their applications and their checks."""
 
 import itertools
-import time
 
-from access import error_of
-from features import Feature
-from history import History, Processor, Writer, subscribe
-from proxy import Api, Fate, Proxy
-from scenarios import Sent, until
+import pytest
+
+from system.clients.features import Feature
+from system.clients.history import History, Processor, Writer, subscribe
+from system.clients.proxy import Api, Fate, Proxy
+from system.clients.run import Sent
+from system.harness.cluster import PARTITIONS
+from system.harness.driver import ClientError
+from system.harness.processes import during, until
+
+pytestmark = pytest.mark.needs(Feature.TRANSACTIONS)
 
 SHORT_TIMEOUT_MS = 5_000
 # Behind the proxy, a send fails after this time.
@@ -16,9 +21,13 @@ SHORT_SEND_MS = 3_000
 UNSTABLE_SECONDS = 4
 
 
-def commit(run):
+@pytest.fixture
+def history(run):
+    return History(run)
+
+
+def test_commit(history):
     """The records of a transaction appear with its commit, and an open transaction holds later records back."""
-    history = history_of(run)
     first, second = Writer(history, "first"), Writer(history, "second")
     before = first.complete(first.commit)
     first.open()
@@ -28,9 +37,9 @@ def commit(run):
     history.verify(behind)
 
 
-def abort(run):
+@pytest.mark.quick
+def test_abort(history):
     """Aborted transactions overlap each other and a committed one. Their records never appear."""
-    history = history_of(run)
     first, second = Writer(history, "first"), Writer(history, "second")
     first.open()
     second.complete(second.abort)
@@ -41,36 +50,38 @@ def abort(run):
     history.verify(first.complete(first.commit))
 
 
-def zombie(run):
+def test_zombie(history):
     """A new producer takes over an id. The former one can neither commit nor write."""
-    history = history_of(run)
     first = Writer(history, "shared")
     fenced = first.open()
     second = Writer(history, "shared")
     second.complete(second.commit)
-    error_of(first.driver.commit)
+    with pytest.raises(ClientError):
+        first.driver.commit()
     second.begin()
     second.write([0])
     first.start()
     first.complete(first.commit)
-    error_of(second.write, partitions=[1])
+    with pytest.raises(ClientError):
+        second.write([1])
     assert not set(fenced.values) & set(history.verify(first.complete(first.commit)))
 
 
-def timeout(run):
+def test_timeout(history):
     """A producer stalls. Its transaction is aborted, readers continue, and its commit fails."""
-    history = history_of(run)
     other = Writer(history, "other")
     stalled = Writer(history, "stalled", timeout_ms=SHORT_TIMEOUT_MS, send_ms=SHORT_TIMEOUT_MS)
     stalled.open()
     history.read_to(other.complete(other.commit))
-    error_of(stalled.driver.commit)
+    with pytest.raises(ClientError):
+        stalled.driver.commit()
     history.verify(other.complete(other.commit))
 
 
-def process(run):
+@pytest.mark.needs(Feature.TRANSACTION_OFFSETS)
+def test_process(run, history):
     """Read-process-write. The application commits, aborts and crashes, and each input has one output."""
-    history, sent = history_of(run, Feature.TRANSACTION_OFFSETS), inputs(run)
+    sent = inputs(run)
     first = Processor(history, "shared", sent.topic)
     until("the first has inputs", first.take)
     first.complete(first.commit)
@@ -79,52 +90,53 @@ def process(run):
     until("the first has inputs again", first.take)
     first.complete(first.commit)
     first.open()
-    first.driver.kill()
+    first.driver.close()
     Processor(history, "shared", sent.topic).finish(sent)
 
 
-def handover(run):
+@pytest.mark.needs(Feature.STABLE_OFFSETS)
+def test_handover(run, history):
     """Partitions move while their offsets are in an open transaction. The next member waits for its outcome."""
-    history, sent = history_of(run, Feature.STABLE_OFFSETS), inputs(run)
+    sent = inputs(run)
     first = Processor(history, "first", sent.topic)
     until("the first has inputs", first.take)
     first.open()
     # Its consumer leaves the group, and its producer stays.
     subscribe(first.driver, f"{run.group}-other", sent.topic)
     second = Processor(history, "second", sent.topic)
-    end = time.monotonic() + UNSTABLE_SECONDS
-    while time.monotonic() < end:
+    for _ in during(UNSTABLE_SECONDS):
         assert not set(first.taken) & set(second.take()), "the next member has read the records again"
     first.commit()
     second.finish(sent)
 
 
-def late(run):
+@pytest.mark.needs(Feature.REPEATED_TRANSACTIONS)
+def test_late(run, history):
     """Requests arrive during the next transaction. No aborted read, lost write or torn transaction follows."""
-    history = history_of(run, Feature.REPEATED_TRANSACTIONS)
-    with Proxy(run.cluster.servers) as proxy:
-        writer = Writer(history, "late", servers=proxy.servers, send_ms=SHORT_SEND_MS)
-        for anomaly in ANOMALIES:
-            writer.commit_one()
-            anomaly(writer, proxy)
-        assert all(proxy.late.values()), f"the proxy has delivered too little late: {proxy.late}"
-        history.verify(writer.commit_one())
+    proxy = run.sandbox.own(Proxy(run.cluster.servers))
+    writer = Writer(history, "late", servers=proxy.servers, send_ms=SHORT_SEND_MS)
+    for anomaly in ANOMALIES:
+        writer.commit_one()
+        anomaly(writer, proxy)
+    assert all(proxy.late.values()), f"the proxy has delivered too little late: {proxy.late}"
+    history.verify(writer.commit_one())
 
 
-def late_failover(run):
+@pytest.mark.needs(Feature.TRANSACTION_OFFSETS)
+@pytest.mark.kills
+def test_late_failover(run, history):
     """Read-process-write with such requests, while each node is killed."""
-    history, sent = history_of(run, Feature.TRANSACTION_OFFSETS), inputs(run, 50)
-    with Proxy(run.cluster.servers) as proxy:
-        processor = Processor(history, "late", sent.topic, servers=proxy.servers, send_ms=SHORT_SEND_MS)
-        until("the processor has inputs", processor.take)
-        processor.commit_one()
-        run.is_under_way.set()
+    sent, proxy = inputs(run, 50), run.sandbox.own(Proxy(run.cluster.servers))
+    processor = Processor(history, "late", sent.topic, servers=proxy.servers, send_ms=SHORT_SEND_MS)
+    until("the processor has inputs", processor.take)
+    processor.commit_one()
+    with run.cluster.killing_each() as killing:
         for count, anomaly in enumerate(itertools.cycle(ANOMALIES)):
-            if run.is_over.is_set() and count >= len(ANOMALIES):
+            if killing.done() and count >= len(ANOMALIES):
                 break
             anomaly(processor, proxy)
             processor.attempt(processor.commit)
-        processor.finish(sent)
+    processor.finish(sent)
 
 
 def late_commit(writer, proxy):
@@ -158,24 +170,10 @@ def lost_answer(writer, proxy):
     writer.attempt(writer.commit)
 
 
-def history_of(run, *features):
-    for feature in (Feature.TRANSACTIONS, *features):
-        run.needs(feature)
-    return History(run)
-
-
 def inputs(run, count=10):
     """Fills another topic with `count` records in each partition."""
-    sent = Sent(run)
-    sent.topic = f"{run.topic}-in"
-    run.cluster.create(sent.topic)
-    sent.more(count)
-    return sent
+    run.cluster.create(f"{run.topic}-in", partitions=PARTITIONS)
+    return Sent(run, count, topic=f"{run.topic}-in")
 
 
 ANOMALIES = [late_commit, late_abort, late_batch, lost_answer]
-# The gate has time only for these.
-QUICK = [abort]
-# Every node is killed while these run.
-DISTURBED = [late_failover]
-ALL = [commit, abort, zombie, timeout, process, handover, late, *DISTURBED]

@@ -41,7 +41,7 @@ import org.apache.kafka.common.resource.ResourcePattern;
 import org.apache.kafka.common.resource.ResourcePatternFilter;
 import org.apache.kafka.common.resource.ResourceType;
 
-/** Makes the calls of Kafka's command line tools. {@code management.py} describes the arguments. */
+/** Makes the calls of Kafka's command line tools. {@code test_admin.py} has the arguments. */
 public final class ApacheAdmin {
     private static final long MILLISECONDS_MAX = 120_000;
 

@@ -11,7 +11,7 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
-/** A load of {@code quotas.py} for the Java client. {@code quota_load.py} describes the arguments. */
+/** A load of {@code test_quotas.py} for the Java client. {@code quota_load.py} describes the arguments. */
 public final class QuotaLoad {
     private static final byte[] VALUE = new byte[1_024];
     private static final int IN_FLIGHT = 5;

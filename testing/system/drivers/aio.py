@@ -32,16 +32,12 @@ class Client:
 
     def __getattr__(self, command):
         coroutine = getattr(type(self), f"_{command}")
-        return lambda **request: asyncio.run_coroutine_threadsafe(
-            coroutine(self, **request), self.loop
-        ).result()
+        return lambda **request: asyncio.run_coroutine_threadsafe(coroutine(self, **request), self.loop).result()
 
     async def _send(self, topic, partition, codec, records):
         if codec not in self.producers:
             self.producers[codec] = AIOKafkaProducer(
-                **self.settings,
-                compression_type=None if codec == "none" else codec,
-                enable_idempotence=True,
+                **self.settings, compression_type=None if codec == "none" else codec, enable_idempotence=True
             )
             await self.producers[codec].start()
         sent = [
@@ -59,9 +55,7 @@ class Client:
     async def _read(self, topic, partition):
         place = TopicPartition(topic, partition)
         # With "latest", a reset that has begun before overwrites the position of `seek_to_beginning`.
-        consumer = AIOKafkaConsumer(
-            **self.settings, enable_auto_commit=False, auto_offset_reset="earliest"
-        )
+        consumer = AIOKafkaConsumer(**self.settings, enable_auto_commit=False, auto_offset_reset="earliest")
         await consumer.start()
         consumer.assign([place])
         end = (await consumer.end_offsets([place]))[place]

@@ -161,8 +161,13 @@ class Client:
         self.member.leave()
 
     def transactional(self, id, timeout_ms, send_ms):
-        times = {"transaction.timeout.ms": timeout_ms, "message.timeout.ms": send_ms, "reconnect.backoff.max.ms": RECONNECT_MS}
-        # With the default strategy, librdkafka 2.16.0 may never return from `send_offsets_to_transaction`: docs/applications/transactions.md.
+        times = {
+            "transaction.timeout.ms": timeout_ms,
+            "message.timeout.ms": send_ms,
+            "reconnect.backoff.max.ms": RECONNECT_MS,
+        }
+        # With the default strategy, librdkafka 2.16.0 may never return from `send_offsets_to_transaction`:
+        # docs/applications/transactions.md.
         self.producer = Producer(self.servers | times | {"transactional.id": id, "metadata.recovery.strategy": "none"})
         self.producer.init_transactions(SECONDS_MAX)
 

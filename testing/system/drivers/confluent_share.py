@@ -3,7 +3,6 @@
 import sys
 
 from confluent_kafka import AcknowledgeType, KafkaException, ShareConsumer
-
 from serve import POLL_MS, SECONDS_MAX, decode, serve
 
 

@@ -25,8 +25,8 @@ class Listener(ConsumerRebalanceListener):
 class LostRequests(logging.Handler):
     """Gives up a call of a transaction whose request the client has lost.
 
-    kafka-python 3.0.12 may drop such a request while a node fails, and its call then never returns. It logs a warning, and
-    only after that does a call get a deadline. So a node that never answers still fails the test.
+    kafka-python 3.0.12 may drop such a request while a node fails, and its call then never returns. It logs a warning,
+    and only after that does a call get a deadline. So a node that never answers still fails the test.
     """
 
     WARNING = "Got an exception when trying to find a node"
@@ -78,10 +78,7 @@ class Client:
     def send(self, topic, partition, codec, records):
         if codec not in self.producers:
             self.producers[codec] = KafkaProducer(
-                **self.settings,
-                compression_type=None if codec == "none" else codec,
-                acks="all",
-                linger_ms=5,
+                **self.settings, compression_type=None if codec == "none" else codec, acks="all", linger_ms=5
             )
         sent = [
             self.producers[codec].send(
@@ -187,7 +184,9 @@ class Client:
         return [(record.partition, record.offset, decode(record.value)) for records in found for record in records]
 
     def stage(self, topic, positions):
-        offsets = {TopicPartition(topic, partition): OffsetAndMetadata(offset, "", -1) for partition, offset in positions}
+        offsets = {
+            TopicPartition(topic, partition): OffsetAndMetadata(offset, "", -1) for partition, offset in positions
+        }
         LOST.call(self.producer.send_offsets_to_transaction, offsets, self.consumer.group_metadata())
 
     @property

@@ -66,11 +66,7 @@ class Client:
         return records
 
     def join(self, group, topic, reset, session_ms, heartbeat_ms):
-        settings = {
-            "auto.offset.reset": reset,
-            "session.timeout.ms": session_ms,
-            "heartbeat.interval.ms": heartbeat_ms,
-        }
+        settings = {"auto.offset.reset": reset, "session.timeout.ms": session_ms, "heartbeat.interval.ms": heartbeat_ms}
         self.member = Member(self.servers, group, topic, settings)
 
     def poll(self):
@@ -92,7 +88,9 @@ class Client:
 
     def write(self, topic, records):
         line = ["kcat", "-P", "-m", str(SECONDS_MAX), "-b", self.servers, "-t", topic, "-K", "\t", *self.options]
-        self.producer = self.producer or subprocess.Popen(line, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        self.producer = self.producer or subprocess.Popen(
+            line, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+        )
         self.producer.stdin.write("".join(f"{key_for(partition)}\t{value}\n" for partition, value in records) + PADDING)
         self.producer.stdin.flush()
         # kcat does not report an acknowledgement, so a second one looks for the records.

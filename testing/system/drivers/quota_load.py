@@ -1,4 +1,4 @@
-"""A load of `quotas.py` for librdkafka: several clients with one client id, each as fast as it can.
+"""A load of `test_quotas.py` for librdkafka: several clients with one client id, each as fast as it can.
 
 Usage: quota_load.py SERVERS produce|consume TOPIC CLIENT_ID CONNECTIONS SIZE ACKS SECONDS
 

@@ -28,7 +28,7 @@ The drivers of clients with transactions have these commands, for `history.py`:
 | `take` | | its next records as partition, offset and value, after waiting a moment for the first one |
 | `stage` | topic, positions | adds its offsets to the transaction. A position is a partition and its next offset |
 
-The drivers of share consumers have only these commands, for `queues.py` and `../queues/jobs.py`:
+The drivers of share consumers have only these commands, for `test_queues.py` and `test_jobs.py`:
 
 | command | arguments | result |
 |---|---|---|
@@ -37,7 +37,7 @@ The drivers of share consumers have only these commands, for `queues.py` and `..
 | `settle` | worker, types | commits `accept`, `release`, `reject` or `renew` for each of those records. Returns the error or null of each partition |
 | `stop` | worker | closes its sessions, and leaves the group |
 
-The drivers for confluent-kafka and Java have three more commands, for `leader_changes.py`:
+The drivers for confluent-kafka and Java have three more commands, for `test_leader_changes.py`:
 
 | command | arguments | result |
 |---|---|---|
@@ -45,7 +45,7 @@ The drivers for confluent-kafka and Java have three more commands, for `leader_c
 | `delivered` | | the number of records that were reported as delivered |
 | `finish` | | ends the stream and waits for all reports. Returns the delivered values, and the errors |
 
-The drivers for confluent-kafka and kafka-python have the command `rebalances`, for `rolling_restart.py`. It
+The drivers for confluent-kafka and kafka-python have the command `rebalances`, for `test_rolling_restart.py`. It
 returns how often the client has told the member that it gets or loses partitions.
 
 The `topic` of `join` is a pattern if it begins with `^`. Only clients with `group.protocol=consumer` need

@@ -1,162 +1,173 @@
-"""Provokes faults on real nodes, and lets the doctor heal them. See docs/operations/doctor.md.
+"""An operator with a cluster and a Prometheus, who does what the doctor says. See docs/operations/doctor.md.
 
 For each fault:
 1. The cluster is healthy, and no alert for a finding fires.
 2. After the fault, the verdict has the expected finding, and Prometheus fires its alert.
-3. The test runs the commands that `tidelog doctor --json` prints, and nothing else, until it finds nothing.
+3. The operator runs the commands that `tidelog doctor --json` prints, and nothing else, until it finds nothing.
    If the fault needs a person, the doctor must say so, and the test plays that person first.
 4. The verdict is healthy, the alert has ended, and the acknowledged records are there.
+
+Each test has its own network and mount namespaces. So its ports are fixed, and it may mount disks and drop packets.
+The root of `unshare --map-root-user --net --mount` is enough for that.
 """
 
-import argparse
-import concurrent.futures
+import contextlib
+import glob
 import json
 import os
-import pathlib
+import pty
 import re
 import shlex
-import shutil
-import subprocess
-import sys
-import time
 
-from cluster import Cluster, system, wait
-from scenarios import FAULTS
+import pytest
 
-PROGRAMS = {"prometheus": "prometheus", "faketime": "faketime", "nft": "nftables", "ip": "iproute2", "kcat": "kcat"}
-NAMESPACES = ["unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child"]
+from system.harness.kafka import compare
+from system.harness.namespaces import namespace
+from system.harness.processes import SECONDS_MAX, run, until, write_script
+from system.harness.prometheus import Prometheus
+
+BASE_PORT = 7400
+RECORDS = 2000
 EXIT_CODES = {"healthy": 0, "unknown": 3, "degraded": 4, "unavailable": 5, "data_lost": 6}
 COMMANDS_MAX = 8
-PERSONS_MAX = 10
 
 
-def doctor(cluster):
-    done = cluster.run("--json", "doctor", check=False)
-    report = json.loads(done.stdout)
-    print(json.dumps(report, indent=1), flush=True)
-    assert done.returncode == EXIT_CODES[report["level"]], f"exit code {done.returncode} for {report['level']}"
-    for finding in report["findings"]:
-        assert finding["risk"] and finding["summary"], finding
-    return report["findings"]
+@pytest.fixture
+def operator(cluster):
+    cluster.enter_context(namespace("net"))
+    cluster.enter_context(namespace("mnt"))
+    run("mount", "-t", "tmpfs", "shm", "/dev/shm")
+    return Operator(cluster)
+
+
+class Operator:
+    def __init__(self, cluster):
+        # `sent` has the acknowledged records of each channel.
+        self.cluster, self.sent, self.commands = cluster, {}, []
+
+    def start(self, *options, nodes=3, settings=()):
+        """Starts the nodes, and fills the channel `orders`."""
+        settings = {"checkpoint.seconds": 1, **dict(settings)}
+        self.cluster.start("--base-port", BASE_PORT, *options, nodes=nodes, settings=settings, server=self.server())
+        self.prometheus = Prometheus(self.cluster, is_impatient=True)
+        self.fill("orders", partitions=2)
+
+    def server(self):
+        """A program that starts tidelogd, with a false clock if the node's folder has a file `clock`."""
+        libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+        assert libraries, "Debian's package `faketime` is not installed"
+        clock = "FAKETIME_TIMESTAMP_FILE=clock FAKETIME_CACHE_DURATION=1 FAKETIME_DONT_FAKE_MONOTONIC=1"
+        # Many clusters share the processors, and a late heartbeat must not cause an election.
+        script = f"export TIDELOG_RAFT_TICK_MS=150\n[ -e clock ] && export LD_PRELOAD={libraries[0]} {clock}\n"
+        program = shlex.quote(str(self.cluster.programs / "tidelogd"))
+        return write_script(self.cluster.folder / "server", f'{script}exec {program} "$@"')
+
+    def fill(self, channel, *options, partitions=1):
+        self.cluster.create(channel, "--segment-bytes", "64KiB", *options, partitions=partitions)
+        self.send(channel)
+        self.wait_for_quiet()
+
+    def send(self, channel):
+        sent = self.sent.setdefault(channel, [])
+        records = [f"{channel} {number:06} {'.' * 80}" for number in range(len(sent), len(sent) + RECORDS)]
+        self.cluster.run("produce", channel, "--batch-records", 50, given="\n".join(records))
+        sent += records
+
+    def false_clock(self, node):
+        """Returns the file with the seconds by which the node's clock is wrong."""
+        clock = self.cluster.node(node) / "clock"
+        clock.write_text("+0")
+        self.cluster.restart(node)
+        self.wait_for_quiet()
+        return clock
+
+    def verdict(self):
+        """Waits for one, because on a busy machine no node may answer in time."""
+        return until("a verdict", lambda: "nodes" in (health := self.cluster.report("health")) and health)
+
+    def alerts(self):
+        """The firing alerts by the kind of their finding. That of a missing verdict is `unknown`."""
+        kinds = {"TidelogVerdictUnknown": "unknown"}
+        return {one.get("kind", kinds.get(one["alertname"])): one["alertname"] for one in self.prometheus.alerts()}
+
+    def wait_for_quiet(self):
+        until("a healthy cluster", lambda: not self.cluster.findings())
+        until("the first scrape", lambda: self.prometheus.values("tidelog_health_level"))
+        until("no alert for a finding", lambda: not any(self.alerts()))
+
+    def notices(self, kind):
+        until(f"the finding {kind}", lambda: kind in self.cluster.findings())
+        print(until(f"an alert for {kind}", lambda: self.alerts().get(kind)), "fires")
+
+    def heals(self, kind, loses=None):
+        """`loses` names the channel that may lose records, and the doctor must say so.
+
+        It is empty if only the nodes cannot know that all records are left.
+        """
+        self.notices(kind)
+        self.recover(kind, loses)
+        assert self.commands, "the fault has ended without a command"
+
+    @contextlib.contextmanager
+    def needs_person(self, kind):
+        """The block does what the doctor has asked for."""
+        self.notices(kind)
+        findings = self.doctor()
+        assert kind in [finding["kind"] for finding in steps_of(findings, "person")], "it asks for no person"
+        assert not steps_of(findings, "run"), "it prints a command that cannot help"
+        yield
+        self.recover(kind, None)
+
+    def doctor(self):
+        done = self.cluster.attempt("--json", "doctor")
+        with open(self.cluster.folder / "doctor.log", "a") as log:
+            log.write(done.stdout)
+        report = json.loads(done.stdout)
+        assert done.returncode == EXIT_CODES[report["level"]]
+        assert all(finding["risk"] and finding["summary"] for finding in report["findings"])
+        return report["findings"]
+
+    def recover(self, kind, loses):
+        levels = set()
+
+        def finds_nothing():
+            findings = self.doctor()
+            levels.update(finding["level"] for finding in findings)
+            pasted = [finding["next"]["command"] for finding in steps_of(findings, "run")]
+            assert not re.search(r"channel (delete|trim)|replace-node.*--force", " ".join(pasted)), (
+                "they give records up"
+            )
+            # Only a person gives records up. This one has nothing to save.
+            tasks = " ".join(finding["next"]["task"] for finding in steps_of(findings, "person"))
+            typed = [shlex.split(command)[1:] for command in re.findall(r"Only then [^`]*`([^`]+)`", tasks)]
+            for command in dict.fromkeys(pasted + [shlex.join(self.cluster.line(*words)) for words in typed]):
+                self.paste(command)
+            return not findings
+
+        until("the doctor finds nothing", finds_nothing)
+        assert ("data_lost" in levels) == (loses is not None), "the doctor must announce a loss, and only a real one"
+        until("a healthy verdict", lambda: not self.cluster.findings())
+        until("the end of the alert", lambda: kind not in self.alerts())
+        channels = [channel["name"] for channel in self.cluster.json("channel", "list")["channels"]]
+        for channel, sent in self.sent.items():
+            read = sorted(self.cluster.values(channel)) if channel in channels else []
+            compare(read, sent[len(sent) - len(read) :] if channel == loses else sent)
+        self.send("orders")
+
+    def paste(self, command):
+        """Runs a command as an operator would: in a shell, elsewhere, and ready to confirm a recovery."""
+        print(f"$ {command}")
+        self.commands.append(command)
+        assert len(self.commands) <= COMMANDS_MAX, "the commands do not help"
+        keyboard, terminal = pty.openpty()
+        os.write(keyboard, b"accept the loss\n")
+        shell = self.cluster.spawn("shell", "sh", "-c", command, stdin=terminal, cwd="/", env=self.cluster.variables)
+        code = shell.wait(SECONDS_MAX)
+        os.close(keyboard)
+        os.close(terminal)
+        # `health` ends with the verdict, which may have further findings.
+        assert code in (EXIT_CODES.values() if " health --acknowledge " in command else [0]), shell.output()
 
 
 def steps_of(findings, action):
     return [finding for finding in findings if finding["next"]["action"] == action]
-
-
-def heal(cluster):
-    """Runs the doctor's commands until it finds nothing. Returns them, and whether it has announced a loss."""
-    commands, is_announced = [], False
-
-    def one_round():
-        nonlocal is_announced
-        findings = doctor(cluster)
-        is_announced |= any(finding["level"] == "data_lost" for finding in findings)
-        pasted = [finding["next"]["command"] for finding in steps_of(findings, "run")]
-        assert not re.search(r"channel (delete|trim)|replace-node.*--force", " ".join(pasted)), f"they give records up: {pasted}"
-        # Only a person gives records up. This one has nothing to save.
-        tasks = " ".join(finding["next"]["task"] for finding in steps_of(findings, "person"))
-        typed = [shlex.split(command)[1:] for command in re.findall(r"Only then [^`]*`([^`]+)`", tasks)]
-        for command in dict.fromkeys(pasted + [shlex.join(cluster.line(*words)) for words in typed]):
-            commands.append(command)
-            assert len(commands) <= COMMANDS_MAX, f"the commands do not help: {commands}"
-            cluster.paste(command)
-        return not findings
-
-    wait("the doctor to find nothing", one_round)
-    return commands, is_announced
-
-
-def check_records(cluster, loses):
-    channels = [channel["name"] for channel in cluster.json("channel", "list")["channels"]]
-    for channel, sent in cluster.sent.items():
-        read = sorted(cluster.run("consume", channel).stdout.splitlines()) if channel in channels else []
-        expected = sent[len(sent) - len(read) :] if channel == loses else sent
-        assert read == expected, f"{channel} has {len(read)} records, or other ones than the {len(sent)} that were sent"
-    cluster.send("orders")
-
-
-def short(command):
-    """The names of the programs and subcommands in a command."""
-    names = []
-    for part in command.split(" && "):
-        words = shlex.split(part)
-        own = [word for word in words[1:] if re.fullmatch(r"[a-z][a-z-]+|--acknowledge|--force|-[A-Z]+", word)]
-        own = own[:2] + [word for word in own[2:] if word.startswith("-")]
-        names.append(" ".join((own if words[0].endswith("tidelog") else [words[0], *own])))
-    return " && ".join(names)
-
-
-def provoke(fault, tidelog, folder):
-    """Runs one fault, inside of its namespaces. Returns the alert and what has healed it."""
-    system("ip", "link", "set", "lo", "up")
-    system("mount", "-t", "tmpfs", "shm", "/dev/shm")
-    cluster = Cluster(tidelog, folder)
-    steps = fault.steps(cluster)
-    next(steps)
-    wait("a healthy cluster", lambda: not cluster.kinds())
-    wait("the first scrape", lambda: cluster.query("tidelog_health_level"))
-    wait("no alert for a finding", lambda: not any(cluster.alerts()))
-    next(steps, None)
-    wait(f"the finding {fault.kind}", lambda: fault.kind in cluster.kinds())
-    alert = wait(f"an alert for {fault.kind}", lambda: cluster.alerts().get(fault.kind))
-    if fault.asks:
-        findings = doctor(cluster)
-        assert fault.asks in [finding["kind"] for finding in steps_of(findings, "person")], "it asks for no person"
-        assert not steps_of(findings, "run"), "it prints a command that cannot help"
-        next(steps, None)
-    commands, is_announced = heal(cluster)
-    assert commands or fault.asks, "the fault has ended without a command"
-    assert is_announced == (fault.loses is not None), f"the doctor has announced a loss: {is_announced}"
-    wait("a healthy verdict", lambda: not cluster.kinds())
-    wait("the end of the alert", lambda: fault.kind not in cluster.alerts())
-    check_records(cluster, fault.loses)
-    return alert, "; ".join(["a person"] * bool(fault.asks) + [short(command) for command in commands])
-
-
-def run_apart(fault, tidelog, folder):
-    """Returns the row of the table, and whether the fault has passed. The folder of a failed one stays."""
-    folder, started = folder / fault.name, time.monotonic()
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir(parents=True)
-    line = [*NAMESPACES, sys.executable, "-B", __file__, "--inside", tidelog, folder, fault.name]
-    environment = {name: value for name, value in os.environ.items() if not name.lower().endswith(("_profile", "_proxy"))}
-    with open(folder / "output", "w") as output:
-        passed = subprocess.run(line, stdout=output, stderr=output, env=environment).returncode == 0
-    last = (folder / "output").read_text().strip().rpartition("\n")[2]
-    alert, healed = json.loads(last) if passed else ("-", f"FAILED, see {folder}/output: {last[:200]}")
-    if passed:
-        shutil.rmtree(folder)
-    print(f"{fault.name}: {healed}", file=sys.stderr, flush=True)
-    return [fault.name, fault.kind, alert, f"{time.monotonic() - started:.0f} s", healed], passed
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("tidelog", type=lambda path: pathlib.Path(path).resolve())
-    parser.add_argument("folder", type=lambda path: pathlib.Path(path).resolve())
-    parser.add_argument("names", nargs="*", help="only these faults: " + ", ".join(fault.name for fault in FAULTS))
-    parser.add_argument("--jobs", type=int, default=4, help="faults at a time")
-    parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
-    given = parser.parse_intermixed_args()
-    chosen = [fault for fault in FAULTS if fault.name in given.names or not given.names]
-    if len(chosen) < len(set(given.names)):
-        parser.error("unknown fault; --help lists all")
-    if given.inside:
-        return print(json.dumps(provoke(chosen[0], given.tidelog, given.folder)))
-    os.environ["PATH"] += ":/usr/sbin:/sbin"
-    if missing := [package for program, package in PROGRAMS.items() if not shutil.which(program)]:
-        sys.exit(f"error: install these Debian packages first: {' '.join(missing)}")
-    assert sum(bool(fault.asks) for fault in FAULTS) <= PERSONS_MAX
-    with concurrent.futures.ThreadPoolExecutor(given.jobs) as pool:
-        results = list(pool.map(lambda fault: run_apart(fault, given.tidelog, given.folder), chosen))
-    rows = [["fault", "verdict", "alert", "time", "healed by"], *(row for row, _ in results)]
-    widths = [max(len(row[column]) for row in rows) for column in range(5)]
-    for row in rows:
-        print("  ".join(cell.ljust(width) for cell, width in zip(row, widths)).rstrip())
-    passed = sum(passed for _, passed in results)
-    print(f"{passed} of {len(results)} faults were seen, raised an alert, and were healed")
-    sys.exit(passed < len(results))
-
-
-main()

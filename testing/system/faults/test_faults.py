@@ -1,27 +1,20 @@
-"""The faults. Each is a generator: it starts a cluster, yields, and provokes the fault.
+"""Provokes faults on real nodes, and lets the doctor heal them. `conftest.py` has the checks."""
 
-A fault that needs a person then yields once more, and does what the doctor has asked for.
-"""
-
-import collections
-import os
+import re
 import shutil
 import signal
 import socket
 import struct
 import subprocess
+from pathlib import Path
 
-from cluster import port, system, wait
+from system.faults.conftest import BASE_PORT
+from system.harness.kafka import Connection, text
+from system.harness.processes import run, until
 
-# `kind` is what the verdict must find. `asks` is the kind of the doctor's finding that needs a person. `loses` names
-# the channel that may lose records, and the doctor must say so. It is empty if only the nodes cannot know that all
-# records are left.
-Fault = collections.namedtuple("Fault", "name kind asks loses steps")
-FAULTS = []
-
-
-def fault(kind, asks=None, loses=None):
-    return lambda steps: FAULTS.append(Fault(steps.__name__.replace("_", "-"), kind, asks, loses, steps))
+OFFSET_COMMIT, API_VERSIONS = 8, 18
+# A worker that rejects one job.
+REJECT = ["work", "orders", "--group", "billing", "--max", 1, "--", "sh", "-c", "exit 65"]
 
 
 def overwrite(path, start, count):
@@ -30,278 +23,248 @@ def overwrite(path, start, count):
         file.write(b"\xa5" * count)
 
 
-def damage_records(cluster, channel, nodes):
-    """Damages the first segment on these nodes while they are stopped, and lets them read it."""
-    generation = cluster.json("channel", "describe", channel)["generation"]
-    cluster.run("down", "--dir", cluster.dir)
-    for node in nodes:
-        overwrite(min((cluster.data(node) / f"logs/{generation}/0").glob("*.seg")), 20_000, 100)
-    cluster.run("up", "--dir", cluster.dir)
-    cluster.run("cluster", "compare", "--deep", check=False)
+def peer_port(node):
+    return BASE_PORT + 10 * node + 1
 
 
-@fault("node_down")
-def leader_killed(cluster):
-    cluster.start()
-    yield
-    cluster.kill(cluster.meta_leader())
+def drop(*rules):
+    """Drops the UDP packets that match one of these rules of nftables. No rule: none."""
+    chain = "".join(f"udp {rule} drop; " for rule in rules)
+    run("nft", f"flush ruleset; table inet faults {{ chain in {{ type filter hook input priority 0; {chain}}}; }}")
 
 
-@fault("no_majority")
-def majority_killed(cluster):
-    cluster.start()
-    yield
+def test_at_most_ten_faults_need_a_person():
+    assert 0 < len(re.findall(r"operator\.needs_person", Path(__file__).read_text())) <= 10
+
+
+def test_leader_killed(cluster, operator):
+    operator.start()
+    cluster.kill(
+        *until("a leader", lambda: [one["leader"] for one in operator.verdict()["groups"][:1] if one["in_sync"]])
+    )
+    operator.heals("node_down")
+
+
+def test_majority_killed(cluster, operator):
+    operator.start()
     cluster.kill(0, 1)
+    operator.heals("no_majority")
 
 
-@fault("unknown")
-def all_killed(cluster):
-    cluster.start()
-    yield
+def test_all_killed(cluster, operator):
+    operator.start()
     cluster.kill(0, 1, 2)
+    operator.heals("unknown")
 
 
-@fault("node_down")
-def process_frozen(cluster):
-    cluster.start()
-    yield
-    cluster.signal(1, signal.SIGSTOP)
+def test_process_frozen(cluster, operator):
+    operator.start()
+    cluster.signal(signal.SIGSTOP, 1)
+    operator.heals("node_down")
 
 
-@fault("node_down")
-def directory_deleted(cluster):
-    cluster.start()
-    yield
+def test_directory_deleted(cluster, operator):
+    operator.start()
     # The node runs, and must notice that by itself.
-    os.rename(cluster.data(2), cluster.folder / "deleted")
+    cluster.data(2).rename(cluster.folder / "deleted")
+    operator.heals("node_down")
 
 
-@fault("node_down")
-def raft_log_damaged(cluster):
-    cluster.start()
-    yield
+def test_raft_log_damaged(cluster, operator):
+    operator.start()
     cluster.kill(1)
-    for path in (cluster.data(1) / "raft").glob("*.raftlog"):
+    for path in cluster.data(1).glob("raft/*.raftlog"):
         overwrite(path, 0, min(path.stat().st_size, 1 << 20))
+    operator.heals("node_down")
 
 
-@fault("node_down")
-def identity_damaged(cluster):
-    cluster.start()
-    yield
+def test_identity_damaged(cluster, operator):
+    operator.start()
     cluster.kill(0)
     for path in (cluster.data(0) / "identity").iterdir():
         overwrite(path, 20, 8)
+    operator.heals("node_down")
 
 
-@fault("partitions_offline")
-def only_replica_down(cluster):
-    cluster.start()
-    cluster.fill("single", "--replicas", 1)
-    yield
-    cluster.kill(cluster.leader("single"))
+def test_only_replica_down(cluster, operator):
+    operator.start()
+    operator.fill("single", "--replicas", 1)
+    cluster.kill(*cluster.leaders("single"))
+    operator.heals("partitions_offline")
 
 
-@fault("partitions_offline", loses="single")
-def only_replica_lost(cluster):
-    cluster.start()
-    cluster.fill("single", "--replicas", 1)
-    yield
-    node = cluster.leader("single")
+def test_only_replica_lost(cluster, operator):
+    operator.start()
+    operator.fill("single", "--replicas", 1)
+    [node] = cluster.leaders("single")
     cluster.kill(node)
     shutil.rmtree(cluster.data(node))
+    operator.heals("partitions_offline", loses="single")
 
 
-@fault("no_majority", loses="")
-def majority_of_disks_lost(cluster):
-    cluster.start()
-    yield
+def test_majority_of_disks_lost(cluster, operator):
+    operator.start()
     cluster.kill(1, 2)
-    shutil.rmtree(cluster.data(1)), shutil.rmtree(cluster.data(2))
+    for node in 1, 2:
+        shutil.rmtree(cluster.data(node))
+    operator.heals("no_majority", loses="")
 
 
-@fault("replica_halted", loses="")
-def single_raft_log_lost(cluster):
-    cluster.start(nodes=1)
-    yield
-    cluster.run("down", "--dir", cluster.dir)
+def test_single_raft_log_lost(cluster, operator):
+    operator.start(nodes=1)
+    cluster.down()
     shutil.rmtree(cluster.data(0) / "raft")
-    cluster.run("restart-node", "--dir", cluster.dir, "--node", 0, "--no-wait")
+    cluster.restart(0, "--no-wait")
+    operator.heals("replica_halted", loses="")
 
 
-@fault("records_lost", loses="rotten")
-def damaged_on_all_replicas(cluster):
-    cluster.start()
-    cluster.fill("rotten")
-    yield
-    damage_records(cluster, "rotten", range(3))
+def test_damaged_on_all_replicas(cluster, operator):
+    operator.start()
+    operator.fill("rotten")
+    generation = cluster.json("channel", "describe", "rotten")["generation"]
+    cluster.down()
+    for node in cluster.admin:
+        overwrite(min(cluster.data(node).glob(f"logs/{generation}/0/*.seg")), 20_000, 100)
+    cluster.up()
+    cluster.attempt("cluster", "compare", "--deep")
+    operator.heals("records_lost", loses="rotten")
 
 
-@fault("removal_stuck")
-def removal_interrupted(cluster):
-    cluster.start(nodes=4)
-    yield
-    removal = subprocess.Popen(cluster.line("cluster", "remove-node", 3, "--dir", cluster.dir))
-    while cluster.verdict()["nodes"][3]["membership"] != "draining":
-        assert removal.poll() is None, "the removal has ended before it could be interrupted"
-    removal.kill()
+def test_removal_interrupted(cluster, operator):
+    operator.start(nodes=4)
+    removal = cluster.spawn("removal", *cluster.line("cluster", "remove-node", 3, "--dir", cluster.dir))
+    while operator.verdict()["nodes"][3]["membership"] != "draining":
+        removal.check()
+    removal.close()
     cluster.kill(0)
+    operator.heals("removal_stuck")
 
 
-@fault("limit_near")
-def too_many_consumer_groups(cluster):
-    cluster.start("--groups", 1, nodes=1)
-    yield
-    text = lambda value: struct.pack(">h", len(value)) + value.encode()
-    links = [socket.create_connection(("127.0.0.1", port(0, 2))).makefile("rwb") for _ in range(50)]
-    for run in range(76):
+def test_too_many_consumer_groups(cluster, operator):
+    operator.start("--groups", 1, nodes=1)
+    links = [Connection(cluster.servers) for _ in range(50)]
+    # From a client that is no member of its group.
+    commit = (
+        struct.pack(">i", -1) + text("") + struct.pack(">qi", -1, 1) + text("orders") + struct.pack(">iiq", 1, 0, 0)
+    )
+    for turn in range(76):
         for number, link in enumerate(links):
-            # OffsetCommit in version 2, from a client that is no member of its group.
-            body = struct.pack(">hhi", 8, 2, 1) + text("job") + text(f"job-{run}-{number}") + struct.pack(">i", -1)
-            body += text("") + struct.pack(">qi", -1, 1) + text("orders") + struct.pack(">iiq", 1, 0, 0) + text("")
-            link.write(struct.pack(">i", len(body)) + body)
-            link.flush()
+            link.send(OFFSET_COMMIT, 2, text(f"job-{turn}-{number}") + commit + text(""))
         for link in links:
-            link.read(struct.unpack(">i", link.read(4))[0])
+            link.receive()
+    operator.heals("limit_near")
 
 
-@fault("certificate_expiring")
-def node_certificate_expires(cluster):
-    cluster.start()
-    yield
+def test_node_certificate_expires(cluster, operator):
+    operator.start()
     cluster.run("certs", "issue", "--dir", cluster.dir / "tls", "--node", 1, "--days", 2)
-    cluster.signal(1, signal.SIGHUP)
+    cluster.signal(signal.SIGHUP, 1)
+    operator.heals("certificate_expiring")
 
 
-@fault("certificate_expiring")
-def kafka_certificate_expires(cluster):
-    cluster.start("--kafka-tls", nodes=1)
-    yield
+def test_kafka_certificate_expires(cluster, operator):
+    operator.start("--kafka-tls", nodes=1)
     cluster.run("certs", "kafka", "--dir", cluster.dir / "kafka-tls", "--host", "127.0.0.1", "--days", 2)
-    cluster.signal(0, signal.SIGHUP)
+    cluster.signal(signal.SIGHUP, 0)
+    operator.heals("certificate_expiring")
 
 
-@fault("archive_lagging", asks="archive_lagging")
-def store_unreachable(cluster):
+def test_store_unreachable(cluster, operator):
     store, elsewhere = cluster.folder / "store", cluster.folder / "elsewhere"
     store.mkdir()
-    cluster.start("--archive", f"file://{store}", nodes=1)
-    yield
+    operator.start("--archive", f"file://{store}", nodes=1)
     store.rename(elsewhere)
-    cluster.send("orders")
-    yield
-    elsewhere.rename(store)
+    operator.send("orders")
+    with operator.needs_person("archive_lagging"):
+        elsewhere.rename(store)
 
 
-@fault("disk_filling", asks="disk_filling")
-def disk_filling(cluster):
+def test_disk_filling(cluster, operator):
     cluster.node(1).mkdir(parents=True)
-    system("mount", "-t", "tmpfs", "-o", "size=100g", "disk", cluster.node(1))
-    cluster.start()
-    yield
-    system("mount", "-o", f"remount,size={shutil.disk_usage(cluster.node(1)).used + (100 << 20)}", cluster.node(1))
-    yield
-    system("mount", "-o", "remount,size=100g", cluster.node(1))
+    run("mount", "-t", "tmpfs", "-o", "size=100g", "disk", cluster.node(1))
+    operator.start()
+    run("mount", "-o", f"remount,size={shutil.disk_usage(cluster.node(1)).used + (100 << 20)}", cluster.node(1))
+    with operator.needs_person("disk_filling"):
+        run("mount", "-o", "remount,size=100g", cluster.node(1))
 
 
-@fault("broken_link", asks="broken_link")
-def link_broken(cluster):
-    cluster.start()
-    yield
-    one, other = port(0, 1), port(1, 1)
-    cluster.drop(f"sport {one} udp dport {other}", f"sport {other} udp dport {one}")
-    yield
-    cluster.drop()
+def test_link_broken(operator):
+    operator.start()
+    drop(f"sport {peer_port(0)} udp dport {peer_port(1)}", f"sport {peer_port(1)} udp dport {peer_port(0)}")
+    with operator.needs_person("broken_link"):
+        drop()
 
 
-@fault("node_down", asks="node_down")
-def node_isolated(cluster):
-    cluster.start()
-    yield
-    cluster.drop(f"sport {port(0, 1)}", f"dport {port(0, 1)}")
-    yield
-    cluster.drop()
+def test_node_isolated(operator):
+    operator.start()
+    drop(f"sport {peer_port(0)}", f"dport {peer_port(0)}")
+    with operator.needs_person("node_down"):
+        drop()
 
 
-@fault("clock_skew", asks="clock_skew")
-def clock_wrong(cluster):
-    cluster.start()
-    clock = cluster.node(2) / "clock"
-    clock.write_text("+0")
-    cluster.run("restart-node", "--dir", cluster.dir, "--node", 2)
-    yield
+def test_clock_wrong(operator):
+    operator.start()
+    clock = operator.false_clock(2)
     clock.write_text("-300")
-    yield
-    clock.write_text("+0")
+    with operator.needs_person("clock_skew"):
+        clock.write_text("+0")
 
 
-@fault("time_in_doubt", asks="time_in_doubt")
-def clocks_jump(cluster):
-    cluster.start(nodes=1)
-    clock = cluster.node(0) / "clock"
-    clock.write_text("+0")
-    cluster.run("restart-node", "--dir", cluster.dir, "--node", 0)
-    yield
+def test_clocks_jump(operator):
+    operator.start(nodes=1)
+    clock = operator.false_clock(0)
     clock.write_text("+1200")
-    yield
-    clock.write_text("+0")
+    with operator.needs_person("time_in_doubt"):
+        clock.write_text("+0")
 
 
-@fault("transaction_open", asks="transaction_open")
-def transaction_abandoned(cluster):
-    cluster.start(nodes=1)
-    clock = cluster.node(0) / "clock"
-    clock.write_text("+0")
-    cluster.run("restart-node", "--dir", cluster.dir, "--node", 0)
-    yield
+def test_transaction_abandoned(cluster, operator):
+    operator.start(nodes=1)
+    clock = operator.false_clock(0)
     settings = ["-X", "transactional.id=billing", "-X", "transaction.timeout.ms=3600000"]
-    line = ["kcat", "-P", "-b", f"127.0.0.1:{port(0, 2)}", "-t", "orders", *settings]
-    with subprocess.Popen(line, stdin=subprocess.PIPE) as producer:
-        producer.stdin.write(b"never committed\n" * 1_000)
-        producer.stdin.flush()
-        wait("records of the transaction", lambda: "never" in cluster.run("consume", "orders", "--uncommitted").stdout)
-        producer.kill()
+    producer = cluster.spawn(
+        "kcat", "kcat", "-P", "-b", cluster.servers, "-t", "orders", *settings, stdin=subprocess.PIPE
+    )
+    print("never committed\n" * 1_000, end="", file=producer.stdin, flush=True)
+    until("records of the transaction", lambda: "never committed" in cluster.values("orders", "--uncommitted"))
+    producer.close()
     # A running node would take it for a jump.
-    cluster.run("down", "--dir", cluster.dir)
+    cluster.down()
     clock.write_text("+1200")
-    cluster.run("up", "--dir", cluster.dir)
-    yield
-    cluster.run("transaction", "abort", "billing")
+    cluster.up()
+    with operator.needs_person("transaction_open"):
+        cluster.run("transaction", "abort", "billing")
 
 
-@fault("queue_stuck")
-def dead_letter_channel_missing(cluster):
-    cluster.start()
+def test_dead_letter_channel_missing(cluster, operator):
+    operator.start()
     cluster.run("group", "configure", "billing", "--set", "errors.deadletterqueue.topic.name=unpaid")
-    yield
-    cluster.run("work", "orders", "--group", "billing", "--max", 1, "--", "sh", "-c", "exit 65")
+    operator.wait_for_quiet()
+    cluster.run(*REJECT)
+    operator.heals("queue_stuck")
 
 
-@fault("dead_letters", asks="dead_letters")
-def job_rejected(cluster):
-    cluster.start(nodes=1)
-    yield
-    cluster.run("work", "orders", "--group", "billing", "--max", 1, "--", "sh", "-c", "exit 65")
+def test_job_rejected(cluster, operator):
+    operator.start(nodes=1)
+    cluster.run(*REJECT)
+    with operator.needs_person("dead_letters"):
+        pass
 
 
-@fault("limit_near", asks="limit_near")
-def too_many_connections(cluster):
-    cluster.start(nodes=1, keys="[limits]\nconnections = 40\n")
-    yield
-    links = [socket.create_connection(("127.0.0.1", port(0, 2))) for _ in range(38)]
+def test_too_many_connections(cluster, operator):
+    operator.start(nodes=1, settings={"limits.connections": 40})
+    links = [Connection(cluster.servers) for _ in range(38)]
     for link in links:
-        # ApiVersions in version 0.
-        link.sendall(struct.pack(">ihhih", 10, 18, 0, 1, 0))
-    yield
-    for link in links:
-        link.close()
+        link.send(API_VERSIONS, 0)
+    with operator.needs_person("limit_near"):
+        for link in links:
+            link.close()
 
 
-@fault("node_down", asks="node_down")
-def port_taken(cluster):
-    cluster.start()
-    yield
+def test_port_taken(cluster, operator):
+    operator.start()
     cluster.kill(2)
-    with socket.socket(type=socket.SOCK_DGRAM) as other:
-        other.bind(("127.0.0.1", port(2, 0)))
-        yield
+    other = cluster.own(socket.socket(type=socket.SOCK_DGRAM))
+    other.bind(("127.0.0.1", BASE_PORT + 20))
+    with operator.needs_person("node_down"):
+        other.close()

@@ -1,57 +1,63 @@
-"""Machines as network namespaces on one bridge, for tests with real processes. Needs root and `ip`.
+"""Machines as network namespaces on one bridge, and namespaces for the test itself. Both need root.
 
-    with Network("zones", 5) as network:
-        subprocess.Popen(network.command(1, ["tidelogd", ...]))
-
-Machines count from 1. Machine i has the address `network.address(i)` and the name `network.host(i)`,
-which is also its host name. The names resolve on every machine, but not in the process of the test.
-That process reaches every address through the bridge, and has the address `network.gateway`.
-
-The exit removes the bridge and the namespaces, and kills the processes that still run in them.
+Machines count from 1. Machine i has the address `network.address(i)` and a host name. The names resolve on every
+machine, but not in the process of the test. That process reaches every address through the bridge.
 """
+
+import contextlib
+import ctypes
 import os
 import shutil
 import signal
-import subprocess
 import zlib
 from pathlib import Path
 
-MACHINES_MAX = 20
+from system.harness.processes import attempt, run
+
 # `readdress` adds this to the last byte of an address.
-ADDRESS_STEP = MACHINES_MAX
+MACHINES_MAX = 20
+LIBC = ctypes.CDLL(None)
+CLONE_FLAGS = {"fs": 0x200, "mnt": 0x20000, "net": 0x40000000}
 
 
-def ip(*arguments, check=True):
-    done = subprocess.run(["ip", *map(str, arguments)], capture_output=True, text=True)
-    if check and done.returncode != 0:
-        raise RuntimeError(f"ip {' '.join(map(str, arguments))}: {done.stderr.strip()}")
-    return done.stdout
+@contextlib.contextmanager
+def namespace(kind, path=None):
+    """Moves this thread, and all that it starts, into the namespace at `path` or into a new one."""
+    folder = os.getcwd()
+    with open(f"/proc/thread-self/ns/{kind}") as former, open(path or os.devnull) as other:
+        assert (LIBC.setns(other.fileno(), 0) if path else LIBC.unshare(CLONE_FLAGS[kind])) == 0, "this test needs root"
+        try:
+            run(*(["mount", "--make-rprivate", "/"] if kind == "mnt" else ["ip", "link", "set", "lo", "up"]))
+            yield
+        finally:
+            # A thread that shares its working directory with others cannot change its mount namespace.
+            LIBC.unshare(CLONE_FLAGS["fs"])
+            assert LIBC.setns(former.fileno(), 0) == 0, "cannot return to the former namespace"
+            os.chdir(folder)
 
 
 class Network:
-    """`count` machines. `name` has at most 10 characters. `hosts` are their names: NAME1, NAME2, ... by default."""
+    """`count` machines, until the end of `sandbox`. `name` has at most 10 characters."""
 
-    def __init__(self, name, count, hosts=None):
+    def __init__(self, sandbox, name, count, hosts=None):
         assert len(name) <= 10 and count <= MACHINES_MAX
-        self.name, self.machines = name, range(1, count + 1)
-        self.hosts = list(hosts or (f"{name}{i}" for i in self.machines))
+        self.name, self.machines, self.bridge = name, range(1, count + 1), f"{name}-br"
+        self.hosts = hosts or [f"{name}{i}" for i in self.machines]
         self.last_bytes = {i: i for i in self.machines}
-        self.bridge = f"{name}-br"
-
-    def __enter__(self):
-        self.remove()
-        try:
-            self.create()
-        except BaseException:
-            self.remove()
-            raise
-        return self
-
-    def __exit__(self, *_):
-        self.remove()
-
-    def host(self, i):
-        return self.hosts[i - 1]
+        sandbox.own(self).close()
+        used, first = run("ip", "-4", "address"), zlib.crc32(name.encode())
+        subnets = (f"10.231.{(first + step) % 256}" for step in range(256))
+        self.subnet = next(subnet for subnet in subnets if f" {subnet}." not in used)
+        run("ip", "link", "add", self.bridge, "up", "type", "bridge")
+        run("ip", "address", "add", f"{self.subnet}.254/24", "dev", self.bridge)
+        for i in self.machines:
+            run("ip", "netns", "add", self.namespace(i))
+            run("ip", "link", "add", self.port(i), "type", "veth", "peer", "name", "eth0", "netns", self.namespace(i))
+            run("ip", "link", "set", self.port(i), "master", self.bridge, "up")
+            run("ip", "-n", self.namespace(i), "address", "add", f"{self.address(i)}/24", "dev", "eth0")
+            for device in "eth0", "lo":
+                run("ip", "-n", self.namespace(i), "link", "set", device, "up")
+        self.write_hosts()
 
     def address(self, i):
         return f"{self.subnet}.{self.last_bytes[i]}"
@@ -59,68 +65,50 @@ class Network:
     def namespace(self, i):
         return f"{self.name}-{i}"
 
-    def command(self, i, argv):
-        """The command that runs `argv` on machine i. The process keeps its id, so signals reach it.
+    def port(self, i):
+        return f"{self.name}-v{i}"
+
+    def command(self, i, line):
+        """The command that runs `line` on machine i. The process keeps its id, so signals reach it.
 
         It has a mount namespace of its own, in which it may mount what only this machine sees."""
         named = 'echo "$0" > /proc/sys/kernel/hostname 2>/dev/null || hostname "$0"; exec "$@"'
-        return ["ip", "netns", "exec", self.namespace(i), "unshare", "--uts", "sh", "-c", named, self.host(i),
-                *map(str, argv)]
+        enter = ["ip", "netns", "exec", self.namespace(i), "unshare", "--uts", "sh", "-c", named, self.hosts[i - 1]]
+        return [*enter, *map(str, line)]
+
+    def pids(self, i):
+        return [int(pid) for pid in attempt("ip", "netns", "pids", self.namespace(i)).stdout.split()]
 
     def readdress(self, i):
         """Gives machine i another address, and lets its name resolve to it. Returns the address."""
-        inside = ("-n", self.namespace(i))
-        ip(*inside, "address", "flush", "dev", "eth0")
-        self.last_bytes[i] = (self.last_bytes[i] + ADDRESS_STEP - 1) % (12 * ADDRESS_STEP) + 1
-        ip(*inside, "address", "add", f"{self.address(i)}/24", "dev", "eth0")
+        run("ip", "-n", self.namespace(i), "address", "flush", "dev", "eth0")
+        self.last_bytes[i] = (self.last_bytes[i] + MACHINES_MAX - 1) % (12 * MACHINES_MAX) + 1
+        run("ip", "-n", self.namespace(i), "address", "add", f"{self.address(i)}/24", "dev", "eth0")
         self.write_hosts()
         return self.address(i)
 
     def isolate(self, i):
         """Drops all packets from and to machine i. The machine does not notice: its link stays up."""
-        ip("link", "set", self.port(i), "nomaster")
+        run("ip", "link", "set", self.port(i), "nomaster")
 
     def reconnect(self, i):
-        ip("link", "set", self.port(i), "master", self.bridge)
-
-    def port(self, i):
-        return f"{self.name}-v{i}"
-
-    def create(self):
-        used = ip("-4", "address")
-        first = zlib.crc32(self.name.encode())
-        subnets = (f"10.231.{(first + step) % 256}" for step in range(256))
-        self.subnet = next(subnet for subnet in subnets if f" {subnet}." not in used)
-        self.gateway = f"{self.subnet}.254"
-        ip("link", "add", self.bridge, "type", "bridge")
-        ip("address", "add", f"{self.gateway}/24", "dev", self.bridge)
-        ip("link", "set", self.bridge, "up")
-        for i in self.machines:
-            inside = ("-n", self.namespace(i))
-            ip("netns", "add", self.namespace(i))
-            ip("link", "add", self.port(i), "type", "veth", "peer", "name", "eth0", "netns", self.namespace(i))
-            ip("link", "set", self.port(i), "master", self.bridge, "up")
-            ip(*inside, "address", "add", f"{self.address(i)}/24", "dev", "eth0")
-            ip(*inside, "link", "set", "eth0", "up")
-            ip(*inside, "link", "set", "lo", "up")
-        self.write_hosts()
+        run("ip", "link", "set", self.port(i), "master", self.bridge)
 
     def write_hosts(self):
         """`ip netns exec` mounts these files over /etc/hosts. Running processes see a change in place."""
-        lines = ["127.0.0.1 localhost", *(f"{self.address(i)} {self.host(i)}" for i in self.machines)]
+        lines = ["127.0.0.1 localhost", *(f"{self.address(i)} {self.hosts[i - 1]}" for i in self.machines)]
         for i in self.machines:
             folder = Path("/etc/netns") / self.namespace(i)
             folder.mkdir(parents=True, exist_ok=True)
             (folder / "hosts").write_text("\n".join(lines) + "\n")
 
-    def remove(self):
+    def close(self):
+        """Removes the bridge and the namespaces, and kills the processes that still run in them."""
         for i in self.machines:
-            for pid in ip("netns", "pids", self.namespace(i), check=False).split():
-                try:
-                    os.kill(int(pid), signal.SIGKILL)
-                except ProcessLookupError:
-                    pass
-            ip("link", "delete", self.port(i), check=False)
-            ip("netns", "delete", self.namespace(i), check=False)
+            for pid in self.pids(i):
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+            attempt("ip", "link", "delete", self.port(i))
+            attempt("ip", "netns", "delete", self.namespace(i))
             shutil.rmtree(Path("/etc/netns") / self.namespace(i), ignore_errors=True)
-        ip("link", "delete", self.bridge, check=False)
+        attempt("ip", "link", "delete", self.bridge)

@@ -15,36 +15,26 @@ It applies no seccomp profile, resource limit or NetworkPolicy. A process that e
 
 import base64
 import contextlib
-import ctypes
 import math
 import os
 import re
 import shlex
 import shutil
-import socket
-import subprocess
-import threading
 import time
 import urllib.error
-import urllib.request
 from pathlib import Path
 
+from system.harness.namespaces import Network, namespace
+from system.harness.network import Relay, get
+from system.harness.processes import run
+
 HOST_ANNOTATION = "external-dns.alpha.kubernetes.io/hostname"
-CLONE_NEWNS = 0x20000
 HOSTS_BYTES = 4096
-
-
-def use_own_hosts(path):
-    """Makes `path` the /etc/hosts of this process and its children. Call it before the first thread starts."""
-    path.write_text("127.0.0.1 localhost\n")
-    assert ctypes.CDLL(None).unshare(CLONE_NEWNS) == 0, "this test needs root"
-    subprocess.run(["mount", "--make-rprivate", "/"], check=True)
-    subprocess.run(["mount", "--bind", path, "/etc/hosts"], check=True)
 
 
 def make_image(root, programs):
     """The programs are mounted later, because they are large."""
-    libraries = subprocess.check_output(["ldd", programs / "tidelog", programs / "tidelogd"], text=True)
+    libraries = run("ldd", programs / "tidelog", programs / "tidelogd")
     for library in set(re.findall(r"(/\S+) \(0x", libraries)):
         (root / library[1:]).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(library, root / library[1:])
@@ -72,34 +62,6 @@ def project(folder, files, mode, group):
             (folder / name).symlink_to(f"..data/{name}")
 
 
-class LoadBalancer:
-    """Passes TCP connections on to `target`."""
-
-    def __init__(self, address, port):
-        self.address, self.target = address, None
-        threading.Thread(target=self.accept, args=[socket.create_server((address, port))], daemon=True).start()
-
-    def accept(self, listener):
-        while True:
-            threading.Thread(target=self.relay, args=[listener.accept()[0]], daemon=True).start()
-
-    def relay(self, client):
-        with client, contextlib.suppress(OSError):
-            if target := self.target:
-                with socket.create_connection(target, 3) as server:
-                    server.settimeout(None)
-                    threading.Thread(target=self.copy, args=[client, server], daemon=True).start()
-                    self.copy(server, client)
-
-    @staticmethod
-    def copy(source, sink):
-        with contextlib.suppress(OSError):
-            while data := source.recv(1 << 16):
-                sink.sendall(data)
-        with contextlib.suppress(OSError):
-            sink.shutdown(socket.SHUT_RDWR)
-
-
 class Pod:
     def __init__(self, kubelet, found):
         self.kubelet, self.metadata, self.spec = kubelet, found["metadata"], found["spec"]
@@ -107,15 +69,13 @@ class Pod:
         self.name, self.uid = self.metadata["name"], self.metadata["uid"]
         self.path = f"{kubelet.objects}/pods/{self.name}"
         self.machine = int(self.metadata["labels"]["apps.kubernetes.io/pod-index"]) + 1
-        self.folder, self.log = kubelet.folder / self.uid, kubelet.folder / f"{self.name}.log"
-        self.user = self.spec["securityContext"]
+        self.folder, self.user = kubelet.folder / self.uid, self.spec["securityContext"]
         self.is_ready, self.passed, self.stop_by = None, -math.inf, None
         self.address = kubelet.network.readdress(self.machine)
         self.variables = self.read_variables()
         self.volumes = {volume["name"]: self.prepare(volume) for volume in self.spec["volumes"]}
-        with open(self.log, "a") as log:
-            line = self.command(self.container["command"] + self.container.get("args", []))
-            self.process = subprocess.Popen(line, stdout=log, stderr=log)
+        line = self.command(self.container["command"] + self.container.get("args", []))
+        self.process = kubelet.sandbox.spawn(self.name, *line)
 
     def read_variables(self):
         variables = {}
@@ -125,7 +85,9 @@ class Pod:
         for variable in self.container["env"]:
             source = variable.get("valueFrom", {})
             if field := source.get("fieldRef"):
-                value = self.metadata["labels"].get(re.fullmatch(r"metadata.labels\['(.*)'\]", field["fieldPath"])[1], "")
+                value = self.metadata["labels"].get(
+                    re.fullmatch(r"metadata.labels\['(.*)'\]", field["fieldPath"])[1], ""
+                )
             elif key := source.get("configMapKeyRef"):
                 value = self.kubelet.files("configmaps", key["name"])[key["key"]].decode()
             else:
@@ -152,14 +114,14 @@ class Pod:
     def command(self, argv):
         """The command that runs `argv` in the container, as `kubectl exec` does."""
         root, programs = self.kubelet.root, self.kubelet.programs
-        mounts = [(programs / name, f"/usr/bin/{name}", True) for name in ("tidelog", "tidelogd")]
+        mounts = [(root, "", self.container["securityContext"]["readOnlyRootFilesystem"])]
+        mounts += [(programs / name, f"/usr/bin/{name}", True) for name in ("tidelog", "tidelogd")]
         mounts += [(self.kubelet.hosts, "/etc/hosts", True)]
         for mount in self.container["volumeMounts"]:
             assert "subPath" not in mount, "a kubelet never updates such a file"
             (root / mount["mountPath"][1:]).mkdir(parents=True, exist_ok=True)
             mounts.append((self.volumes[mount["name"]], mount["mountPath"], mount.get("readOnly")))
-        steps = [["mount", "-o", "bind,ro" if self.container["securityContext"]["readOnlyRootFilesystem"] else "bind", root, root]]
-        steps += [["mount", "-o", "bind,ro" if is_fixed else "bind", source, f"{root}{to}"] for source, to, is_fixed in mounts]
+        steps = [["mount", "-o", "bind,ro" if ro else "bind", source, f"{root}{to}"] for source, to, ro in mounts]
         steps += [["mount", "--rbind", shared, f"{root}{shared}"] for shared in ("/proc", "/dev")]
         variables = [f"{name}={value}" for name, value in self.variables.items()]
         user = [f"--userspec={self.user['runAsUser']}:{self.user['runAsGroup']}", f"--groups={self.user['fsGroup']}"]
@@ -170,16 +132,14 @@ class Pod:
     def get(self, path, port):
         """The body of the answer of the named port. None if the request fails."""
         [number] = [one["containerPort"] for one in self.container["ports"] if one["name"] == port]
-        with contextlib.suppress(OSError):
-            direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-            return direct.open(f"http://{self.address}:{number}{path}", timeout=3).read().decode()
+        return get(f"http://{self.address}:{number}{path}", may_fail=True, timeout=3)
 
     def passes(self, probe):
         request = self.container[probe]["httpGet"]
         return self.get(request["path"], request["port"]) is not None
 
     def update(self):
-        assert self.process.poll() is None, f"{self.name} has ended: {self.log.read_text()[-2000:]}"
+        self.process.check()
         for volume in self.spec["volumes"]:
             if "secret" in volume or "configMap" in volume:
                 self.prepare(volume)
@@ -191,7 +151,12 @@ class Pod:
         if is_ready != self.is_ready:
             now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
             conditions = [{"type": "Ready", "status": str(is_ready), "lastTransitionTime": now}]
-            status = {"phase": "Running", "podIP": self.address, "podIPs": [{"ip": self.address}], "conditions": conditions}
+            status = {
+                "phase": "Running",
+                "podIP": self.address,
+                "podIPs": [{"ip": self.address}],
+                "conditions": conditions,
+            }
             self.kubelet.api.call("PATCH", f"{self.path}/status", {"status": status})
             self.is_ready = is_ready
 
@@ -206,10 +171,14 @@ class Pod:
 class Kubelet:
     """Call `step` again and again. It starts no pod whose name is in `held`."""
 
-    def __init__(self, api, namespace, network, folder, programs, hosts):
-        self.api, self.namespace, self.network, self.folder = api, namespace, network, folder
-        self.programs, self.hosts, self.root = programs, hosts, folder / "image"
-        self.objects = f"/api/v1/namespaces/{namespace}"
+    def __init__(self, sandbox, api, name, programs):
+        """Runs the pods of the namespace `name`. This thread, and all that it starts, get its /etc/hosts."""
+        self.sandbox, self.api, self.namespace, self.programs = sandbox, api, name, programs
+        self.folder, self.hosts, self.root = (sandbox.folder / part for part in ["pods", "hosts", "image"])
+        self.hosts.write_text("127.0.0.1 localhost\n")
+        sandbox.enter_context(namespace("mnt"))
+        run("mount", "--bind", self.hosts, "/etc/hosts")
+        self.network, self.objects = Network(sandbox, "helm", 4), f"/api/v1/namespaces/{name}"
         self.pods, self.held, self.balancers = {}, set(), {}
         make_image(self.root, programs)
 
@@ -252,10 +221,10 @@ class Kubelet:
                 continue
             if name not in self.balancers:
                 address = f"127.31.{os.getpid() % 256}.{len(self.balancers) + 1}"
-                self.balancers[name] = LoadBalancer(address, service["spec"]["ports"][0]["port"])
+                self.balancers[name] = self.sandbox.own(Relay((address, service["spec"]["ports"][0]["port"])))
             balancer = self.balancers[name]
             balancer.target = next(((end["addresses"][0], ports[0]["port"]) for end, ports in ready), None)
-            lines.append(f"{balancer.address} {service['metadata']['annotations'][HOST_ANNOTATION]}")
+            lines.append(f"{balancer.address[0]} {service['metadata']['annotations'][HOST_ANNOTATION]}")
         # The file is mounted, so it must change in place. One write of the same length never shows it empty.
         with open(self.hosts, "r+") as hosts:
             hosts.write("\n".join(lines).ljust(HOSTS_BYTES, "\n"))

@@ -2,6 +2,7 @@
 
 It reads the real unit: it runs `ExecStart` as `User`, and returns when the service reports that it is ready.
 """
+
 import os
 import select
 import shlex
@@ -25,10 +26,10 @@ def start():
     NOTIFY.unlink(missing_ok=True)
     messages.bind(str(NOTIFY))
     NOTIFY.chmod(0o666)
-    service = subprocess.Popen(
-        shlex.split(unit["ExecStart"]), user=unit["User"], group=unit["Group"], extra_groups=[],
-        umask=int(unit["UMask"], 8), cwd=unit["WorkingDirectory"], env={"NOTIFY_SOCKET": str(NOTIFY)},
-        stdin=subprocess.DEVNULL, stdout=LOG.open("a"), stderr=subprocess.STDOUT, start_new_session=True)
+    user = {"user": unit["User"], "group": unit["Group"], "extra_groups": [], "umask": int(unit["UMask"], 8)}
+    place = {"cwd": unit["WorkingDirectory"], "env": {"NOTIFY_SOCKET": str(NOTIFY)}, "start_new_session": True}
+    files = {"stdin": subprocess.DEVNULL, "stdout": LOG.open("a"), "stderr": subprocess.STDOUT}
+    service = subprocess.Popen(shlex.split(unit["ExecStart"]), **user, **place, **files)
     PID.write_text(str(service.pid))
     ended, deadline = os.pidfd_open(service.pid), time.monotonic() + SECONDS_MAX
     while select.select([messages, ended], [], [], max(0, deadline - time.monotonic()))[0] == [messages]:

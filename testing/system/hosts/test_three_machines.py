@@ -1,31 +1,29 @@
 """Follows docs/operations/three-machines.md literally, on machines that are network namespaces.
 
-    python three_machines.py PROGRAMS [--deb FILE]
-
 Each machine has its own /etc and /var/lib, and finds the programs in /usr/bin. `ssh`, `sudo` and `systemctl`
 are scripts. Besides the page, the test tries a bundle on the wrong machine, two machines with one bundle, and
 two wiped disks. Needs root, `nft` and `kcat`.
 """
-import argparse
-import http.client
+
 import json
+import os
 import re
 import shlex
 import shutil
-import socket
 import subprocess
 import sys
-import tempfile
-import time
+import urllib.error
 from pathlib import Path
 
-from namespaces import Network
+import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+from system.harness.namespaces import Network
+from system.harness.network import get
+from system.harness.processes import ROOT, attempt, during, output_of, run, until, write_script
+
 PAGE = ROOT / "docs/operations/three-machines.md"
 A, B, C, D, SPARE, DESK = HOSTS = [f"{name}.example.com" for name in ["a", "b", "c", "d", "spare", "desk"]]
 SERVICE_ID = 977
-SECONDS_MAX = 90
 
 # Logs in as a browser does, and loads the first page.
 CONSOLE = """
@@ -54,15 +52,6 @@ def different_commands(script):
     return {" ".join(command.split()[:3]) for command in carried}
 
 
-def until(what, attempt):
-    deadline = time.monotonic() + SECONDS_MAX
-    while not (found := attempt()):
-        assert time.monotonic() < deadline, f"not within {SECONDS_MAX} s: {what}"
-        time.sleep(0.2)
-    print(f"ok: {what}", flush=True)
-    return found
-
-
 class Site:
     """The machines, as they are after the installation of the package. The administrator sits at DESK."""
 
@@ -71,19 +60,17 @@ class Site:
         (folder / "bin").mkdir()
         for name in ["tidelog", "tidelogd"]:
             shutil.copy(programs / name, folder / "bin")
-        self.script("sudo", 'exec "$@"')
-        self.script("systemctl", f'exec {sys.executable} -B {Path(__file__).resolve().with_name("systemctl.py")} "$@"')
+        write_script(folder / "bin/sudo", 'exec "$@"')
+        write_script(
+            folder / "bin/systemctl",
+            f'exec {sys.executable} -B {Path(__file__).resolve().with_name("systemctl.py")} "$@"',
+        )
         # A command on a machine first returns to the namespaces of the test.
-        outside = f"nsenter --mount=/proc/{Path('/proc/self').resolve().name}/ns/mnt"
+        outside = f"nsenter --mount=/proc/{os.getpid()}/ns/mnt"
         cases = "".join(f'{host}) exec {outside} {shlex.join(self.on(host))} "$*";;\n' for host in HOSTS)
-        self.script("ssh", f"host=$1; shift\ncase $host in\n{cases}esac\nexit 255")
+        write_script(folder / "bin/ssh", f"host=$1; shift\ncase $host in\n{cases}esac\nexit 255")
         for host in HOSTS:
             self.install_package(folder / host, unit)
-
-    def script(self, name, text):
-        path = self.folder / "bin" / name
-        path.write_text(f"#!/bin/sh\n{text}\n")
-        path.chmod(0o755)
 
     def install_package(self, root, unit):
         for path, owner, mode in [("etc/tidelog", 0, 0o750), ("lib/tidelog", SERVICE_ID, 0o700), ("home", 0, 0o700)]:
@@ -102,35 +89,30 @@ class Site:
     def on(self, host):
         """The command that runs its next argument in a shell of `host`."""
         root = self.folder / host
-        enter = (f"mount -t overlay overlay -o lowerdir={self.folder}/bin:/usr/bin /usr/bin"
-                 f" && mount --bind {root}/lib /var/lib && mount --bind {root}/etc /etc && cd {root}/home"
-                 f' && exec env -i HOME="$PWD" PATH=/usr/bin:/usr/sbin bash -e -o pipefail -c "$0"')
+        enter = (
+            f"mount -t overlay overlay -o lowerdir={self.folder}/bin:/usr/bin /usr/bin"
+            f" && mount --bind {root}/lib /var/lib && mount --bind {root}/etc /etc && cd {root}/home"
+            f' && exec env -i HOME="$PWD" PATH=/usr/bin:/usr/sbin bash -e -o pipefail -c "$0"'
+        )
         return self.network.command(HOSTS.index(host) + 1, ["sh", "-c", enter])
 
     def attempt(self, script, host=DESK, given=""):
-        done = subprocess.run([*self.on(host), script], input=given, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-                              text=True, timeout=SECONDS_MAX)
-        return done.returncode, done.stdout
+        return attempt(*self.on(host), script, given=given, stderr=subprocess.STDOUT)
 
     def run(self, script, host=DESK, given=""):
-        code, output = self.attempt(script, host, given)
-        assert code == 0, f"exit code {code}:\n{script}\n{output}"
-        return output
+        return output_of(self.attempt(script, host, given))
 
     def refuses(self, script, code):
-        exit_code, output = self.attempt(script)
-        assert exit_code != 0 and code in output, f"expected {code}:\n{script}\n{output}"
-        print(f"ok: {code} for `{script}`", flush=True)
+        done = self.attempt(script)
+        assert done.returncode != 0 and code in done.stdout
 
     def readiness(self, host):
-        connection = http.client.HTTPConnection(self.network.address(HOSTS.index(host) + 1), 7404, timeout=10)
         try:
-            connection.request("GET", "/readyz")
-            return json.load(connection.getresponse())
-        except (ConnectionError, socket.timeout):
+            return json.loads(get(f"http://{self.network.address(HOSTS.index(host) + 1)}:7404/readyz", timeout=10))
+        except urllib.error.HTTPError as unready:
+            return json.load(unready)
+        except OSError:
             return {}
-        finally:
-            connection.close()
 
     def until_ready(self, *hosts):
         until(f"{', '.join(hosts)} ready", lambda: all(self.readiness(host).get("ready") for host in hosts))
@@ -139,6 +121,7 @@ class Site:
         def says_why():
             why = self.readiness(host).get("unregistered_because") or ""
             return all(word in why and word in self.log(host) for word in words)
+
         until(f"/readyz and the log of {host} say {words}", says_why)
 
     def log(self, host):
@@ -146,34 +129,42 @@ class Site:
         return path.read_text() if path.exists() else ""
 
     def has_records(self, *values):
-        found = self.run("tidelog consume orders").split()
-        assert sorted(found) == sorted(values), found
+        assert sorted(self.run("tidelog consume orders").split()) == sorted(values)
 
 
-def found_the_cluster(site):
+@pytest.fixture(scope="module")
+def site(new_sandbox, programs, option):
+    with new_sandbox() as sandbox:
+        folder, unit = sandbox.folder, ROOT / "packaging/tidelog.service"
+        if option("--deb"):
+            run("dpkg-deb", "--extract", option("--deb"), folder / "deb")
+            programs, unit = folder / "deb/usr/bin", next(folder.glob("deb/**/tidelog.service"))
+        yield Site(Network(sandbox, "three", len(HOSTS), HOSTS), folder, programs, unit)
+
+
+def test_found_the_cluster(site):
     for host in [A, B, C, D]:
         site.run("nft -f -", host, block("Firewall"))
-    commands = different_commands(block("Five commands"))
-    assert len(commands) <= 5, commands
+    assert len(different_commands(block("Five commands"))) <= 5
     site.run(block("Five commands"))
     site.has_records("paid")
-    print(f"ok: a record after {len(commands)} different commands", flush=True)
     assert {"paid", "shipped"} <= set(site.run(block("Kafka clients and the console")).split())
     site.run("sed s/^sasl.password=/sasl.password=x/ production/kafka.properties > wrong.properties")
     site.refuses("kcat -F wrong.properties -L -m 3", "SASL authentication error")
     assert "orders" in site.run(f"{sys.executable} - https://{B}:7403", given=CONSOLE)
-    print("ok: kcat and the console log in", flush=True)
     site.until_ready(A, B, C)
     site.run(block("If a node waits"))
     for host in [A, B, C]:
         assert "E2244" not in site.log(host), "others can read a key or the records"
     site.run("tidelog certs issue --dir production/ca --client guest")
-    site.run(f"tidelog profile create guest --hosts {A} --ca production/ca/ca.pem"
-             " --cert production/ca/guest.pem --key production/ca/guest.key")
+    site.run(
+        f"tidelog profile create guest --hosts {A} --ca production/ca/ca.pem"
+        " --cert production/ca/guest.pem --key production/ca/guest.key"
+    )
     site.refuses("tidelog user list --profile guest", "client:guest")
 
 
-def refuse_wrong_bundles(site):
+def test_refuse_wrong_bundles(site):
     site.refuses(f"ssh {SPARE} sudo tidelog cluster install - < production/bundles/{B}.tar", "E3343")
     site.run(f"tidelog cluster init --hosts {A},{B},{C} --dir other && tidelog profile use production")
     site.run(f"ssh {A} sudo mv /etc/tidelog /etc/tidelog.kept")
@@ -181,7 +172,7 @@ def refuse_wrong_bundles(site):
     site.run(f"ssh {A} sudo mv /etc/tidelog.kept /etc/tidelog")
 
 
-def refuse_a_clone(site):
+def test_refuse_a_clone(site):
     for host in [A, B, C]:
         site.run(f"nft add element inet tidelog nodes {{ {SPARE} }}", host)
     site.run(f"ssh {SPARE} sudo tidelog cluster install --behind-nat - < production/bundles/{B}.tar")
@@ -192,8 +183,7 @@ def refuse_a_clone(site):
     site.run(f"ssh {SPARE} sudo systemctl stop tidelog")
     site.run(f"ssh {B} sudo systemctl stop tidelog")
     site.run(f"ssh {SPARE} sudo systemctl enable --now tidelog")
-    deadline = time.monotonic() + 10
-    while time.monotonic() < deadline:
+    for _ in during(10):
         assert site.readiness(SPARE)["groups"] == 0
     site.run(f"ssh {B} sudo systemctl enable --now tidelog")
     site.run(f"ssh {SPARE} sudo systemctl stop tidelog")
@@ -201,21 +191,21 @@ def refuse_a_clone(site):
     site.has_records("paid", "shipped")
 
 
-def replace_a_disk(site):
+def test_replace_a_disk(site):
     site.run(block("Replace a disk"))
     site.until_ready(A, B, C)
     site.run("tidelog cluster compare")
     assert sorted(site.run("tidelog consume orders --node 0").split()) == ["paid", "shipped"]
 
 
-def add_a_machine(site):
+def test_add_a_machine(site):
     site.run(block("Add a machine"))
     site.until_ready(A, B, C, D)
     assert D in site.run("tidelog cluster status")
     site.has_records("paid", "shipped")
 
 
-def wait_with_two_wiped_disks(site):
+def test_wait_with_two_wiped_disks(site):
     for host in [D, C, B, A]:
         site.run("systemctl stop tidelog", host)
     for host in [A, B]:
@@ -225,29 +215,3 @@ def wait_with_two_wiped_disks(site):
     site.run("systemctl enable --now tidelog", C)
     for host in [A, B]:
         site.until_waiting(host, "E1282", "node 2 is not")
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("programs", type=Path)
-    parser.add_argument("--deb", type=Path, help="takes the programs and the unit from this package")
-    arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder, Network("three", len(HOSTS), HOSTS) as network:
-        folder, programs, unit = Path(folder), arguments.programs, ROOT / "packaging/tidelog.service"
-        if arguments.deb:
-            subprocess.run(["dpkg-deb", "--extract", arguments.deb, folder / "deb"], check=True)
-            programs, unit = folder / "deb/usr/bin", next((folder / "deb").rglob("tidelog.service"))
-        site = Site(network, folder, programs, unit)
-        try:
-            for step in [found_the_cluster, refuse_wrong_bundles, refuse_a_clone, replace_a_disk, add_a_machine,
-                         wait_with_two_wiped_disks]:
-                step(site)
-        except Exception:
-            for host in HOSTS:
-                print(f"--- {host}", *site.log(host).splitlines()[-8:], sep="\n", file=sys.stderr)
-            raise
-    print("three machines: all steps passed")
-
-
-if __name__ == "__main__":
-    main()

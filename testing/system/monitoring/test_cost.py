@@ -1,139 +1,103 @@
-"""Measures what it costs to watch a large cluster.
+"""Measures what it costs to watch a large cluster. The limits are meant for a release build on an idle machine.
 
-1. Three nodes get 10,000 partitions with records, and 1,000 consumer groups that are behind in them.
-2. `tidelog health`, a scrape and each page of the console must answer within 1 s. The first call counts too.
-3. 20 open pages and a scrape every 5 s may cost node 0 at most 5 % of a core more than it needs without them.
-
-It exits with 1 if a limit is exceeded. The limits are meant for a release build on an idle machine.
+Three nodes get 10,000 partitions with records, and 1,000 consumer groups that are behind in them.
 """
 
-import argparse
 import html
 import json
-import os
-import pathlib
 import re
 import statistics
-import sys
-import threading
 import time
-import urllib.error
 
-from confluent_kafka import Producer
-from nodes import OPENER, Cluster, until
+from system.harness.kafka import send
+from system.harness.network import metric, request
+from system.harness.processes import background, processor_seconds, until
 
 ANSWER_SECONDS_MAX = 1
 CORE_PERCENT_MAX = 5
 STREAMS = 20
 SCRAPE_SECONDS = 5
-CALLS = 3
+LIVE_PAGES = ["overview", "channels", "channel", "groups", "group", "repairs", "events"]
 
 
-def fill(cluster, options):
-    """Each partition gets a record. Each consumer group has not read the partitions of one channel."""
-    partitions = options.partitions // options.channels
-    names, errors = [f"wide-{number}" for number in range(options.channels)], []
-    cluster.create(names, "--partitions", partitions)
-    producer = Producer({"bootstrap.servers": cluster.servers, "linger.ms": 100})
-    for name in names:
-        for partition in range(partitions):
-            producer.produce(name, b"record", partition=partition, on_delivery=lambda error, _: errors.append(error))
-    assert producer.flush(600) == 0 and not any(errors), "not all records were acknowledged"
-    positions = lambda number: [(names[number % len(names)], partition, 0) for partition in range(partitions)]
-    cluster.commit({f"group-{number}": positions(number) for number in range(options.groups)})
-    lags = lambda: "".join(cluster.get(node, "/metrics") for node in cluster.admin)
-    until("all lags are known", lambda: lags().count("\ntidelog_consumer_groups_lag_unknown 0") == len(cluster.admin))
+def test_answers_are_quick_and_watching_is_cheap(cluster, option):
+    seconds = int(option("--seconds", 60))
+    fill(cluster.start(), option("--partitions", 10_000), option("--channels", 1_000), option("--groups", 1_000))
+    # The checkpoints of the new records would count as the cost of an idle node.
+    time.sleep(40)
+    idle = core_percent(cluster, seconds, scraped=[])
 
-
-def timed(call):
-    """The longest and the median time of a few calls, and the last result."""
-    times = []
-    for _ in range(CALLS):
-        begun = time.monotonic()
-        result = call()
-        times.append(time.monotonic() - begun)
-    return max(times), statistics.median(times), result
-
-
-def answer_times(cluster):
-    """Returns a row for each thing that was timed, and an address of each page. The links lead to all pages."""
-    rows = [("tidelog health", *timed(lambda: cluster.administer("health")))]
-    rows.append(("/metrics", *timed(lambda: cluster.get(0, "/metrics"))))
+    # The first call counts too. The links lead to all pages.
+    print("\n| request | longest ms | median ms | KiB |\n|---|---:|---:|---:|")
+    longest = {}
+    timed(longest, "tidelog health", lambda: cluster.run("health"))
+    timed(longest, "/metrics", lambda: cluster.get(0, "/metrics"))
     pages, queue = {"overview": "/console/overview"}, ["/console/overview"]
-    while queue:
-        address = queue.pop(0)
-        try:
-            rows.append((address, *timed(lambda: cluster.get(0, address))))
-        except urllib.error.HTTPError as error:
-            sys.exit(f"{address}: status {error.code}")
-        for link, page in re.findall(r'href="(/console/([a-z-]+)(?:\?[^"#]*)?)["#]', rows[-1][-1]):
+    for address in queue:
+        text = timed(longest, address, lambda: cluster.get(0, address))
+        for link, page in re.findall(r'href="(/console/([a-z-]+)(?:\?[^"#]*)?)["#]', text):
             if page not in pages:
                 pages[page] = html.unescape(link)
                 queue.append(pages[page])
-    return rows, pages
+
+    streams = [follow(cluster, pages[LIVE_PAGES[number % len(LIVE_PAGES)]]) for number in range(STREAMS)]
+    watched = core_percent(cluster, seconds, scraped=cluster.admin)
+    assert not any(stream.done() for stream in streams), "a stream has ended"
+    print(f"\nAll nodes are scraped, and node 0 serves {STREAMS} pages. In % of a core:\n")
+    print("| node | idle | watched | difference |\n|---|---:|---:|---:|")
+    for node, (before, after) in enumerate(zip(idle, watched)):
+        print(f"| {node} | {before:.1f} | {after:.1f} | {after - before:.1f} |")
+    assert max(longest.values()) <= ANSWER_SECONDS_MAX
+    assert max(after - before for before, after in zip(idle, watched)) <= CORE_PERCENT_MAX
 
 
-def core_percent(pids, seconds, every_interval=lambda: None):
-    """The processor time that each process uses in the next seconds."""
-    def used(pid):
-        fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+def fill(cluster, partitions, channels, groups):
+    """Each partition gets a record. Each consumer group has not read the partitions of one channel."""
+    names, partitions = [f"wide-{number}" for number in range(channels)], range(partitions // channels)
 
-    before, begun = [used(pid) for pid in pids], time.monotonic()
+    def are_active():
+        """On a busy machine, the outcome of a creation may be unknown."""
+        states = {
+            channel["name"]: channel["state"] for channel in json.loads(cluster.get(0, "/v1/cluster"))["channels"]
+        }
+        if missing := [name for name in names if name not in states]:
+            cluster.attempt("channel", "create", *missing, "--partitions", len(partitions))
+        return all(states.get(name) == "active" for name in names)
+
+    until("all channels are active", are_active, 600)
+    records = [{"topic": name, "partition": partition} for name in names for partition in partitions]
+    send(cluster.kafka.producer({"linger.ms": 100}, is_idempotent=False), records, 600, value="record")
+    for number in range(groups):
+        cluster.kafka.commit(f"group-{number}", [(names[number % channels], partition, 0) for partition in partitions])
+    for node in cluster.admin:
+        until(
+            "all lags are known",
+            lambda: not metric(cluster.get(node, "/metrics"), "tidelog_consumer_groups_lag_unknown"),
+        )
+
+
+def timed(longest, what, call):
+    """Prints the times of a few calls, and notes the `longest` one. Returns the last result."""
+    times = []
+    for _ in range(3):
+        begun, result = time.monotonic(), call()
+        times.append(time.monotonic() - begun)
+    longest[what] = max(times)
+    print(f"| `{what}` | {max(times) * 1e3:.0f} | {statistics.median(times) * 1e3:.0f} | {len(result) / 1024:.0f} |")
+    return result
+
+
+def core_percent(cluster, seconds, scraped):
+    """The processor time that each node uses in the next seconds."""
+    before, begun = {pid: processor_seconds(pid) for pid in map(cluster.pid, sorted(cluster.admin))}, time.monotonic()
     for interval in range(1, seconds // SCRAPE_SECONDS + 1):
-        every_interval()
+        for node in scraped:
+            cluster.get(node, "/metrics")
         time.sleep(max(0, begun + interval * SCRAPE_SECONDS - time.monotonic()))
-    return [100 * (used(pid) - earlier) / (time.monotonic() - begun) for pid, earlier in zip(pids, before)]
+    return [100 * (processor_seconds(pid) - earlier) / (time.monotonic() - begun) for pid, earlier in before.items()]
 
 
 def follow(cluster, address):
-    """Reads the events of a page, as a browser does. Returns the thread, which ends with the stream."""
-    stream = OPENER.open(f"http://{cluster.admin[0]}{address.replace('/console/', '/console/live/')}", timeout=60)
-
-    def read():
-        while stream.read1(1 << 16):
-            pass
-
-    thread = threading.Thread(target=read, daemon=True)
-    thread.start()
-    return thread
-
-
-def watched(cluster, pids, pages, seconds):
-    live = [pages[page] for page in ["overview", "channels", "channel", "groups", "group", "repairs", "events"]]
-    streams = [follow(cluster, live[number % len(live)]) for number in range(STREAMS)]
-    used = core_percent(pids, seconds, lambda: [cluster.get(node, "/metrics") for node in cluster.admin])
-    assert all(stream.is_alive() for stream in streams), "a stream has ended"
-    return used
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("programs", type=pathlib.Path, help="folder with tidelog and tidelogd")
-    parser.add_argument("folder", type=pathlib.Path, help="folder for the cluster")
-    for name, default in [("partitions", 10_000), ("channels", 1_000), ("groups", 1_000), ("seconds", 60)]:
-        parser.add_argument(f"--{name}", type=int, default=default, help=f"default: {default}")
-    options = parser.parse_args()
-    with Cluster(str(options.programs / "tidelog"), options.folder) as cluster:
-        fill(cluster, options)
-        pids = [json.loads(cluster.get(node, "/readyz"))["pid"] for node in sorted(cluster.admin)]
-        # The checkpoints of the new records would count as the cost of an idle node.
-        core_percent(pids, 40)
-        idle = core_percent(pids, options.seconds)
-        rows, pages = answer_times(cluster)
-        busy = watched(cluster, pids, pages, options.seconds)
-    print(f"{options.partitions} partitions in {options.channels} channels, {options.groups} consumer groups\n")
-    print("| request | longest ms | median ms | KiB |\n|---|---:|---:|---:|")
-    for what, longest, median, answer in rows:
-        print(f"| `{what}` | {longest * 1e3:.0f} | {median * 1e3:.0f} | {len(answer) / 1024:.0f} |")
-    print(f"\nAll nodes are scraped, and node 0 serves {STREAMS} pages. In % of a core:\n")
-    print("| node | idle | watched | difference |\n|---|---:|---:|---:|")
-    for node, (before, after) in enumerate(zip(idle, busy)):
-        print(f"| {node} | {before:.1f} | {after:.1f} | {after - before:.1f} |")
-    exceeded = [what for what, longest, *_ in rows if longest > ANSWER_SECONDS_MAX]
-    exceeded += [f"node {node}" for node, (before, after) in enumerate(zip(idle, busy)) if after - before > CORE_PERCENT_MAX]
-    sys.exit(f"over the limit: {', '.join(exceeded)}" if exceeded else 0)
-
-
-if __name__ == "__main__":
-    main()
+    """Reads the events of a page, as a browser does. Returns a future, which ends with the stream."""
+    stream = request(f"http://{cluster.admin[0]}{address.replace('/console/', '/console/live/')}", timeout=60)
+    return background(lambda: all(iter(lambda: stream.read1(1 << 16), b"")))

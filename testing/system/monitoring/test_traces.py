@@ -1,23 +1,19 @@
 """Checks the traces of a server that was built with the feature `otlp`.
 
-Usage: traces.py TIDELOGD FOLDER
-
 The receiver decodes each request with the messages of the OpenTelemetry project. Then it stops answering, and
 appends must go on.
 """
 
 import http.server
-import json
-import pathlib
-import shutil
-import subprocess
-import sys
+import statistics
 import threading
 import time
 
-from confluent_kafka import Producer
-from nodes import until
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+
+from system.harness import install
+from system.harness.kafka import Kafka, send
+from system.harness.processes import ROOT, background, until
 
 APPENDS = 200
 # One of two is sampled. They fill the queue of spans, which has 2,048 places.
@@ -38,7 +34,9 @@ class Receiver(http.server.BaseHTTPRequestHandler):
         for resource in ExportTraceServiceRequest.FromString(body).resource_spans:
             for span in (span for scope in resource.scope_spans for span in scope.spans):
                 attributes = [*resource.resource.attributes, *span.attributes]
-                Receiver.spans.append((span, {one.key: getattr(one.value, one.value.WhichOneof("value")) for one in attributes}))
+                Receiver.spans.append(
+                    (span, {one.key: getattr(one.value, one.value.WhichOneof("value")) for one in attributes})
+                )
         self.send_response(200)
         self.send_header("Content-Length", "0")
         self.end_headers()
@@ -48,18 +46,23 @@ class Receiver(http.server.BaseHTTPRequestHandler):
 
 
 def append(producer, count):
-    """Appends batches of one record, one after the other. Returns the time of each, in ascending order."""
-    times, errors = [], []
+    """Appends batches of one record, one after the other. Returns the time of each."""
+    times = []
     for _ in range(count):
         begun = time.monotonic()
-        producer.produce("orders", b"secret", partition=1, on_delivery=lambda error, _: errors.append(error))
-        assert producer.flush(60) == 0 and errors.pop() is None
+        send(producer, ["secret"], topic="orders", partition=1)
         times.append(time.monotonic() - begun)
-    return sorted(times)
+    return times
 
 
-def check(server, servers):
-    producer, begun = Producer({"bootstrap.servers": servers, "linger.ms": 0, "enable.idempotence": True}), time.time_ns()
+def test_every_second_append_has_a_span_and_no_receiver_delays_it(cluster):
+    # In a directory of its own, so that it does not replace the server of the other tests.
+    cluster.programs = install.cargo(ROOT / "frontends", "--features", "otlp") / "debug"
+    receiver = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
+    background(receiver.serve_forever)
+    endpoint = f"http://127.0.0.1:{receiver.server_port}/v1/traces"
+    server = cluster.start_alone(kafka_listen="127.0.0.1:0", otlp_sample_ratio=0.5, otlp_endpoint=endpoint)
+    producer, begun = Kafka(cluster.servers).producer({"linger.ms": 0}), time.time_ns()
     heard = append(producer, APPENDS)
     until("a span for every second append", lambda: len(Receiver.spans) >= APPENDS // 2)
     assert [found["tidelog.base_offset"] for _, found in Receiver.spans] == list(range(1, APPENDS, 2))
@@ -74,32 +77,12 @@ def check(server, servers):
         assert span.name == "append" and expected.items() <= found.items(), found
         assert begun < span.start_time_unix_nano < span.end_time_unix_nano < time.time_ns()
         assert b"secret" not in span.SerializeToString()
-    print(f"{len(Receiver.spans)} spans for {APPENDS} appends; median append {heard[len(heard) // 2] * 1e3:.2f} ms")
+    print(f"{len(Receiver.spans)} spans for {APPENDS} appends; median append {statistics.median(heard) * 1e3:.2f} ms")
 
     Receiver.hangs = True
     append(producer, 2)
     until("the receiver holds a request", lambda: Receiver.is_holding)
     unheard = append(producer, APPENDS_UNHEARD)
-    print(f"with a receiver that hangs: median append {unheard[len(unheard) // 2] * 1e3:.2f} ms, longest {unheard[-1]:.2f} s")
-    assert unheard[-1] < APPEND_SECONDS_MAX
-    server.terminate()
-    assert server.wait(15) == 0, "the receiver must not delay a stop"
-
-
-def main(tidelogd, folder):
-    data = folder / "traced"
-    shutil.rmtree(data, ignore_errors=True)
-    receiver = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
-    threading.Thread(target=receiver.serve_forever, daemon=True).start()
-    line = [tidelogd, "--data-dir", data, "--base-port", "0", "--kafka-listen", "127.0.0.1:0", "--otlp-sample-ratio", "0.5"]
-    line += ["--otlp-endpoint", f"http://127.0.0.1:{receiver.server_port}/v1/traces"]
-    with open(folder / "traced.log", "w") as log, subprocess.Popen(line, stderr=log, env={}) as server:
-        try:
-            until(f"the start; see {log.name}", (data / "addresses.json").exists)
-            check(server, json.loads((data / "addresses.json").read_text())["kafka"])
-        finally:
-            server.kill()
-
-
-if __name__ == "__main__":
-    main(sys.argv[1], pathlib.Path(sys.argv[2]))
+    print(f"with a receiver that hangs: median {statistics.median(unheard) * 1e3:.2f} ms, longest {max(unheard):.2f} s")
+    assert max(unheard) < APPEND_SECONDS_MAX
+    assert server.stop(15) == 0, "the receiver must not delay a stop"

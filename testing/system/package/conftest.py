@@ -1,55 +1,45 @@
-"""Installs and runs the files of `cargo xtask package`. `cargo xtask package-check` runs it. Needs root.
+"""The files of `cargo xtask package`, and a minimal Debian for them. The tests need root."""
 
-    check.py PACKAGES [--root DIR] [PART...]
+import shutil
 
-| part    | shows                                                       | needs from Debian              |
-|---------|-------------------------------------------------------------|--------------------------------|
-| debian  | the package installs into a minimal system, runs and purges | debootstrap, systemd           |
-| systemd | a real systemd starts, watches and restarts the node        | debootstrap, systemd-container |
-| image   | the image serves a Kafka client through a forwarded port    | buildah, crun                  |
+import pytest
 
-`--root` names a folder that debootstrap has made with `--include=systemd`. Each part works on a copy of it.
-"""
-import argparse
-import subprocess
-import sys
-import tempfile
-import time
-from pathlib import Path
+from system.harness import install
+from system.harness.processes import run
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "hosts"))
-
-import debian
-import image
-import systemd
-from system import run
-
-PARTS = {"debian": debian.check, "systemd": systemd.check, "image": image.check}
+PATH = "PATH=/usr/sbin:/usr/bin:/sbin:/bin"
+CONFIG = "etc/tidelog/config.toml"
+# The configuration of a single node in docs/operations/install.md.
+SINGLE_NODE = 'data_dir = "/var/lib/tidelog/data"\nkafka.listen = "127.0.0.1:9092"\n'
+CLIENT = ("tidelog", "--profile", "/var/lib/tidelog/data/client.toml")
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("packages", type=Path)
-    parser.add_argument("--root", type=Path)
-    parser.add_argument("parts", nargs="*", metavar="PART")
-    arguments = parser.parse_intermixed_args()
-    if unknown := set(arguments.parts) - set(PARTS):
-        parser.error(f"there is no part {unknown.pop()}")
-    packages = arguments.packages.resolve()
-    if not (packages / "SHA256SUMS").exists():
-        sys.exit(f"{packages} has no complete set of packages: run `cargo xtask package`")
-    run("sha256sum", "--check", "SHA256SUMS", cwd=packages)
-    with tempfile.TemporaryDirectory() as scratch:
-        root = arguments.root or Path(scratch) / "minimal"
-        if not arguments.root:
-            subprocess.run(["debootstrap", "--variant=minbase", "--include=systemd", "bookworm", root], check=True)
-        for part in arguments.parts or PARTS:
-            began = time.monotonic()
-            print(f"{part}:", flush=True)
-            (Path(scratch) / part).mkdir()
-            PARTS[part](packages, root.resolve(), Path(scratch) / part)
-            print(f"  passed in {time.monotonic() - began:.0f} s", flush=True)
+@pytest.fixture(scope="session")
+def packages(programs):
+    assert (programs / "SHA256SUMS").exists(), f"{programs} lacks packages: run `cargo xtask package`"
+    run("sha256sum", "--check", "SHA256SUMS", cwd=programs)
+    return programs
 
 
-if __name__ == "__main__":
-    main()
+@pytest.fixture(scope="session")
+def minimal(option, new_sandbox):
+    with new_sandbox() as sandbox:
+        if not (root := option("--root")):
+            root = sandbox.folder / "minimal"
+            install.run("debootstrap", "--variant=minbase", "--include=systemd", "bookworm", root)
+        yield root
+
+
+@pytest.fixture(scope="module")
+def sandbox(new_sandbox):
+    with new_sandbox() as sandbox:
+        yield sandbox
+
+
+@pytest.fixture(scope="module")
+def root(packages, minimal, sandbox):
+    """A copy of the minimal system that has the Debian package as the file /tidelog.deb."""
+    run("cp", "--archive", "--one-file-system", minimal, sandbox.folder / "system")
+    [package] = packages.glob("*.deb")
+    shutil.copy(package, sandbox.folder / "system/tidelog.deb")
+    return sandbox.folder / "system"

@@ -1,71 +1,105 @@
 """Builds the image from the tar file, and runs it in a network namespace.
 
 It needs no registry: the base has only the C libraries of the minimal system. A second namespace is the developer's
-machine. There, client.py forwards a port on 127.0.0.1 to the container, as a container engine does.
+machine. There, a relay forwards a port on 127.0.0.1 to the container, as a container engine does.
 """
+
+import contextlib
 import json
+import os
 import shutil
-import sys
+import signal
 from pathlib import Path
 
-from namespaces import Network
-from system import attempt, run, running, shown, until
+import pytest
+
+from system.harness.kafka import Kafka, send
+from system.harness.namespaces import Network, namespace
+from system.harness.network import Relay
+from system.harness.processes import SECONDS_MAX, attempt, during, run, until
 
 CONTAINER, HOST = 1, 2
 
 
-def check(packages, minimal, scratch):
-    buildah = ["buildah", "--root", scratch / "storage", "--runroot", scratch / "run", "--storage-driver", "vfs"]
-    build(buildah, packages, minimal, scratch)
-    config = json.loads(run(*buildah, "inspect", "--type", "image", "tidelog"))["OCIv1"]["config"]
-    container = run(*buildah, "from", "--pull-never", "--quiet", "tidelog")
-    volume = scratch / "volume"
-    # An engine fills a new volume from the image.
-    run("cp", "--archive", Path(run(*buildah, "mount", container)) / "var/lib/tidelog", volume)
-    with Network("image", 2) as network:
-        def inside(variables, command):
-            return ["nsenter", f"--net=/run/netns/{network.namespace(CONTAINER)}", *buildah, "run", "--isolation=chroot",
-                    "--volume", f"{volume}:/var/lib/tidelog", *(f"--env={variable}" for variable in variables),
-                    container, "--", *command]
+class Container:
+    def __init__(self, sandbox, packages, minimal):
+        folder, self.network = sandbox.folder, Network(sandbox, "image", 2)
+        self.program = ["buildah", "--root", folder / "storage", "--runroot", folder / "run", "--storage-driver", "vfs"]
+        self.build(packages, minimal, folder / "context")
+        config = json.loads(self.buildah("inspect", "--type", "image", "tidelog"))["OCIv1"]["config"]
+        self.entrypoint, self.volume = config["Entrypoint"], folder / "volume"
+        self.name = self.buildah("from", "--pull-never", "--quiet", "tidelog")
+        # An engine fills a new volume from the image.
+        run("cp", "--archive", Path(self.buildah("mount", self.name)) / "var/lib/tidelog", self.volume)
 
-        refused = attempt(*inside([], config["Entrypoint"]))
-        assert refused.returncode == 2 and "E2206" in refused.stdout and not any(volume.iterdir()), refused.stdout
-        shown("refuses plaintext without TIDELOG_DEVELOPMENT")
-        for count, (port, more) in enumerate([(9092, []), (19092, ["TIDELOG_KAFKA_ADVERTISE=127.0.0.1:19092"])], 1):
-            log = scratch / f"{port}.log"
-            with running(inside(["TIDELOG_DEVELOPMENT=true", *more], config["Entrypoint"]), log):
-                until("the start", lambda: "tidelogd runs" in log.read_text())
-                client = [sys.executable, Path(__file__).with_name("client.py"), port, network.address(CONTAINER), count]
-                run(*network.command(HOST, client))
-                assert "orders" in run(*inside([], ["tidelog", "channel", "list"]))
-                stop(network)
-            assert "E2290" in log.read_text()
-            shown(f"serves a Kafka client through 127.0.0.1:{port}, and keeps its records in the volume")
-    assert {path.stat().st_uid for path in [volume, *volume.rglob("*")]} == {65532}
-    shown(f"runs as {config['User']}, without a shell in the image")
+    def buildah(self, *arguments):
+        return run(*self.program, *arguments).strip()
 
+    def build(self, packages, minimal, context):
+        [archive] = packages.glob("*.tar.gz")
+        context.mkdir()
+        run("tar", "--extract", "--strip-components=1", "--file", archive, "--directory", context)
+        base = self.buildah("from", "scratch")
+        files = Path(self.buildah("mount", base))
+        for library in (word for word in run("ldd", context / "bin/tidelogd").split() if word.startswith("/")):
+            (files / library[1:]).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(minimal / run("chroot", minimal, "realpath", library).strip()[1:], files / library[1:])
+        self.buildah("config", "--env", "PATH=/usr/bin", base)
+        self.buildah("commit", "--rm", base, "base")
+        self.buildah("build", "--pull-never", "--build-arg", "BASE=localhost/base", "--tag", "tidelog", context)
 
-def build(buildah, packages, minimal, scratch):
-    [archive] = packages.glob("*.tar.gz")
-    context = scratch / "context"
-    context.mkdir()
-    run("tar", "--extract", "--strip-components=1", "--file", archive, "--directory", context)
-    base = run(*buildah, "from", "scratch")
-    files = Path(run(*buildah, "mount", base))
-    for library in (word for word in run("ldd", context / "bin/tidelogd").split() if word.startswith("/")):
-        (files / library[1:]).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(minimal / run("chroot", minimal, "realpath", library)[1:], files / library[1:])
-    run(*buildah, "config", "--env", "PATH=/usr/bin", base)
-    run(*buildah, "commit", "--rm", base, "base")
-    run(*buildah, "build", "--pull-never", "--build-arg", "BASE=localhost/base", "--tag", "tidelog", context)
-    shown("builds from the tar file")
+    def line(self, command, *variables):
+        enter = ["nsenter", f"--net=/run/netns/{self.network.namespace(CONTAINER)}"]
+        options = [
+            "--isolation=chroot",
+            f"--volume={self.volume}:/var/lib/tidelog",
+            *(f"--env={one}" for one in variables),
+        ]
+        return [*enter, *self.program, "run", *options, self.name, "--", *command]
 
 
-def stop(network):
-    """Sends SIGTERM to the node itself, and waits for its end."""
-    def nodes():
-        processes = run("ip", "netns", "pids", network.namespace(CONTAINER)).split()
-        return [process for process in processes if attempt("cat", f"/proc/{process}/comm").stdout == "tidelogd\n"]
+@pytest.fixture(scope="module")
+def container(sandbox, packages, minimal):
+    return Container(sandbox, packages, minimal)
 
-    run("sh", "-c", f"kill {' '.join(nodes())}")
-    until("the stop", lambda: not nodes())
+
+def test_it_refuses_plaintext_unless_for_development(container):
+    refused = attempt(*container.line(container.entrypoint))
+    assert refused.returncode == 2 and "E2206" in refused.stdout + refused.stderr
+    assert not any(container.volume.iterdir())
+
+
+@pytest.mark.parametrize(("count", "port"), [(1, 9092), (2, 19092)])
+def test_it_serves_a_client_through_a_port_and_keeps_the_records(sandbox, container, count, port):
+    advertised, network = [f"TIDELOG_KAFKA_ADVERTISE=127.0.0.1:{port}"] * (port != 9092), container.network
+    engine = sandbox.spawn(port, *container.line(container.entrypoint, "TIDELOG_DEVELOPMENT=true", *advertised))
+    until("the start", lambda: "tidelogd runs" in engine.output())
+    with namespace("net", f"/run/netns/{network.namespace(HOST)}"):
+        with contextlib.closing(Relay(("127.0.0.1", port), (network.address(CONTAINER), 9092))):
+            write_and_read(port, count)
+    assert "orders" in run(*container.line(["tidelog", "channel", "list"]))
+    [node] = [pid for pid in network.pids(CONTAINER) if attempt("cat", f"/proc/{pid}/comm").stdout == "tidelogd\n"]
+    os.kill(node, signal.SIGTERM)
+    engine.wait(SECONDS_MAX)
+    assert "E2290" in engine.output()
+
+
+def test_it_runs_as_its_own_user(container):
+    assert {path.stat().st_uid for path in [container.volume, *container.volume.rglob("*")]} == {65532}
+
+
+def write_and_read(port, count):
+    """Writes one record, and expects to read `count` in a consumer group."""
+    kafka, values = Kafka(f"localhost:{port}"), []
+    send(producer := kafka.producer(is_idempotent=False), [f"through {port}"], topic="orders")
+    # The container's own address would work in this test, but not behind an engine.
+    assert [(one.host, one.port) for one in producer.list_topics(timeout=SECONDS_MAX).brokers.values()] == [
+        ("127.0.0.1", port)
+    ]
+    with kafka.consumer(f"group-{port}") as consumer:
+        consumer.subscribe(["orders"])
+        for _ in during(SECONDS_MAX):
+            values += [record.value() for record in consumer.consume(count, 0.5) if not record.error()]
+            if len(values) >= count:
+                break
+    assert len(values) == count and f"through {port}".encode() in values

@@ -1,10 +1,15 @@
 """The unit under a real systemd, with its whole sandbox. systemd-nspawn boots the minimal system."""
+
 import contextlib
 import os
+import subprocess
 import time
 from pathlib import Path
 
-from system import CLIENT, CONFIG, PATH, SINGLE_NODE, attempt, copy_with_package, run, running, shown, until
+import pytest
+
+from system.harness.processes import attempt, during, output_of, run, until
+from system.package.conftest import CLIENT, CONFIG, PATH, SINGLE_NODE
 
 WATCHDOG_SECONDS = 6
 # Only the times differ from the packaged unit.
@@ -18,14 +23,12 @@ class Machine:
     def __init__(self, root, init):
         self.root, self.init = root, init
 
-    def command(self, *command):
-        return ["nsenter", "--target", self.init, "--all", "env", "-i", f"PATH={PATH}", *command]
+    def attempt(self, *command, **options):
+        enter = ["nsenter", "--target", self.init, "--all", "env", "-i", PATH]
+        return attempt(*enter, *command, stderr=subprocess.STDOUT, **options)
 
     def run(self, *command, **options):
-        return run(*self.command(*command), **options)
-
-    def attempt(self, *command):
-        return attempt(*self.command(*command))
+        return output_of(self.attempt(*command, **options)).strip()
 
     def unit(self, name):
         return self.run("systemctl", "show", "--value", "--property", name, "tidelog")
@@ -37,28 +40,22 @@ class Machine:
         self.run("systemctl", "kill", "--signal", name, "tidelog")
 
     def wait_for_start(self, restarts):
-        until("a restart", lambda: (self.unit("NRestarts"), self.unit("StatusText")) == (str(restarts), "ready")
-              and self.unit("ActiveState") == "active")
+        expected = {"NRestarts": str(restarts), "StatusText": "ready", "ActiveState": "active"}
+        until("a restart", lambda: all(self.unit(name) == value for name, value in expected.items()))
 
 
-def check(packages, minimal, scratch):
-    root = copy_with_package(minimal, packages, scratch)
-    boot = ["systemd-nspawn", "--directory", root, "--boot", "--register=no", "--keep-unit", "--private-network",
-            "--link-journal=no", "--console=pipe"]
-    with control_group() as enter, running(boot, scratch / "console.log", preexec_fn=enter) as nspawn:
-        machine = Machine(root, until("the first process", lambda: first_process(nspawn)))
-        until("the boot", lambda: machine.attempt("systemctl", "is-system-running").stdout.strip() in ("running", "degraded"))
-        try:
-            machine.run("dpkg", "--install", "/tidelog.deb")
-            assert (machine.unit("ActiveState"), machine.unit("UnitFileState")) == ("inactive", "disabled")
-            (root / "etc/systemd/system/tidelog.service.d").mkdir()
-            (root / "etc/systemd/system/tidelog.service.d/shorter.conf").write_text(SHORTER)
-            machine.run("systemctl", "daemon-reload")
-            for scenario in [refuses_once, serves, restarts, upgrades, starts_slowly, waits_for_others, purges]:
-                scenario(machine)
-        except BaseException:
-            print(machine.journal()[-4000:])
-            raise
+@pytest.fixture(scope="module")
+def machine(sandbox, root):
+    boot = ["--boot", "--register=no", "--keep-unit", "--private-network", "--link-journal=no", "--console=pipe"]
+    enter = sandbox.enter_context(control_group())
+    nspawn = sandbox.spawn("console", "systemd-nspawn", "--directory", root, *boot, preexec_fn=enter)
+    sandbox.callback(nspawn.stop)
+    machine = Machine(root, until("the first process", lambda: nspawn.check() or first_process(nspawn)))
+    until(
+        "the boot", lambda: machine.attempt("systemctl", "is-system-running").stdout.strip() in ("running", "degraded")
+    )
+    yield machine
+    (sandbox.folder / "journal.log").write_text(machine.journal())
 
 
 @contextlib.contextmanager
@@ -80,31 +77,35 @@ def control_group():
 
 
 def first_process(nspawn):
-    assert nspawn.poll() is None, "systemd-nspawn has ended"
     for process in Path("/proc").glob("[0-9]*"):
-        try:
+        with contextlib.suppress(OSError):
             status = (process / "status").read_text()
-        except OSError:
-            continue
-        if status.startswith("Name:\tsystemd\n") and f"\nPPid:\t{nspawn.pid}\n" in status:
-            return process.name
+            if status.startswith("Name:\tsystemd\n") and f"\nPPid:\t{nspawn.pid}\n" in status:
+                return process.name
 
 
-def refuses_once(machine):
+def test_the_installation_starts_nothing(machine):
+    machine.run("dpkg", "--install", "/tidelog.deb")
+    assert (machine.unit("ActiveState"), machine.unit("UnitFileState")) == ("inactive", "disabled")
+    (machine.root / "etc/systemd/system/tidelog.service.d").mkdir()
+    (machine.root / "etc/systemd/system/tidelog.service.d/shorter.conf").write_text(SHORTER)
+    machine.run("systemctl", "daemon-reload")
+
+
+def test_a_wrong_configuration_and_a_refused_start_are_not_repeated(machine):
     refused = 'tls = { ca = "a", cert = "b", key = "c" }\n' + SINGLE_NODE
     for config, code in [("colour = 1\n", "2"), (refused, "1")]:
         (machine.root / CONFIG).write_text(config)
         assert machine.attempt("systemctl", "start", "tidelog").returncode != 0
         state = [machine.unit(name) for name in ("SubState", "ExecMainStatus", "NRestarts")]
         assert state == ["failed", code, "0"], state
-    shown("a wrong configuration and a refused start are not repeated")
 
 
-def serves(machine):
+def test_it_serves_in_its_sandbox_and_gets_sighup_at_a_reload(machine):
     (machine.root / CONFIG).write_text(SINGLE_NODE)
     machine.run("systemctl", "enable", "--now", "tidelog")
     machine.run(*CLIENT, "channel", "create", "orders")
-    machine.run(*CLIENT, "produce", "orders", input="paid\n")
+    machine.run(*CLIENT, "produce", "orders", given="paid\n")
     process = machine.unit("MainPID")
     status = machine.run("cat", f"/proc/{process}/status")
     assert "Seccomp:\t2" in status and "CapBnd:\t0000000000000000" in status and "Uid:\t0\t" not in status, status
@@ -114,29 +115,26 @@ def serves(machine):
     machine.run("systemctl", "reload", "tidelog")
     until("the reload in the log", lambda: "the certificate that is in use" in machine.journal())
     assert machine.unit("MainPID") == process
-    shown("serves records and metrics in its sandbox, and gets SIGHUP at a reload")
 
 
-def restarts(machine):
+def test_it_is_restarted_after_a_kill_and_by_the_watchdog(machine):
     machine.signal("SIGKILL")
     machine.wait_for_start(1)
     machine.signal("SIGSTOP")
     machine.wait_for_start(2)
     assert "Watchdog timeout" in machine.journal()
     assert "paid" in machine.run(*CLIENT, "consume", "orders")
-    shown("is restarted after SIGKILL, and by the watchdog when it hangs; the record is still there")
 
 
-def upgrades(machine):
+def test_it_keeps_running_during_an_upgrade_and_stops_cleanly(machine):
     process = machine.unit("MainPID")
     assert "one machine at a time" in machine.run("dpkg", "--install", "/tidelog.deb")
     assert machine.unit("MainPID") == process
     machine.run("systemctl", "stop", "tidelog")
     assert machine.unit("Result") == "success"
-    shown("keeps running during an upgrade of the package, and stops cleanly")
 
 
-def starts_slowly(machine):
+def test_its_start_may_take_longer_than_the_timeout(machine):
     """A pipe in the place of a file holds the start for longer than TimeoutStartSec, as a long recovery does."""
     file = machine.root / "var/lib/tidelog/data/tls/ca.pem"
     file.rename(file.with_suffix(".kept"))
@@ -147,10 +145,9 @@ def starts_slowly(machine):
     machine.signal("SIGKILL")
     machine.run("systemctl", "stop", "tidelog")
     file.with_suffix(".kept").replace(file)
-    shown("may take longer for its start than the timeout")
 
 
-def waits_for_others(machine):
+def test_the_first_of_three_empty_machines_waits_for_the_others(machine):
     machine.run("mv", "/var/lib/tidelog/data", "/var/lib/tidelog/single")
     (machine.root / CONFIG).unlink()
     run("nsenter", "--target", machine.init, "--net", "ip", "address", "add", HOSTS[0], "dev", "lo")
@@ -159,20 +156,18 @@ def waits_for_others(machine):
     machine.run("systemctl", "start", "tidelog")
     stays(machine, "active")
     until("the reason in the status", lambda: "E1281" in machine.unit("StatusText"))
-    shown("starts as the first of three empty machines, and waits for the others")
 
 
 def stays(machine, state):
     """Watches the process for longer than both timeouts."""
-    process, end = machine.unit("MainPID"), time.monotonic() + WATCHDOG_SECONDS + 2
-    while time.monotonic() < end:
+    process = machine.unit("MainPID")
+    for _ in during(WATCHDOG_SECONDS + 2):
         assert (machine.unit("MainPID"), machine.unit("ActiveState")) == (process, state)
         time.sleep(0.5)
 
 
-def purges(machine):
+def test_a_purge_stops_and_disables_it(machine):
     machine.run("dpkg", "--purge", "tidelog")
     assert machine.unit("ActiveState") == "inactive"
     assert not list((machine.root / "etc/systemd/system").glob("*.wants/tidelog.service"))
     assert any((machine.root / "var/lib/tidelog/single").iterdir())
-    shown("is stopped and disabled by a purge")

@@ -1,6 +1,6 @@
 """Records a release, so that the gate can hold every later build to it.
 
-    sample.py PROGRAMS [--replace]
+    cargo xtask release-sample [--programs DIR] [--replace]
 
 Writes three files to tools/testdata/releases/VERSION/:
 
@@ -25,25 +25,28 @@ import json
 import pathlib
 import re
 import shutil
-import subprocess
 import tarfile
 import tempfile
+import tomllib
 
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import TopicPartition
 
-from cluster import ROOT, Cluster, wait
+from system.harness.cluster import Cluster
+from system.harness.kafka import CODECS, send
+from system.harness.processes import ROOT, run, until
 
 CENTURY_MS = 100 * 365 * 86_400_000
 SMALL_SEGMENTS = {"segment.bytes": 4096}
-CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 PASSWORDS = {"shop": "only-for-the-sample"}
 BACKUP = "release"
+# The cluster stores the URL of its archive, so that is the same on every machine.
+ARCHIVE = pathlib.Path("/tmp/tidelog-sample/archive")
 SAMPLE_BYTES_MAX = 200_000
 LEFT_OUT = re.compile(r"data/(reserve|addresses\.json|cache|raft/.*\.reserved)")
 """Files that have no data. A start creates them again."""
 ZONES = 'zone = "a"\nzones = ["a", "b"]\n'
 # A day between two checkpoints, so that the last changes stay in the raft log.
-KEYS = "\n[checkpoint]\nseconds = 86400\n\n[maintenance]\ninterval_ms = 200\n"
+SETTINGS = {"checkpoint.seconds": 86_400, "maintenance.interval_ms": 200, **tomllib.loads(ZONES)}
 
 
 def among(*items):
@@ -54,8 +57,8 @@ def among(*items):
 class Writer:
     """Changes the cluster, and notes what it must show afterwards."""
 
-    def __init__(self, cluster, servers):
-        self.cluster, self.kafka = cluster, {"bootstrap.servers": servers, "log_level": 0}
+    def __init__(self, cluster):
+        self.cluster = cluster
         self.records = {}
         """The records of each (channel, partition) that a reader gets."""
         self.ends = collections.Counter()
@@ -66,7 +69,7 @@ class Writer:
 
     def create(self, channel, settings, partitions=1):
         options = [f"--set={name}={value}" for name, value in settings.items()]
-        self.cluster.run("channel", "create", channel, "--partitions", partitions, *options)
+        self.cluster.create(channel, *options, partitions=partitions)
         self.settings[channel] = settings
         self.records.update({(channel, partition): [] for partition in range(partitions)})
 
@@ -155,7 +158,7 @@ def write_compacted(writer):
     writer.cluster.run("channel", "configure", "prices", "--set=min.cleanable.dirty.ratio=0")
     last = {record["key"]: record for record in writer.records["prices", 0]}
     kept = writer.records["prices", 0] = sorted(last.values(), key=lambda record: record["offset"])
-    wait("compaction", lambda: len(writer.cluster.lines("consume", "prices")) == len(kept))
+    until("compaction", lambda: len(writer.cluster.records("prices")) == len(kept))
 
 
 def write_tiered(writer, data):
@@ -163,26 +166,24 @@ def write_tiered(writer, data):
     writer.create("tiered", {**SMALL_SEGMENTS, "local.retention.bytes": 0})
     writer.send("tiered", 100)
     generation = writer.cluster.json("channel", "describe", "tiered")["generation"]
-    wait("the removal of a segment", lambda: not (data / f"logs/{generation}/0/{0:020}.seg").exists())
+    until("the removal of a segment", lambda: not (data / f"logs/{generation}/0/{0:020}.seg").exists())
 
 
 def write_as_kafka_clients(writer):
     """One idempotent producer for each codec, and a member of each group protocol. Returns the members."""
     writer.create("kafka", {})
     for codec in CODECS:
-        producer = Producer({**writer.kafka, "enable.idempotence": True, "compression.type": codec, "linger.ms": 200})
+        producer, value = writer.cluster.kafka.producer({"compression.type": codec, "linger.ms": 200}), f"{codec} " * 20
+        records = [{"timestamp": 1_700_000_000_000 + 1000 * second} for second in range(2)]
+        send(producer, records, topic="kafka", value=value, headers={"codec": codec})
         for second in range(2):
-            value = f"{codec} " * 20
-            producer.produce("kafka", value, headers={"codec": codec}, timestamp=1_700_000_000_000 + 1000 * second)
             headers, time = [{"key": "codec", "value": codec}], f"2023-11-14T22:13:2{second}Z"
             writer.note("kafka", 0, key=None, value=value, headers=headers, timestamp=time)
-        assert producer.flush(60) == 0
     members = []
     for offset, protocol in enumerate(["classic", "consumer"], start=3):
-        names = {"group.id": protocol, "group.protocol": protocol, "group.instance.id": "only"}
-        member = Consumer({**writer.kafka, **names, "enable.auto.commit": False, "auto.offset.reset": "earliest"})
+        member = writer.cluster.kafka.consumer(protocol, {"group.protocol": protocol, "group.instance.id": "only"})
         member.subscribe(["kafka"])
-        wait(f"the assignment of group {protocol}", lambda: member.poll(0.2) is not None and member.assignment())
+        until(f"the assignment of group {protocol}", lambda: member.poll(0.2) is not None and member.assignment())
         member.commit(offsets=[TopicPartition("kafka", 0, offset)], asynchronous=False)
         writer.commits[protocol]["kafka"] = offset
         members.append(member)
@@ -191,7 +192,7 @@ def write_as_kafka_clients(writer):
 
 def write_access(writer):
     for user, password in {**PASSWORDS, "gone": "removed-at-once"}.items():
-        writer.cluster.run("user", "set", user, "--password-file", "-", given=password)
+        writer.cluster.add_user(user, password)
     writer.cluster.run("user", "remove", "gone")
     writer.allow("user:shop", "read", "channel:orders*")
     issued = writer.cluster.json("certs", "issue", "--dir", writer.cluster.dir / "tls", "--client", "laptop")
@@ -203,7 +204,9 @@ def write_cluster_state(writer):
     """Changes what belongs to the cluster, and so is in no restore. Returns the checks."""
     writer.cluster.run("cluster", "zone", "add", "c")
     zones = [{"name": "a", "nodes": [0]}, {"name": "b", "nodes": []}, {"name": "c", "nodes": []}]
-    events = among(*[{"kind": kind, "actor": "client:client"} for kind in ["channel", "group", "access", "member", "backup"]])
+    events = among(
+        *[{"kind": kind, "actor": "client:client"} for kind in ["channel", "group", "access", "member", "backup"]]
+    )
     return [
         (["cluster", "zone", "list"], [{"zones": zones}]),
         (["events", "--count", "200"], [{"events": events}]),
@@ -213,8 +216,7 @@ def write_cluster_state(writer):
 
 def write_to_raft_log_only(writer, data, spare):
     """Leaves the node killed, with changes that neither a segment nor a checkpoint has."""
-    checkpoints = lambda: sorted((data / "checkpoints").rglob("*"))
-    before = checkpoints()
+    before = set(data.glob("checkpoints/**/*"))
     shutil.copytree(data / "logs", spare)
     writer.send("orders", 4, partition=1)
     writer.create("late", {})
@@ -223,13 +225,14 @@ def write_to_raft_log_only(writer, data, spare):
     writer.commit("billing", "orders", 100)
     writer.allow("user:shop", "read", "group:billing")
     writer.cluster.kill(0)
-    assert checkpoints() == before, "the node wrote a checkpoint meanwhile; repeat the command"
+    assert set(data.glob("checkpoints/**/*")) == before, "the node wrote a checkpoint meanwhile; repeat the command"
     shutil.rmtree(data / "logs")
     spare.rename(data / "logs")
 
 
 def pack(folders, forbidden, path):
     """Writes the tar file, without owners and times. No file may contain one of the `forbidden` texts."""
+
     def neutral(entry):
         entry.uid = entry.gid = entry.mtime = 0
         entry.uname = entry.gname = ""
@@ -249,11 +252,11 @@ def pack(folders, forbidden, path):
 
 def write_sample(programs, scratch, path):
     """Returns the checks for the data directory, and those for a restore."""
-    archive, data = scratch / "archive", scratch / "c/node-0/data"
-    archive.mkdir()
-    with Cluster(programs, scratch / "c") as cluster:
-        cluster.create(["--nodes", 1, "--groups", 2, "--archive", archive.as_uri()], lambda config: ZONES + config + KEYS)
-        writer = Writer(cluster, cluster.up())
+    with Cluster(scratch, programs) as cluster:
+        archive, data = ARCHIVE, cluster.data(0)
+        archive.mkdir(parents=True)
+        cluster.callback(shutil.rmtree, archive.parent)
+        writer = Writer(cluster.start("--groups", 2, "--archive", archive.as_uri(), nodes=1, settings=SETTINGS))
         write_channels(writer)
         write_compacted(writer)
         write_tiered(writer, data)
@@ -262,7 +265,7 @@ def write_sample(programs, scratch, path):
         of_cluster = write_cluster_state(writer)
         cluster.run("backup", "--name", BACKUP)
         restored = list(writer.checks())
-        cluster.run("down", "--dir", cluster.dir)
+        cluster.down()
         cluster.up()
         write_to_raft_log_only(writer, data, scratch / "logs")
         pack([data, archive], [str(scratch), str(programs), str(ROOT), "PRIVATE KEY"], path)
@@ -274,7 +277,7 @@ def write_sample(programs, scratch, path):
 
 
 def write_expected(programs, directory, restored, path):
-    reference = output(programs / "tidelogd", "--print-config-reference")
+    reference = run(programs / "tidelogd", "--print-config-reference")
     facts = {
         "backup": BACKUP,
         "configuration": ZONES,
@@ -284,8 +287,11 @@ def write_expected(programs, directory, restored, path):
         "keys": re.findall(r"(?m)^\| `([a-z_.]+)` \|", reference),
         "metrics": sorted(set(re.findall(r"`(tidelog_\w+)", (ROOT / "docs/operations/metrics.md").read_text()))),
     }
-    line = lambda value: json.dumps(value, separators=(",", ":"))
-    rows = lambda checks: "[\n" + ",\n".join(line({"command": one, "prints": other}) for one, other in checks) + "]"
+    line = json.JSONEncoder(separators=(",", ":")).encode
+
+    def rows(checks):
+        return "[\n" + ",\n".join(line({"command": one, "prints": other}) for one, other in checks) + "]"
+
     fields = {name: line(value) for name, value in facts.items()}
     fields["both"] = rows(check for check in directory if check in restored)
     fields["directory"] = rows(check for check in directory if check not in restored)
@@ -293,16 +299,12 @@ def write_expected(programs, directory, restored, path):
     path.write_text("{\n" + ",\n".join(f'"{name}":{text}' for name, text in fields.items()) + "\n}\n")
 
 
-def output(*line):
-    return subprocess.run(line, check=True, capture_output=True, text=True).stdout
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("programs", type=lambda path: pathlib.Path(path).resolve())
+    parser.add_argument("--programs", required=True, type=lambda path: pathlib.Path(path).resolve())
     parser.add_argument("--replace", action="store_true", help="replace the record of a version that is not released")
     arguments = parser.parse_args()
-    version = output(arguments.programs / "tidelogd", "--version").split()[1]
+    version = run(arguments.programs / "tidelogd", "--version").split()[1]
     folder = ROOT / "tools/testdata/releases" / version
     if folder.exists() and not arguments.replace:
         parser.error(f"{version} is recorded already: raise the version, or give --replace if it is not released yet")

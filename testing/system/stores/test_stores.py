@@ -1,176 +1,111 @@
-"""Runs the life of an archive against real object stores, and prints a table of the results.
+"""Runs the life of an archive against real object stores. Each cluster has one node."""
 
-TIDELOG is the command line program, with `tidelogd` beside it. FOLDER gets the installed servers, and a folder for
-each run with the logs of the server and the nodes. The names select stores; the default is all of them.
-"""
-
-import argparse
-import os
-import pathlib
+import collections
 import random
 import shutil
 import signal
-import subprocess
-import sys
-import time
-import traceback
 
-from servers import BUCKET, Azurite, SeaweedFS, until
+import pytest
+
+from system.harness.kafka import compare
+from system.harness.processes import until
+from system.stores.servers import BUCKET, Azurite, SeaweedFS
 
 # The server of each store, and whether it uses TLS.
-STORES = {"azure": (Azurite, False), "azure-tls": (Azurite, True), "s3": (SeaweedFS, False), "s3-tls": (SeaweedFS, True)}
-# Variables of the caller that could lead to another store.
-FOREIGN = ("AWS_", "AZURE_", "TIDELOG_", "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY")
+STORES = {
+    "azure": (Azurite, False),
+    "azure-tls": (Azurite, True),
+    "s3": (SeaweedFS, False),
+    "s3-tls": (SeaweedFS, True),
+}
 
 
-def records(count, size):
-    """Lines that cannot be compressed to less than half."""
-    return "".join(random.randbytes(size // 2).hex() + "\n" for _ in range(count))
+class Site:
+    """One store, and the cluster that uses it."""
 
-
-class Run:
-    """One store, and the clusters that use it. They have one node each."""
-
-    def __init__(self, tidelog, server, port):
-        self.tidelog, self.server, self.port = tidelog, server, port
-        self.url = f"{server.SCHEME}://{BUCKET}/prod/archive"
-        own = {name: value for name, value in os.environ.items() if not name.upper().startswith(FOREIGN)}
+    def __init__(self, cluster, server):
+        self.cluster, self.server, self.url = cluster, server, f"{server.SCHEME}://{BUCKET}/prod/archive"
         # A relative path, although the nodes run in other directories.
-        self.variables = own | server.variables() | ({"SSL_CERT_FILE": "ca.pem"} if server.has_tls else {})
-        self.cluster = "old"
-        self.written = {"orders": "", "tiered": "", "logs": ""}
+        cluster.variables |= server.variables() | ({"SSL_CERT_FILE": "ca.pem"} if server.has_tls else {})
+        self.written = collections.defaultdict(list)
 
-    def attempt(self, *arguments, input="", variables=None):
-        variables = self.variables | {"TIDELOG_PROFILE": f"{self.cluster}/client.toml"} | (variables or {})
-        options = {"cwd": self.server.folder, "env": variables, "input": input, "timeout": 300}
-        return subprocess.run([self.tidelog, *map(str, arguments)], capture_output=True, text=True, **options)
+    def start(self):
+        self.cluster.start("--groups", 1, "--archive", self.url, nodes=1)
 
-    def do(self, *arguments, input=""):
-        done = self.attempt(*arguments, input=input)
-        assert done.returncode == 0, f"tidelog {arguments}: {done.stdout[-2000:]}{done.stderr}"
-        return done.stdout
-
-    def up(self):
-        return ["up", "--dir", self.cluster, "--nodes", 1, "--groups", 1, "--base-port", self.port]
-
-    def produce(self, channel, lines):
-        self.do("produce", channel, input=lines)
+    def produce(self, channel, count, size):
+        """Lines that cannot be compressed to less than half."""
+        lines = [random.randbytes(size // 2).hex() for _ in range(count)]
+        self.cluster.run("produce", channel, given="\n".join(lines))
         self.written[channel] += lines
 
-    def read(self, channel):
-        return self.do("consume", channel, "--until-end")
 
-    def log(self):
-        return (self.server.folder / "old/node-0/log").read_text()
+@pytest.fixture(scope="module", params=STORES)
+def site(request, new_cluster):
+    kind, has_tls = STORES[request.param]
+    with new_cluster() as cluster:
+        yield Site(cluster, kind(cluster, has_tls))
 
-    def refuse(self):
-        """No cluster is created with a store that cannot work."""
-        cases = [("E1601", self.url, {self.server.SECRET_VARIABLE: "d3Jvbmc="})]
-        cases += [(self.server.NO_BUCKET_ERROR, self.url.replace(BUCKET, "other"), {})]
-        if self.server.has_tls:
-            # That file has the certificate of the server, but not its authority.
-            cases += [("E1608", self.url, {"SSL_CERT_FILE": "server.pem"})]
-            cases += [("E1606", self.url, {"SSL_CERT_FILE": "missing.pem", "SSL_CERT_DIR": "missing"})]
-        for code, url, variables in cases:
-            refused = self.attempt(*self.up(), "--archive", url, variables=variables)
-            print(refused.stderr, end="", file=sys.stderr)
-            assert refused.returncode == 1 and "E3310" in refused.stderr and code in refused.stderr, f"no error {code}"
-            assert self.server.secret not in refused.stderr
-            assert not (self.server.folder / self.cluster).exists() and not self.server.names()
 
-    def back_up(self):
-        self.do(*self.up(), "--archive", self.url)
-        self.do("channel", "create", "orders")
-        self.do("channel", "create", "logs", "--segment-bytes", "64KiB")
-        self.do("channel", "create", "tiered", "--segment-bytes", "64KiB")
-        # A segment with several pieces.
-        self.produce("orders", records(180, 100_000))
+def test_no_cluster_is_created_with_a_store_that_cannot_work(site):
+    cluster, server = site.cluster, site.server
+    cases = [("E1601", site.url, {server.SECRET_VARIABLE: "d3Jvbmc="})]
+    cases += [(server.NO_BUCKET_ERROR, site.url.replace(BUCKET, "other"), {})]
+    if server.has_tls:
+        # That file has the certificate of the server, but not its authority.
+        cases += [("E1608", site.url, {"SSL_CERT_FILE": "server.pem"})]
+        cases += [("E1606", site.url, {"SSL_CERT_FILE": "missing.pem", "SSL_CERT_DIR": "missing"})]
+    cluster.callback(cluster.kill_all)
+    for code, url, variables in cases:
+        message = cluster.refuses(code, "up", "--dir", cluster.dir, "--nodes", 1, "--archive", url, variables=variables)
+        assert "E3310" in message and server.secret not in message
+        assert not cluster.dir.exists() and not server.names()
+
+
+def test_a_backup_leaves_no_probe(site):
+    site.start()
+    site.cluster.create("orders")
+    # A segment with several pieces.
+    site.produce("orders", 180, 100_000)
+    for channel in "logs", "tiered":
+        site.cluster.create(channel, "--segment-bytes", "64KiB")
         for _ in range(8):
-            self.produce("logs", records(60, 1000))
-            self.produce("tiered", records(60, 1000))
-        self.do("backup", "--keep", "1s")
-        assert not any("probes/" in name for name in self.server.names())
-
-    def remove(self):
-        """Retention deletes objects, and archiving goes on. Each removal deletes one object twice."""
-        manifests = lambda: {name for name in self.server.names() if "/logs/" in name}
-        before = manifests()
-        self.do("channel", "configure", "logs", "--retention-bytes", "128KiB")
-        self.do("channel", "configure", "tiered", "--local-retention-bytes", "128KiB")
-        until("retention removes segments from the store", lambda: len(before - manifests()) >= 2)
-        self.produce("orders", records(10, 100))
-        self.do("backup")
-        until("only the store has old records", lambda: "the archive has them" in self.log())
-        assert self.read("tiered") == self.written["tiered"]
-        assert "E1605" not in self.log(), "the node reports an outage"
-
-    def outage(self):
-        """The node restarts and accepts records while the store is down, and while it hangs."""
-        self.server.relay.close()
-        self.do("restart-node", "--dir", self.cluster, "--node", 0, "--kill", "--force")
-        self.produce("orders", records(10, 100))
-        self.server.process.send_signal(signal.SIGSTOP)
-        self.server.relay.open()
-        self.do("down", "--dir", self.cluster)
-        self.do(*self.up(), "--archive", self.url)
-        self.produce("orders", records(10, 100))
-        self.server.process.send_signal(signal.SIGCONT)
-        self.do("backup")
-
-    def restore(self):
-        self.written["logs"] = self.read("logs")
-        self.do("down", "--dir", self.cluster)
-        self.cluster = "new"
-        self.do(*self.up())
-        self.do("restore", "--from", self.url)
-        for channel, lines in self.written.items():
-            assert lines and self.read(channel) == lines, f"channel {channel} has other records"
-
-    def stop(self):
-        for cluster in "old", "new":
-            self.attempt("down", "--dir", cluster, "--force", "--wait-seconds", 0)
+            site.produce(channel, 60, 1000)
+    site.cluster.run("backup", "--keep", "1s")
+    assert not any("probes/" in name for name in site.server.names())
 
 
-STEPS = [Run.refuse, Run.back_up, Run.remove, Run.outage, Run.restore]
+def test_retention_deletes_objects_and_archiving_goes_on(site):
+    """Each removal deletes one object twice."""
+    cluster, before = site.cluster, {name for name in site.server.names() if "/logs/" in name}
+    cluster.run("channel", "configure", "logs", "--retention-bytes", "128KiB")
+    cluster.run("channel", "configure", "tiered", "--local-retention-bytes", "128KiB")
+    until("retention removes segments from the store", lambda: len(before - site.server.names()) >= 2)
+    site.produce("orders", 10, 100)
+    cluster.run("backup")
+    until("only the store has old records", lambda: "the archive has them" in cluster.log(0))
+    compare(cluster.values("tiered", "--until-end"), site.written["tiered"])
+    assert "E1605" not in cluster.log(0), "the node reports an outage"
 
 
-def test(arguments, name):
-    """Returns the seconds of each step that passed."""
-    kind, has_tls = STORES[name]
-    program, folder = kind.install(arguments.folder), arguments.folder / "runs" / name
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir(parents=True)
-    seconds = []
-    with kind(program, folder, arguments.base_port, has_tls) as server:
-        run = Run(arguments.tidelog, server, arguments.base_port + 10)
-        try:
-            for step in STEPS:
-                began = time.monotonic()
-                step(run)
-                seconds.append(time.monotonic() - began)
-        except (AssertionError, subprocess.TimeoutExpired):
-            print(f"{name} failed; the logs are in {folder}\n{traceback.format_exc()}", file=sys.stderr)
-        finally:
-            run.stop()
-    return seconds
+def test_the_node_restarts_and_takes_records_while_the_store_is_down_or_hangs(site):
+    site.server.relay.close()
+    site.cluster.restart(0, "--kill", "--force")
+    site.produce("orders", 10, 100)
+    site.server.process.send_signal(signal.SIGSTOP)
+    site.server.open_relay()
+    site.cluster.down()
+    site.start()
+    site.produce("orders", 10, 100)
+    site.server.process.send_signal(signal.SIGCONT)
+    site.cluster.run("backup")
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    for path in "tidelog", "folder":
-        parser.add_argument(path, metavar=path.upper(), type=lambda text: pathlib.Path(text).absolute())
-    parser.add_argument("names", metavar="NAME", nargs="*", help=", ".join(STORES))
-    parser.add_argument("--base-port", type=int, default=9700, help="the first of 20 ports")
-    arguments = parser.parse_intermixed_args()
-    if unknown := set(arguments.names) - set(STORES):
-        parser.error(f"no such store: {', '.join(unknown)}")
-    results = {name: test(arguments, name) for name in arguments.names or STORES}
-    print(f"{'store':10}", *(f"{step.__name__.replace('_', ' '):>8}" for step in STEPS))
-    for name, seconds in results.items():
-        cells = [*(f"{passed:.1f} s" for passed in seconds), "FAILED"][: len(STEPS)]
-        print(f"{name:10}", *(f"{cell:>8}" for cell in cells))
-    sys.exit(any(len(seconds) < len(STEPS) for seconds in results.values()))
-
-
-if __name__ == "__main__":
-    main()
+def test_a_new_cluster_restores_all_records(site, cluster):
+    site.written["logs"] = site.cluster.values("logs", "--until-end")
+    assert site.written["logs"]
+    site.cluster.down()
+    shutil.copy(site.cluster.folder / "ca.pem", cluster.folder)
+    cluster.variables = site.cluster.variables
+    cluster.start("--groups", 1, nodes=1).run("restore", "--from", site.url)
+    for channel, lines in site.written.items():
+        compare(cluster.values(channel, "--until-end"), lines)

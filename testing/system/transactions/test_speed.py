@@ -1,31 +1,24 @@
 """Measures what transactions cost, with librdkafka and three nodes.
 
-Usage: transaction_speed.py PROGRAMS [--before DIR] [--rounds N] [--seconds S]
-
-Each row compares two loads. They run directly after each other, in alternating order, and the row has the median of
-these pairs. So a change of the machine's speed affects both. Short loads have several pairs in a round. `--before`
-names the programs of an older build: new clusters of both builds then show whether logs without transactions have
-become slower. The exit code is 1 if a row misses its target.
+Each test compares two loads in pairs, and judges the median. Short loads have several pairs in a round. With
+`--before`, new clusters of both builds show whether logs without transactions have become slower.
 
 Measure release builds, on a machine that does nothing else.
 """
 
-import argparse
 import contextlib
-import functools
 import itertools
 import os
-import pathlib
-import statistics
-import sys
-import tempfile
 import time
+from functools import partial
 
-from cluster import PARTITIONS, Cluster
-from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
+import pytest
+
+from system.harness.cluster import PARTITIONS
+from system.harness.pairs import alternate, median_ratio
+from system.harness.processes import SECONDS_MAX, during
 
 VALUE = bytes(1_024)
-SECONDS_MAX = 60
 TRANSACTION_SECONDS = 0.1
 # A producer of batches has at most as many records without an acknowledgement.
 QUEUED_MAX = 4_000
@@ -35,7 +28,6 @@ READ_RECORDS, READ_TRANSACTION = 200_000, 1_000
 READ_PAIRS, WRITE_PAIRS = 10, 4
 # Two builds count as equally fast down to this ratio, because two runs of one build differ too.
 EQUAL = 0.95
-ISOLATION_LEVELS = ["read_committed", "read_uncommitted"]
 NUMBERS = itertools.count()
 
 
@@ -43,22 +35,20 @@ class Loads:
     """Each load returns its records per second."""
 
     def __init__(self, cluster, seconds):
-        self.cluster, self.seconds = cluster, seconds
+        self.cluster, self.seconds, self.topics = cluster.start().settle(), seconds, {}
 
     @contextlib.contextmanager
     def producing(self, is_transactional, linger_ms, keep=False):
         """A producer that has written to all partitions of a new topic, and that topic."""
         topic, failed = f"speed-{next(NUMBERS)}", []
-        self.cluster.administer("channel", "create", topic, "--partitions", PARTITIONS)
+        self.cluster.create(topic, partitions=PARTITIONS)
         settings = {
-            "bootstrap.servers": self.cluster.servers,
-            "enable.idempotence": True,
             "linger.ms": linger_ms,
             "queue.buffering.max.messages": QUEUED_MAX,
             "delivery.report.only.error": True,
             "on_delivery": lambda error, _: failed.append(error),
         }
-        producer = Producer(settings | ({"transactional.id": topic} if is_transactional else {}))
+        producer = self.cluster.kafka.producer(settings | ({"transactional.id": topic} if is_transactional else {}))
         producer.list_topics(topic, SECONDS_MAX)
         if is_transactional:
             producer.init_transactions(SECONDS_MAX)
@@ -77,7 +67,7 @@ class Loads:
         """One record at a time. The partitions take turns, so most are not in the home of the transactional id."""
         with self.producing(is_transactional, linger_ms=0) as (producer, topic):
             start, count = time.monotonic(), 0
-            while time.monotonic() < start + self.seconds / pairs:
+            for _ in during(self.seconds / pairs):
                 with unit(producer, is_transactional):
                     producer.produce(topic, VALUE, partition=count % PARTITIONS)
                 count += 1
@@ -87,15 +77,13 @@ class Loads:
         """As many records as possible. Without transactions, the producer waits for all of them only at the end."""
         with self.producing(is_transactional, linger_ms=5) as (producer, topic):
             start, count, seconds = time.monotonic(), 0, self.seconds / pairs
-            while time.monotonic() < start + seconds:
+            for _ in during(seconds):
                 with unit(producer, is_transactional):
-                    end = time.monotonic() + (TRANSACTION_SECONDS if is_transactional else seconds)
-                    while time.monotonic() < end:
+                    for _ in during(TRANSACTION_SECONDS if is_transactional else seconds):
                         count += offer(producer, topic, count % PARTITIONS)
             return count / (time.monotonic() - start)
 
-    @functools.cache
-    def filled(self, is_transactional):
+    def fill(self, is_transactional):
         with self.producing(is_transactional, linger_ms=5, keep=True) as (producer, topic):
             for _ in range(READ_RECORDS // READ_TRANSACTION):
                 with unit(producer, is_transactional):
@@ -104,11 +92,11 @@ class Loads:
             return topic
 
     def read(self, is_transactional, isolation):
-        topic = self.filled(is_transactional)
-        settings = {"bootstrap.servers": self.cluster.servers, "group.id": "unused", "enable.auto.commit": False}
+        if is_transactional not in self.topics:
+            self.topics[is_transactional] = self.fill(is_transactional)
         # By default, the client pauses for a second whenever its queue is full.
-        consumer = Consumer(settings | {"isolation.level": isolation, "fetch.queue.backoff.ms": 1})
-        consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(PARTITIONS)])
+        settings = {"isolation.level": isolation, "fetch.queue.backoff.ms": 1}
+        consumer = self.cluster.kafka.reader(self.topics[is_transactional], range(PARTITIONS), settings)
         assert consumer.poll(SECONDS_MAX) is not None, "the consumer gets nothing"
         start, count = time.monotonic(), 0
         while count < READ_RECORDS:
@@ -142,71 +130,36 @@ def offer(producer, topic, partition):
         return 0
 
 
-@contextlib.contextmanager
-def new_cluster(programs, seconds):
-    with tempfile.TemporaryDirectory() as directory:
-        cluster = Cluster(str(programs.resolve() / "tidelog"), directory)
-        try:
-            cluster.settle()
-            yield Loads(cluster, seconds)
-        finally:
-            cluster.down()
+@pytest.fixture
+def loads(cluster, option):
+    return Loads(cluster, option("--seconds", 3))
 
 
-def without_transactions(builds, seconds, order):
-    """The pairs of one round, by load. A cluster that has run other loads would still be deleting their files."""
+@pytest.mark.parametrize(("load", "target"), [(Loads.singles, 1 / 6), (Loads.batches, 0.9)])
+def test_writes_in_transactions(loads, option, load, target):
+    pairs = alternate(partial(load, loads, True), partial(load, loads, False), option("--rounds", 9))
+    assert median_ratio("with / without transactions", pairs) >= target
+
+
+def test_committed_reads(loads, option):
+    both = (partial(loads.read, True, level) for level in ["read_committed", "read_uncommitted"])
+    pairs = alternate(*both, option("--rounds", 9) * READ_PAIRS)
+    assert median_ratio("read_committed / read_uncommitted", pairs) >= 0.9
+
+
+@pytest.mark.given("--before")
+def test_logs_without_transactions_are_as_fast_as_before(new_cluster, programs, option):
     plain = {
         "single appends": (WRITE_PAIRS, lambda loads: loads.singles(False, WRITE_PAIRS)),
         "idempotent batches": (WRITE_PAIRS, lambda loads: loads.batches(False, WRITE_PAIRS)),
-        "reads without transactions": (READ_PAIRS, lambda loads: loads.read(False, "read_committed")),
+        "reads": (READ_PAIRS, lambda loads: loads.read(False, "read_committed")),
     }
-    first, second = builds[::order]
-    with new_cluster(first, seconds) as one, new_cluster(second, seconds) as other:
-        results = {}
-        for name, (pairs, load) in plain.items():
-            both = (functools.partial(load, loads) for loads in (one, other))
-            results[name] = [pair[::order] for pair in alternate(*both, pairs)]
-        return results
-
-
-def alternate(measured, reference, rounds):
-    """The results of both in each round."""
-    orders = itertools.islice(itertools.cycle([-1, 1]), rounds)
-    return [[load() for load in (measured, reference)[::order]][::order] for order in orders]
-
-
-def row(name, target, pairs):
-    """Prints a row. Returns whether it meets its target."""
-    ratios = [one / other for one, other in pairs]
-    one, other, ratio = map(statistics.median, (*zip(*pairs), ratios))
-    verdict = "met" if ratio >= target else "MISSED"
-    spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
-    print(f"{name:<50} {one:>9,.0f} / {other:>9,.0f} records/s = {ratio:.2f} ({spread}); {target:.2f}: {verdict}", flush=True)
-    return ratio >= target
-
-
-def main():
-    parser = argparse.ArgumentParser()
-    parser.add_argument("programs", type=pathlib.Path)
-    parser.add_argument("--before", type=pathlib.Path)
-    parser.add_argument("--rounds", type=int, default=9)
-    parser.add_argument("--seconds", type=float, default=3)
-    options = parser.parse_args()
-    with new_cluster(options.programs, options.seconds) as loads:
-        committed, uncommitted = (functools.partial(loads.read, True, level) for level in ISOLATION_LEVELS)
-        singles, batches = ([functools.partial(load, kind) for kind in (True, False)] for load in (loads.singles, loads.batches))
-        rows = [
-            ("transactions of one record / single appends", 1 / 6, singles, 1),
-            ("transactions of 100 ms / idempotent batches", 0.9, batches, 1),
-            ("read_committed / read_uncommitted", 0.9, (committed, uncommitted), READ_PAIRS),
-        ]
-        results = [row(name, target, alternate(*both, options.rounds * pairs)) for name, target, both, pairs in rows]
-    if options.before:
-        builds = options.programs, options.before
-        rounds = [without_transactions(builds, options.seconds, (-1) ** number) for number in range(options.rounds)]
-        for name in rounds[0]:
-            results.append(row(f"{name}: this build / before", EQUAL, [pair for one in rounds for pair in one[name]]))
-    sys.exit(0 if all(results) else 1)
-
-
-main()
+    pairs = {name: [] for name in plain}
+    for order in itertools.islice(itertools.cycle([1, -1]), option("--rounds", 9)):
+        # A cluster that has run other loads would still be deleting their files.
+        first, second = [programs, option("--before")][::order]
+        with new_cluster(first) as one, new_cluster(second) as other:
+            both = [Loads(cluster, option("--seconds", 3)) for cluster in (one, other)]
+            for name, (count, load) in plain.items():
+                pairs[name] += [pair[::order] for pair in alternate(*(partial(load, loads) for loads in both), count)]
+    assert min(median_ratio(f"{name}: this build / before", pairs[name]) for name in plain) >= EQUAL

@@ -26,7 +26,7 @@ const PRIVATE_PATHS: [&str; 5] = [
 const SLEEPS: [&str; 2] = [concat!("thread::sl", "eep("), concat!("time::sl", "eep(")];
 
 pub(super) fn markers_and_private_paths(tree: &Tree, report: &mut Report) {
-    for extension in ["rs", "md", "toml", "sh", "yml"] {
+    for extension in ["rs", "md", "toml", "sh", "yml", "py"] {
         for (path, text) in tree.texts(extension) {
             for (line, content) in numbered(text) {
                 for word in OPEN_MARKERS.iter().filter(|word| contains_word(content, word)) {

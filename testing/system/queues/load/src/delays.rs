@@ -1,6 +1,6 @@
 //! The producer and the workers of `queue-delays`.
 //!
-//! Not here: the checks. `delays.py` derives each delivery time from the number in the value, and not from the header.
+//! Not here: the checks. `test_delays.py` derives each delivery time from the number in the value, and not from the header.
 
 use std::path::Path;
 use std::sync::Arc;

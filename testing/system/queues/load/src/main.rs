@@ -1,6 +1,6 @@
 //! The compiled clients of `cargo xtask queue-speed` and `cargo xtask queue-delays`.
 //!
-//! The only argument is a [`Load`] as JSON. The scripts in `xtask/queues/` start the servers, call this program,
+//! The only argument is a [`Load`] as JSON. The tests in the folder above start the servers, call this program,
 //! and judge what it prints.
 
 mod delays;

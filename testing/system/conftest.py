@@ -1,0 +1,107 @@
+"""The options of all tests, and the fixtures that give them clusters."""
+
+import contextlib
+import os
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+
+from system.harness.cluster import Cluster
+from system.harness.install import TARGET
+from system.harness.processes import Sandbox
+
+
+def path(text):
+    return Path(text).resolve()
+
+
+# The tests have the defaults.
+OPTIONS = {
+    "--before": (path, "a folder with older programs: a measurement then also compares the two builds"),
+    "--seed": (int, "chooses the faults, or the failing jobs"),
+    "--seconds": (float, "how long a measurement, or each of its rounds, lasts"),
+    "--rounds": (int, "the pairs of a comparison"),
+    "--changes": (int, "kafka-leader-changes: how many"),
+    "--librdkafka": (path, "kafka-suite: a source tree that is built already"),
+    "--from": (str, "upgrade: the commit or tag to build and to begin with"),
+    "--from-programs": (path, "upgrade: the older programs, if they are built already"),
+    "--deb": (path, "three-machines: takes the programs and the unit from this package"),
+    "--root": (path, "package-check: a folder that debootstrap has made with --include=systemd"),
+    "--ids": (int, "transaction-ids: how many"),
+    "--nodes": (int, "transaction-ids: the size of the cluster"),
+    "--jobs": (int, "queue-jobs: how many"),
+    "--load": (path, "queue-speed, queue-delays: the program of queues/load, if it is built already"),
+    "--backlog": (int, "queue-speed: the records in each system"),
+    "--idle": (float, "queue-speed: the share of a core below which a system is idle"),
+    "--records": (int, "queue-delays: how many"),
+    "--rate": (int, "queue-delays: the records that become due each second"),
+    "--lead-seconds": (int, "queue-delays: the time until the first record is due"),
+    "--partitions": (int, "monitoring-cost: how many"),
+    "--channels": (int, "monitoring-cost: how many"),
+    "--groups": (int, "monitoring-cost: how many consumer groups"),
+}
+
+
+def pytest_addoption(parser):
+    group = parser.getgroup("tidelog")
+    group.addoption("--programs", type=path, default=TARGET / "debug", help="the folder with the programs or packages")
+    for name, (kind, about) in OPTIONS.items():
+        group.addoption(name, type=kind, help=about)
+    group.addoption("--quick", action="store_true", help="kafka-clients: only the clients and scenarios of the gate")
+    group.addoption("--ascending", action="store_true", help="queue-delays: delivery times rise with the offsets")
+
+
+def pytest_configure():
+    os.environ["PATH"] += ":/usr/sbin:/sbin"
+    # So the fixtures end their processes.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+
+def pytest_collection_modifyitems(config, items):
+    items[:] = [item for item in items if all(config.getoption(mark.args[0]) for mark in item.iter_markers("given"))]
+
+
+@pytest.fixture(scope="session")
+def option(pytestconfig):
+    """`option("--rounds", 5)` is the value on the command line, or else 5."""
+    return lambda name, default=None: default if (value := pytestconfig.getoption(name)) is None else value
+
+
+@pytest.fixture(scope="session")
+def programs(option):
+    return option("--programs")
+
+
+@pytest.fixture(scope="session")
+def new_sandbox(request, tmp_path_factory):
+    """Makes a sandbox for a `with` block. If a test fails meanwhile, it shows the logs and keeps the folder."""
+
+    @contextlib.contextmanager
+    def new(kind=Sandbox, *arguments):
+        folder, failures = tmp_path_factory.mktemp("sandbox"), request.session.testsfailed
+        with kind(folder, *arguments) as sandbox:
+            try:
+                yield sandbox
+            except BaseException:
+                sandbox.show_logs()
+                raise
+            if request.session.testsfailed > failures:
+                return sandbox.show_logs()
+        shutil.rmtree(folder)
+
+    return new
+
+
+@pytest.fixture(scope="session")
+def new_cluster(new_sandbox, programs):
+    """The same for a cluster. Use it for one that several tests share, or for a second one."""
+    return lambda programs=programs: new_sandbox(Cluster, programs)
+
+
+@pytest.fixture
+def cluster(new_cluster):
+    """A cluster for one test, which starts it."""
+    with new_cluster() as cluster:
+        yield cluster

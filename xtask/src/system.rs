@@ -1,0 +1,153 @@
+//! The tasks of `testing/system`, which test built programs with real processes and the programs of others.
+//!
+//! A new task is one row in [`TASKS`]. `cargo xtask NAME [--programs DIR] [ARGS]` then does this:
+//!
+//! 1. Without `--programs`, it builds the programs: as the tests do, or as a release for a task that measures.
+//! 2. It installs the packages that `pyproject.toml` pins, into a virtual environment below the target directory.
+//! 3. It runs the command of the row in the root of the workspace, with the programs and `ARGS`.
+//!
+//! Not here: the options, and all other programs that a test installs (`conftest.py`, `harness/install.py`).
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use crate::programs::{Program, Result, Workspace};
+use crate::steps;
+
+const PROJECT: &str = "testing/system/pyproject.toml";
+const PROJECT_TEXT: &str = include_str!("../../testing/system/pyproject.toml");
+/// The folders that ruff checks.
+const SOURCES: [&str; 2] = ["testing/system", "packaging"];
+
+/// How a task gets its programs, and starts its command.
+#[derive(Clone, Copy)]
+enum Kind {
+    /// Tests that run one after the other, with their output.
+    Serial,
+    /// The steps of one story. The first failure ends it.
+    Story,
+    /// So many tests run at a time, because they mostly wait.
+    Parallel(u8),
+    /// The same, as the root of a user namespace.
+    Isolated(u8),
+    /// Tests whose limits hold only for a release build.
+    Measurement,
+    /// Tests of the files of `cargo xtask package`.
+    Packages,
+    /// A module of Python that is no test.
+    Module,
+}
+
+pub(crate) struct Task {
+    pub(crate) name: &'static str,
+    kind: Kind,
+    /// Below `testing/system`, separated by spaces.
+    paths: &'static str,
+    /// Its line in the help.
+    pub(crate) about: &'static str,
+}
+
+const fn task(name: &'static str, kind: Kind, paths: &'static str, about: &'static str) -> Task {
+    Task { name, kind, paths, about }
+}
+
+#[rustfmt::skip]
+pub(crate) const TASKS: &[Task] = &[
+    task("kafka-clients", Kind::Parallel(8), "clients", "run real Kafka clients; --quick only those of the gate"),
+    task("kafka-leader-changes", Kind::Serial, "kafka/test_leader_changes.py", "change leaders under producers"),
+    task("kafka-rolling-restart", Kind::Serial, "kafka/test_rolling_restart.py", "restart nodes under consumer groups"),
+    task("kafka-suite", Kind::Parallel(5), "kafka/test_librdkafka.py", "run librdkafka's own tests"),
+    task("faults", Kind::Isolated(4), "faults", "provoke faults; verdict, alerts and doctor must see and heal them"),
+    task("monitoring", Kind::Serial, "monitoring/test_queries.py monitoring/test_traces.py", "check alerts, dashboard and traces"),
+    task("console", Kind::Serial, "console", "test the console in headless Chromium, and save screenshots"),
+    task("stores", Kind::Serial, "stores", "archive and restore with real object stores"),
+    task("certificates", Kind::Story, "certificates", "revoke certificates and replace both authorities under load"),
+    task("three-machines", Kind::Story, "hosts/test_three_machines.py", "follow the page \"Three machines\""),
+    task("zones", Kind::Story, "hosts/test_zones.py", "lose each of three zones under load"),
+    task("helm", Kind::Story, "helm", "install the Helm chart into a real API server, and run its pods"),
+    task("upgrade", Kind::Serial, "release", "roll a loaded cluster from an older build to this one: --from COMMIT"),
+    task("queue-jobs", Kind::Measurement, "queues/test_jobs.py", "kill workers and nodes under 20,000 jobs"),
+    task("queue-delays", Kind::Measurement, "queues/test_delays.py", "deliver ten million delayed records"),
+    task("queue-speed", Kind::Measurement, "queues/test_speed.py", "compare a work queue with JetStream"),
+    task("transaction-ids", Kind::Measurement, "transactions/test_ids.py", "use a million transactional ids"),
+    task("transaction-speed", Kind::Measurement, "transactions/test_speed.py", "measure what transactions cost"),
+    task("quotas", Kind::Measurement, "kafka/test_quotas.py", "check that quotas hold within 10 %"),
+    task("monitoring-cost", Kind::Measurement, "monitoring/test_cost.py", "watch 10,000 partitions"),
+    task("package-check", Kind::Packages, "package", "install and run the packages and the image"),
+    task("release-sample", Kind::Module, "release.sample", "record a release: its data, and checksums of golden files"),
+];
+
+impl Task {
+    /// Runs the task on the programs in the folder `programs`. Without one, it builds them.
+    pub(crate) fn run(
+        &self,
+        workspace: &Workspace,
+        programs: Option<PathBuf>,
+        arguments: &[OsString],
+    ) -> Result<()> {
+        let &Self { name, kind, paths, .. } = self;
+        let programs = match (programs, kind) {
+            (Some(programs), _) => programs,
+            (None, Kind::Packages) => workspace.target.join(steps::PACKAGES),
+            (None, Kind::Measurement) => steps::optimized(workspace, "release")?,
+            (None, _) => steps::build(workspace).map(|()| workspace.target.join("debug"))?,
+        };
+        let python = python(workspace, name)?;
+        let program = if matches!(kind, Kind::Isolated(_)) {
+            Program::new("unshare").arguments(["--map-root-user", "--net", "--mount"]).arguments([python])
+        } else {
+            Program::new(python)
+        };
+        let pytest = format!(
+            "pytest --config-file={PROJECT} testing/system/{}",
+            paths.replace(' ', " testing/system/")
+        );
+        let line = match kind {
+            Kind::Serial | Kind::Measurement | Kind::Packages => pytest,
+            Kind::Story => format!("{pytest} --exitfirst"),
+            Kind::Parallel(count) | Kind::Isolated(count) => {
+                format!("{pytest} -n{count} --maxschedchunk=1 --capture=fd -raP")
+            }
+            Kind::Module => format!("system.{paths}"),
+        };
+        let program = program
+            .variable("PYTHONDONTWRITEBYTECODE", "1")
+            .variable("PYTHONPATH", "testing")
+            .variable("CARGO_TARGET_DIR", &workspace.target);
+        let programs = format!("--programs={}", programs.display());
+        workspace.run(
+            &program.arguments(["-m"]).arguments(line.split(' ')).arguments([programs]).arguments(arguments),
+        )
+    }
+}
+
+/// Lints the Python, and checks its formatting.
+pub(crate) fn ruff(workspace: &Workspace) -> Result<()> {
+    let python = python(workspace, "ruff")?;
+    [["check", "--no-fix"], ["format", "--check"]].into_iter().try_for_each(|command| {
+        let ruff = Program::new(&python).arguments(["-m", "ruff"]).arguments(command);
+        workspace.run(&ruff.arguments(["--no-cache", "--config", PROJECT]).arguments(SOURCES))
+    })
+}
+
+/// Returns the Python of the virtual environment, which then has the packages that `task` needs.
+fn python(workspace: &Workspace, task: &str) -> Result<PathBuf> {
+    let environment = workspace.folder(Path::new("system"))?.join("python");
+    let python = environment.join("bin/python");
+    let pip = || {
+        let pip = Program::new(&python).arguments(["-m", "pip", "--disable-pip-version-check", "install"]);
+        pip.arguments(pinned("base").chain(pinned(task)))
+    };
+    // Without the network, this succeeds if all versions are there.
+    if !workspace.succeeds(&pip().arguments(["--no-index"])) {
+        workspace.run(&Program::new("python3").arguments(["-m", "venv"]).arguments([&environment]))?;
+        workspace.run(&pip())?;
+    }
+    Ok(python)
+}
+
+/// The packages of a dependency group. The pip of Debian 12 cannot read these groups itself.
+fn pinned(group: &str) -> impl Iterator<Item = &'static str> + use<> {
+    let list = PROJECT_TEXT.split_once(&format!("\n{group} = [")).and_then(|(_, rest)| rest.split_once(']'));
+    list.map_or("", |(list, _)| list).split('"').skip(1).step_by(2)
+}
