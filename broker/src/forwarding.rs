@@ -83,11 +83,13 @@ impl Shared {
 }
 
 impl Cluster for Shared {
-    fn call(&self, request: Request, payload: Bytes) -> PendingAnswer<'_> {
+    type Error = ErrorReply;
+
+    fn call(&self, request: Request, payload: Bytes) -> PendingAnswer<'_, ErrorReply> {
         Box::pin(self.own().route(request, payload))
     }
 
-    fn send(&self, node: NodeId, request: Request) -> PendingAnswer<'_> {
+    fn send(&self, node: NodeId, request: Request) -> PendingAnswer<'_, ErrorReply> {
         Box::pin(self.own().send(node, request, Bytes::new()))
     }
 }
@@ -164,10 +166,8 @@ impl Forwarder<'_> {
         }
         if node == self.context.node() {
             let local = self.shared.local.upgrade().ok_or_else(|| not_reached(node))?;
-            return local
-                .answer(Arc::clone(self.context), request, payload)
-                .await
-                .map_err(|error| error.reply());
+            let answered = local.answer(Arc::clone(self.context), request, payload).await;
+            return answered.map_err(|error| error.reply());
         }
         let unanswered = match request.has_side_effects() {
             true => BrokerError::NoAnswer { node, what: request.name() }.reply(),

@@ -81,11 +81,8 @@ mod threads;
 pub(crate) use archive_link::{ABANDONED_AFTER, ArchiveContents, ArchiveLink, BackupRequest, InBackup};
 pub use cluster::cluster_time::rule::{CLOCK_TOLERANCE_MS, OtherTime, TimeDoubt};
 pub use cluster::confirmation::{ApplyHangs, Confirmation};
-pub use cluster::lost_replicas::succession;
 pub use cluster::member_state::{BrokerService, Readiness};
 pub use cluster::membership::directory;
-pub use cluster::meta_requests::ForwardOutcome;
-pub use cluster::registration_step::{NextAction, NotRegistered, RegistrationStep};
 pub use cluster::replacement::OtherDirectory;
 pub use config::{
     Addresses, ArchiveConfig, GivenUp, NodeConfig, NodeTuning, Reformat, ScrubPace, Start, StartError,
@@ -97,14 +94,14 @@ pub use executor::watchdog::{Pace, Stall, StallCause, Watchdog};
 pub use executor::{Executor, Job, NextStep, NodeThread, TimedOut, TokioExecutor};
 pub use fatal::Fatal;
 pub use founding::{FoundingError, FoundingPlan, Waiting};
+pub use handle::letters::CheckedLetters;
 pub(crate) use handle::removable::{Holds, Removable, Remover};
 pub use handle::{Admission, NodeHandle};
 pub use observer::Observer;
-pub use replicas::beginning::{Beginning, Held};
+pub(crate) use replicas::beginning::Held;
 pub(crate) use replicas::error::ReplicaError;
 pub(crate) use replicas::scrubbing::new_damage;
 pub(crate) use start::start;
-pub use start::{Disk, GroupStart, votes_behind};
 pub use threads::checkpoint_pace::CheckpointPace;
 pub use threads::waiters::{APPENDS_ASSURED, Reservation};
 pub use tidelog_engine::directory::{Clock, SystemClock};

@@ -7,12 +7,15 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tidelog_client::{Client, ClientError, ClientOptions, Profile};
+use tidelog_node::runtime::{SystemClock, TokioExecutor};
+use tidelog_operations::AdminClient;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::NodeStatus;
-use tokio::task::JoinSet;
 
 use crate::error::{CliError, Result};
 use crate::local::Layout;
@@ -25,13 +28,9 @@ const NOTICE_AFTER: Duration = Duration::from_millis(500);
 pub(crate) type Answers = BTreeMap<NodeId, Result<NodeStatus, ClientError>>;
 
 /// Asks nodes for their reports, all at once, so that several timeouts do not add up.
-pub(crate) async fn ask(client: &Client, nodes: impl IntoIterator<Item = NodeId>, logs: bool) -> Answers {
-    let mut asked = JoinSet::new();
-    for node in nodes {
-        let client = client.clone();
-        asked.spawn(async move { (node, client.node_status(node, logs).await) });
-    }
-    asked.join_all().await.into_iter().collect()
+pub(crate) async fn ask(client: &Client, nodes: Vec<NodeId>, logs: bool) -> Answers {
+    let ask = |node| async move { (node, client.node_status(node, logs).await) };
+    join_all(nodes.into_iter().map(ask)).await.into_iter().collect()
 }
 
 /// How long a command waits for nodes that do not answer.
@@ -72,6 +71,15 @@ pub(crate) fn connect(profile: Option<&Path>, timeouts: Timeouts) -> Result<Clie
         },
     };
     Ok(Client::new(profile, options)?)
+}
+
+/// Returns `client` for operations, with the time and the threads of this process.
+pub(crate) fn admin(client: &Client) -> AdminClient {
+    AdminClient::new(
+        Arc::new(client.clone()),
+        Arc::new(TokioExecutor::current()),
+        Arc::new(SystemClock::default()),
+    )
 }
 
 /// Returns a client of the cluster that `profile` names, once one of its nodes answers.

@@ -9,12 +9,10 @@
 use std::cell::Cell;
 use std::fmt::Display;
 use std::io::{self, Write as _};
-use std::ops::Range;
 
 use serde::Serialize;
 use serde_json::Value;
 use tidelog_client::Outcome;
-use tidelog_wire::ids::Offset;
 
 use crate::error::CliError;
 
@@ -114,39 +112,14 @@ impl Output {
     }
 }
 
-/// Ranges of offsets: `3..5, 8..9` or `-` in text, and pairs of start and end in JSON.
-#[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Ranges(Vec<[u64; 2]>);
-
-impl Ranges {
-    pub(crate) fn of(ranges: impl IntoIterator<Item = Range<Offset>>) -> Self {
-        Self(ranges.into_iter().map(|range| [range.start.get(), range.end.get()]).collect())
-    }
-
-    pub(crate) const fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// The highest end of a range, without those above `limit`. 0 if there is none.
-    pub(crate) fn last_end_up_to(&self, limit: Offset) -> Offset {
-        self.0.iter().map(|[_, end]| Offset(*end)).filter(|end| *end <= limit).max().unwrap_or_default()
-    }
-}
-
-impl Display for Ranges {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let ranges: Vec<String> = self.0.iter().map(|[start, end]| format!("{start}..{end}")).collect();
-        or_dash(Some(ranges.join(", ")).filter(|text| !text.is_empty())).fmt(out)
-    }
-}
-
 /// A value as one line of JSON that cannot control a terminal.
 pub(crate) fn to_json(answer: &impl Serialize) -> String {
-    let json = serde_json::to_string(answer).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"));
+    escape_controls(
+        serde_json::to_string(answer).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}")),
+    )
+}
+
+fn escape_controls(json: String) -> String {
     // JSON demands escapes only below U+0020. The others can occur only inside of strings.
     if !json.contains(is_control) {
         return json;
@@ -209,8 +182,12 @@ fn is_control(character: char) -> bool {
 
 /// Formats a table with aligned columns. Numbers are aligned to the right. No cell can break its line.
 pub(crate) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
-    let printable_row = |row: Vec<String>| row.iter().map(|cell| printable(cell)).collect();
-    let rows: Vec<Vec<String>> = rows.into_iter().map(printable_row).collect();
+    aligned(head, rows.into_iter().collect())
+}
+
+/// The part of [`table`] that is not compiled again for each caller.
+fn aligned(head: &[&str], mut rows: Vec<Vec<String>>) -> String {
+    rows.iter_mut().flatten().for_each(|cell| *cell = printable(cell));
     let mut widths: Vec<usize> = head.iter().map(|cell| cell.chars().count()).collect();
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {

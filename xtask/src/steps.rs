@@ -47,12 +47,9 @@ pub(crate) fn format(workspace: &Workspace) -> Result<()> {
     workspace.run(&cargo(["fmt", "--all", "--check"]))
 }
 
-/// Checks the rules of [`mod@tidy`]. If `mend` is set, writes the index of the error pages first.
-pub(crate) fn tidy(workspace: &Workspace, mend: bool) -> Result<()> {
-    let mut tree = Tree::read(&workspace.root)?;
-    if mend {
-        tree.write(&workspace.root, tidy::book::SUMMARY, tidy::codes::summary(&tree))?;
-    }
+/// Checks the rules of [`mod@tidy`].
+pub(crate) fn tidy(workspace: &Workspace) -> Result<()> {
+    let tree = Tree::read(&workspace.root)?;
     let findings = tidy::check(&tree);
     for finding in &findings {
         println!("{finding}");
@@ -126,10 +123,17 @@ pub(crate) fn docs(workspace: &Workspace) -> Result<()> {
     )
 }
 
-/// Renders `docs/` to `TARGET/book`. [`mod@tidy`] checks the links.
+/// Renders `docs/` to `TARGET/book`, from a copy whose table of contents also lists the error pages. [`mod@tidy`] checks
+/// the links.
+#[expect(clippy::disallowed_methods, reason = "mdBook reads the table of contents from a file")]
 pub(crate) fn book(workspace: &Workspace) -> Result<()> {
-    let mdbook = Program::new(MDBOOK.install(workspace)?);
-    workspace.run(&mdbook.arguments(["build", "--dest-dir"]).arguments([workspace.target.join("book")]))
+    let copy = workspace.folder("book-source".as_ref())?;
+    workspace.run(&Program::new("cp").arguments(["-R", "book.toml", "docs"]).arguments([&copy]))?;
+    let (path, contents) =
+        (copy.join(tidy::book::SUMMARY), tidy::book::contents(&Tree::read(&workspace.root)?));
+    std::fs::write(&path, contents).map_err(|source| Failure::Write { path, source })?;
+    let build = Program::new(MDBOOK.install(workspace)?).arguments(["build", "--dest-dir"]);
+    workspace.run(&build.arguments([workspace.target.join("book"), copy]))
 }
 
 /// Builds the programs, because some tests start them. Then runs the tests. `seed` determines the cases of the property
@@ -197,8 +201,7 @@ pub(crate) fn crash_states(workspace: &Workspace, quick: bool, arguments: &[OsSt
     workspace.run(&program.arguments(quick.then_some("--quick")).arguments(arguments))
 }
 
-/// Switches on one seeded defect at a time, until the simulation detects it. The tests do the same
-/// with the crash states.
+/// Switches on one seeded defect at a time, until the simulation detects it. Tests catch the others.
 pub(crate) fn defects(workspace: &Workspace) -> Result<()> {
     workspace.run(&built(workspace, "tidelog-sim")?.arguments(["--defects"]))
 }
@@ -210,7 +213,8 @@ pub(crate) fn fuzz(workspace: &Workspace, seconds: u32, target: Option<&str>) ->
 
 /// Runs the engine's soak test on files below the target directory.
 pub(crate) fn soak_engine(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
-    workspace.run(&cargo(["build", "--locked", "--package", "tidelog-engine", "--example", "soak"]))?;
+    let build = cargo(["build", "--locked", "--profile=test", "--package=tidelog-engine", "--example=soak"]);
+    workspace.run(&build)?;
     let data = workspace.folder(Path::new("soak"))?;
     let soak = workspace.target.join("debug/examples/soak");
     workspace.run(&Program::new(soak).arguments(["--dir"]).arguments([&data]).arguments(arguments))
@@ -243,11 +247,12 @@ pub(crate) fn measure_restart(workspace: &Workspace, what: &str, arguments: &[Os
 pub(crate) fn demo(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
     if !workspace.target.join("debug/tidelogd").is_file() {
         eprintln!(
-            "The first build compiles about 250 crates, which takes about 6 minutes on two cores. The demo then takes 10 seconds."
+            "The first build compiles about 300 crates, which takes about 6 minutes on two cores. The demo then takes 10 seconds."
         );
     }
     let packages = ["--package", "tidelog-frontends", "--package", "tidelog-tools", "--bins"];
-    workspace.run(&cargo(["build", "--locked"]).arguments(packages))?;
+    // The demo is usually a first build, and the data for incremental builds would make it longer.
+    workspace.run(&cargo(["build", "--locked"]).arguments(packages).variable("CARGO_INCREMENTAL", "0"))?;
     workspace
         .run(&Program::new(workspace.target.join("debug/tidelog")).arguments(["demo"]).arguments(arguments))
 }

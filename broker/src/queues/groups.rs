@@ -89,6 +89,9 @@ impl<'a> WorkQueues<'a> {
                     self.stored_letters(log, offsets, with_records).await?,
                 )));
             }
+            QueueRequest::CheckLetters { log, known, offsets } => {
+                return self.check_letters(log, known, offsets).await.map(Answer::Queues);
+            }
             QueueRequest::Reserve(reservation) => {
                 return Ok(Answer::Queues(QueueAnswer::Reserved(self.note_reservation(&reservation)?)));
             }

@@ -80,9 +80,7 @@ impl WorkQueues<'_> {
                 letter_channels: Vec::new(),
             };
             let held_back = end.get().saturating_sub(visible_end.get()).min(info.ready);
-            let goal_of = |target| handle.compaction_goal(target);
-            let holds_retention =
-                catalogue.first_without_copy(key, &queue.dead_letters, log_start, goal_of).is_some();
+            let holds_retention = handle.first_without_copy(catalogue, key, queue, log_start).is_some();
             let (next, locks_max) = (progress.next, wide(settings.locks_max));
             QueueState { info, cause, next, held_back, locks_max, holds_retention }
         };

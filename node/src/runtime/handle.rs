@@ -11,6 +11,7 @@
 
 mod archive;
 mod files;
+pub(super) mod letters;
 pub(super) mod removable;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,6 +93,8 @@ pub(super) struct Shared {
     pub(super) time: Arc<ClusterTime>,
     /// The channels that clients have used since the last [`NodeHandle::take_uses`].
     pub(super) uses: Mutex<BTreeSet<Generation>>,
+    /// See [`NodeHandle::checked_letters`].
+    pub(super) checked_letters: Mutex<BTreeMap<LogId, Arc<letters::CheckedLetters>>>,
     pub(super) archive: Option<ArchiveLink>,
     pub(super) watchdog: Arc<Watchdog>,
     pub(super) outbox: Outbox,

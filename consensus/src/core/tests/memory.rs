@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use raft::eraftpb::{ConfState, Entry, HardState};
 use raft::{GetEntriesContext, Storage as _};
+use tidelog_engine::defects::{Defect, assert_caught};
 use tidelog_wire::ids::{RaftIndex, Term};
 
 use super::super::EntryId;
@@ -17,8 +18,7 @@ use crate::raft_log::{GroupWrite, RaftLog as _};
 /// had them. A node with hundreds of busy groups would have used gibibytes for nothing.
 #[test]
 fn only_entries_that_a_follower_lacks_stay_in_memory() {
-    let mut cluster = Cluster::new(3, 7);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, 7);
     let held = |cluster: &Cluster| [0, 1, 2].map(|node| cluster.status(node).tail_bytes);
     let write = |cluster: &mut Cluster, numbers: std::ops::Range<u64>| {
         for number in numbers {
@@ -59,6 +59,11 @@ fn a_read_that_starts_on_disk_continues_in_memory() {
     assert_eq!(read(1, 6), entries);
     assert_eq!(read(2, 5), entries[1..4]);
     assert_eq!(read(1, 4), entries[..3]);
+}
+
+#[test]
+fn a_read_that_ends_on_disk_is_caught() {
+    assert_caught(Defect::SearchOnlyOldEntries, a_read_that_starts_on_disk_continues_in_memory);
 }
 
 /// Otherwise raft would take entries that this replica does not have for durable.

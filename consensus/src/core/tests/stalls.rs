@@ -1,13 +1,14 @@
 //! Faults of one node: a pause, a slow disk, links that work in one direction only, a return.
 
+use tidelog_engine::defects::{Defect, assert_caught};
+
 use super::super::*;
 use super::cluster::{Cluster, GROUP};
 use super::members::node;
 
 /// Three voters: the cluster, its leader, the other two.
 fn three(seed: u64) -> (Cluster, usize, [usize; 2]) {
-    let mut cluster = Cluster::new(3, seed);
-    let leader = cluster.elect();
+    let (mut cluster, leader) = Cluster::with_leader(3, seed);
     cluster.settle();
     (cluster, leader, [(leader + 1) % 3, (leader + 2) % 3])
 }
@@ -77,6 +78,11 @@ fn a_read_of_a_restarted_replica_is_not_confused_with_an_older_one() {
 }
 
 #[test]
+fn repeated_numbers_of_reads_are_caught() {
+    assert_caught(Defect::RepeatReadNumbers, a_read_of_a_restarted_replica_is_not_confused_with_an_older_one);
+}
+
+#[test]
 fn a_slow_disk_on_a_follower_delays_no_acknowledgement() {
     let (mut cluster, leader, [fast, slow]) = three(7);
     cluster.auto_persist = false;
@@ -142,10 +148,7 @@ fn an_isolated_node_that_returns_disrupts_nobody() {
     for seed in 0..10 {
         let (mut cluster, leader, [away, _]) = three(seed);
         cluster.isolate(away, true);
-        for _ in 0..500 {
-            cluster.tick_all();
-            cluster.settle();
-        }
+        cluster.run_for(500);
         let term = cluster.status(leader).term;
         cluster.isolate(away, false);
         for token in 0..100 {

@@ -51,7 +51,7 @@ impl Cluster {
     }
 
     /// Waits until only the archive has the records of a log.
-    async fn leave_to_archive(&self, log: LogId) {
+    pub(crate) async fn leave_to_archive(&self, log: LogId) {
         let end = self.node(1).reader(log).unwrap().end();
         let set = [(Setting::LocalRetentionMs, 1)].into();
         let change = ChannelChange::Settings { set, reset: Vec::new() };
@@ -95,7 +95,7 @@ impl Cluster {
     }
 
     /// Fills the raft log until node 2, which must be cut off, can catch up only with a snapshot.
-    async fn leave_behind(&self, group: GroupId, log: LogId) {
+    pub(crate) async fn leave_behind(&self, group: GroupId, log: LogId) {
         let status = |number| self.node(number).status(group).unwrap();
         let deadline = self.now() + TIMEOUT;
         while status(0).first.min(status(1).first).get() <= status(2).last.get() + 1 {

@@ -5,6 +5,7 @@
 
 #![cfg(test)]
 
+mod backups;
 mod broker;
 mod bugs;
 mod clocks;
@@ -19,6 +20,7 @@ mod merges;
 mod producers;
 mod queues;
 mod retention;
+mod staging;
 mod stopping_disks;
 mod volumes;
 mod write_once;

@@ -1,0 +1,193 @@
+//! Users, permissions, quotas and revoked certificates in a restore.
+//!
+//! Users get the keys that they had, so their passwords work. A user that exists keeps the password, because
+//! somebody may have changed it since the backup. Rules only allow, so they add to the existing ones.
+//!
+//! Revocations come first. The new cluster may trust the same authorities, and no revoked certificate may get its
+//! permissions back.
+//!
+//! A rate of a quota that exists stays, as a password does. Quotas come after the records, because they also hold for
+//! the client that copies those.
+//!
+//! What somebody has removed since an earlier restore stays removed. The cluster decides that, and the result names it.
+//!
+//! Not here: why all salts of a cluster must belong together (`tidelog_tls::scram`).
+
+use serde::Serialize;
+use tidelog_state::machine::Catalogue;
+use tidelog_wire::protocol::{AccessRequest, ArchivedAccess, NodeState, Request, RequestError};
+use tidelog_wire::quotas::{QuotaChange, Quotas, Rates};
+
+use crate::client::AdminClient;
+use crate::error::{OperationError, Result};
+
+/// The users, permissions, quotas and revocations that a restore has set.
+#[derive(Debug, Default, Serialize)]
+pub struct RestoredAccess {
+    /// Users that have their archived password now.
+    pub users: usize,
+    /// Archived rules that are in effect now.
+    pub rules: usize,
+    /// Archived revocations that are in effect now.
+    pub revocations: usize,
+    /// Archived quotas that are in effect now.
+    pub quotas: usize,
+    /// Each revocation, user, rule and quota that the cluster refused, with the reason.
+    pub failed_access: Vec<String>,
+    /// Each one that somebody has removed since an earlier restore, as a whole or in part.
+    pub removed_access: Vec<String>,
+}
+
+/// What a restore does with the removals since an earlier one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Removals {
+    Keep,
+    Undo,
+}
+
+impl RestoredAccess {
+    /// Restores `item`. Returns whether all of it is in effect, and notes the reason otherwise.
+    async fn restore(
+        &mut self,
+        client: &AdminClient,
+        removals: Removals,
+        item: ArchivedAccess,
+    ) -> Result<bool> {
+        let name = name_of(&item);
+        let mut restored = client.restore_access(item.clone()).await;
+        let is_left_out =
+            restored.as_ref().map_or_else(|error| error.refusal().is_some(), |is_whole| !is_whole);
+        if is_left_out && matches!(removals, Removals::Undo) {
+            restored = add(client, item).await.map(|()| true);
+        }
+        match restored {
+            Ok(true) => return Ok(true),
+            Ok(false) => self.removed_access.push(name),
+            Err(error) => self.failed_access.push(format!("{name}: {}", why_refused(error)?)),
+        }
+        Ok(false)
+    }
+}
+
+/// The message of the node that has refused a request. Any other error ends the restore.
+fn why_refused(error: RequestError) -> Result<String> {
+    let why = error.refusal().map(|reply| reply.message.clone());
+    why.ok_or_else(|| error.into())
+}
+
+fn name_of(item: &ArchivedAccess) -> String {
+    match item {
+        ArchivedAccess::User { name, .. } => format!("user {name}"),
+        ArchivedAccess::Rule(rule) => format!("permissions of {} for {}", rule.principal, rule.resource),
+        ArchivedAccess::Revocation { id, .. } => format!("revocation of certificate {id}"),
+        ArchivedAccess::Quota { entity, .. } => format!("quota of {entity}"),
+    }
+}
+
+/// Adds `item` as an administrator would by hand.
+async fn add(client: &AdminClient, item: ArchivedAccess) -> Result<(), RequestError> {
+    let request = match item {
+        ArchivedAccess::User { name, keys } => AccessRequest::AddUser { name, keys: Box::new(keys) },
+        ArchivedAccess::Rule(rule) => AccessRequest::Allow(rule),
+        ArchivedAccess::Revocation { id, revocation } => {
+            AccessRequest::Revoke { id, revocation, force: false }
+        }
+        ArchivedAccess::Quota { entity, rates } => {
+            AccessRequest::ChangeQuota { change: Box::new(QuotaChange::set(entity, rates)), dry_run: false }
+        }
+    };
+    client.change(Request::Access(request)).await
+}
+
+/// Refuses a restore whose revocations would cut off a node of this cluster.
+///
+/// # Errors
+/// Also if a node does not answer, because its certificate is then unknown.
+pub(crate) async fn check_revocations(client: &AdminClient, catalogue: &Catalogue) -> Result<()> {
+    if catalogue.revoked().is_empty() {
+        return Ok(());
+    }
+    let mut nodes = Vec::new();
+    for member in client.cluster().await?.nodes.iter().filter(|member| member.state != NodeState::Removed) {
+        let status = client.certificates(member.info.node).await?;
+        if status.own.iter().any(|own| catalogue.revoked().contains_key(&own.id)) {
+            nodes.push(format!("node {}", status.node));
+        }
+    }
+    if nodes.is_empty() { Ok(()) } else { Err(OperationError::RevokedInBackup { nodes: nodes.join(", ") }) }
+}
+
+/// Restores the users and permissions of `catalogue`. A repeated call changes nothing, and returns the same.
+///
+/// # Errors
+/// The cluster does not answer. A refusal is not an error: the result names it.
+pub(crate) async fn restore_access(
+    client: &AdminClient,
+    removals: Removals,
+    catalogue: &Catalogue,
+) -> Result<RestoredAccess> {
+    let mut restored = RestoredAccess::default();
+    for (id, revocation) in catalogue.revoked().iter() {
+        let item = ArchivedAccess::Revocation { id: *id, revocation: revocation.clone() };
+        if restored.restore(client, removals, item).await? {
+            restored.revocations += 1;
+        }
+    }
+    let are_all_revoked = restored.failed_access.is_empty();
+    for (name, keys) in catalogue.user_keys() {
+        if restored
+            .restore(client, removals, ArchivedAccess::User { name: name.to_owned(), keys: keys.clone() })
+            .await?
+        {
+            restored.users += 1;
+        }
+    }
+    for rule in catalogue.rules().map(ArchivedAccess::Rule) {
+        if !are_all_revoked {
+            restored
+                .failed_access
+                .push(format!("{}: they wait until every revocation is restored", name_of(&rule)));
+        } else if restored.restore(client, removals, rule).await? {
+            restored.rules += 1;
+        }
+    }
+    Ok(restored)
+}
+
+/// Restores the rates of `quotas` that the cluster lacks. A repeated call changes nothing, and returns the same.
+///
+/// # Errors
+/// The cluster does not answer.
+pub(crate) async fn restore_quotas(
+    client: &AdminClient,
+    removals: Removals,
+    quotas: &Quotas,
+) -> Result<RestoredAccess> {
+    let mut restored = RestoredAccess::default();
+    if quotas.is_empty() {
+        return Ok(restored);
+    }
+    let existing: Quotas = match client.quotas().await {
+        Ok(existing) => existing.into_iter().collect(),
+        Err(error) => {
+            restored.failed_access.push(format!("quotas: {}", why_refused(error)?));
+            return Ok(restored);
+        }
+    };
+    for (entity, archived) in quotas {
+        let known = existing.get(entity).copied().unwrap_or_default();
+        let rates = Rates {
+            produce: archived.produce.map(|rate| known.produce.unwrap_or(rate)),
+            consume: archived.consume.map(|rate| known.consume.unwrap_or(rate)),
+        };
+        let item = ArchivedAccess::Quota { entity: entity.clone(), rates };
+        match restored.restore(client, removals, item.clone()).await? {
+            true if rates == *archived => restored.quotas += 1,
+            true => {
+                restored.failed_access.push(format!("{}: the cluster keeps its other rate", name_of(&item)));
+            }
+            false => {}
+        }
+    }
+    Ok(restored)
+}

@@ -1,0 +1,134 @@
+//! The partition that receives records.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
+use tidelog_wire::protocol::{ChannelInfo, OffsetSpec};
+
+use super::{History, shown};
+use crate::client::AdminClient;
+use crate::error::{OperationError, Result};
+
+/// Time limit for replicas to catch up after the last acknowledgement.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Time between two requests to a replica that is behind.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Time between two questions which replicas there are.
+const ASK_EVERY: Duration = Duration::from_millis(500);
+
+/// Which replicas to compare.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Of {
+    All,
+    Leader,
+}
+
+/// The copy of a log.
+#[derive(Clone, Debug)]
+pub(crate) struct Copied {
+    pub(crate) channel: String,
+    pub(crate) log: LogId,
+    pub(crate) offsets: Range<Offset>,
+    /// The end of its last gap that stands for records which the source could not deliver. 0 without one.
+    pub(crate) lost_to: Offset,
+    /// The copied segments may be compacted up to this offset, whatever the checkpoints say. 0 if none is compacted.
+    pub(crate) compacted_to: Offset,
+}
+
+/// The copies, by the log of their source.
+pub(crate) type Copies = BTreeMap<LogId, Copied>;
+
+/// The partition that receives the records.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub(crate) client: AdminClient,
+    pub(crate) channel: String,
+    pub(crate) log: LogId,
+    /// Whether the records come from an archive. No limit of the channel refuses those.
+    pub(crate) is_restore: bool,
+}
+
+impl Target {
+    /// The log end, as the leader knows it.
+    pub(crate) async fn end(&self) -> Result<Offset> {
+        Ok(self.client.offset_at(&self.channel, self.log, OffsetSpec::Latest).await?)
+    }
+
+    /// Waits until the replicas have the records below `end`, and checks that their chain there is `chain`.
+    /// Returns the compared nodes. It omits nodes that do not answer.
+    pub(crate) async fn prove(&self, end: Offset, chain: Chain, of: Of) -> Result<Vec<NodeId>> {
+        self.prove_with(self.client.channel(&self.channel).await?, History { end, chain }, of).await
+    }
+
+    /// As [`Target::prove`], and asks the replicas in `info` first. A channel may have thousands of partitions.
+    pub(crate) async fn prove_with(
+        &self,
+        mut info: Arc<ChannelInfo>,
+        History { end, chain }: History,
+        of: Of,
+    ) -> Result<Vec<NodeId>> {
+        let deadline = self.client.now() + TIMEOUT;
+        let (mut compared, mut asked_at) = (Vec::new(), self.client.now());
+        loop {
+            if self.client.now() > asked_at + ASK_EVERY {
+                (info, asked_at) = (self.client.channel(&self.channel).await?, self.client.now());
+            }
+            let partition = info.partitions.iter().find(|partition| partition.log == self.log);
+            let nodes = partition.map(|partition| match of {
+                Of::All => partition.replicas.clone(),
+                Of::Leader => partition.leader.into_iter().collect(),
+            });
+            let mut behind = false;
+            for node in nodes.unwrap_or_default() {
+                if compared.contains(&node) {
+                    continue;
+                }
+                match self.client.chain_at(node, self.log, end).await {
+                    Ok(found) if found == chain => compared.push(node),
+                    Ok(found) => return Err(self.other(end, chain, found, node)),
+                    Err(error) if error.refusal().is_some() => behind = true,
+                    Err(error) if error.is_unavailable() => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            if !behind && !compared.is_empty() {
+                return Ok(compared);
+            }
+            if self.client.now() >= deadline {
+                return Err(OperationError::NotCaughtUp { seconds: TIMEOUT.as_secs(), records: end.get() });
+            }
+            self.client.sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Checks that the leader, which has more records, has the same ones up to the end of `history`.
+    pub(crate) async fn check_prefix(&self, History { end, chain }: History) -> Result<()> {
+        let info = self.client.channel(&self.channel).await?;
+        let leader =
+            info.partitions.iter().find(|partition| partition.log == self.log).and_then(|found| found.leader);
+        let Some(node) = leader else { return self.prove(end, chain, Of::Leader).await.map(drop) };
+        match self.client.chain_at(node, self.log, end).await {
+            Ok(found) if found == chain => Ok(()),
+            Ok(found) => Err(self.other(end, chain, found, node)),
+            Err(error) if error.refusal().is_some() => {
+                Err(OperationError::SourceMismatch { log: self.log, offset: end, why: error.to_string() })
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn other(&self, offset: Offset, expected: Chain, found: Chain, node: NodeId) -> OperationError {
+        OperationError::SourceMismatch {
+            log: self.log,
+            offset,
+            why: format!(
+                "the chain is {} in the source and {} on node {node}",
+                shown(expected),
+                shown(found)
+            ),
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Moves a consumer group or a share group to other offsets.
+//!
+//! 1. [`plan`] turns a target into offsets, and changes nothing.
+//! 2. [`apply`] sets exactly these offsets, however many records have arrived since.
+//!
+//! A name means a consumer group if there is one, and else a share group. The committed offset of a share group is that
+//! of its first unfinished record.
+
+use std::collections::BTreeMap;
+
+use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
+use tidelog_wire::protocol::{
+    ConsumerRequest, ErrorReply, OFFSETS_PER_REQUEST_MAX, OffsetSpec, QueueRequest, Request,
+};
+
+use crate::client::AdminClient;
+use crate::concurrently::each;
+use crate::error::{OperationError, Result};
+
+/// Most queues that one request resets. A node accepts 64 KiB.
+const QUEUES_PER_REQUEST_MAX: usize = 2_048;
+
+/// Where a group continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResetTo {
+    /// At the log start.
+    Earliest,
+    /// At the high watermark.
+    Latest,
+    /// At the first record with this timestamp or a later one.
+    Time(TimestampMs),
+    /// At this offset, or at the nearest one that the partition has.
+    Offset(Offset),
+}
+
+/// A reset to plan.
+#[derive(Clone, Debug)]
+pub struct Reset {
+    /// The target.
+    pub to: ResetTo,
+    /// `None`: all partitions that the group has read.
+    pub channel: Option<String>,
+    /// Only this partition of `channel`.
+    pub partition: Option<Partition>,
+}
+
+/// What a name stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A consumer group, which may not exist yet.
+    Consumer,
+    /// A share group.
+    Share,
+}
+
+/// What a reset would do.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The kind of the group.
+    pub kind: Kind,
+    /// The number of its members. The offsets can only be set while there is none.
+    pub members: usize,
+    /// Ordered by channel and partition.
+    pub offsets: Vec<PlannedOffset>,
+}
+
+/// The new offset of one partition.
+#[derive(Clone, Debug)]
+#[expect(missing_docs, reason = "the names explain the fields")]
+pub struct PlannedOffset {
+    pub channel: String,
+    pub log: LogId,
+    pub committed: Option<Offset>,
+    pub to: Offset,
+}
+
+/// A reset has failed.
+#[derive(Debug)]
+pub struct Unfinished {
+    /// So many of the first offsets are set for sure.
+    pub done: usize,
+    /// Why the others may not be.
+    pub cause: OperationError,
+}
+
+/// A group before its reset.
+struct GroupBeforeReset {
+    kind: Kind,
+    members: usize,
+    committed: BTreeMap<LogId, Option<Offset>>,
+}
+
+/// A name without a group stands for a new consumer group.
+async fn find(client: &AdminClient, name: &str) -> Result<GroupBeforeReset> {
+    if let Some(group) = client.consumer_group(name).await? {
+        let committed = group.partitions.iter().map(|partition| (partition.log, partition.committed));
+        return Ok(GroupBeforeReset {
+            kind: Kind::Consumer,
+            members: group.members.len(),
+            committed: committed.collect(),
+        });
+    }
+    let found = match client.share_group(name).await {
+        // Nodes of release 0.1 have no share groups.
+        Err(error) if error.refusal().is_some_and(ErrorReply::is_undecodable) => None,
+        found => found?,
+    };
+    let Some(group) = found else {
+        return Ok(GroupBeforeReset { kind: Kind::Consumer, members: 0, committed: BTreeMap::new() });
+    };
+    let known = group.queues.iter().map(|queue| (queue.log, Some(queue.start)));
+    let committed = known.chain(group.unknown.iter().map(|log| (*log, None))).collect();
+    Ok(GroupBeforeReset { kind: Kind::Share, members: group.members.len(), committed })
+}
+
+/// The kind of the group `name`, for a caller that has not kept its [`Plan`].
+///
+/// # Errors
+/// Its coordinator does not answer, or the client may not see it.
+pub async fn kind_of(client: &AdminClient, name: &str) -> Result<Kind> {
+    Ok(find(client, name).await?.kind)
+}
+
+/// Computes the offsets of a reset, and changes nothing. Asks the leaders of `at_once` partitions at the same time.
+///
+/// # Errors
+/// The channel or the partition does not exist, or a leader does not answer. Without a channel, also if the group does
+/// not exist.
+pub async fn plan(client: &AdminClient, name: &str, reset: Reset, at_once: usize) -> Result<Plan> {
+    let Reset { to, channel, partition } = reset;
+    let GroupBeforeReset { kind, members, committed } = find(client, name).await?;
+    let mut chosen: Vec<(String, LogId)> = match channel {
+        Some(channel) => {
+            let logs = match partition {
+                Some(partition) => vec![client.log(&channel, partition).await?],
+                None => {
+                    client.channel(&channel).await?.partitions.iter().map(|partition| partition.log).collect()
+                }
+            };
+            logs.into_iter().map(|log| (channel.clone(), log)).collect()
+        }
+        None if committed.is_empty() && kind == Kind::Consumer => {
+            return Err(OperationError::NoGroup { name: name.to_owned() });
+        }
+        None => {
+            let channels = client.metadata(None).await?.channels.into_iter();
+            let names: BTreeMap<_, _> = channels.map(|channel| (channel.generation, channel.name)).collect();
+            committed.keys().filter_map(|log| Some((names.get(&log.generation)?.clone(), *log))).collect()
+        }
+    };
+    chosen.sort();
+    let planned = |(channel, log): (String, LogId)| {
+        let committed = committed.get(&log).copied().flatten();
+        async move {
+            target(client, &channel, log, to).await.map(|to| PlannedOffset { channel, log, committed, to })
+        }
+    };
+    Ok(Plan { kind, members, offsets: each(chosen, at_once, planned).await? })
+}
+
+/// The offset that `to` stands for.
+async fn target(client: &AdminClient, channel: &str, log: LogId, to: ResetTo) -> Result<Offset> {
+    let at = |at| client.offset_at(channel, log, at);
+    Ok(match to {
+        ResetTo::Earliest => at(OffsetSpec::Earliest).await?,
+        ResetTo::Latest => at(OffsetSpec::Latest).await?,
+        ResetTo::Time(time) => at(OffsetSpec::Time(time)).await?,
+        ResetTo::Offset(offset) => {
+            let start = at(OffsetSpec::Earliest).await?;
+            offset.min(at(OffsetSpec::Latest).await?).max(start)
+        }
+    })
+}
+
+/// Sets the `offsets` of a group. Creates a consumer group that does not exist.
+///
+/// # Errors
+/// The group has members, a queue has locked or dead records, or a leader does not answer.
+pub async fn apply(
+    client: &AdminClient,
+    name: &str,
+    kind: Kind,
+    offsets: &[(LogId, Offset)],
+) -> Result<(), Unfinished> {
+    let mut done = 0;
+    for part in
+        offsets.chunks(if kind == Kind::Share { QUEUES_PER_REQUEST_MAX } else { OFFSETS_PER_REQUEST_MAX })
+    {
+        let (name, offsets) = (name.to_owned(), part.to_vec());
+        let request = match kind {
+            Kind::Consumer => Request::Consumers(ConsumerRequest::SetOffsets { name, offsets }),
+            Kind::Share => Request::Queues(QueueRequest::Reset { group: name, starts: offsets }),
+        };
+        client.change(request).await.map_err(|cause| Unfinished { done, cause: cause.into() })?;
+        done += part.len();
+    }
+    Ok(())
+}

@@ -1,0 +1,230 @@
+//! Copies a backup, or the newest state in an archive, into a running cluster.
+//!
+//! 1. It reads the checkpoints of all groups: channels, settings, cursors, offsets of consumer groups, users
+//!    and permissions (`source`). Then it chooses the channels and their segments (`plan`).
+//! 2. It creates all channels with the first offsets and chains of their archived logs.
+//! 3. It downloads and verifies one segment after the other, and appends the batches unchanged (`archived`).
+//!    So records keep their offsets, and each log has the chains of the source.
+//! 4. It ends the transactions that are still open (`transactions`), and compares the chain at the end with the replicas.
+//! 5. It sets cursors, offsets of consumer groups, and share groups with their queues.
+//!
+//! A lost object or a channel that is in the way costs only its own part. The command restores the rest, lists
+//! what is missing, and fails. If the store or the cluster does not answer, nothing is known to be lost, so the
+//! command stops. You can repeat it: it continues where a log ends, if the chain there is that of the archive.
+//!
+//! Not here: what the archive contains (`tidelog-archive`).
+
+mod archived;
+mod defaults;
+mod plan;
+mod reading;
+mod report;
+mod source;
+mod transactions;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use tidelog_archive::{Archive, ArchiveId, BackupName};
+use tidelog_engine::storage::Storage;
+use tidelog_wire::ids::{Offset, TimestampMs};
+use tidelog_wire::lengths::wide;
+
+use crate::Progress;
+use crate::client::AdminClient;
+use crate::concurrently::each;
+use crate::copy::{self, Copies, Removals, Scope};
+use crate::error::{OperationError, Result};
+use archived::{Copier, Partition};
+use defaults::Defaults;
+use plan::SavedChannel;
+pub use plan::Wanted;
+pub use report::{Restored, RestoredLog, Transactions};
+use source::Source;
+pub use transactions::Ended;
+
+/// Partitions that are copied at the same time. Each needs the scratch space of one segment.
+const AT_ONCE: usize = 4;
+
+/// What to restore. The default is all of the newest state.
+#[derive(Debug, Default)]
+pub struct Options {
+    /// `None`: the newest state in the archive.
+    pub backup: Option<BackupName>,
+    /// The channels.
+    pub wanted: Wanted,
+    /// `None`: all records.
+    pub until: Option<Until>,
+    /// Whether to restore the users, permissions, quotas and revocations that were removed since an earlier restore.
+    pub undo_removals: bool,
+}
+
+/// Where a restore ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Until {
+    /// Before the first batch that was appended at this time or later.
+    Time(TimestampMs),
+    /// Before the first batch that reaches beyond this offset, in each partition.
+    Offset(Offset),
+}
+
+/// Space for four segments at a time.
+#[derive(Debug)]
+pub struct Scratch {
+    /// The file system.
+    pub storage: Arc<dyn Storage>,
+    /// The directory.
+    pub dir: PathBuf,
+    /// Names the next file. Begin with a random number, because other restores may use the same directory.
+    pub next_number: AtomicU64,
+}
+
+/// Checks what needs no archive. Call it before [`run`].
+///
+/// # Errors
+/// The options contradict each other, or the client is no administrator. It would stop at the first record above a limit.
+pub async fn check(client: &AdminClient, Options { wanted, .. }: &Options) -> Result<()> {
+    if wanted.new_name.is_some() && wanted.channels.len() > 1 {
+        return Err(OperationError::OneNewName { channels: wanted.channels.len() });
+    }
+    Ok(client.check_administrator().await?)
+}
+
+/// Restores from `archive` into the cluster of `client`, whose archive has the name `own`. `progress` counts segments.
+/// The result may lack something: see [`Restored::check`].
+///
+/// # Errors
+/// The store or the cluster does not answer, or the archive lacks what `options` name. A repeated call continues.
+pub async fn run(
+    client: &AdminClient,
+    archive: &Archive,
+    own: ArchiveId,
+    Options { backup, wanted, until, undo_removals }: Options,
+    scratch: Scratch,
+    progress: Arc<dyn Progress>,
+) -> Result<Restored> {
+    let removals = if undo_removals { Removals::Undo } else { Removals::Keep };
+    let mut restored = Restored::new(archive.id(), backup.as_ref());
+    let source =
+        Source::open(archive.isolating(), backup.as_ref(), client.clock.wall(), &mut restored).await?;
+    let existing = match archive.id() == own {
+        true => Some(client.metadata(None).await?.channels.iter().map(|known| known.generation).collect()),
+        false => None,
+    };
+    let saved = source.plan(&wanted, until, existing.as_ref(), &mut restored).await?;
+    let is_partial = source.backup.as_ref().is_some_and(|backup| backup.is_partial);
+    let scope = Scope { is_all: wanted.is_all() && !is_partial, is_own: archive.id() == own };
+    let (mut quotas, mut defaults) = (None, None);
+    if let Some(catalogue) = source.state.catalogue.as_ref().filter(|_| scope.is_all) {
+        if scope.is_own {
+            // Removed users and withdrawn permissions would return.
+            restored.left_out.push(
+                "default settings, users, permissions and quotas: this cluster keeps its own".to_owned(),
+            );
+        } else {
+            copy::check_revocations(client, catalogue).await?;
+            defaults = Some(Defaults::begin(client, catalogue).await?);
+            restored.set_access(copy::restore_access(client, removals, catalogue).await?);
+            quotas = Some(catalogue.quotas());
+        }
+    }
+    let segments = saved.iter().flat_map(|channel| &channel.logs).map(|log| log.segments.len()).sum();
+    progress.start(wide(segments));
+    let copier = Arc::new(Copier {
+        client: client.clone(),
+        archive: source.archive.clone(),
+        is_own: scope.is_own,
+        until,
+        scratch,
+        progress,
+    });
+    let proven = copy_channels(&copier, saved, &mut restored).await?;
+    copier.progress.finish();
+    if let Some(defaults) = defaults {
+        restored.missing.extend(defaults.finish(&proven).await?);
+    }
+    let logs: Copies = restored.partitions.iter().map(RestoredLog::position).collect();
+    let (catalogue, positions) = (source.state.catalogue.as_ref(), &source.state.positions);
+    let backed_up = source.backup.as_ref().map(|backup| backup.logs.as_slice()).unwrap_or_default();
+    restored.set_positions(copy::set_positions(client, catalogue, positions, &logs, backed_up, scope).await?);
+    if let Some(quotas) = quotas {
+        restored.set_quotas(copy::restore_quotas(client, removals, quotas).await?);
+    }
+    let why_torn = until
+        .map(|_| "--until ends each partition by itself, and the committed offsets are those of the checkpoints")
+        .or(source.why_torn())
+        .or((!wanted.is_all()).then_some("only some channels are restored"));
+    restored.finish(source.has_transactions(), why_torn);
+    Ok(restored)
+}
+
+/// Creates and fills the channels. Leaves out those whose names belong to other records here. Returns the names
+/// of those that are copies of their sources.
+async fn copy_channels(
+    copier: &Arc<Copier>,
+    saved: Vec<SavedChannel>,
+    restored: &mut Restored,
+) -> Result<BTreeSet<String>> {
+    // All of them first, so that no client creates an empty one.
+    let create = |channel: SavedChannel| async move {
+        let name = channel.template.name.clone();
+        in_the_way(copier.create(channel).await).map(|created| (name, created))
+    };
+    let mut partitions: Vec<Partition> = Vec::new();
+    for (name, created) in each(saved, AT_ONCE, create).await? {
+        match created {
+            Ok((created, differences)) => {
+                partitions.extend(created);
+                restored.missing.extend(differences);
+            }
+            Err(conflict) => restored.missing.push(format!("channel `{name}`: {conflict}")),
+        }
+    }
+    let unproven = partitions.iter().filter(|partition| partition.is_unproven());
+    let unproven: BTreeSet<String> = unproven.map(|partition| partition.target.channel.clone()).collect();
+    // Partitions with records first. They show whether an earlier restore has created their channel.
+    let (used, empty): (Vec<_>, Vec<_>) = partitions.into_iter().partition(Partition::has_records);
+    let mut refused = BTreeSet::new();
+    for mut some in [used, empty] {
+        some.retain(|partition| !refused.contains(&partition.target.channel));
+        // Each in a task of its own, because it takes a processor to verify a segment.
+        let copy = |partition: Partition| async move {
+            let (name, own) = (partition.target.channel.clone(), Arc::clone(copier));
+            let copied =
+                copier.client.executor.start(async move { Box::pin(own.copy(&partition)).await }).await;
+            in_the_way(copied.map_err(|_| OperationError::NoResult)?).map(|copied| (name, copied))
+        };
+        for (name, copied) in each(some, AT_ONCE, copy).await? {
+            match copied {
+                Ok((log, missing)) => restored.add(log, missing),
+                Err(conflict) if refused.insert(name.clone()) => {
+                    restored.missing.push(format!("channel `{name}`: {conflict}"));
+                }
+                Err(_) => {}
+            }
+        }
+    }
+    if copier.until.is_some() {
+        restored.check_until();
+    }
+    let names = restored.partitions.iter().map(|log| log.channel.clone());
+    Ok(names.filter(|name| !refused.contains(name) && !unproven.contains(name)).collect())
+}
+
+/// Separates an error that concerns only one channel from all others: the cluster refuses it, or has another one
+/// with its name.
+fn in_the_way<T>(result: Result<T>) -> Result<Result<T>> {
+    match result {
+        Err(
+            conflict @ (OperationError::OtherPartitions { .. }
+            | OperationError::WithoutDelays { .. }
+            | OperationError::OlderRecords { .. }
+            | OperationError::SourceMismatch { .. }
+            | OperationError::BeyondUntil { .. }),
+        ) => Ok(Err(conflict)),
+        Err(refusal) if refusal.is_refusal() => Ok(Err(refusal)),
+        result => result.map(Ok),
+    }
+}

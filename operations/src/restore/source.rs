@@ -1,0 +1,184 @@
+//! The archive of a cluster, as a source: the state in the checkpoints of its groups, and the stored logs.
+//!
+//! If a checkpoint is lost, an older one of its group takes its place, and the result says so. A newer one would
+//! have cursors and offsets beyond the point of the backup, so its consumers would skip records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_archive::{Archive, Backup, BackupName, StoredCheckpoint, StoredLog};
+use tidelog_engine::replica::EntryId;
+use tidelog_state::archived::ArchivedState;
+use tidelog_state::machine::Catalogue;
+use tidelog_wire::ids::{GroupId, LogId, RaftIndex, Term, TimestampMs};
+
+use super::report::Restored;
+use crate::error::{OperationError, Result};
+
+/// The last entries of the checkpoints to read. A backup has up to two of a data group: for its readers, and for its logs.
+type Points = BTreeSet<(GroupId, Term, RaftIndex)>;
+
+/// The archive of one cluster.
+pub(super) struct Source {
+    pub(super) archive: Archive,
+    pub(super) state: ArchivedState,
+    pub(super) stored: BTreeMap<LogId, StoredLog>,
+    /// `None` for the newest state.
+    pub(super) backup: Option<Backup>,
+}
+
+impl Source {
+    /// Reads the state of a backup, or the newest one. Notes in `restored` what is lost.
+    pub(super) async fn open(
+        archive: Archive,
+        backup: Option<&BackupName>,
+        now: TimestampMs,
+        restored: &mut Restored,
+    ) -> Result<Self> {
+        let checkpoints = archive.checkpoints().await?;
+        let stored = archive.stored_logs().await?;
+        let mut source = Self { archive, state: ArchivedState::default(), stored, backup: None };
+        match backup {
+            Some(name) => source.read_backup(name, &checkpoints, now, restored).await?,
+            None => source.read_newest(&checkpoints, restored).await?,
+        }
+        Ok(source)
+    }
+
+    /// Whether a checkpoint shows a transaction.
+    pub(super) fn has_transactions(&self) -> bool {
+        self.state.positions.iter().any(|group| group.has_transactions || !group.in_logs.is_empty())
+    }
+
+    /// Why this state may have only a part of a transaction. `None` for a backup whose checkpoints were all taken while it
+    /// held commits back.
+    pub(super) fn why_torn(&self) -> Option<&'static str> {
+        let Some(backup) = &self.backup else {
+            return Some("without --backup, each partition and the committed offsets end at another time");
+        };
+        if !self.state.positions.iter().all(|group| group.holds.contains(&backup.token)) {
+            return Some("nothing proves that this backup has held commits back");
+        }
+        backup.is_partial.then_some("the backup has only some channels")
+    }
+
+    async fn read_newest(&mut self, checkpoints: &[StoredCheckpoint], restored: &mut Restored) -> Result<()> {
+        let mut points = points_of(checkpoints);
+        points.insert((GroupId::META, Term::default(), RaftIndex::ZERO));
+        // The manifest of a backup also proves that a checkpoint has existed.
+        for name in self.archive.backups().await? {
+            let known = match self.archive.backup(&name).await {
+                Err(error) if error.is_loss() => None,
+                known => known?,
+            };
+            points.extend(known.into_iter().flat_map(|backup| backup.checkpoints));
+        }
+        let points = newest(&points, 1);
+        self.read(&points, checkpoints, restored).await?;
+        self.note_unknown_groups(&points, restored);
+        Ok(())
+    }
+
+    async fn read_backup(
+        &mut self,
+        name: &BackupName,
+        checkpoints: &[StoredCheckpoint],
+        now: TimestampMs,
+        restored: &mut Restored,
+    ) -> Result<()> {
+        let why = match self.archive.backup(name).await {
+            Ok(Some(backup)) => {
+                let points = backup.checkpoints.iter().copied().collect();
+                self.backup = Some(backup);
+                return self.read(&points, checkpoints, restored).await;
+            }
+            Ok(None) => "its manifest is lost, or was never written".to_owned(),
+            Err(error) if error.is_loss() => error.to_string(),
+            Err(error) => return Err(error.into()),
+        };
+        // A backup gets the checkpoint of the meta group right before its manifest.
+        let points = points_of(checkpoints.iter().filter(|stored| stored.backup.as_ref() == Some(name)));
+        let points = newest(&points, 2);
+        if !has_group(&points, GroupId::META) {
+            return Err(OperationError::NoBackup { name: name.to_string() });
+        }
+        restored.missing.push(format!("the proof that backup {name} is complete: {why}"));
+        self.read(&points, checkpoints, restored).await?;
+        self.note_unknown_groups(&points, restored);
+        let logs = self.state.backup_logs(&self.archive, &self.stored, &[]).await?;
+        self.backup = Some(Backup {
+            created: now,
+            keep_ms: None,
+            token: 0,
+            is_partial: false,
+            checkpoints: Vec::new(),
+            logs,
+        });
+        Ok(())
+    }
+
+    /// Reads the checkpoint at each point, or else the newest one before.
+    async fn read(
+        &mut self,
+        points: &Points,
+        checkpoints: &[StoredCheckpoint],
+        restored: &mut Restored,
+    ) -> Result<()> {
+        for (group, term, index) in points {
+            let up_to = EntryId { term: *term, index: *index };
+            let found = self.archive.checkpoint_up_to(checkpoints, *group, up_to).await?;
+            let why =
+                found.loss.map_or("the archive lacks its checkpoint".to_owned(), |loss| loss.to_string());
+            let what = contents_of(*group);
+            match found.whole {
+                Some((at, bytes)) => {
+                    self.state.add(*group, &bytes)?;
+                    if (at.term, at.index) < (*term, *index) {
+                        restored.missing.push(format!(
+                            "the last changes of {what}, so an older state is restored: {why}"
+                        ));
+                    }
+                }
+                None => {
+                    self.state.add_lost(*group);
+                    restored.missing.push(format!("{what}: {why}"));
+                }
+            }
+        }
+        restored.missing.dedup();
+        Ok(())
+    }
+
+    /// Notes the groups of the catalogue of which the archive has no trace.
+    fn note_unknown_groups(&self, points: &Points, restored: &mut Restored) {
+        let groups = self.state.catalogue.iter().flat_map(Catalogue::groups_in_use);
+        for group in groups.filter(|group| !has_group(points, *group)) {
+            restored.missing.push(format!("{}: the archive has no checkpoint of it", contents_of(group)));
+        }
+    }
+}
+
+fn points_of<'a>(checkpoints: impl IntoIterator<Item = &'a StoredCheckpoint>) -> Points {
+    checkpoints.into_iter().map(|stored| (stored.group, stored.term, stored.index)).collect()
+}
+
+/// The newest `count` points of each group.
+fn newest(points: &Points, count: usize) -> Points {
+    let sorted: Vec<_> = points.iter().copied().collect();
+    sorted
+        .chunk_by(|a, b| a.0 == b.0)
+        .flat_map(|of_group| of_group.iter().rev().take(count))
+        .copied()
+        .collect()
+}
+
+fn has_group(points: &Points, group: GroupId) -> bool {
+    points.iter().any(|(of, ..)| *of == group)
+}
+
+fn contents_of(group: GroupId) -> String {
+    if group == GroupId::META {
+        "the list of channels, their settings, users and permissions".to_owned()
+    } else {
+        format!("the cursors, consumer groups and ends of partitions in group {group}")
+    }
+}
