@@ -71,19 +71,8 @@ def sboms(cyclonedx, scratch, environment):
         path = Path(os.fsdecode(name))
         if (path.suffix == ".rs" or path.name.startswith("Cargo.")) and (ROOT / path).is_file():
             write(scratch / path, (ROOT / path).read_bytes())
-    output(
-        cyclonedx,
-        "cyclonedx",
-        "--quiet",
-        "--format",
-        "json",
-        "--spec-version",
-        "1.5",
-        "--describe",
-        "binaries",
-        cwd=scratch,
-        env=environment,
-    )
+    options = ["--quiet", "--format", "json", "--spec-version", "1.5", "--describe", "binaries"]
+    output(cyclonedx, "cyclonedx", *options, cwd=scratch, env=environment)
     files = {name: scratch / crate / f"{name}_bin.cdx.json" for name, crate in PROGRAMS.items()}
     return {name: file.read_text().replace(str(scratch), "/tidelog") for name, file in files.items()}
 
@@ -122,19 +111,8 @@ def debian(cargo_deb, stage, out, version, environment):
     )
     changelog = stage / "share/doc/tidelog/changelog.Debian.gz"
     write(changelog, changes.encode())
-    output(
-        cargo_deb,
-        "deb",
-        "--package",
-        "tidelog-frontends",
-        "--no-build",
-        "--no-strip",
-        "--locked",
-        "--output",
-        f"{out}/",
-        cwd=ROOT,
-        env=environment | {"CARGO_TARGET_DIR": str(stage.parent)},
-    )
+    options = ["--package", "tidelog-frontends", "--no-build", "--no-strip", "--locked", "--output", f"{out}/"]
+    output(cargo_deb, "deb", *options, cwd=ROOT, env=environment | {"CARGO_TARGET_DIR": str(stage.parent)})
     changelog.unlink()
     [package] = out.glob("*.deb")
     return package

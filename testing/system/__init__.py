@@ -2,6 +2,6 @@
 
 Each folder has one subject. `harness/` has what they share, and `drivers/` has the programs around Kafka clients.
 
-No test is skipped. It installs the pinned programs that it needs, and fails if the system lacks one. In some files the
-tests are the steps of one story: they share a fixture of the module, and each begins where the last one has ended.
+No test is skipped. It installs the pinned programs that it needs, and fails if the system lacks one. In a file with the
+marker `story`, the tests are steps: they share a fixture of the module, and the first failure ends the run.
 """

@@ -61,6 +61,15 @@ def pytest_configure():
 
 def pytest_collection_modifyitems(config, items):
     items[:] = [item for item in items if all(config.getoption(mark.args[0]) for mark in item.iter_markers("given"))]
+    # Alone, a step could pass on a cluster to which nothing has happened. So `-k` also selects the steps before it.
+    for place, item in enumerate(items):
+        if item.get_closest_marker("story"):
+            item.extra_keyword_matches.update(later.originalname for later in items[place:] if later.path == item.path)
+
+
+def pytest_exception_interact(node):
+    if node.get_closest_marker("story"):
+        node.session.shouldfail = "a failed step ends its story"
 
 
 @pytest.fixture(scope="session")

@@ -24,11 +24,9 @@ const SOURCES: [&str; 2] = ["testing/system", "packaging"];
 enum Kind {
     /// Tests that run one after the other, with their output.
     Serial,
-    /// The steps of one story. The first failure ends it.
-    Story,
     /// So many tests run at a time, because they mostly wait.
     Parallel(u8),
-    /// The same, as the root of a user namespace.
+    /// The same, as the root of a user namespace. No process survives its end.
     Isolated(u8),
     /// Tests whose limits hold only for a release build.
     Measurement,
@@ -61,10 +59,10 @@ pub(crate) const TASKS: &[Task] = &[
     task("monitoring", Kind::Serial, "monitoring/test_queries.py monitoring/test_traces.py", "check alerts, dashboard and traces"),
     task("console", Kind::Serial, "console", "test the console in headless Chromium, and save screenshots"),
     task("stores", Kind::Serial, "stores", "archive and restore with real object stores"),
-    task("certificates", Kind::Story, "certificates", "revoke certificates and replace both authorities under load"),
-    task("three-machines", Kind::Story, "hosts/test_three_machines.py", "follow the page \"Three machines\""),
-    task("zones", Kind::Story, "hosts/test_zones.py", "lose each of three zones under load"),
-    task("helm", Kind::Story, "helm", "install the Helm chart into a real API server, and run its pods"),
+    task("certificates", Kind::Serial, "certificates", "revoke certificates and replace both authorities under load"),
+    task("three-machines", Kind::Serial, "hosts/test_three_machines.py", "follow the page \"Three machines\""),
+    task("zones", Kind::Serial, "hosts/test_zones.py", "lose each of three zones under load"),
+    task("helm", Kind::Serial, "helm", "install the Helm chart into a real API server, and run its pods"),
     task("upgrade", Kind::Serial, "release", "roll a loaded cluster from an older build to this one: --from COMMIT"),
     task("queue-jobs", Kind::Measurement, "queues/test_jobs.py", "kill workers and nodes under 20,000 jobs"),
     task("queue-delays", Kind::Measurement, "queues/test_delays.py", "deliver ten million delayed records"),
@@ -94,7 +92,8 @@ impl Task {
         };
         let python = python(workspace, name)?;
         let program = if matches!(kind, Kind::Isolated(_)) {
-            Program::new("unshare").arguments(["--map-root-user", "--net", "--mount"]).arguments([python])
+            let namespaces = ["--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child"];
+            Program::new("unshare").arguments(namespaces).arguments([python])
         } else {
             Program::new(python)
         };
@@ -104,7 +103,6 @@ impl Task {
         );
         let line = match kind {
             Kind::Serial | Kind::Measurement | Kind::Packages => pytest,
-            Kind::Story => format!("{pytest} --exitfirst"),
             Kind::Parallel(count) | Kind::Isolated(count) => {
                 format!("{pytest} -n{count} --maxschedchunk=1 --capture=fd -raP")
             }

@@ -14,6 +14,8 @@ from system.harness.kafka import Kafka, compare
 from system.harness.load import Load, NativeLoad
 from system.harness.processes import run, until
 
+pytestmark = pytest.mark.story
+
 HOST = f"127.77.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
 # How long a removed user may keep its access.
 BOUND_SECONDS = 10
@@ -21,21 +23,16 @@ BOUND_SECONDS = 10
 
 def certificate_id(path):
     """Computes the id as the documentation describes it."""
-    return run("sh", "-c", 'openssl x509 -in "$0" -pubkey -noout | openssl pkey -pubin -outform der | sha256sum', path)[
-        :32
-    ]
+    script = 'openssl x509 -in "$0" -pubkey -noout | openssl pkey -pubin -outform der | sha256sum'
+    return run("sh", "-c", script, path)[:32]
 
 
 class Site:
     """A cluster whose Kafka clients need a certificate of the authority in the folder `kafka_ca`."""
 
     def __init__(self, cluster, port, nodes, kafka_ca):
-        self.cluster, self.nodes, self.kafka_ca, self.archive = (
-            cluster,
-            range(nodes),
-            kafka_ca,
-            cluster.folder / "archive",
-        )
+        self.cluster, self.nodes, self.kafka_ca = cluster, range(nodes), kafka_ca
+        self.archive = cluster.folder / "archive"
         self.archive.mkdir()
         cluster.found([HOST] * nodes, port)
         for node in self.nodes:

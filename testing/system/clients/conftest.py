@@ -1,7 +1,7 @@
 """Runs each test that has the argument `run` or `client` with each Kafka client that has what the test needs.
 
-Each client is a process that obeys commands (`drivers/`). All processes of pytest share one cluster, because more would
-overload two cores. Each run has a topic and a group of its own. The logs of the nodes stay in `SHARED`.
+Each client is a process that obeys commands (`drivers/`). Tests that kill no node share one cluster, because more would
+overload two cores. Each run has a topic and a group of its own. The logs of these nodes stay in `SHARED`.
 """
 
 import shutil
@@ -63,14 +63,19 @@ def pytest_pyfunc_call(pyfuncitem):
 def shared_cluster(programs):
     cluster = Cluster(SHARED, programs)
     with install.locked(SHARED.name):
-        SHARED.mkdir(exist_ok=True)
-        cluster.up()
-        return cluster.settle()
+        if SHARED.exists():
+            cluster.up()
+            return cluster
+        SHARED.mkdir()
+        # Other clusters share the processors, and a late heartbeat must not cause an election.
+        return cluster.start(settings={"raft.tick_ms": 200}).settle()
 
 
 @pytest.fixture
 def run(request, client, new_sandbox):
-    is_alone = request.node.get_closest_marker("kills")
-    cluster = request.getfixturevalue("cluster").start() if is_alone else request.getfixturevalue("shared_cluster")
+    if request.node.get_closest_marker("kills"):
+        cluster = request.getfixturevalue("cluster").start().settle()
+    else:
+        cluster = request.getfixturevalue("shared_cluster")
     with new_sandbox() as sandbox:
         yield Run(cluster, sandbox, client, f"{client.name}-{request.function.__name__}")

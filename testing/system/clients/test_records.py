@@ -206,6 +206,7 @@ def test_flights(run):
         sent.extend(piece)
 
     send()
+    until("the first record is stored", lambda: run.cluster.attempt("consume", run.topic).stdout)
     with run.cluster.killing_each() as killing:
         # The whole file, and again from its beginning until all nodes were killed.
         while not killing.done() or len(sent) < len(lines):

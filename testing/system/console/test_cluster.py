@@ -199,11 +199,12 @@ def test_without_scripts(cluster, new_tab):
     assert "plain" in cluster.run("channel", "list")
 
 
-def test_other_pages(page):
+def test_other_pages(cluster, page):
+    cluster.create("receipts")
     page.visit("/console/backups", "backups")
     page.shows("monday")
     page.visit("/console/events", "events")
-    page.shows("invoices")
+    page.shows("receipts")
     page.visit("/console/channel?name=gone", "error", 404)
     page.goto("/")
     page.has_level("healthy")

@@ -5,6 +5,7 @@ perhaps in a network namespace; `found` makes such nodes one cluster. Either way
 """
 
 import contextlib
+import functools
 import json
 import os
 import select
@@ -12,7 +13,7 @@ import shutil
 import signal
 import tomllib
 
-from system.harness import processes
+from system.harness import install, processes
 from system.harness.kafka import Kafka
 from system.harness.network import get
 from system.harness.processes import SECONDS_MAX, Process, Sandbox, background, output_of, poll, until
@@ -22,7 +23,7 @@ NODES = 3
 PARTITIONS = 4
 ATTEMPTS_MAX = 4
 # Variables of the caller that could lead to another cluster or store.
-FOREIGN = ("AWS_", "AZURE_", "TIDELOG_", "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY")
+FOREIGN = ("AWS_", "AZURE_", "OTEL_", "TIDELOG_", "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY")
 
 
 class Cluster(Sandbox):
@@ -68,7 +69,8 @@ class Cluster(Sandbox):
         """Repeats a command, whose outcome may be unknown after an election. The error `is_done` then shows success."""
         for number in range(ATTEMPTS_MAX):
             done = self.attempt(*arguments)
-            if done.returncode == 0 or number > 0 and is_done in done.stderr:
+            assert number > 0 or is_done not in done.stderr, f"no earlier attempt explains this: {done.stderr}"
+            if done.returncode == 0 or is_done in done.stderr:
                 return
         output_of(done)
 
@@ -102,19 +104,20 @@ class Cluster(Sandbox):
     def start(self, *options, nodes=NODES, settings=None, server=None):
         """Creates the cluster with the `options` of `tidelog up`, and with `settings` in each configuration."""
         self.callback(self.kill_all)
-        if settings:
-            # A server that exits at once leaves the files of a stopped cluster.
-            self.attempt("up", "--dir", self.dir, "--nodes", nodes, *options, "--tidelogd", "/bin/false")
-            for node in range(nodes):
-                configure(self.node(node) / "config.toml", settings)
-        self.up("--nodes", nodes, *options, *(["--tidelogd", server] if server else []))
+        # `tidelog up` chooses ports before the nodes open them. Meanwhile, another test could choose the same.
+        with install.locked("ports"):
+            if settings:
+                # A server that exits at once leaves the files of a stopped cluster.
+                self.attempt("up", "--dir", self.dir, "--nodes", nodes, *options, "--tidelogd", "/bin/false")
+                for node in range(nodes):
+                    configure(self.node(node) / "config.toml", settings)
+            self.up("--nodes", nodes, *options, *(["--tidelogd", server] if server else []))
         return self
 
     def up(self, *options):
         """Starts the nodes that are down. Returns all of them."""
         found = self.json("up", "--dir", self.dir, *options)
         self.servers, self.admin = found["bootstrap_servers"], {node["id"]: node["admin"] for node in found["nodes"]}
-        self.kafka = Kafka(self.servers)
         return found["nodes"]
 
     def down(self):
@@ -200,15 +203,16 @@ class Cluster(Sandbox):
         process, file = self.start_node(0, base_port=0, **settings), self.data(0) / "addresses.json"
         until("the start of the node", lambda: process.check() or file.exists())
         addresses = json.loads(file.read_text())
-        self.servers, self.admin, self.profile = (
-            addresses["kafka"],
-            {0: addresses["admin"]},
-            file.parent / "client.toml",
-        )
+        self.servers, self.admin = addresses["kafka"], {0: addresses["admin"]}
+        self.profile = file.parent / "client.toml"
         until("a ready node", lambda: get(f"http://{self.admin[0]}/readyz", may_fail=True))
         return process
 
     # Any node.
+
+    @functools.cached_property
+    def kafka(self):
+        return Kafka(self.servers)
 
     def node(self, node):
         return self.dir / f"node-{node}"

@@ -20,6 +20,8 @@ from system.harness.processes import ROOT, attempt, output_of, until
 from system.helm.control_plane import ControlPlane
 from system.helm.kubelet import HOST_ANNOTATION, Kubelet
 
+pytestmark = pytest.mark.story
+
 CHART = ROOT / "packaging/helm/tidelog"
 NAMESPACE, RELEASE, OUTSIDE = "streams", "tidelog", "kafka-{node}.example.com"
 DOMAIN = f"{RELEASE}.{NAMESPACE}.svc"

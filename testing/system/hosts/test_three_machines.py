@@ -21,6 +21,8 @@ from system.harness.namespaces import Network
 from system.harness.network import get
 from system.harness.processes import ROOT, attempt, during, output_of, run, until, write_script
 
+pytestmark = pytest.mark.story
+
 PAGE = ROOT / "docs/operations/three-machines.md"
 A, B, C, D, SPARE, DESK = HOSTS = [f"{name}.example.com" for name in ["a", "b", "c", "d", "spare", "desk"]]
 SERVICE_ID = 977

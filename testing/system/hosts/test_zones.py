@@ -6,11 +6,12 @@ import re
 import pytest
 
 from system.harness import install
-from system.harness.kafka import Kafka
 from system.harness.load import Load
 from system.harness.namespaces import Network
 from system.harness.network import get, metric
 from system.harness.processes import SECONDS_MAX, run, until
+
+pytestmark = pytest.mark.story
 
 # The zone of each node. Node n is machine n + 1.
 ZONES = ["north", "north", "south", "south", "west"]
@@ -33,7 +34,7 @@ def load(cluster):
     for node in NODES:
         start(cluster, node)
     wait_until_a_zone_may_be_lost(cluster)
-    load = Load(cluster, Kafka(cluster.servers), TOPIC)
+    load = Load(cluster, cluster.kafka, TOPIC)
     load.wait_for_progress()
     wait_until_a_zone_may_be_lost(cluster)
     return load

@@ -71,17 +71,21 @@ def build(folder):
     install.run("make", f"--jobs={os.cpu_count()}", "test-runner", cwd=folder / "tests")
 
 
-@pytest.mark.parametrize(("kind", "number"), [(kind, number) for kind in KINDS for number in KINDS[kind]])
-def test_librdkafka(cluster, option, kind, number):
-    source = option("--librdkafka") or install.installed("librdkafka", PACKAGE, build)
+@pytest.fixture(scope="session")
+def source(option):
+    return option("--librdkafka") or install.installed("librdkafka", PACKAGE, build)
+
+
+def prepare(cluster, source, kind, number):
+    """Starts the cluster. Returns the environment of the test."""
     # The tests keep all cores busy. A node that gets no time must not lose its leaders.
-    cluster.start(settings={"raft.tick_ms": 200, "kafka.replicas_min": 1, **NODE_SETTINGS.get(kind, {})})
+    cluster.start(settings={"raft.tick_ms": 200, "kafka.replicas_min": 1, **NODE_SETTINGS.get(kind, {})}).settle()
     settings = {"bootstrap.servers": cluster.servers, "test.topic.random": "true", "test.timeout.multiplier": PATIENCE}
     if kind == "logins":
         resources = ["cluster", "channel:*", "group:*", "transaction:*"]
         cluster.add_user(LOGIN["sasl.username"], LOGIN["sasl.password"], *resources)
         settings |= LOGIN
-    variables = cluster.variables | {
+    return cluster.variables | {
         "BROKERS": cluster.servers,
         "KAFKA_PATH": Path(__file__).parent,
         "LD_LIBRARY_PATH": f"{source}/src:{source}/src-cpp",
@@ -93,7 +97,12 @@ def test_librdkafka(cluster, option, kind, number):
         "TIDELOG": cluster.programs / "tidelog",
         "TIDELOG_PROFILE": cluster.profile,
     }
+
+
+@pytest.mark.parametrize(("kind", "number"), [(kind, number) for kind in KINDS for number in KINDS[kind]])
+def test_librdkafka(cluster, source, kind, number):
     with install.locked("suite", fcntl.LOCK_SH):
+        variables = prepare(cluster, source, kind, number)
         failure = attempt(cluster, "first", source, variables)
     if failure and number not in MISSING:
         print(f"the first attempt has failed: {failure}")

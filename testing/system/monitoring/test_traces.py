@@ -12,7 +12,7 @@ import time
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from system.harness import install
-from system.harness.kafka import Kafka, send
+from system.harness.kafka import send
 from system.harness.processes import ROOT, background, until
 
 APPENDS = 200
@@ -62,7 +62,7 @@ def test_every_second_append_has_a_span_and_no_receiver_delays_it(cluster):
     background(receiver.serve_forever)
     endpoint = f"http://127.0.0.1:{receiver.server_port}/v1/traces"
     server = cluster.start_alone(kafka_listen="127.0.0.1:0", otlp_sample_ratio=0.5, otlp_endpoint=endpoint)
-    producer, begun = Kafka(cluster.servers).producer({"linger.ms": 0}), time.time_ns()
+    producer, begun = cluster.kafka.producer({"linger.ms": 0}), time.time_ns()
     heard = append(producer, APPENDS)
     until("a span for every second append", lambda: len(Receiver.spans) >= APPENDS // 2)
     assert [found["tidelog.base_offset"] for _, found in Receiver.spans] == list(range(1, APPENDS, 2))

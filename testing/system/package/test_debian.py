@@ -12,6 +12,8 @@ from system.harness.namespaces import Network
 from system.harness.processes import SECONDS_MAX, run, until
 from system.package.conftest import CLIENT, CONFIG, PATH, SINGLE_NODE
 
+pytestmark = pytest.mark.story
+
 EXPOSURE_MAX = 2.5
 FILES = [
     "man/man1/tidelog.1.gz",
@@ -53,7 +55,7 @@ def test_it_installs_with_user_manual_pages_completions_and_sbom(root, inside):
         assert {"rustls", "raft"} <= crates and "proptest" not in crates, crates
 
 
-def test_systemd_verifies_and_rates_the_unit(inside):
+def test_the_unit_is_valid_and_has_a_low_exposure(inside):
     assert inside("systemd-analyze", "verify", "--man=no", "tidelog.service") == ""
     rating = inside("systemd-analyze", "security", "--offline=true", "/lib/systemd/system/tidelog.service")
     exposure = float(re.search(r"exposure level for tidelog.service: ([\d.]+)", rating)[1])
@@ -61,7 +63,7 @@ def test_systemd_verifies_and_rates_the_unit(inside):
     assert exposure <= EXPOSURE_MAX, rating
 
 
-def test_it_runs_as_its_own_user_notifies_systemd_and_serves_a_record(sandbox, root, line, inside):
+def test_it_runs_as_its_own_user_reports_readiness_and_serves_a_record(sandbox, root, line, inside):
     (root / CONFIG).write_text(SINGLE_NODE)
     command = re.search(r"^ExecStart=(.*)", (root / "lib/systemd/system/tidelog.service").read_text(), re.M)[1]
     as_user = ["setpriv", "--reuid=tidelog", "--regid=tidelog", "--clear-groups"]

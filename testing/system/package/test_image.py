@@ -18,6 +18,8 @@ from system.harness.namespaces import Network, namespace
 from system.harness.network import Relay
 from system.harness.processes import SECONDS_MAX, attempt, during, run, until
 
+pytestmark = pytest.mark.story
+
 CONTAINER, HOST = 1, 2
 
 
@@ -50,12 +52,8 @@ class Container:
 
     def line(self, command, *variables):
         enter = ["nsenter", f"--net=/run/netns/{self.network.namespace(CONTAINER)}"]
-        options = [
-            "--isolation=chroot",
-            f"--volume={self.volume}:/var/lib/tidelog",
-            *(f"--env={one}" for one in variables),
-        ]
-        return [*enter, *self.program, "run", *options, self.name, "--", *command]
+        options = [f"--volume={self.volume}:/var/lib/tidelog", *(f"--env={one}" for one in variables)]
+        return [*enter, *self.program, "run", "--isolation=chroot", *options, self.name, "--", *command]
 
 
 @pytest.fixture(scope="module")
@@ -73,7 +71,7 @@ def test_it_refuses_plaintext_unless_for_development(container):
 def test_it_serves_a_client_through_a_port_and_keeps_the_records(sandbox, container, count, port):
     advertised, network = [f"TIDELOG_KAFKA_ADVERTISE=127.0.0.1:{port}"] * (port != 9092), container.network
     engine = sandbox.spawn(port, *container.line(container.entrypoint, "TIDELOG_DEVELOPMENT=true", *advertised))
-    until("the start", lambda: "tidelogd runs" in engine.output())
+    until("the start", lambda: engine.check() or "tidelogd runs" in engine.output())
     with namespace("net", f"/run/netns/{network.namespace(HOST)}"):
         with contextlib.closing(Relay(("127.0.0.1", port), (network.address(CONTAINER), 9092))):
             write_and_read(port, count)
@@ -93,9 +91,8 @@ def write_and_read(port, count):
     kafka, values = Kafka(f"localhost:{port}"), []
     send(producer := kafka.producer(is_idempotent=False), [f"through {port}"], topic="orders")
     # The container's own address would work in this test, but not behind an engine.
-    assert [(one.host, one.port) for one in producer.list_topics(timeout=SECONDS_MAX).brokers.values()] == [
-        ("127.0.0.1", port)
-    ]
+    brokers = producer.list_topics(timeout=SECONDS_MAX).brokers.values()
+    assert [(one.host, one.port) for one in brokers] == [("127.0.0.1", port)]
     with kafka.consumer(f"group-{port}") as consumer:
         consumer.subscribe(["orders"])
         for _ in during(SECONDS_MAX):

@@ -11,6 +11,8 @@ import pytest
 from system.harness.processes import attempt, during, output_of, run, until
 from system.package.conftest import CLIENT, CONFIG, PATH, SINGLE_NODE
 
+pytestmark = pytest.mark.story
+
 WATCHDOG_SECONDS = 6
 # Only the times differ from the packaged unit.
 SHORTER = f"[Service]\nWatchdogSec={WATCHDOG_SECONDS}\nTimeoutStartSec=3\nRestartSec=1\n"

@@ -69,10 +69,8 @@ class Workers:
     def __init__(self, cluster, load, schedule):
         """Returns once the group has subscribed."""
         self.cluster, self.load, self.schedule = cluster, load, schedule
-        self.pids, self.group = (
-            {node: cluster.pid(node) for node in cluster.admin},
-            {"profile": cluster.profile, "group": GROUP},
-        )
+        self.pids = {node: cluster.pid(node) for node in cluster.admin}
+        self.group = {"profile": cluster.profile, "group": GROUP}
         self.baselines = {node: memory(pid) for node, pid in self.pids.items()}
         self.peaks = dict.fromkeys(self.pids, 0)
         # All deliveries, and the first arrival of each record.

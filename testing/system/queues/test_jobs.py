@@ -187,9 +187,6 @@ def test_exactly_the_failing_jobs_become_dead_letters(groups, jobs, kind):
     assert not set(jobs) - set(failing) - set(done), "good jobs are not done"
     assert sorted(group.cluster.values(f"dlq.{kind}", "--until-end")) == failing
     found = group.cluster.json("group", "describe", kind)
-    assert [found[name] for name in ["accepted", "dead_letters", "removed"]] == [
-        len(jobs) - len(failing),
-        len(failing),
-        0,
-    ]
+    assert found["accepted"] == len(jobs) - len(failing)
+    assert (found["dead_letters"], found["removed"]) == (len(failing), 0)
     assert all(group.obeyed[order] for order in ORDERS), "faults have found no busy worker"

@@ -31,30 +31,10 @@ ACCOUNT = "test"
 
 def make_certificate(folder):
     """Writes `ca.pem`, and `server.pem` with `server.key` for this machine."""
-    new = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2"]
-    run(
-        *new,
-        "-subj",
-        "/CN=authority",
-        "-keyout",
-        "ca.key",
-        "-out",
-        "ca.pem",
-        "-addext",
-        "keyUsage=keyCertSign",
-        cwd=folder,
-    )
-    signed = [
-        "-CA",
-        "ca.pem",
-        "-CAkey",
-        "ca.key",
-        "-addext",
-        f"subjectAltName=IP:{HOST}",
-        "-addext",
-        "basicConstraints=CA:FALSE",
-    ]
-    run(*new, "-subj", "/CN=store", "-keyout", "server.key", "-out", "server.pem", *signed, cwd=folder)
+    new = "openssl req -x509 -newkey rsa:2048 -nodes -days 2"
+    run(*f"{new} -subj /CN=authority -keyout ca.key -out ca.pem -addext keyUsage=keyCertSign".split(), cwd=folder)
+    signed = f"-CA ca.pem -CAkey ca.key -addext subjectAltName=IP:{HOST} -addext basicConstraints=CA:FALSE"
+    run(*f"{new} -subj /CN=store -keyout server.key -out server.pem {signed}".split(), cwd=folder)
 
 
 class Server:
@@ -133,16 +113,7 @@ class SeaweedFS(Server):
         (self.folder / "s3.json").write_text(json.dumps({"identities": identities}))
         listeners = [f"{part}.port{kind}" for part in ("s3", "master", "volume", "filer") for kind in ("", ".grpc")]
         ports = [f"-{listener}={port}" for listener, port in zip(listeners, [self.port, *self.more_ports])]
-        line = [
-            program,
-            "server",
-            "-dir=.",
-            f"-ip={HOST}",
-            f"-ip.bind={HOST}",
-            "-s3",
-            "-s3.config=s3.json",
-            "-s3.port.iceberg=0",
-        ]
+        line = [program, *f"server -dir=. -ip={HOST} -ip.bind={HOST} -s3 -s3.config=s3.json -s3.port.iceberg=0".split()]
         small = ["-master.volumeSizeLimitMB=64", "-volume.max=20", "-volume.minFreeSpace=0", "-master.telemetry=false"]
         tls = ["-s3.cert.file=server.pem", "-s3.key.file=server.key"] if self.has_tls else []
         return self.sandbox.spawn("server", *line, *ports, *small, *tls)

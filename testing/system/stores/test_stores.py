@@ -11,6 +11,8 @@ from system.harness.kafka import compare
 from system.harness.processes import until
 from system.stores.servers import BUCKET, Azurite, SeaweedFS
 
+pytestmark = pytest.mark.story
+
 # The server of each store, and whether it uses TLS.
 STORES = {
     "azure": (Azurite, False),
