@@ -1,0 +1,173 @@
+"""An operator with a cluster and a Prometheus, who does what the doctor says. See docs/operations/doctor.md.
+
+For each fault:
+1. The cluster is healthy, and no alert for a finding fires.
+2. After the fault, the verdict has the expected finding, and Prometheus fires its alert.
+3. The operator runs the commands that `tidelog doctor --json` prints, and nothing else, until it finds nothing.
+   If the fault needs a person, the doctor must say so, and the test plays that person first.
+4. The verdict is healthy, the alert has ended, and the acknowledged records are there.
+
+Each test has its own network and mount namespaces. So its ports are fixed, and it may mount disks and drop packets.
+The root of `unshare --map-root-user --net --mount` is enough for that.
+"""
+
+import contextlib
+import glob
+import json
+import os
+import pty
+import re
+import shlex
+
+import pytest
+
+from system.harness.kafka import compare
+from system.harness.namespaces import namespace
+from system.harness.processes import SECONDS_MAX, run, until, write_script
+from system.harness.prometheus import Prometheus
+
+BASE_PORT = 7400
+RECORDS = 2000
+EXIT_CODES = {"healthy": 0, "unknown": 3, "degraded": 4, "unavailable": 5, "data_lost": 6}
+COMMANDS_MAX = 8
+
+
+@pytest.fixture
+def operator(cluster):
+    cluster.enter_context(namespace("net"))
+    cluster.enter_context(namespace("mnt"))
+    run("mount", "-t", "tmpfs", "shm", "/dev/shm")
+    return Operator(cluster)
+
+
+class Operator:
+    def __init__(self, cluster):
+        # `sent` has the acknowledged records of each channel.
+        self.cluster, self.sent, self.commands = cluster, {}, []
+
+    def start(self, *options, nodes=3, settings=()):
+        """Starts the nodes, and fills the channel `orders`."""
+        settings = {"checkpoint.seconds": 1, **dict(settings)}
+        self.cluster.start("--base-port", BASE_PORT, *options, nodes=nodes, settings=settings, server=self.server())
+        self.prometheus = Prometheus(self.cluster, is_impatient=True)
+        self.fill("orders", partitions=2)
+
+    def server(self):
+        """A program that starts tidelogd, with a false clock if the node's folder has a file `clock`."""
+        libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+        assert libraries, "Debian's package `faketime` is not installed"
+        clock = "FAKETIME_TIMESTAMP_FILE=clock FAKETIME_CACHE_DURATION=1 FAKETIME_DONT_FAKE_MONOTONIC=1"
+        # Many clusters share the processors, and a late heartbeat must not cause an election.
+        script = f"export TIDELOG_RAFT_TICK_MS=150\n[ -e clock ] && export LD_PRELOAD={libraries[0]} {clock}\n"
+        program = shlex.quote(str(self.cluster.programs / "tidelogd"))
+        return write_script(self.cluster.folder / "server", f'{script}exec {program} "$@"')
+
+    def fill(self, channel, *options, partitions=1):
+        self.cluster.create(channel, "--segment-bytes", "64KiB", *options, partitions=partitions)
+        self.send(channel)
+        self.wait_for_quiet()
+
+    def send(self, channel):
+        sent = self.sent.setdefault(channel, [])
+        records = [f"{channel} {number:06} {'.' * 80}" for number in range(len(sent), len(sent) + RECORDS)]
+        self.cluster.run("produce", channel, "--batch-records", 50, given="\n".join(records))
+        sent += records
+
+    def false_clock(self, node):
+        """Returns the file with the seconds by which the node's clock is wrong."""
+        clock = self.cluster.node(node) / "clock"
+        clock.write_text("+0")
+        self.cluster.restart(node)
+        self.wait_for_quiet()
+        return clock
+
+    def verdict(self):
+        """Waits for one, because on a busy machine no node may answer in time."""
+        return until("a verdict", lambda: "nodes" in (health := self.cluster.report("health")) and health)
+
+    def alerts(self):
+        """The firing alerts by the kind of their finding. That of a missing verdict is `unknown`."""
+        kinds = {"TidelogVerdictUnknown": "unknown"}
+        return {one.get("kind", kinds.get(one["alertname"])): one["alertname"] for one in self.prometheus.alerts()}
+
+    def wait_for_quiet(self):
+        until("a healthy cluster", lambda: not self.cluster.findings())
+        until("the first scrape", lambda: self.prometheus.values("tidelog_health_level"))
+        until("no alert for a finding", lambda: not any(self.alerts()))
+
+    def notices(self, kind):
+        until(f"the finding {kind}", lambda: kind in self.cluster.findings())
+        print(until(f"an alert for {kind}", lambda: self.alerts().get(kind)), "fires")
+
+    def heals(self, kind, loses=None):
+        """`loses` names the channel that may lose records, and the doctor must say so.
+
+        It is empty if only the nodes cannot know that all records are left.
+        """
+        self.notices(kind)
+        self.recover(kind, loses)
+        assert self.commands, "the fault has ended without a command"
+
+    @contextlib.contextmanager
+    def needs_person(self, kind):
+        """The block does what the doctor has asked for."""
+        self.notices(kind)
+        findings = self.doctor()
+        assert kind in [finding["kind"] for finding in steps_of(findings, "person")], "it asks for no person"
+        assert not steps_of(findings, "run"), "it prints a command that cannot help"
+        yield
+        self.recover(kind, None)
+
+    def doctor(self):
+        done = self.cluster.attempt("--json", "doctor")
+        with open(self.cluster.folder / "doctor.log", "a") as log:
+            log.write(done.stdout)
+        report = json.loads(done.stdout)
+        assert done.returncode == EXIT_CODES[report["level"]]
+        assert all(finding["risk"] and finding["summary"] for finding in report["findings"])
+        return report["findings"]
+
+    def recover(self, kind, loses):
+        levels = set()
+
+        def finds_nothing():
+            findings = self.doctor()
+            levels.update(finding["level"] for finding in findings)
+            pasted = [finding["next"]["command"] for finding in steps_of(findings, "run")]
+            assert not re.search(r"channel (delete|trim)|replace-node.*--force", " ".join(pasted)), (
+                "they give records up"
+            )
+            # Only a person gives records up. This one has nothing to save.
+            tasks = " ".join(finding["next"]["task"] for finding in steps_of(findings, "person"))
+            typed = [shlex.split(command)[1:] for command in re.findall(r"Only then [^`]*`([^`]+)`", tasks)]
+            for command in dict.fromkeys(pasted + [shlex.join(self.cluster.line(*words)) for words in typed]):
+                self.paste(command)
+            return not findings
+
+        until("the doctor finds nothing", finds_nothing)
+        assert ("data_lost" in levels) == (loses is not None), "the doctor must announce a loss, and only a real one"
+        until("a healthy verdict", lambda: not self.cluster.findings())
+        until("the end of the alert", lambda: kind not in self.alerts())
+        channels = [channel["name"] for channel in self.cluster.json("channel", "list")["channels"]]
+        for channel, sent in self.sent.items():
+            read = sorted(self.cluster.values(channel)) if channel in channels else []
+            compare(read, sent[len(sent) - len(read) :] if channel == loses else sent)
+        self.send("orders")
+
+    def paste(self, command):
+        """Runs a command as an operator would: in a shell, elsewhere, and ready to confirm a recovery."""
+        print(f"$ {command}")
+        self.commands.append(command)
+        assert len(self.commands) <= COMMANDS_MAX, "the commands do not help"
+        keyboard, terminal = pty.openpty()
+        os.write(keyboard, b"accept the loss\n")
+        shell = self.cluster.spawn("shell", "sh", "-c", command, stdin=terminal, cwd="/", env=self.cluster.variables)
+        code = shell.wait(SECONDS_MAX)
+        os.close(keyboard)
+        os.close(terminal)
+        # `health` ends with the verdict, which may have further findings.
+        assert code in (EXIT_CODES.values() if " health --acknowledge " in command else [0]), shell.output()
+
+
+def steps_of(findings, action):
+    return [finding for finding in findings if finding["next"]["action"] == action]
