@@ -8,11 +8,12 @@ confirmation. tidelog syncs each lock and each acknowledgement on a quorum. nats
 2. For each size of a fetch, short trials find the fastest variant of each system. Workers have a connection each, or
    share one. They fetch after the confirmation, or together with the acknowledgements; they then wait for both answers.
    The stream has the retention `limits` or `workqueue`.
-3. These two variants run in pairs, in alternating order, the peer first. The test judges the median.
+3. These two variants run in pairs, in alternating order, the peer first. The test prints the median. It has no
+   limit, because the ratio to a peer without fsync depends on the disk.
 4. Then 16 producers append as many records at a time, for comparison.
 
-`--before DIR` also compares this build with an older one. DIR has `tidelog`, `tidelogd` and `queue-load` of that
-commit: `cargo build --release` in `load/` makes the last one.
+`--before DIR` also compares this build with an older one, and judges that ratio. DIR has `tidelog`, `tidelogd` and
+`queue-load` of that commit: `cargo build --release` in `load/` makes the last one.
 
 A round begins when both systems are idle. It is repeated if the other system has used the processor meanwhile.
 Measure release builds, on a machine that does nothing else.
@@ -33,9 +34,7 @@ from system.harness.processes import processor_seconds, run, until
 from system.queues.conftest import LoadProgram
 
 WORKERS = 16
-# The records of a fetch, and the lowest ratio to the peer.
-TARGETS = {1: 1.0, 10: 1.5, 100: 1.5}
-# The same for the build before `Worker::accept_and_take`.
+# The records of a fetch, and the lowest ratio to the build before `Worker::accept_and_take`.
 TARGETS_BEFORE = {1: 1.3, 10: 1.0, 100: 1.0}
 CONNECTIONS = [WORKERS, 1]
 PATTERNS = [{"connections": one, "overlaps": other} for one in CONNECTIONS for other in (False, True)]
@@ -54,7 +53,7 @@ def with_usage(systems, work):
 
 
 class Tidelog:
-    variants, targets = PATTERNS, TARGETS_BEFORE
+    variants = PATTERNS
 
     def __init__(self, name, cluster, load, backlog):
         cluster.start().settle().create("backlog")
@@ -77,7 +76,7 @@ class Tidelog:
 class Nats:
     """The name of a server is its port for clients."""
 
-    name, targets = "nats-server", TARGETS
+    name = "nats-server"
     variants = [{"retention": one} | pattern for one in ["limits", "workqueue"] for pattern in PATTERNS]
 
     def __init__(self, sandbox, load, backlog):
@@ -166,11 +165,12 @@ def peer(request, new_cluster, new_sandbox, option, ours):
             yield Tidelog("the older build", cluster, LoadProgram(cluster.programs / "queue-load"), ours.backlog)
 
 
-@pytest.mark.parametrize("fetch", TARGETS)
+@pytest.mark.parametrize("fetch", TARGETS_BEFORE)
 def test_workers(ours, peer, option, fetch):
     rounds = Rounds([ours, peer], fetch, option)
     pairs = alternate(rounds.fastest(ours), rounds.fastest(peer), option("--rounds", 5))
     ratio = median_ratio(f"tidelog / {peer.name}", pairs)
     appends = max(rounds.run(ours, True, connections, appends=True) for connections in CONNECTIONS)
     print(f"producers of as many records: {appends:,.0f} records/s")
-    assert ratio >= peer.targets[fetch]
+    if isinstance(peer, Tidelog):
+        assert ratio >= TARGETS_BEFORE[fetch]
