@@ -108,12 +108,10 @@ pub async fn run(
         let compared = target.prove(copied.end, copied.chain, Of::All).await?;
         let start = start.min(copied.end);
         client.trim(&channel, log, start).await?;
-        let lost = contents.skipped.iter().filter_map(|skipped| skipped.offsets);
-        let lost_to = lost.map(|[_, end]| Offset(end)).max().unwrap_or_default();
-        let offsets = start..copied.end;
-        logs.insert(from, Copied { channel: channel.clone(), log, offsets, lost_to, compacted_to });
         all.skipped.extend(contents.skipped);
         all.aborted += contents.aborted;
+        let (offsets, lost) = (start..copied.end, all.lost_in(from));
+        logs.insert(from, Copied { channel: channel.clone(), log, offsets, lost, compacted_to });
         partitions.push(ImportedLog {
             partition: log.partition.get(),
             from: from.to_string(),

@@ -24,11 +24,6 @@ impl Ranges {
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
-
-    /// The highest end of a range, without those above `limit`. 0 if there is none.
-    pub(crate) fn last_end_up_to(&self, limit: Offset) -> Offset {
-        self.0.iter().map(|[_, end]| Offset(*end)).filter(|end| *end <= limit).max().unwrap_or_default()
-    }
 }
 
 impl fmt::Display for Ranges {

@@ -1,8 +1,9 @@
 //! What the task of a queue gets, and what it answers after the entry of a round.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use tidelog_state::queues::{DeadLetter, Holder, Letter};
+use tidelog_state::queues::{DeadLetter, Holder};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::{Acknowledgement, DeadLetterAction, FailureReport, Settled};
 use tokio::sync::oneshot;
@@ -28,8 +29,8 @@ pub(super) enum Job {
     AcknowledgeAndTake(Acknowledging, Ask, Answering<AcquiredRecords>),
     /// Retries or discards dead letters.
     Settle(Settling, Answering<Settled>),
-    /// Points letters to the copies of their logs. Each copy comes with its end.
-    Relink(BTreeMap<LogId, Letter>, Answering<()>),
+    /// Points letters to the copies of their logs. Each copy comes with the offsets that it got.
+    Relink(BTreeMap<LogId, (LogId, Range<Offset>)>, Answering<()>),
     /// Ends the locks of a session.
     EndSession(Holder, SessionEnd),
     /// Neither the log nor a letter has the records of these dead letters.

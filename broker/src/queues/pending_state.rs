@@ -619,10 +619,12 @@ impl PendingState {
         }
     }
 
-    /// Points its letters to the `copies` of their logs. Behind the end of a copy, other letters get the offsets.
-    pub(super) fn relink(&mut self, copies: &BTreeMap<LogId, Letter>) {
-        let moved =
-            |(log, at): Letter| copies.get(&log).filter(|(_, end)| at < *end).map(|(copy, _)| (*copy, at));
+    /// Points its letters to the `copies` of their logs. Behind the end of a copy, other letters get the offsets. Before its
+    /// first offset, a lost letter would pass for an expired one, and keep no record.
+    pub(super) fn relink(&mut self, copies: &BTreeMap<LogId, (LogId, Range<Offset>)>) {
+        let moved = |(log, at): Letter| {
+            copies.get(&log).filter(|(_, offsets)| offsets.contains(&at)).map(|(copy, _)| (*copy, at))
+        };
         for (offset, dead) in &mut self.queue.dead_letters {
             let Some(letter) = dead.letter.and_then(moved) else { continue };
             dead.letter = Some(letter);

@@ -52,7 +52,7 @@ async fn earlier_copy(client: &AdminClient, source: &BackupLog) -> Option<Copied
         channel: target.channel,
         log,
         offsets: start..end,
-        lost_to: Offset::ZERO,
+        lost: Vec::new(),
         compacted_to: Offset::ZERO,
     })
 }

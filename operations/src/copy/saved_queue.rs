@@ -7,6 +7,7 @@
 //! | gaps ahead of it that may have had its jobs | the same, and those of lost records. The node counts them when it gets there |
 //! | a record that waits for its letter | a waiting record |
 //! | a dead letter whose letter is not here | one without a letter. It counts as removed if the log lacks the record, too |
+//! | a dead letter whose letter is lost | the same. The nodes would take a letter below the log start for an expired one |
 //!
 //! A restored queue must write no letter by itself. The letter would take an offset in a dead-letter channel that a later or
 //! repeated restore still has to fill.
@@ -56,9 +57,11 @@ impl Letters<'_> {
         self.copies.get(&log).map(|copy| copy.log).or(original)
     }
 
-    /// Other letters will get the offsets behind the end of a copy.
+    /// Whether a letter is here, or has expired. Other letters will get the offsets behind the end of a copy.
     fn has(&self, (log, offset): Letter) -> bool {
-        self.log_here(log).is_some() && self.copies.get(&log).is_none_or(|copy| offset < copy.offsets.end)
+        let lacks =
+            |copy: &Copied| offset >= copy.offsets.end || copy.lost.iter().any(|lost| lost.contains(&offset));
+        self.log_here(log).is_some() && !self.copies.get(&log).is_some_and(lacks)
     }
 
     fn was_deleted(&self, (log, _): Letter) -> bool {
@@ -124,8 +127,9 @@ impl Fitted {
         // Segments that have reached the goal may be newer than the checkpoint. Nothing says which tombstones they have lost.
         let (keys, tombstones) = (copy.compacted_to, copy.compacted_to);
         let goal = if keys < goal.keys { goal } else { CompactionGoal { keys, tombstones } };
+        let gap_ends = copy.lost.iter().map(|lost| lost.end).filter(|end| *end <= copy.offsets.end);
         let progress = &mut self.queue.progress;
-        progress.source_lost_to = progress.lost_to(goal).max(copy.lost_to).min(copy.offsets.end);
+        progress.source_lost_to = gap_ends.fold(progress.lost_to(goal), Offset::max).min(copy.offsets.end);
         progress.goal_sum = 0;
     }
 
@@ -151,7 +155,8 @@ mod tests {
     }
 
     fn copy(offsets: Range<Offset>, lost_to: Offset) -> Copied {
-        Copied { channel: "copy".to_owned(), log: log(81), offsets, lost_to, compacted_to: Offset::ZERO }
+        let lost = Vec::from_iter((offsets.start < lost_to).then_some(offsets.start..lost_to));
+        Copied { channel: "copy".to_owned(), log: log(81), offsets, lost, compacted_to: Offset::ZERO }
     }
 
     /// The copy has the offsets 10..20. Log 71 is copied up to offset 5, as log 81. Log 72 still exists, and 73 does not.
@@ -188,6 +193,19 @@ mod tests {
         );
         assert_eq!((without_letter, gone, queue.progress.removed), (2, 2, 2));
         assert!(queue.progress.removed_at == Some(NOW) && queue.is_balanced());
+    }
+
+    /// Regression: a lost letter below the start of its copy passed for an expired one, so nothing kept its record.
+    #[test]
+    fn a_lost_letter_is_no_copy_and_an_expired_one_stays() {
+        let lost = vec![Offset(1)..Offset(2), Offset(3)..Offset(4)];
+        let letters = Letters {
+            source: &Catalogue::genesis(&[GroupId(1)], &[NodeId(0)]),
+            copies: &[(log(71), Copied { lost, ..copy(Offset(2)..Offset(5), Offset::ZERO) })].into(),
+            originals: BTreeSet::new(),
+        };
+        let found = [0, 1, 2, 3, 4, 5].map(|offset| letters.has((log(71), Offset(offset))));
+        assert_eq!(found, [true, false, true, false, true, false]);
     }
 
     /// Regression: a restored queue passed the offsets of compacted and of lost jobs, and counted none.

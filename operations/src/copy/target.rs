@@ -32,8 +32,8 @@ pub(crate) struct Copied {
     pub(crate) channel: String,
     pub(crate) log: LogId,
     pub(crate) offsets: Range<Offset>,
-    /// The end of its last gap that stands for records which the source could not deliver. 0 without one.
-    pub(crate) lost_to: Offset,
+    /// The offsets that it lacks, although the source had not removed them. They may be before, among or behind its own.
+    pub(crate) lost: Vec<Range<Offset>>,
     /// The copied segments may be compacted up to this offset, whatever the checkpoints say. 0 if none is compacted.
     pub(crate) compacted_to: Offset,
 }

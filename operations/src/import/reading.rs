@@ -3,14 +3,14 @@
 //! **Transactions** are not copied as such. Records of committed ones lose the mark of their transaction. Control
 //! batches and the records of all other transactions become offsets without records. See `transactions`.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 
 use serde::Serialize;
 use tidelog_engine::offline::{self, Dumped, LogFiles};
 use tidelog_engine::storage::Storage;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
-use tidelog_wire::ids::{Chain, Offset};
+use tidelog_wire::ids::{Chain, LogId, Offset};
 
 use super::transactions::Aborted;
 use crate::copy::{History, Step, pipe};
@@ -33,6 +33,16 @@ pub(super) struct Contents {
     pub(super) skipped: Vec<Skipped>,
     /// Number of records of aborted and unfinished transactions.
     pub(super) aborted: u64,
+}
+
+impl Contents {
+    /// The skipped offsets of a log.
+    pub(super) fn lost_in(&self, log: LogId) -> Vec<Range<Offset>> {
+        let name = log.to_string();
+        let lost =
+            self.skipped.iter().filter(|skipped| skipped.log == name).filter_map(|skipped| skipped.offsets);
+        lost.map(|[start, end]| Offset(start)..Offset(end)).collect()
+    }
 }
 
 /// Reads a log and sends its batches.

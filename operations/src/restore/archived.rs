@@ -82,6 +82,12 @@ impl Partition {
     pub(super) fn is_unproven(&self) -> bool {
         self.has_records() && self.saved.segments.is_empty()
     }
+
+    /// The offsets before its start that its source had not removed. An earlier restore may have lost them.
+    fn lost_before_start(&self) -> Option<Range<Offset>> {
+        let source_start = self.saved.start.max(self.saved.stored.start());
+        Some(source_start..self.found_start).filter(|lost| !lost.is_empty())
+    }
 }
 
 impl Copier {
@@ -164,6 +170,7 @@ impl Copier {
             removed.insert(0, older);
         }
         missing.extend(pass.shortcomings(saved));
+        let lacking = partition.lost_before_start().into_iter().chain(lost.iter().cloned()).collect();
         let (from, log, offsets, chain) = (saved.log, target.log, [start, end], shown(chain));
         let (lost, removed, compacted_to) = (Ranges::of(lost), Ranges::of(removed), pass.compacted_to);
         let (partition, ended) =
@@ -179,6 +186,7 @@ impl Copier {
             lost,
             removed,
             ended,
+            lacking,
             compacted_to,
         };
         Ok((log, missing))

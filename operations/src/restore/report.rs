@@ -1,5 +1,7 @@
 //! The result of a restore. It is complete only if nothing is known to be missing.
 
+use std::ops::Range;
+
 use serde::Serialize;
 use tidelog_archive::{ArchiveId, BackupName};
 use tidelog_wire::ids::{LogId, NodeId, Offset};
@@ -67,6 +69,9 @@ pub struct RestoredLog {
     /// `None` if the command has read no batch of a transaction.
     #[serde(skip)]
     pub(super) ended: Option<Ended>,
+    /// See [`Copied::lost`].
+    #[serde(skip)]
+    pub(super) lacking: Vec<Range<Offset>>,
     /// See [`Copied::compacted_to`].
     #[serde(skip)]
     pub(super) compacted_to: Offset,
@@ -80,8 +85,8 @@ impl RestoredLog {
     /// Where the cursors and commits of its source go.
     pub(super) fn position(&self) -> (LogId, Copied) {
         let Self { log, offsets: [start, end], compacted_to, .. } = *self;
-        let (channel, lost_to) = (self.channel.clone(), self.lost.last_end_up_to(end));
-        (self.from, Copied { channel, log, offsets: start..end, lost_to, compacted_to })
+        let (channel, lost) = (self.channel.clone(), self.lacking.clone());
+        (self.from, Copied { channel, log, offsets: start..end, lost, compacted_to })
     }
 }
 

@@ -141,7 +141,11 @@ impl WorkQueues<'_> {
         self.context.check_cluster(Operation::Alter)?;
         let (handle, catalogue) = (self.context.open()?, self.current_catalogue().await?);
         let place = self.locate_current(group, log).await?;
-        let copies = copies.into_iter().filter(|(from, _)| is_deleted(&catalogue, *from)).collect();
+        let copies = copies
+            .into_iter()
+            .filter(|(from, _)| is_deleted(&catalogue, *from))
+            .filter_map(|(from, (copy, end))| Some((from, (copy, catalogue.first_offset(copy)?..end))))
+            .collect();
         self.ask(place, |to| Job::Relink(copies, to)).await?;
         let compacted_to = handle.compaction_goal(log).unwrap_or_default().keys;
         let intact_from = handle.log_start(log).unwrap_or_default().max(compacted_to);

@@ -1,5 +1,6 @@
 //! docs/operations/archive.md: a restore returns the whole state of work queues, and they read from the archive.
 
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use tidelog_client::{
     Profile, QueueInfo, Settled, WorkerOptions,
 };
 use tidelog_state::archived::ArchivedState;
-use tidelog_wire::ids::{GroupId, Offset};
+use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tidelog_wire::protocol::{self, QueueRequest, Request};
 
 use super::{incomplete, objects, records};
@@ -255,6 +256,50 @@ async fn a_queue_finds_its_letters_in_the_restored_dead_letter_channel() {
     cluster.json(&letters);
     cluster.delete("to-look-at");
     run_from_letter(&client_of(&cluster)).await;
+}
+
+/// Removes the manifest of the first segment of a log from the archive.
+fn lose_first_segment(store: &Path, log: LogId) {
+    let manifests = objects(store, &format!("/logs/{}/0/{:020}-0000", log.generation, 0));
+    std::fs::remove_file(manifests.first().unwrap()).unwrap();
+}
+
+/// The logs in which the dead letters of `senders` in `jobs` have their letters.
+async fn logs_of_letters(client: &Client) -> Vec<Option<LogId>> {
+    let log = client.log("jobs", 0).await.unwrap();
+    let listed = client.dead_letters("senders", "jobs", log, Offset::ZERO, 10, false).await.unwrap();
+    listed.into_iter().map(|dead| dead.letter.map(|(log, _)| log)).collect()
+}
+
+/// Regression: the archive had no segment of the dead-letter channel, so its copy began behind the letters. They passed for
+/// expired ones, and `retention.finished` removed the only copies of their jobs.
+#[tokio::test]
+async fn a_dead_letter_has_no_copy_if_the_archive_has_lost_the_start_of_its_dead_letter_channel() {
+    let (old, store, url) = backed_up_dead_letters().await;
+    let letters = client_of(&old).log("dlq.senders", 0).await.unwrap();
+    drop(old);
+    lose_first_segment(store.path(), letters);
+
+    let new = Cluster::of(1);
+    let (client, partly) = (client_of(&new), incomplete(&new, &["--from", &url, "--backup", "night"]));
+    assert!(has_line(&partly, "queue_notes", &["1 dead letters are without their letters"]), "{partly}");
+    assert!(has_line(&partly, "queue_notes", &["1 dead letters count as removed"]), "{partly}");
+    assert!(!removes_finished(&client, "jobs").await, "only the channel has job 1");
+    assert_eq!(logs_of_letters(&client).await, [None], "so its record also stays if somebody sets that");
+}
+
+/// Regression: the same happened to a queue whose deleted dead-letter channel was restored without its first letters.
+#[tokio::test]
+async fn a_queue_does_not_look_for_lost_letters_in_the_restored_dead_letter_channel() {
+    let (cluster, store, _) = backed_up_dead_letters().await;
+    let client = client_of(&cluster);
+    let deleted = client.log("dlq.senders", 0).await.unwrap();
+    cluster.delete("dlq.senders");
+    lose_first_segment(store.path(), deleted);
+
+    let partly = incomplete(&cluster, &["--backup", "night", "--channel", "dlq.senders"]);
+    assert!(has_line(&partly, "missing", &["senders", "depend on a deleted channel"]), "{partly}");
+    assert_eq!(logs_of_letters(&client).await, [Some(deleted); 2]);
 }
 
 /// Regression: a deleted group returned to its original channel without its dead letters, and the restore printed "verified".
