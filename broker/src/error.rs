@@ -132,6 +132,11 @@ pub enum BrokerError {
          added: stop other members"
     )]
     TooManyMembers { group: String },
+    #[error(
+        "E2436 the reset of share group `{group}` is incomplete, so some queues may be reset and others not: keep its workers \
+         stopped, remove the cause, and repeat the reset; cause: {cause}"
+    )]
+    PartlyReset { group: String, cause: String },
     /// Another node has not done its part of the request. The reply has its own code.
     #[error(transparent)]
     Forwarded(ErrorReply),
@@ -308,7 +313,9 @@ impl BrokerError {
             }
             Self::Denied { .. } | Self::Revoked { .. } => (ErrorCode::Unauthorized, Retry::Never),
             Self::ReadFailed { .. } | Self::NotArchived { .. } => (ErrorCode::Internal, Retry::Never),
-            Self::NoAnswer { .. } => (ErrorCode::TimedOutMayHaveCommitted, Retry::MayHaveCommitted),
+            Self::NoAnswer { .. } | Self::PartlyReset { .. } => {
+                (ErrorCode::TimedOutMayHaveCommitted, Retry::MayHaveCommitted)
+            }
             // Something was done, but not what was asked for.
             Self::Unexpected { .. } => (ErrorCode::Internal, Retry::MayHaveCommitted),
         }

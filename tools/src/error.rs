@@ -11,6 +11,7 @@ use tidelog_node::unsafe_recovery::RecoverError;
 use tidelog_operations::OperationError;
 use tidelog_wire::access::{Principal, Resource};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
+use tidelog_wire::protocol::as_cause;
 
 use crate::commands::produce::input::InputError;
 
@@ -390,6 +391,11 @@ pub enum CliError {
          and repeat the import before you start consumers or workers"
     )]
     PartlyImported { channel: String },
+    #[error(
+        "E3411 the command is incomplete: {state}; remove the cause, and repeat the command; cause: {}",
+        as_cause(.cause)
+    )]
+    Incomplete { state: String, cause: String },
     #[error(
         "E3430 `{asked}` is no error code of this release, expected one such as E1108: copy it from the beginning of the \
          message, or use the `tidelog` of the release that has printed it"

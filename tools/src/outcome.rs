@@ -85,6 +85,7 @@ impl CliError {
             | Self::ReaderGone
             | Self::Archive(_)
             | Self::PartlyImported { .. }
+            | Self::Incomplete { .. }
             | Self::RecordsMissing { .. }
             | Self::Recover(_)
             | Self::Offline(_)
@@ -177,6 +178,8 @@ fn outcome_of(error: &OperationError) -> Outcome {
         Error::Request(error) if error.may_have_committed() => Outcome::Unknown,
         // The records were appended, and some replicas are behind.
         Error::NotCaughtUp { .. } => Outcome::Committed,
+        // The name is taken or invalid. A node sends only a text, but the code in a message never changes.
+        Error::NotBackedUp { why } if why.split(' ').next() == Some("E1255") => Outcome::NotCommitted,
         Error::NotRemoved { .. }
         | Error::NoResult
         | Error::Archive(_)

@@ -47,7 +47,7 @@ pub use answer::{
 };
 pub use backup::{ArchiveInfo, BackupProgress, BackupStep, BarrierStep, HOLD_MAX};
 pub use browse::{BROWSED_RECORDS_MAX, BrowseFrom, BrowseRequest, Browsed, BrowsedRecord, Excerpt};
-pub use calls::{Cluster, PendingAnswer, RequestError, RequestErrorKind, unexpected_answer};
+pub use calls::{Cluster, PendingAnswer, RequestError, RequestErrorKind, as_cause, unexpected_answer};
 pub use cluster::{ClusterInfo, MemberGroup, MemberNode, NodeState, Want, WantedReplica};
 pub use codec::{AnswerFrame, Forwarded, RequestFrame, encode_answer, encode_request};
 pub use consumers::{

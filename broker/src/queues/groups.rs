@@ -12,20 +12,23 @@ use tidelog_state::command::Owner;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::ShareChange;
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{Generation, LogId, Offset};
+use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
 use tidelog_wire::kafka::ListedGroup;
 use tidelog_wire::protocol::{
     Acknowledgements, Answer, ConsumerMemberInfo, EventKind, QueueAnswer, QueueInfo, QueueRequest, QueueStep,
-    Request, SettingInfo, ShareGroupInfo, ShareGroupSummary,
+    Request, Retry, SettingInfo, ShareGroupInfo, ShareGroupSummary, as_cause,
 };
 
 use super::WorkQueues;
-use super::requests::{queue_of, settings_of};
+use super::requests::{active, queue_of, settings_of};
 use super::settings::{self, COPIES, DEAD_LETTERS, PRINCIPAL, ShareSettings};
 use super::subscriptions::check_channel;
 use super::workers::Worker;
 use crate::error::BrokerError;
 use crate::place;
+
+/// The new starts of queues by channel, each with the raft group of its log.
+type Starts = BTreeMap<Generation, Vec<(GroupId, (LogId, Offset))>>;
 
 impl<'a> WorkQueues<'a> {
     /// Answers a request of the native protocol, except for a take.
@@ -369,11 +372,14 @@ impl<'a> WorkQueues<'a> {
     }
 
     /// Lets queues begin again at these offsets, or at the nearest ones in their logs. Subscribes the group where necessary.
-    /// To forget dead letters, the client needs `delete` on the group. After an error, some queues may be reset.
+    /// To forget dead letters, the client needs `delete` on the group.
+    ///
+    /// The queues are in several raft groups, so a reset is not atomic. It checks all queues before it changes one. A
+    /// failure after a change is [`BrokerError::PartlyReset`]. After any other error, no queue is reset.
     pub async fn reset(self, group: &str, starts: Vec<(LogId, Offset)>) -> Result<(), BrokerError> {
         self.coordinate(Operation::Read, group)?;
         let (catalogue, starts) = (self.current_catalogue().await?, BTreeMap::from_iter(starts));
-        let mut by_channel: BTreeMap<Generation, Vec<_>> = BTreeMap::new();
+        let mut by_channel = Starts::new();
         for (&log, &start) in &starts {
             self.context.check_log(Operation::Read, log)?;
             by_channel
@@ -391,28 +397,69 @@ impl<'a> WorkQueues<'a> {
                 forgetting.insert(log.generation);
             }
         }
+        for (&generation, starts) in &by_channel {
+            let name = catalogue.name_of(generation).unwrap_or_default();
+            if let Some(queue) = active(&catalogue, group, name) {
+                let answers = self.at_leaders(queue, starts.iter().copied(), QueueStep::CheckReset).await;
+                answers.into_iter().try_for_each(|answer| answer.map(drop))?;
+            } else {
+                check_channel(&catalogue, &settings_of(&catalogue, group), name)?;
+            }
+        }
+        let mut is_changed = false;
+        let applied =
+            Box::pin(self.apply_reset(&catalogue, group, by_channel, &forgetting, &mut is_changed)).await;
+        match applied {
+            Err(cause) if is_changed => {
+                Err(BrokerError::PartlyReset { group: group.to_owned(), cause: as_cause(&cause.to_string()) })
+            }
+            applied => applied,
+        }
+    }
+
+    /// Carries out a checked reset, which forgets dead letters in the channels `forgetting`. Sets `is_changed` once a
+    /// queue may be new or reset.
+    async fn apply_reset(
+        self,
+        catalogue: &Catalogue,
+        group: &str,
+        by_channel: Starts,
+        forgetting: &BTreeSet<Generation>,
+        is_changed: &mut bool,
+    ) -> Result<(), BrokerError> {
+        // Subscriptions come first, because a limit may refuse one.
+        for &generation in by_channel.keys() {
+            let name = catalogue.name_of(generation).unwrap_or_default();
+            if active(catalogue, group, name).is_none() {
+                self.subscribe(group, name, Vec::new()).await?;
+                *is_changed = true;
+            }
+        }
         for (generation, starts) in by_channel {
             let (name, Some((_, (first, _)))) =
                 (catalogue.name_of(generation).unwrap_or_default(), starts.first())
             else {
                 continue;
             };
-            self.subscribe(group, name, Vec::new()).await?;
             let queue = queue_of(&self.context.open()?.catalogue(), group, *first)?;
             let moves = listed(
                 starts.iter().map(|(_, (log, offset))| format!("{name}/{} to {offset}", log.partition)),
             );
             let answers = self.at_leaders(queue, starts.into_iter(), QueueStep::Reset).await;
+            if answers.iter().any(may_have_changed) {
+                *is_changed = true;
+                let verb = if answers.iter().all(Result::is_ok) { "reset" } else { "may have reset" };
+                let forgotten = if forgetting.contains(&generation) {
+                    "; it forgot its dead letters from there on"
+                } else {
+                    ""
+                };
+                self.context.note_event(
+                    EventKind::Group,
+                    format!("{verb} share group {}: {moves}{forgotten}", quoted(group)),
+                );
+            }
             answers.into_iter().try_for_each(|answer| answer.map(drop))?;
-            let forgotten = if forgetting.contains(&generation) {
-                "; it forgot its dead letters from there on"
-            } else {
-                ""
-            };
-            self.context.note_event(
-                EventKind::Group,
-                format!("reset share group {}: {moves}{forgotten}", quoted(group)),
-            );
         }
         Ok(())
     }
@@ -436,6 +483,10 @@ impl<'a> WorkQueues<'a> {
         self.context.note_event(EventKind::Group, format!("deleted {part}share group {}", quoted(group)));
         Ok(true)
     }
+}
+
+fn may_have_changed(answer: &Result<Answer, BrokerError>) -> bool {
+    answer.as_ref().err().is_none_or(|error| error.reply().retry == Retry::MayHaveCommitted)
 }
 
 fn moves_letters(changes: &BTreeMap<String, Option<String>>) -> bool {

@@ -224,6 +224,7 @@ impl WorkQueues<'_> {
         self.context.check_leads(handle, stored_by)?;
         read_barrier(handle, stored_by, self.context.limits().request).await?;
         let catalogue = self.current_catalogue().await?;
+        let only_checks = matches!(step, QueueStep::CheckReset(_));
         let (wanted, replaces) = match step {
             QueueStep::Describe(logs) => {
                 let infos = logs.into_iter().take(LOGS_PER_ENTRY_MAX);
@@ -235,7 +236,7 @@ impl WorkQueues<'_> {
                 )));
             }
             QueueStep::Open(starts) => (starts, false),
-            QueueStep::Reset(starts) => {
+            QueueStep::Reset(starts) | QueueStep::CheckReset(starts) => {
                 (starts.into_iter().map(|(log, at)| (log, QueueStart::Offset(at))).collect(), true)
             }
         };
@@ -266,6 +267,9 @@ impl WorkQueues<'_> {
             }
             let reached = reached(&handle.reader(log).ok_or_else(not_open)?, goal);
             starts.push((log, Opening { unseen, goal_sum: goal_sum(reached) }));
+        }
+        if only_checks {
+            return Ok(Answer::Done);
         }
         let command =
             Command::Queues(QueueCommand::Open { queue, starts, replaces, time: handle.append_time() });

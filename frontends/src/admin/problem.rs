@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tidelog_broker::BrokerError;
 use tidelog_operations::OperationError;
-use tidelog_wire::protocol::{Answer, ErrorCode, ErrorReply, RequestError, Retry};
+use tidelog_wire::protocol::{Answer, ErrorCode, ErrorReply, RequestError, Retry, as_cause};
 
 /// A request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,12 +81,14 @@ pub(crate) enum Refusal {
     #[error("E2262 cannot list the backups in {url}: {reason}; check the store and its credentials")]
     Store { url: String, reason: String },
     #[error(
-        "E2263 only {done} of {all} offsets are set for sure; repeat the reset. The rest failed with: {cause}"
+        "E2263 only {done} of {all} offsets are set for sure; repeat the reset. The rest failed with: {}",
+        as_cause(.cause)
     )]
     PartlyReset { done: usize, all: usize, cause: String },
     #[error(
         "E2265 only {done} dead letters are retried or discarded for sure, and {gone} were gone; repeat the request. The rest \
-         failed with: {cause}"
+         failed with: {}",
+        as_cause(.cause)
     )]
     PartlySettled { done: u64, gone: u64, cause: String },
 }

@@ -230,9 +230,10 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         | BrokerError::UserExists { .. }
         | BrokerError::OtherSalt { .. } => ErrorCode::INVALID_REQUEST,
         BrokerError::NotReady { .. } => ErrorCode::LEADER_NOT_AVAILABLE,
-        BrokerError::NoAnswer { .. } | BrokerError::Forwarded(_) | BrokerError::OverQuota { .. } => {
-            ErrorCode::REQUEST_TIMED_OUT
-        }
+        BrokerError::NoAnswer { .. }
+        | BrokerError::PartlyReset { .. }
+        | BrokerError::Forwarded(_)
+        | BrokerError::OverQuota { .. } => ErrorCode::REQUEST_TIMED_OUT,
         BrokerError::Unexpected { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,
     }
 }

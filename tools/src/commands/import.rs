@@ -18,10 +18,10 @@ use std::sync::Arc;
 
 use clap::{Args, ValueHint};
 use serde::Serialize;
-use tidelog_client::Client;
+use tidelog_client::{Client, ClientError};
 use tidelog_engine::storage::os::OsStorage;
-use tidelog_operations::Positioned;
 use tidelog_operations::import::{self, ImportedChannel, Skipped, Source};
+use tidelog_operations::{OperationError, Positioned};
 use tidelog_wire::ids::Generation;
 
 use crate::commands::produce::input::KeyColumn;
@@ -74,12 +74,25 @@ pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Res
     let dirs = data_dirs.iter().map(|dir| files::absolute(dir)).collect::<Result<_>>()?;
     let (source, generation) = (Source::open(Arc::new(OsStorage), dirs)?, generation.map(Generation));
     let (admin, bar) = (online::admin(client), Bar(progress::bytes(0, "importing")));
-    let channel = Box::pin(import::run(&admin, channel, source, generation, skip_damaged, &bar)).await?;
+    let imported =
+        Box::pin(import::run(&admin, channel.clone(), source, generation, skip_damaged, &bar)).await;
+    // The error of a request speaks only of that request. An import creates its channel before any other change.
+    if let Err(OperationError::Request(cause)) = &imported
+        && (cause.refusal().is_none() || !is_missing(client, &channel).await)
+    {
+        let state = format!("channel `{channel}` may exist with some or all records");
+        return Err(CliError::Incomplete { state, cause: cause.to_string() });
+    }
+    let channel = imported?;
     let is_partial = !channel.positions.failed_groups.is_empty();
     let error = is_partial.then(|| CliError::PartlyImported { channel: channel.channel.clone() });
     let failure = error.as_ref().map(|error| Failure::new(error, error.outcome()));
     output.print(&Imported { channel, failure });
     error.map_or(Ok(()), Err)
+}
+
+async fn is_missing(client: &Client, channel: &str) -> bool {
+    matches!(client.channel(channel).await, Err(ClientError::UnknownChannel { .. }))
 }
 
 /// The result of an import from data directories. It has failed if a group was not copied.

@@ -10,11 +10,12 @@ use tidelog_archive::BackupName;
 use tidelog_client::Client;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_operations::restore::{self, Ended, Options, Restored, Scratch, Transactions, Until, Wanted};
-use tidelog_operations::{Positioned, RestoredAccess};
+use tidelog_operations::{OperationError, Positioned, RestoredAccess};
 use tidelog_wire::ids::Generation;
+use tidelog_wire::protocol::as_cause;
 
 use crate::commands::backup::ArchiveFlags;
-use crate::error::Result;
+use crate::error::{CliError, Result};
 use crate::online;
 use crate::output::{Answer, Output, printable, row, table};
 use crate::progress::{self, Bar};
@@ -60,7 +61,17 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     let dir = scratch.unwrap_or_else(std::env::temp_dir);
     let scratch = Scratch { storage: Arc::new(OsStorage), dir, next_number: fastrand::u64(..).into() };
     let bar = Arc::new(Bar(progress::steps(0, "restoring segments")));
-    let restored = restore::run(&admin, &archive, own, options, scratch, bar).await?;
+    // The error of a request speaks only of that request.
+    let mut restored = match restore::run(&admin, &archive, own, options, scratch, bar).await {
+        Err(OperationError::Request(cause)) => {
+            let state = "some channels, records and other state may be restored".to_owned();
+            return Err(CliError::Incomplete { state, cause: cause.to_string() });
+        }
+        restored => restored?,
+    };
+    for line in &mut restored.missing {
+        *line = as_cause(line);
+    }
     output.print(&restored);
     Ok(restored.check()?)
 }

@@ -146,6 +146,31 @@ fn a_retry_fails_once_for_a_record_that_is_gone_and_the_verdict_shows_the_loss()
     cluster.wait_for(&["health"], "a notice", |health| health["findings"][0]["summary"] == summary);
 }
 
+/// Regression: the queue of the second channel refused a reset, and the command said that nothing was done. But the queue
+/// of the first channel was reset, and skipped or repeated its jobs.
+#[test]
+fn a_reset_that_one_queue_refuses_changes_no_other_queue() {
+    let cluster = Cluster::of(1);
+    cluster.create("first", &[]);
+    cluster.create("jobs", &[]);
+    cluster.send_with(&["first"], b"a\nb\n");
+    let work_first = ["work", "first", "--group", "jobs", "--until-empty", "--", "cat"];
+    assert_eq!(cluster.printed(&work_first), ("ab".to_owned(), Some(0)));
+    cluster.send_with(&["jobs"], b"dead\n");
+    worked(&cluster, &[], "exit 65");
+    let describe = ["group", "describe", "jobs"];
+    cluster.wait_for(&describe, "a dead letter", |group| group["dead_letters"] == 1);
+    // Now only its letter has the retried job.
+    cluster.json(&["channel", "trim", "jobs", "--to", "1"]);
+    assert_eq!(number(&cluster.json(&["group", "retry", "jobs"]), "/retried"), 1);
+
+    let (json, _) = cluster.printed(&["group", "reset", "jobs", "--to", "earliest", "--apply", "--json"]);
+
+    assert!(json.contains("retried records") && json.contains("not_committed"), "{json}");
+    let group = cluster.json(&describe);
+    assert_eq!(number(&group, "/partitions/0/start"), 2, "{group}");
+}
+
 #[test]
 fn a_retry_fails_while_a_queue_has_no_leader() {
     let cluster = Cluster::start();

@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, Profile, output, replicas_agree, tidelog};
 const TLS_ALERT: u8 = 21;
 
 /// The profile of another client, with a certificate of its own.
-fn client(cluster: &Cluster, name: &str) -> Profile {
+pub(super) fn client(cluster: &Cluster, name: &str) -> Profile {
     let tls = cluster.dir().join("tls");
     let issue = ["certs", "issue", "--client", name, "--dir", tls.to_str().unwrap()];
     assert!(output(tidelog().args(issue)).status.success());

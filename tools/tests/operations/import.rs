@@ -28,7 +28,7 @@ fn batch(values: &[&[u8]], producer: Option<ProducerStamp>) -> Batch {
 
 /// Creates an embedded log in `dir`, trimmed to `start`. It has `batches` batches of three records
 /// by one idempotent producer. A segment has more than 400 batches.
-fn embedded(dir: &Path, batches: u64, start: u64) {
+pub(super) fn embedded(dir: &Path, batches: u64, start: u64) {
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let new = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(1) };
     let engine = Engine::open_or_format(storage, dir, new, Options::new(NOW)).unwrap();

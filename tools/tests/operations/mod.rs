@@ -14,6 +14,7 @@ mod groups;
 mod import;
 mod kafka_log;
 mod members;
+mod outcomes;
 mod recovery;
 mod recreated;
 pub(crate) mod restored_clients;

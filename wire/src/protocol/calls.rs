@@ -95,3 +95,11 @@ pub fn unexpected_answer(node: Option<NodeId>, what: &str) -> String {
     let node = node.map_or_else(|| "a node".to_owned(), |node| format!("node {node}"));
     format!("E3118 {node} sent an unexpected answer to {what}; use matching releases for client and nodes")
 }
+
+/// The `message` of a failed step, for the error of an operation whose other steps may have changed something.
+#[must_use]
+pub fn as_cause(message: &str) -> String {
+    message
+        .replace("nothing was done", "this step did nothing")
+        .replace("nothing was changed", "this step did nothing")
+}

@@ -185,6 +185,8 @@ pub enum QueueStep {
     Reset(Vec<(LogId, Offset)>),
     /// Returns their states.
     Describe(Vec<LogId>),
+    /// Fails if `Reset` would drop a job, and changes nothing.
+    CheckReset(Vec<(LogId, Offset)>),
 }
 
 /// Where a new queue begins.
@@ -418,7 +420,7 @@ impl QueueRequest {
                 | Self::CheckLetters { .. }
                 | Self::Reserve(_)
                 | Self::Describe { .. }
-                | Self::Manage { step: QueueStep::Describe(_), .. }
+                | Self::Manage { step: QueueStep::Describe(_) | QueueStep::CheckReset(_), .. }
         )
     }
 }

@@ -13,7 +13,7 @@ use tidelog_operations::concurrently::each;
 use tidelog_state::queues::{DEAD_LETTERS_MAX, UNFINISHED_MAX};
 use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::DEAD_LETTERS_PER_REQUEST_MAX;
+use tidelog_wire::protocol::{DEAD_LETTERS_PER_REQUEST_MAX, as_cause};
 
 use super::{ASKED_AT_ONCE, channel_names, queues};
 use crate::commands::health::text::field;
@@ -289,8 +289,11 @@ pub(super) async fn settle(
         report.gone_records.truncate(NAMED_MAX);
         if let Some(error) = error {
             outcome = if error.outcome() == Outcome::NotCommitted { outcome } else { Outcome::Unknown };
-            report.unfinished.push(queue.unfinished(error.to_string()));
+            report.unfinished.push(queue.unfinished(as_cause(&error.to_string())));
         }
+    }
+    if done > 0 || report.gone > 0 {
+        outcome = Outcome::Unknown;
     }
     let result = check_finished(&report.unfinished, outcome).and(match report.gone {
         0 => selection.check_found(done),

@@ -9,7 +9,7 @@ use tidelog_operations::OperationError;
 use tidelog_operations::concurrently::each;
 
 use super::queues;
-use crate::error::Result;
+use crate::error::{CliError, Result};
 use crate::output::{Output, printable};
 use crate::progress;
 
@@ -46,8 +46,9 @@ pub(super) async fn empty(client: &Client, prefix: &str, apply: bool, output: &O
         let delete = |(stored_by, names): (_, Vec<String>)| async move {
             client.delete_empty_consumer_groups(stored_by, &names).await
         };
-        names =
-            progress::during("deleting consumer groups", each(chosen, ASKED_AT_ONCE, delete)).await?.concat();
+        let deleted = progress::during("deleting consumer groups", each(chosen, ASKED_AT_ONCE, delete)).await;
+        let state = format!("some of the {planned} consumer groups may be deleted");
+        names = deleted.map_err(|cause| CliError::Incomplete { state, cause: cause.to_string() })?.concat();
     }
     names.sort();
     let (count, kept) = (names.len(), planned.saturating_sub(names.len()));

@@ -2,11 +2,12 @@
 
 use serde_json::json;
 use tidelog_client::{Client, Start};
-use tidelog_operations::reset_offsets::{self, Plan, PlannedOffset, ResetTo};
+use tidelog_operations::OperationError;
+use tidelog_operations::reset_offsets::{self, Plan, PlannedOffset, ResetTo, Unfinished};
 use tidelog_wire::ids::Partition;
 
 use super::{ASKED_AT_ONCE, Reset};
-use crate::error::Result;
+use crate::error::{CliError, Result};
 use crate::online;
 use crate::output::{Output, or_dash, row, table};
 
@@ -23,7 +24,9 @@ pub(super) async fn reset(client: &Client, reset: Reset, output: &Output) -> Res
     let Plan { kind, members, offsets } = reset_offsets::plan(&admin, &name, reset, ASKED_AT_ONCE).await?;
     if apply {
         let offsets: Vec<_> = offsets.iter().map(|planned| (planned.log, planned.to)).collect();
-        reset_offsets::apply(&admin, &name, kind, &offsets).await.map_err(|unfinished| unfinished.cause)?;
+        reset_offsets::apply(&admin, &name, kind, &offsets)
+            .await
+            .map_err(|unfinished| failure(unfinished, offsets.len()))?;
     }
     let (mut rows, mut steps) = (Vec::new(), Vec::new());
     for PlannedOffset { channel, log, committed, to } in offsets {
@@ -44,4 +47,38 @@ pub(super) async fn reset(client: &Client, reset: Reset, output: &Output) -> Res
     let json = json!({ "group": name, "applied": apply, "members": members, "partitions": steps });
     output.show(&text, &json);
     Ok(())
+}
+
+/// The error of a reset of `all` offsets.
+fn failure(Unfinished { done, cause }: Unfinished, all: usize) -> CliError {
+    let is_unknown = matches!(&cause, OperationError::Request(error) if error.may_have_committed());
+    if done == 0 && !is_unknown {
+        return cause.into();
+    }
+    let state = format!(
+        "some of the {all} offsets may be set and others not ({done} are set for sure), so keep consumers and workers stopped"
+    );
+    CliError::Incomplete { state, cause: cause.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_client::{ClientError, Outcome};
+
+    use super::*;
+
+    /// Regression: a reset of many partitions needs several requests. If a later one failed, the command said that nothing
+    /// was done.
+    #[test]
+    fn a_reset_that_fails_after_its_first_request_is_incomplete() {
+        let after = |done| {
+            let cause =
+                OperationError::Request(ClientError::Unreachable { tried: "node 0".to_owned() }.into());
+            failure(Unfinished { done, cause }, 1_500)
+        };
+        assert_eq!(after(0).outcome(), Outcome::NotCommitted);
+        let error = after(1_000);
+        assert_eq!(error.outcome(), Outcome::Unknown);
+        assert!(!error.to_string().contains("nothing was done"), "{error}");
+    }
 }
