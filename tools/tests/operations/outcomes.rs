@@ -71,6 +71,7 @@ fn a_deletion_of_many_groups_that_fails_is_incomplete() {
     for group in ["own", "foreign"] {
         cluster.json(&["group", "reset", group, "--channel", "orders", "--to", "0", "--apply"]);
     }
+    cluster.json(&["acl", "add", "client:app", "describe", "cluster"]);
     cluster.json(&["acl", "add", "client:app", "delete", "group:own"]);
     cluster.json(&["acl", "add", "client:app", "describe", "group:foreign"]);
 
