@@ -31,7 +31,8 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-use crate::error::{CliError, Result};
+use crate::error::Result;
+use crate::files;
 
 pub use admin::Page;
 pub use bring::{Brought, clear, start};
@@ -45,10 +46,7 @@ pub use process::NodeProcess;
 
 /// The server program next to this one.
 pub(crate) fn server_beside() -> Result<PathBuf> {
-    let this = std::env::current_exe().map_err(|source| CliError::File {
-        path: PathBuf::from("tidelog"),
-        action: "find this program's path",
-        source,
-    })?;
+    let this =
+        std::env::current_exe().map_err(files::failed(Path::new("tidelog"), "find this program's path"))?;
     Ok(this.parent().unwrap_or(Path::new(".")).join("tidelogd"))
 }

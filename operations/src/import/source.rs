@@ -13,6 +13,7 @@ use tidelog_state::checkpoint::Positions;
 use tidelog_state::command::LOGS_PER_ENTRY_MAX;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, Partition};
+use tidelog_wire::lengths::narrow;
 
 use super::reading::Skipped;
 use crate::error::{OperationError, Result};
@@ -102,7 +103,8 @@ impl Source {
 
     /// The channel to import: the one that was named, that the nodes called `channel`, or the only one.
     pub(super) fn generation(&self, channel: &str, wanted: Option<Generation>) -> Result<Generation> {
-        let found: BTreeSet<Generation> = self.logs.iter().filter_map(|files| files.log).map(of).collect();
+        let found: BTreeSet<Generation> =
+            self.logs.iter().filter_map(|files| files.log).map(|log| log.generation).collect();
         let catalogue = self.catalogue.as_ref();
         let named = catalogue.and_then(|catalogue| catalogue.channel(channel));
         let named = named.filter(|channel| channel.state == ChannelState::Active);
@@ -133,8 +135,9 @@ impl Source {
         skipped: &mut Vec<Skipped>,
     ) -> Result<Vec<Begin>> {
         let known = self.catalogue.as_ref().and_then(|catalogue| catalogue.channel_of(generation));
-        let last = self.logs.iter().filter_map(|files| files.log).filter(|log| of(*log) == generation).max();
-        let seen = last.map_or(0, |last| narrow(last.partition.get()).saturating_add(1));
+        let last =
+            self.logs.iter().filter_map(|files| files.log).filter(|log| log.generation == generation).max();
+        let seen = last.map_or(0, |last| narrow(u64::from(last.partition.get())).saturating_add(1));
         let partitions = seen.max(known.map_or(0, |channel| channel.groups.len()));
         if partitions > LOGS_PER_ENTRY_MAX {
             return Err(self.refused(format!("generation {generation} has {partitions} partitions")));
@@ -218,12 +221,4 @@ impl Source {
     pub(super) fn start(&self, log: LogId) -> Option<Offset> {
         self.states.get(&log).map(|state| state.start)
     }
-}
-
-const fn of(log: LogId) -> Generation {
-    log.generation
-}
-
-fn narrow(number: u32) -> usize {
-    usize::try_from(number).unwrap_or(usize::MAX)
 }

@@ -270,8 +270,7 @@ fn hold_back(
     open: u64,
     mut killed: watch::Receiver<bool>,
 ) -> Result<Chunks> {
-    let records_max = usize::try_from(batch_records).unwrap_or(usize::MAX);
-    let mut chunks = read_ahead(lines, records_max).map_err(|source| CliError::Runtime { source })?;
+    let mut chunks = read_ahead(lines, batch_records)?;
     let (sender, held) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut passed = 0;

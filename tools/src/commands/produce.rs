@@ -60,7 +60,6 @@ pub(crate) struct Sent {
 pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Output) -> Result<()> {
     let client = &online::connect(profile, Timeouts::Work)?;
     let key = produce.key_column.map(|column| KeyColumn { column, delimiter: produce.delimiter });
-    let records_max = usize::try_from(produce.batch_records).unwrap_or(usize::MAX);
     let Produce { batch_records, partition, tombstones, delay, .. } = produce;
     let shape = Shape { batch_records, partition, tombstones, headers: produce.headers.clone(), delay };
     let bar = bar_for(produce.file.as_deref());
@@ -71,7 +70,7 @@ pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Outpu
             check_delays(client, &produce.channel).await?;
         }
         let lines = lines(produce.file.as_deref(), key)?;
-        let chunks = read_ahead(lines, records_max).map_err(|source| CliError::Runtime { source })?;
+        let chunks = read_ahead(lines, batch_records)?;
         let counted = |records| bar.set_position(records);
         send(client, &produce.channel, shape, chunks, counted).await
     };

@@ -135,17 +135,16 @@ pub(super) fn check_node(paths: &PemPaths, node: NodeId, report: &mut Report) ->
         own if *own == holder => Ok(found),
         other => Err(format!("{} belongs to {other}", paths.cert.display())),
     });
+    let next = paths.step(&holder);
     match loaded {
         Ok(credentials) => {
-            if let Some(found) =
-                expiry(&what, credentials.expires(), Kind::BadCertificate, paths.step(&holder))
-            {
+            if let Some(found) = expiry(&what, credentials.expires(), Kind::BadCertificate, next) {
                 report.add(found);
             }
             Some(credentials.cluster())
         }
         Err(error) => {
-            report.add(unusable(&what, error, paths.step(&holder)));
+            report.add(unusable(&what, error, next));
             None
         }
     }

@@ -14,7 +14,7 @@ use tidelog_wire::protocol::{FindingKind, Health, Level, NextStep};
 
 use super::local::Plan;
 use super::report::{Diagnosis, Kind, Report};
-use super::{certificates, queues, shell};
+use super::{certificates, directory, queues, shell};
 use crate::commands::cluster::compare;
 use crate::error::CliError;
 use crate::local::Layout;
@@ -41,7 +41,7 @@ pub(super) async fn examine(path: &Path) -> Seen {
             let found =
                 Diagnosis::new(Kind::BadProfile, Level::Unavailable, "the profile cannot be used", next);
             report.add(found.because([error.to_string()]).risking("Unknown."));
-            report.not_checked.push("the cluster".to_owned());
+            report.skip("the cluster");
             report.level = None;
             return Seen { report, answered: None, layout: None };
         }
@@ -71,7 +71,7 @@ pub(super) async fn examine(path: &Path) -> Seen {
             let down = plan.iter().flat_map(|plan| plan.diagnoses(|_| true)).collect::<Vec<_>>();
             report.add(no_answer(error, &profile, !down.is_empty(), &report));
             down.into_iter().for_each(|found| report.add(found));
-            report.not_checked.push("the verdict and the replicas, because no node answers".to_owned());
+            report.skip("the verdict and the replicas, because no node answers");
             report.level = None;
         }
     }
@@ -131,23 +131,17 @@ fn add_verdict(health: &Health, profile: &Path, plan: Option<&Plan<'_>>, report:
 
 async fn check_replicas(client: &Client, profile: &Path, report: &mut Report) {
     let deep = shell::with_profile("tidelog cluster compare --deep", profile);
-    report.not_checked.push(format!("bytes on the disks that no client or scrub has read yet: `{deep}`"));
+    report.skip(format!("bytes on the disks that no client or scrub has read yet: `{deep}`"));
     let compared = match compare::by_chains(client).await {
         Ok(compared) => compared,
         Err(error) => {
             let task = "Remove the cause that the error names, then repeat the command.";
-            return report.add(super::directory::failed(
-                "whether replicas are equal",
-                error.to_string(),
-                task,
-            ));
+            return report.add(directory::failed("whether replicas are equal", error.to_string(), task));
         }
     };
     match compared.not_compared() {
         0 => report.checked.push("equal chains of all replicas"),
-        count => report
-            .not_checked
-            .push(format!("the chains of {count} replicas that do not answer or lack their log")),
+        count => report.skip(format!("the chains of {count} replicas that do not answer or lack their log")),
     }
     let differences = compared.differences();
     if !differences.is_empty() {

@@ -33,14 +33,10 @@ const SUMMARY_BYTES: u64 = 64 << 10;
 
 /// A check that could not be done. Unknown is not good, so it is a finding.
 pub(super) fn failed(what: &str, error: String, task: &str) -> Diagnosis {
-    Diagnosis::new(
-        Kind::CheckFailed,
-        Level::Degraded,
-        format!("the doctor cannot check {what}"),
-        shell::person(task),
-    )
-    .because([error])
-    .risking("Unknown.")
+    let summary = format!("the doctor cannot check {what}");
+    Diagnosis::new(Kind::CheckFailed, Level::Degraded, summary, shell::person(task))
+        .because([error])
+        .risking("Unknown.")
 }
 
 /// Returns the directory that has the raft log: `dir` or its raft volume. `None` if a start would refuse it.
@@ -61,7 +57,7 @@ pub(super) fn check_volume(dir: &Path, settings: Option<&Settings>, report: &mut
             let summary = "the node cannot use its raft volume";
             let found = Diagnosis::new(Kind::WrongDirectory, Level::Unavailable, summary, next);
             report.add(found.because([error.to_string()]));
-            report.not_checked.push("raft log, votes and checkpoints, for lack of the volume".to_owned());
+            report.skip("raft log, votes and checkpoints, for lack of the volume");
             None
         }
     }
@@ -201,7 +197,7 @@ pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>,
     let unjudged = verified.not_judged.iter();
     report.not_checked.extend(unjudged.take(5).map(|log| format!("{}: {}", log.path.display(), log.what)));
     if let Some(more) = verified.not_judged.len().checked_sub(5).filter(|more| *more > 0) {
-        report.not_checked.push(format!("{more} more logs: `tidelog segment verify` lists them"));
+        report.skip(format!("{more} more logs: `tidelog segment verify` lists them"));
     }
     let line = |found: &Finding| {
         let name = found.log.and_then(|log| Some((survey?.channels.get(&log.generation)?, log.partition)));
@@ -245,12 +241,8 @@ pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>,
     let healing = start.step("It uses the other copy of the identity, or the older checkpoint.");
     for (damage, next) in [(of_logs, repair), (of_directory, healing)] {
         if !damage.is_empty() {
-            let found = Diagnosis::new(
-                Kind::DamagedFiles,
-                Level::Degraded,
-                "bytes without records are damaged",
-                next,
-            );
+            let summary = "bytes without records are damaged";
+            let found = Diagnosis::new(Kind::DamagedFiles, Level::Degraded, summary, next);
             report.add(found.because(damage.into_iter().map(line)).risking("None so far. Check the disk."));
         }
     }
@@ -295,9 +287,7 @@ pub(super) fn check_recovery(dir: &Path, report: &mut Report) {
         Some((lines.find(|line| line.get("kind").is_some_and(|kind| kind == "summary"))?, path))
     });
     let Some((summary, path)) = summary else {
-        return report
-            .not_checked
-            .push("the last recovery report: the last start has written no summary".to_owned());
+        return report.skip("the last recovery report: the last start has written no summary");
     };
     report.checked.push("last recovery report");
     let count = |key| summary.get(key).and_then(Value::as_u64).unwrap_or(0);
@@ -306,12 +296,8 @@ pub(super) fn check_recovery(dir: &Path, report: &mut Report) {
     if unread > 0 || read_only > 0 {
         let next =
             shell::person("Check the disk and the kernel's log. The next start reads these ranges again.");
-        let found = Diagnosis::new(
-            Kind::ReadErrors,
-            Level::Degraded,
-            "the disk had read errors in the last run",
-            next,
-        );
+        let summary = "the disk had read errors in the last run";
+        let found = Diagnosis::new(Kind::ReadErrors, Level::Degraded, summary, next);
         let evidence =
             format!("{}: {unread} offsets were unreadable, {read_only} logs read-only", path.display());
         report.add(

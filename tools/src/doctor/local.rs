@@ -77,12 +77,9 @@ impl<'a> Plan<'a> {
             let mut found = match layout.process(node).running() {
                 Ok(Some(process)) => running(layout, node, process.pid, process.is_paused()).await,
                 Ok(None) | Err(_) => {
-                    let command = format!(
-                        "{} doctor --data-dir {}",
-                        shell::tidelog(),
-                        shell::path(&layout.data_dir(node))
-                    );
-                    report.not_checked.push(format!("the segments of node {node}: `{command}`"));
+                    let dir = shell::path(&layout.data_dir(node));
+                    let command = format!("{} doctor --data-dir {dir}", shell::tidelog());
+                    report.skip(format!("the segments of node {node}: `{command}`"));
                     stopped(layout, node)
                 }
             };
@@ -197,11 +194,8 @@ impl<'a> Plan<'a> {
         if health.group(GroupId::META).is_some_and(lacks_majority) {
             return self.recovery_of_majority();
         }
-        let replace = format!(
-            "{} cluster replace-node {node} --dir {}",
-            shell::tidelog(),
-            shell::path(self.layout.dir())
-        );
+        let dir = shell::path(self.layout.dir());
+        let replace = format!("{} cluster replace-node {node} --dir {dir}", shell::tidelog());
         let needs_it = |group: &&GroupHealth| group.voters.contains(&NodeId(node)) && lacks_majority(group);
         let given_up: Vec<String> =
             health.groups.iter().filter(needs_it).map(|one| one.group.to_string()).collect();
@@ -267,11 +261,8 @@ impl<'a> Plan<'a> {
         member.report.as_ref()?.replicas.iter().find(|replica| replica.lost_state)?;
         let node = member.info.node.get();
         let down = format!("{} down --dir {} && ", shell::tidelog(), shell::path(self.layout.dir()));
-        Some(directory::recovery_alone(
-            &self.layout.data_dir(node),
-            &Start::of_local(self.layout, node),
-            &down,
-        ))
+        let start = Start::of_local(self.layout, node);
+        Some(directory::recovery_alone(&self.layout.data_dir(node), &start, &down))
     }
 
     /// Issues the expiring certificates of `nodes`, and makes them load the new ones.
@@ -361,25 +352,18 @@ fn stopped(layout: &Layout, node: u64) -> Absent {
     let last_line = files::last_lines(&layout.process(node).log(), 1);
     let mut evidence =
         vec![format!("its process has ended; the last line of its log: {}", without_doctor(&last_line))];
-    for found in report.diagnoses() {
-        evidence.push(
-            found
-                .evidence
-                .first()
-                .map_or(found.summary.clone(), |first| format!("{}: {first}", found.summary)),
-        );
+    for Diagnosis { summary, evidence: own, .. } in report.diagnoses() {
+        evidence.push(own.first().map_or_else(|| summary.clone(), |first| format!("{summary}: {first}")));
     }
     if report.level == Some(Level::Healthy) {
         evidence.push(format!("nothing found in: {}", report.checked.join(", ")));
     }
     let find = |wanted: fn(Kind) -> bool| report.diagnoses().find(|found| wanted(found.kind));
+    let start = format!("{} --no-wait", restart(layout, node));
     let absence = if let Some(found) = find(Kind::prevents_start) {
         match found.kind == Kind::DirectoryInUse {
             true => Absence::Unreached,
-            false => Absence::Blocked(followed_by(
-                found.next.clone(),
-                &format!("{} --no-wait", restart(layout, node)),
-            )),
+            false => Absence::Blocked(followed_by(found.next.clone(), &start)),
         }
     } else if find(Kind::loses_disk).is_some() {
         Absence::DiskLost { has_records }
@@ -388,7 +372,7 @@ fn stopped(layout: &Layout, node: u64) -> Absent {
             Some(found) if layout.nodes().count() == 1 => Absence::Blocked(found.next.clone()),
             // Its other groups return, but it never becomes ready.
             Some(found) => Absence::Blocked(shell::run(
-                format!("{} --no-wait", restart(layout, node)),
+                start,
                 format!("Starts node {node}, and deletes nothing. {}", found.risk),
             )),
             None => Absence::Stopped,

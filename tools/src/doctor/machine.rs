@@ -55,17 +55,13 @@ pub(super) fn check_lock(dir: &Path, report: &mut Report) -> bool {
                  process, which `fuser {}` shows. Do not delete the file.",
                 shell::path(&lock)
             ));
-            let found = Diagnosis::new(
-                Kind::DirectoryInUse,
-                Level::Degraded,
-                "a process uses the data directory",
-                next,
-            );
+            let summary = "a process uses the data directory";
+            let found = Diagnosis::new(Kind::DirectoryInUse, Level::Degraded, summary, next);
             report.add(found.because([format!("{} is locked, so no second node can start", lock.display())]));
             true
         }
         Err(error) => {
-            report.not_checked.push(format!("the lock: {error}"));
+            report.skip(format!("the lock: {error}"));
             false
         }
     }
@@ -124,7 +120,7 @@ pub(super) fn check_permissions(dir: &Path, report: &mut Report) -> bool {
 pub(super) fn check_disk(dir: &Path, report: &mut Report) {
     let disk = match rustix::fs::statvfs(dir) {
         Ok(disk) => disk,
-        Err(error) => return report.not_checked.push(format!("free space: {error}")),
+        Err(error) => return report.skip(format!("free space: {error}")),
     };
     report.checked.push("free space");
     if disk.f_flag.contains(StatVfsMountFlags::RDONLY) {
@@ -169,12 +165,8 @@ pub(super) fn check_ports(settings: &Settings, report: &mut Report) {
             false => "Give this machine that address, and the node the right to use it".to_owned(),
         };
         let next = shell::person(format!("{task}, or change `{key}`. Then start the node."));
-        let found = Diagnosis::new(
-            Kind::PortInUse,
-            Level::Unavailable,
-            format!("the node cannot open {address}"),
-            next,
-        );
+        let summary = format!("the node cannot open {address}");
+        let found = Diagnosis::new(Kind::PortInUse, Level::Unavailable, summary, next);
         report.add(found.because([format!("key `{key}`: {error}")]));
     }
 }

@@ -45,12 +45,12 @@ pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
     let has_records = machine::listing(&dir.join("logs")).iter().any(|(path, _)| is_segment(path));
     if files::exists(&dir) {
         if machine::check_lock(&dir, &mut report) {
-            report.not_checked.push("everything else, because that process may change it".to_owned());
+            report.skip("everything else, because that process may change it");
             return Examined { report, has_records };
         }
         machine::check_disk(&dir, &mut report);
         if !machine::check_permissions(&dir, &mut report) {
-            report.not_checked.push("everything else, because this user cannot read it".to_owned());
+            report.skip("everything else, because this user cannot read it");
             return Examined { report, has_records };
         }
     }
@@ -70,17 +70,15 @@ pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
     }
     match (identity, depth) {
         (None, _) => {
-            report.not_checked.push("raft log, checkpoints and segments, for lack of an identity".to_owned());
+            report.skip("raft log, checkpoints and segments, for lack of an identity");
         }
-        (Some(_), Depth::Quick) => report.not_checked.push("the segments: omit --quick".to_owned()),
+        (Some(_), Depth::Quick) => report.skip("the segments: omit --quick"),
         (Some(_), Depth::Records) => directory::check_segments(&dir, start, survey.as_ref(), &mut report),
     }
     if identity.is_some() {
         directory::check_recovery(&dir, &mut report);
     }
-    report
-        .not_checked
-        .push("whether the cluster accepts this node: `tidelog doctor --profile FILE`".to_owned());
+    report.skip("whether the cluster accepts this node: `tidelog doctor --profile FILE`");
     Examined { report, has_records }
 }
 
@@ -98,13 +96,11 @@ fn check_configuration(start: &Start, report: &mut Report) -> Option<Settings> {
             report.add(
                 Diagnosis::new(Kind::BadConfiguration, Level::Unavailable, summary, next).because([error]),
             );
-            report
-                .not_checked
-                .push("configured certificates and ports, until the configuration is right".to_owned());
+            report.skip("configured certificates and ports, until the configuration is right");
             return None;
         }
     };
-    report.not_checked.push(format!("configuration, configured certificates and ports: {why}"));
+    report.skip(format!("configuration, configured certificates and ports: {why}"));
     None
 }
 
@@ -128,12 +124,8 @@ fn check_identity(dir: &Path, start: &Start, has_records: bool, report: &mut Rep
                  with the other nodes in `peers`: see docs/operations/replace.md. A new cluster starts \
                  once all nodes in `peers` run.",
             );
-            let found = Diagnosis::new(
-                Kind::NoDirectory,
-                Level::Unavailable,
-                "the data directory is missing or empty",
-                next,
-            );
+            let summary = "the data directory is missing or empty";
+            let found = Diagnosis::new(Kind::NoDirectory, Level::Unavailable, summary, next);
             let state =
                 if files::exists(dir) { "has neither an identity nor segments" } else { "does not exist" };
             let risk = "Everything that only this node had, such as channels with one replica.";
@@ -146,25 +138,17 @@ fn check_identity(dir: &Path, start: &Start, has_records: bool, report: &mut Rep
                  that only it has with `tidelog import NEW --data-dir {}`.",
                 shell::path(dir)
             ));
-            Diagnosis::new(
-                Kind::IdentityDamaged,
-                Level::Unavailable,
-                "the identity of the data directory is lost",
-                next,
-            )
-            .risking("None while you keep the directory. No node can start on it.")
+            let summary = "the identity of the data directory is lost";
+            Diagnosis::new(Kind::IdentityDamaged, Level::Unavailable, summary, next)
+                .risking("None while you keep the directory. No node can start on it.")
         }
         IdentityError::Disagree { .. }
         | IdentityError::Exists { .. }
         | IdentityError::UnknownFormat { .. }
         | IdentityError::Io { .. } => {
             let next = shell::person("Do what the error says. Delete nothing.");
-            Diagnosis::new(
-                Kind::WrongDirectory,
-                Level::Unavailable,
-                "the node cannot use this data directory",
-                next,
-            )
+            let summary = "the node cannot use this data directory";
+            Diagnosis::new(Kind::WrongDirectory, Level::Unavailable, summary, next)
         }
     };
     report.add(found.because([error.to_string()]));
@@ -183,12 +167,8 @@ fn check_owner(dir: &Path, settings: Option<&Settings>, identity: Option<Identit
         let next = shell::person(
             "Correct `data_dir`, `node` or the `tls` keys, or mount the right disk. Delete nothing.",
         );
-        let found = Diagnosis::new(
-            Kind::WrongDirectory,
-            Level::Unavailable,
-            "the data directory belongs to another node",
-            next,
-        );
+        let summary = "the data directory belongs to another node";
+        let found = Diagnosis::new(Kind::WrongDirectory, Level::Unavailable, summary, next);
         report.add(found.because([
             format!("its identity is node {} of cluster {}", identity.node, identity.cluster),
             format!("configuration and certificate say node {node} of cluster {cluster}"),

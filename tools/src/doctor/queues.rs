@@ -47,17 +47,17 @@ pub(super) async fn ask(client: &Client) -> Result<QueueUsage, String> {
 pub(super) fn check(usage: Result<QueueUsage, String>, profile: &Path, report: &mut Report) {
     let QueueUsage { subscriptions, complete } = match usage {
         Ok(usage) => usage,
-        Err(why) => return report.not_checked.push(format!("work queues: {why}")),
+        Err(why) => return report.skip(format!("work queues: {why}")),
     };
     let is_known =
         |one: &SubscriptionUsage| one.totals.as_ref().is_some_and(|all| all.stalled_seconds.is_some());
     match subscriptions.iter().find(|one| !is_known(one)) {
-        Some(one) => report.not_checked.push(format!(
+        Some(one) => report.skip(format!(
             "some work queues, such as those of {}: a leader has not answered, or has not read the age of a record",
             named(one)
         )),
         None if complete => report.checked.push("the work queues that this client may see"),
-        None => report.not_checked.push("some work queues, because they are too many".to_owned()),
+        None => report.skip("some work queues, because they are too many"),
     }
     for (cause, what, task) in STALLS {
         stalled(&subscriptions, cause, what, task, profile).into_iter().for_each(|found| report.add(found));

@@ -105,7 +105,7 @@ enum Entry {
     Own(Diagnosis),
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(super) struct Report {
     /// The profile, the configuration or the data directory.
     examined: String,
@@ -133,17 +133,12 @@ fn level_or_unknown<S: Serializer>(level: &Option<Level>, serializer: S) -> Resu
 
 impl Report {
     pub(super) fn of(examined: String) -> Self {
-        Self {
-            examined,
-            level: Some(Level::Healthy),
-            loss_budget: None,
-            findings: Vec::new(),
-            notes: Vec::new(),
-            checked: Vec::new(),
-            not_checked: Vec::new(),
-            bundle: None,
-            time: now(),
-        }
+        Self { examined, level: Some(Level::Healthy), time: now(), ..Self::default() }
+    }
+
+    /// Notes what was not checked.
+    pub(super) fn skip(&mut self, what: impl Into<String>) {
+        self.not_checked.push(what.into());
     }
 
     pub(super) fn add(&mut self, diagnosis: Diagnosis) {

@@ -54,7 +54,7 @@ pub async fn start(dir: &Path, shape: Shape, server: &Path, seconds: u64) -> Res
     loop {
         for node in &nodes {
             if layout.process(*node).running()?.is_none() {
-                start_node(&layout, *node, server)?;
+                start_node(&layout, *node, server, &[])?;
                 started.push(*node);
             }
         }
@@ -151,7 +151,7 @@ pub(crate) async fn restart_node(
         (Some(_), Ending::Kill) => Stopped::Killed,
     };
     process.end(seconds).await?;
-    start_node(&layout, node, server)?;
+    start_node(&layout, node, server, &[])?;
     match until {
         Until::Ready => ready::wait(&layout, &[node], seconds).await?,
         Until::Answering => ready::wait_for_answer(&layout, node, seconds).await?,
@@ -160,17 +160,12 @@ pub(crate) async fn restart_node(
     Ok(stopped)
 }
 
-/// Starts one node.
+/// Starts one node, with more `flags`.
 ///
 /// Only a cluster that was never ready may format data directories. If a directory is emptied
 /// later, its node must not return as a voter that has lost its votes. A node that joins asks the
 /// other members, but without `--join`: it may have got records, and lost its volume since.
-pub(super) fn start_node(layout: &Layout, node: u64, server: &Path) -> Result<()> {
-    start_with(layout, node, server, &[])
-}
-
-/// As [`start_node`], with more `flags`.
-pub(super) fn start_with(layout: &Layout, node: u64, server: &Path, flags: &[&str]) -> Result<()> {
+pub(super) fn start_node(layout: &Layout, node: u64, server: &Path, flags: &[&str]) -> Result<()> {
     // A node of a copy would take the place of a node that is down in the original.
     layout.nodes().try_for_each(|node| layout.process(node).check_original())?;
     let mut arguments = vec!["--config", "config.toml"];

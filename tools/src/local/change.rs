@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use tidelog_wire::ids::NodeId;
 
-use super::bring::{start_node, start_with};
+use super::bring::start_node;
 use super::layout::{Layout, node_config};
 use super::ports::{self, NodeAddresses};
 use super::process::{Ending, NodeProcess};
@@ -55,7 +55,7 @@ pub(crate) async fn replace_node(
         end(&layout, node).await?;
         if let Err(refused) = still_safe().await {
             if ran {
-                start_node(&layout, node, server)?;
+                start_node(&layout, node, server, &[])?;
             }
             return Err(refused);
         }
@@ -85,7 +85,7 @@ pub(crate) async fn end_node(dir: &Path, node: u64) -> Result<()> {
 
 async fn bring(layout: &mut Layout, node: u64, server: &Path, flags: &[&str], seconds: u64) -> Result<()> {
     if layout.process(node).running()?.is_none() {
-        start_with(layout, node, server, flags)?;
+        start_node(layout, node, server, flags)?;
     }
     ready::wait(layout, &[node], seconds).await?;
     layout.keep_server(server)
@@ -152,11 +152,8 @@ struct NodeSettings {
 impl NodeSettings {
     fn read(config: &Path) -> Result<Option<Self>> {
         let Some(text) = files::read_if_there(config)? else { return Ok(None) };
-        let known = toml::from_str(&text).map_err(|error| CliError::Layout {
-            path: config.to_owned(),
-            what: error.message().to_owned(),
-        })?;
-        Ok(Some(known))
+        let wrong = |what: &str| CliError::Layout { path: config.to_owned(), what: what.to_owned() };
+        toml::from_str::<Self>(&text).map(Some).map_err(|error| wrong(error.message()))
     }
 }
 

@@ -210,11 +210,9 @@ impl Layout {
         files::check_own(&self.node_folder(node).join("config.toml"), |text| text.starts_with(CONFIG_HEAD))?;
         let tls = self.dir.join("tls");
         certs::issue_node(&tls, &tls, NodeId(node))?;
-        let mut facts = self.facts.clone();
-        facts.nodes.push(node);
-        facts.joining.push(node);
-        facts.next_node = node.saturating_add(1);
-        self.facts = facts;
+        self.facts.nodes.push(node);
+        self.facts.joining.push(node);
+        self.facts.next_node = node.saturating_add(1);
         self.write_config(node)?;
         self.write_profile()?;
         self.save()?;
@@ -301,11 +299,6 @@ impl Layout {
             self.nodes().filter_map(node).collect::<String>()
         );
         files::replace(&self.profile(), &text, Access::Public)?;
-        self.write_kafka_properties()
-    }
-
-    /// Writes the file that Kafka clients read.
-    fn write_kafka_properties(&self) -> Result<()> {
         let addresses = self.nodes().filter_map(|node| self.addresses(node).ok());
         let servers: Vec<String> = addresses.map(|addresses| addresses.kafka.to_string()).collect();
         kafka::write_properties(&self.dir, &servers, self.facts.kafka_tls)

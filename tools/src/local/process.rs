@@ -264,11 +264,7 @@ impl Identity {
     /// The identity of the process that has the id `pid` now; `None` if there is none or only a
     /// zombie.
     pub(crate) fn of(pid: u32) -> Result<Option<Self>> {
-        let failed = |error| CliError::File {
-            path: "/proc".into(),
-            action: "read it",
-            source: io::Error::other(error),
-        };
+        let failed = |error: ProcError| files::failed(Path::new("/proc"), "read it")(io::Error::other(error));
         match stat(pid) {
             Ok(stat) if !has_ended(&stat) => {
                 Ok(Some(Self { pid, started: stat.starttime, boot: boot_id().map_err(failed)? }))

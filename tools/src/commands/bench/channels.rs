@@ -69,12 +69,8 @@ async fn measure(dir: &Path, channels: Channels) -> Result<Report> {
     let layout = local::start(dir, shape, &server, channels.server.wait_seconds).await?.layout;
     let client = online::connect(Some(&layout.profile()), Timeouts::Work)?;
     let before = usages(&layout)?;
-    let new = (0..channels.channels).map(|number| NewChannel {
-        name: format!("bench-{number}"),
-        partitions: 1,
-        replicas: None,
-        segment_bytes: None,
-    });
+    let names = (0..channels.channels).map(|number| format!("bench-{number}"));
+    let new = names.map(|name| NewChannel { name, partitions: 1, replicas: None, segment_bytes: None });
     let begun = Instant::now();
     let made = client.create_channels(new.collect(), &ChannelOptions::default()).await?;
     let create_s = begun.elapsed().as_secs_f64();

@@ -84,7 +84,6 @@ pub(super) async fn import(
     let first = first_offset(&online::admin(client), &channel, log).await?;
     let receiver = Receiver { client: client.clone(), channel, log, first };
     let resumed_at = receiver.settled_end().await?;
-    let records_max = usize::try_from(BATCH_RECORDS).unwrap_or(usize::MAX);
     let mut lines = produce::lines(file, key)?;
     let mut compared = Comparing::start(&receiver, resumed_at).await?;
     let existed = receiver.records(resumed_at);
@@ -95,7 +94,7 @@ pub(super) async fn import(
         }
     }
     let bar = progress::waiting("importing");
-    let chunks = read_ahead(lines, records_max).map_err(|source| CliError::Runtime { source })?;
+    let chunks = read_ahead(lines, BATCH_RECORDS)?;
     let shape = Shape { batch_records: BATCH_RECORDS, partition: Some(partition), ..Shape::default() };
     let counted = |records| bar.set_position(records);
     let sent = Box::pin(produce::send(client, &receiver.channel, shape, chunks, counted)).await?;

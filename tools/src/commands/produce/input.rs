@@ -8,8 +8,12 @@
 use std::io::{self, BufRead, BufReader, Read};
 
 use bytes::Bytes;
+use tidelog_wire::lengths::narrow;
 use tidelog_wire::records::BuildError;
 use tokio::sync::mpsc;
+
+use super::Chunks;
+use crate::error::{CliError, Result};
 
 /// Limit of chunks that wait for the sender.
 const CHUNKS_WAITING: usize = 4;
@@ -103,14 +107,11 @@ impl<R: Read> Lines<R> {
 ///
 /// The channel ends with the input, or after an error. If the receiver is dropped, the thread ends
 /// at its next chunk.
-pub(crate) fn read_ahead<R: Read + Send + 'static>(
-    mut lines: Lines<R>,
-    records_max: usize,
-) -> io::Result<mpsc::Receiver<Result<Vec<Line>, InputError>>> {
+pub(crate) fn read_ahead<R: Read + Send + 'static>(mut lines: Lines<R>, records_max: u32) -> Result<Chunks> {
     let (chunks, receiver) = mpsc::channel(CHUNKS_WAITING);
-    std::thread::Builder::new().name("input".to_owned()).spawn(move || {
+    let thread = std::thread::Builder::new().name("input".to_owned()).spawn(move || {
         loop {
-            let (chunk, ended) = read_chunk(&mut lines, records_max);
+            let (chunk, ended) = read_chunk(&mut lines, narrow(u64::from(records_max)));
             if !chunk.is_empty() && chunks.blocking_send(Ok(chunk)).is_err() {
                 return;
             }
@@ -124,8 +125,8 @@ pub(crate) fn read_ahead<R: Read + Send + 'static>(
                 }
             }
         }
-    })?;
-    Ok(receiver)
+    });
+    thread.map(|_| receiver).map_err(|source| CliError::Runtime { source })
 }
 
 /// Reads one chunk. Also returns how the input ended, if it did.
