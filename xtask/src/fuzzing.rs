@@ -56,7 +56,7 @@ pub(crate) fn run(workspace: &Workspace, seconds: u32, only: Option<&str>) -> Re
         return Err(Failure::NoTarget { known: targets.join(", ") });
     }
     let machine = machine()?;
-    build(workspace, only)?;
+    build(workspace, &machine, only)?;
     let waiting = Mutex::new(chosen.into_iter());
     let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).next();
     let rows = Mutex::new(Vec::new());
@@ -83,10 +83,7 @@ pub(crate) fn run(workspace: &Workspace, seconds: u32, only: Option<&str>) -> Re
 fn run_target(workspace: &Workspace, tree: &Tree, machine: &str, target: String, seconds: u32) -> Row {
     let (result, took) =
         timed(|| workspace.run_and_capture(&program(workspace, tree, machine, &target, seconds)?));
-    let (output, failure) = match result {
-        Ok((output, failure)) => (output, failure),
-        Err(failure) => (String::new(), Some(failure)),
-    };
+    let (output, failure) = result.unwrap_or_else(|failure| (String::new(), Some(failure)));
     row(target, took.as_secs(), &output, failure)
 }
 
@@ -94,12 +91,11 @@ fn run_target(workspace: &Workspace, tree: &Tree, machine: &str, target: String,
 ///
 /// The flags are those of `cargo fuzz`, which takes longer to compile than it saves here. Build scripts
 /// and procedural macros do not get them, because the build names the machine that it is for.
-fn build(workspace: &Workspace, only: Option<&str>) -> Result<()> {
-    let machine = machine()?;
+fn build(workspace: &Workspace, machine: &str, only: Option<&str>) -> Result<()> {
     let selection = only.map_or_else(|| vec!["--bins"], |target| vec!["--bin", target]);
     workspace.run(
         &Program::new("cargo")
-            .arguments(["build", "--locked", "--manifest-path", "fuzz/Cargo.toml", "--target", &machine])
+            .arguments(["build", "--locked", "--manifest-path", "fuzz/Cargo.toml", "--target", machine])
             .arguments(selection)
             .variable("CARGO_TARGET_DIR", workspace.target.join("fuzz"))
             .variable("RUSTC_BOOTSTRAP", "1")

@@ -124,10 +124,7 @@ fn run(workspace: &Workspace, name: &str, mut options: pico_args::Arguments) -> 
         "interleavings" => steps::interleavings(workspace, &options.finish()),
         "soak-engine" => steps::soak_engine(workspace, &options.finish()),
         "catch-up" | "after-kill" => steps::measure_restart(workspace, name, &options.finish()),
-        "crash-states" => {
-            let quick = options.contains("--quick");
-            steps::crash_states(workspace, quick, &options.finish())
-        }
+        "crash-states" => steps::crash_states(workspace, &options.finish()),
         "chaos" => steps::chaos(workspace, &options.finish()),
         "disaster" => steps::disaster(workspace, &options.finish()),
         "verify" => checks::verify(workspace, options, run_line),
@@ -135,7 +132,6 @@ fn run(workspace: &Workspace, name: &str, mut options: pico_args::Arguments) -> 
             let seed = options.opt_value_from_str("--seed")?;
             steps::test(workspace, seed.unwrap_or(steps::GATE_TEST_SEED), &options.finish())
         }
-
         "simulation" => {
             let seeds: Option<String> = options.opt_value_from_str("--seeds")?;
             reject_remaining(options)?;
@@ -145,7 +141,7 @@ fn run(workspace: &Workspace, name: &str, mut options: pico_args::Arguments) -> 
             let seconds = options.opt_value_from_str("--seconds")?;
             let target: Option<String> = options.opt_value_from_str("--target")?;
             reject_remaining(options)?;
-            steps::fuzz(workspace, seconds.unwrap_or(steps::FUZZ_SECONDS), target.as_deref())
+            fuzzing::run(workspace, seconds.unwrap_or(steps::FUZZ_SECONDS), target.as_deref())
         }
         _ => {
             let work = task_without_options(name)?;

@@ -10,7 +10,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -155,20 +155,11 @@ impl Workspace {
     /// fails. Prints it when the program has ended, so that several can run at the same time.
     pub(crate) fn run_and_capture(&self, program: &Program) -> Result<(String, Option<Failure>)> {
         eprintln!("$ {}", program.command_line());
-        let mut child = program
-            .command(Some(&self.root))
-            .stderr(Stdio::piped())
-            .spawn()
-            .map_err(|source| program.not_started(source))?;
-        let mut output = String::new();
-        for line in child.stderr.take().into_iter().flat_map(|stderr| BufReader::new(stderr).split(b'\n')) {
-            let Ok(line) = line else { break };
-            output.push_str(&String::from_utf8_lossy(&line));
-            output.push('\n');
-        }
-        let status = child.wait().map_err(|source| program.not_started(source))?;
-        eprint!("{output}");
-        Ok((output, (!status.success()).then(|| program.failed(status))))
+        let ended = program.command(Some(&self.root)).stdout(Stdio::inherit()).output();
+        let ended = ended.map_err(|source| program.not_started(source))?;
+        let errors = String::from_utf8_lossy(&ended.stderr).into_owned();
+        eprint!("{errors}");
+        Ok((errors, (!ended.status.success()).then(|| program.failed(ended.status))))
     }
 
     /// Creates the folder `path` below the target directory and returns its full path.

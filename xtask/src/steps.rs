@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use crate::fuzzing;
 use crate::programs::{Failure, Program, Result, Workspace};
 use crate::tidy;
 use crate::tree::Tree;
@@ -21,14 +20,12 @@ pub(crate) const FUZZ_SECONDS: u32 = 4;
 /// The seed of the property tests in the gate, so that a commit has the same result everywhere.
 pub(crate) const GATE_TEST_SEED: u64 = 1;
 /// The dependency checker. The version is pinned, so that the gate has the same result everywhere.
-const CARGO_DENY: Tool = Tool { package: "cargo-deny", program: "cargo-deny", version: "0.20.2" };
+const CARGO_DENY: Tool = Tool { program: "cargo-deny", version: "0.20.2" };
 /// Renders the book.
-const MDBOOK: Tool = Tool { package: "mdbook", program: "mdbook", version: "0.5.2" };
+const MDBOOK: Tool = Tool { program: "mdbook", version: "0.5.2" };
 /// Make the Debian package and the SBOM.
-const PACKAGERS: [Tool; 2] = [
-    Tool { package: "cargo-deb", program: "cargo-deb", version: "3.8.0" },
-    Tool { package: "cargo-cyclonedx", program: "cargo-cyclonedx", version: "0.5.10" },
-];
+const PACKAGERS: [Tool; 2] =
+    [Tool { program: "cargo-deb", version: "3.8.0" }, Tool { program: "cargo-cyclonedx", version: "0.5.10" }];
 /// The folder of the packages, below the target directory.
 pub(crate) const PACKAGES: &str = "packages";
 /// The crates that users put into their programs, and those that these need.
@@ -196,19 +193,13 @@ pub(crate) fn simulation(workspace: &Workspace, seeds: &str) -> Result<()> {
 }
 
 /// Recovers from the disk states that a crash can leave.
-pub(crate) fn crash_states(workspace: &Workspace, quick: bool, arguments: &[OsString]) -> Result<()> {
-    let program = built(workspace, "tidelog-crash-states")?;
-    workspace.run(&program.arguments(quick.then_some("--quick")).arguments(arguments))
+pub(crate) fn crash_states(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
+    workspace.run(&built(workspace, "tidelog-crash-states")?.arguments(arguments))
 }
 
 /// Switches on one seeded defect at a time, until the simulation detects it. Tests catch the others.
 pub(crate) fn defects(workspace: &Workspace) -> Result<()> {
     workspace.run(&built(workspace, "tidelog-sim")?.arguments(["--defects"]))
-}
-
-/// Runs `target`, or all fuzz targets if it is `None`, for `seconds` each.
-pub(crate) fn fuzz(workspace: &Workspace, seconds: u32, target: Option<&str>) -> Result<()> {
-    fuzzing::run(workspace, seconds, target)
 }
 
 /// Runs the engine's soak test on files below the target directory.
@@ -277,9 +268,8 @@ fn ensure_component(workspace: &Workspace, component: &str, command: &str) -> Re
     workspace.run(&Program::new("rustup").arguments(["component", "add", component]))
 }
 
-/// A program from crates.io, pinned to one version.
+/// A program from the crate of the same name on crates.io, pinned to one version.
 pub(crate) struct Tool {
-    pub(crate) package: &'static str,
     pub(crate) program: &'static str,
     pub(crate) version: &'static str,
 }
@@ -299,10 +289,9 @@ impl Tool {
             return Ok(program);
         }
         workspace.run(
-            &cargo(["install", "--locked", "--debug", "--version", self.version])
-                .arguments(["--root"])
+            &cargo(["install", "--locked", "--debug", "--version", self.version, "--root"])
                 .arguments([&root])
-                .arguments([self.package])
+                .arguments([self.program])
                 .variable("CARGO_PROFILE_DEV_DEBUG", "0")
                 .variable("CARGO_TARGET_DIR", workspace.target.join("installed").join("build")),
         )?;

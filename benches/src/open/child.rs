@@ -3,7 +3,6 @@
 //! The process runs this program again with the path of the directory. It opens the engine and all
 //! its logs, and prints the figures as one line of JSON.
 
-use std::alloc::System;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -11,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
-use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+use stats_alloc::INSTRUMENTED_SYSTEM;
 use tidelog_engine::directory::{DataDirectory, Options};
 use tidelog_engine::embedded;
 use tidelog_engine::log::recovery::Mode;
@@ -121,7 +120,6 @@ fn tell(engine: &DataDirectory, took: Duration, before: u64) -> Result<Opened> {
 }
 
 fn heap_bytes() -> u64 {
-    let allocator: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
-    let stats = allocator.stats();
+    let stats = INSTRUMENTED_SYSTEM.stats();
     u64::try_from(stats.bytes_allocated.saturating_sub(stats.bytes_deallocated)).unwrap_or(u64::MAX)
 }

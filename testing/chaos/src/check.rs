@@ -80,14 +80,6 @@ impl Checked {
         Ok(kept)
     }
 
-    /// Returns the existing logs.
-    ///
-    /// # Errors
-    /// [`ChaosError::Client`](crate::error::ChaosError::Client) if no node returns the list of channels.
-    pub(crate) async fn existing_logs(client: &Client) -> Result<Vec<LogReplicas>> {
-        Ok(logs_of(&client.metadata(None).await?.channels))
-    }
-
     /// Requests the metadata until it contains every generation that was not deleted. A node that
     /// was offline may answer first and not know the newest one. A generation that is still missing
     /// at the deadline is lost.
@@ -196,8 +188,8 @@ impl Checked {
         for LogReplicas { log, nodes, .. } in kept {
             let mut first: Option<Segments> = None;
             for node in nodes {
-                let place = format!("logs/{}/{}", log.generation, log.partition);
-                let found = Segments::below(*node, data(node.get()).join(place))?;
+                let folder = data(node.get()).join(format!("logs/{}/{}", log.generation, log.partition));
+                let found = Segments { node: *node, lengths: segments(&folder)?, folder };
                 match &first {
                     None => first = Some(found),
                     Some(expected) => self.compare(*log, expected, &found)?,
@@ -238,13 +230,7 @@ struct Segments {
     lengths: BTreeMap<PathBuf, u64>,
 }
 
-impl Segments {
-    fn below(node: NodeId, folder: PathBuf) -> Result<Self> {
-        Ok(Self { node, lengths: segments(&folder)?, folder })
-    }
-}
-
-fn logs_of<'a>(channels: impl IntoIterator<Item = &'a ChannelInfo>) -> Vec<LogReplicas> {
+pub(crate) fn logs_of<'a>(channels: impl IntoIterator<Item = &'a ChannelInfo>) -> Vec<LogReplicas> {
     let logs = channels.into_iter().flat_map(|channel| {
         channel.partitions.iter().map(|partition| LogReplicas {
             channel: channel.name.clone(),

@@ -19,7 +19,7 @@ use fastrand::Rng;
 use tidelog_client::{Client, ClientError, NewChannel, NewRecord, ProducerOptions};
 use tidelog_tools::files::failed;
 use tidelog_tools::measure::usage;
-use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
+use tidelog_wire::ids::{LogId, Offset, Partition};
 use walkdir::WalkDir;
 
 use crate::cluster::{Cluster, Setup, StartMode, new_authority};
@@ -48,11 +48,7 @@ async fn start(place: &RunFlags, nodes: &[u64], flags: &[&str]) -> Result<Cluste
 async fn create(client: &Client, name: &str) -> Result<LogId, ClientError> {
     let new = NewChannel { name: name.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
     let (generation, _) = client.create_channel(new).await?;
-    Ok(log_of(generation))
-}
-
-const fn log_of(generation: Generation) -> LogId {
-    LogId { generation, partition: Partition(0) }
+    Ok(LogId { generation, partition: Partition(0) })
 }
 
 /// Appends about `bytes` of incompressible records. Returns the offset after the last one.

@@ -31,6 +31,8 @@ use crate::test_cluster::TestCluster;
 
 /// Number of nodes in a cluster.
 const NODES: u64 = 3;
+/// Number of additional nodes that may join.
+const SPARE_NODES: u64 = 2;
 /// Small files and frequent checkpoints, so that even a short run creates many.
 const SETTINGS: [&str; 3] = ["--segment-bytes=256KiB", "--checkpoint-bytes=2MiB", "--checkpoint-seconds=4"];
 /// Time between two faults, in milliseconds.
@@ -110,14 +112,6 @@ impl Phase {
             _ if Self::of(plan).len() == 1 => plan.time(),
             Self::Processes => plan.time() * 2 / 3,
             Self::Disks => plan.time() / 3,
-        }
-    }
-
-    /// Number of additional nodes that may join.
-    const fn spare(self) -> u64 {
-        match self {
-            Self::Processes => 2,
-            Self::Disks => 0,
         }
     }
 
@@ -205,7 +199,7 @@ impl Run<'_> {
     async fn set(&self, phase: Phase, rng: &mut Rng) -> Result<TestCluster> {
         let dir: &Path = &self.place.dir.join(phase.folder());
         let setup = Setup {
-            spare: phase.spare(),
+            spare: if phase == Phase::Processes { SPARE_NODES } else { 0 },
             is_proxied: true,
             writes_once: true,
             ..Setup::new(NODES, &SETTINGS)

@@ -19,7 +19,6 @@ use crate::wait;
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// A test cluster under load.
-#[derive(Debug)]
 pub(crate) struct TestCluster {
     /// Processes of the nodes.
     pub(crate) cluster: Cluster,

@@ -66,8 +66,7 @@ impl World<'_> {
         let command = self.begin_backup(arguments)?;
         let ran = self.end_backup(command).await?;
         self.history.note(&format!("backup {}: {}", arguments.join(" "), ran.text()));
-        let failed = || ChaosError::broken(format!("a backup failed without a reason: {}", ran.text()));
-        (ran.code == Some(0)).then_some(()).ok_or_else(failed)
+        if ran.code == Some(0) { Ok(()) } else { Err(ran.failed_backup()) }
     }
 
     /// Takes a backup, and the steps `during` it.
@@ -118,7 +117,7 @@ impl World<'_> {
                 Ok(())
             }
             _ if must_fail => Err(ChaosError::broken(format!("a backup without a store: {}", ran.text()))),
-            _ => Err(ChaosError::broken(format!("a backup failed without a reason: {}", ran.text()))),
+            _ => Err(ran.failed_backup()),
         }
     }
 

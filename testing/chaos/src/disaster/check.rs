@@ -245,16 +245,7 @@ pub(super) fn check_running(
     let (Some(channel), Some(written)) = (model.now.channels.get(name), model.logs.get(&id)) else {
         return vec![format!("{name} must not be there")];
     };
-    let expected = Expected {
-        model,
-        window: &[],
-        harms: &[],
-        named: None,
-        moments: model.moments.len(),
-        has_backup: true,
-        is_excused: false,
-        is_repeated: false,
-    };
+    let expected = Expected { window: &[], harms: &[], has_backup: true, ..Expected::new(model, None) };
     let (versions, reported) = (vec![channel.logs.get(&id.partition)], &ReportedLog::default());
     let check = LogCheck { expected: &expected, id, versions, written, compacted_to: 0, reported };
     let violations = check.records(log, records).into_iter().chain(check.positions(log));

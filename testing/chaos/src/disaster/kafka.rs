@@ -54,21 +54,6 @@ pub(super) struct Producer {
     sequences: BTreeMap<(String, Partition), i32>,
 }
 
-impl Producer {
-    /// Builds the next batch for a partition.
-    pub(super) fn batch(
-        &mut self,
-        channel: &str,
-        partition: Partition,
-        records: &[Content],
-    ) -> Result<Bytes> {
-        let next = self.sequences.entry((channel.to_owned(), partition)).or_default();
-        let stamp = ProducerStamp { id: ProducerId(self.id.0), epoch: self.id.1, first_sequence: *next };
-        *next += i32::try_from(records.len()).unwrap_or_default();
-        build(stamp, records).map(Batch::into_bytes)
-    }
-}
-
 fn build(stamp: ProducerStamp, records: &[Content]) -> Result<Batch> {
     let build = || -> Result<Batch, BuildError> {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
@@ -172,13 +157,19 @@ impl Kafka {
         self.ask("gives a producer id", 4, &Request::InitProducerId(request), read).await
     }
 
-    /// Returns the acknowledged offset of the batch, or `None` if its producer needs a new id.
+    /// Sends the next batch of `producer`. Returns its acknowledged offset, or `None` if the producer needs a new id.
     pub(super) async fn produce(
         &self,
+        producer: &mut Producer,
         channel: &str,
         partition: Partition,
-        batch: Bytes,
+        records: &[Content],
     ) -> Result<Option<i64>> {
+        let (id, epoch) = producer.id;
+        let next = producer.sequences.entry((channel.to_owned(), partition)).or_default();
+        let stamp = ProducerStamp { id: ProducerId(id), epoch, first_sequence: *next };
+        *next += i32::try_from(records.len()).unwrap_or_default();
+        let batch = build(stamp, records)?.into_bytes();
         self.produce_as(None, channel, partition, batch).await
     }
 

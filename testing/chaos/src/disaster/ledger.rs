@@ -97,8 +97,7 @@ impl Shared {
         let (mut plain, input) = (self.kafka.new_producer().await?, Partition(OUTPUTS + worker));
         let mut producer = Transactional::new(&self.kafka, name_of(worker)).await?;
         for number in (1..).take_while(|_| !self.is_over.get()) {
-            let batch = plain.batch(CHANNEL, input, &[record(worker, number)])?;
-            let offset = self.kafka.produce(CHANNEL, input, batch).await?;
+            let offset = self.kafka.produce(&mut plain, CHANNEL, input, &[record(worker, number)]).await?;
             let offset = offset.ok_or_else(|| ChaosError::broken("an input is refused".to_owned()))?;
             let offset = offset.cast_unsigned() + 1;
             for output in (0..OUTPUTS).map(Partition) {
@@ -166,12 +165,7 @@ impl World<'_> {
             match ran.code {
                 Some(0) => backups.push(number),
                 Some(1) if restarts => self.history.count("backups that a restart has ended"),
-                _ => {
-                    return Err(ChaosError::broken(format!(
-                        "a backup failed without a reason: {}",
-                        ran.text()
-                    )));
-                }
+                _ => return Err(ran.failed_backup()),
             }
         }
         shared.is_over.set(true);

@@ -81,13 +81,13 @@ impl World<'_> {
         sleep(Duration::from_millis(self.rng.u64(1000..6000))).await;
         let records = [self.new_record(&channel)];
         self.model.append(log, &records);
-        let (kafka, batch) = (self.site.kafka.clone(), producer.batch(&channel, log.partition, &records)?);
+        let kafka = self.site.kafka.clone();
         // The cluster may refuse the record until it knows the time again.
         let restart = async {
             sleep(Duration::from_secs(1)).await;
             self.site.resume(&[down]).await
         };
-        tokio::try_join!(kafka.produce(&channel, log.partition, batch), restart)?;
+        tokio::try_join!(kafka.produce(&mut producer, &channel, log.partition, &records), restart)?;
         self.pause().await;
         self.read_all().await?;
         if self.rng.bool() { self.correct_clocks() } else { Ok(()) }

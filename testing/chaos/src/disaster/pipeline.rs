@@ -57,18 +57,13 @@ impl Pipeline {
     /// Keeps the tasks ahead of the fastest reader.
     async fn supply(&self) -> Result<()> {
         let mut producer = self.kafka.new_producer().await?;
+        let task = Content { timestamp: 1, key: None, value: Some(Bytes::from_static(&[b'x'; 300])) };
+        let tasks: Vec<Content> = (0..BATCH).map(|_| task.clone()).collect();
         while !self.is_over.get() {
             let fastest = self.done.borrow().values().max().map_or(0, |done| done / u64::from(PARTITIONS));
             if self.end.get() < fastest + BATCH {
                 for log in &self.logs {
-                    let task = |_| Content {
-                        timestamp: 1,
-                        key: None,
-                        value: Some(Bytes::from_static(&[b'x'; 300])),
-                    };
-                    let batch =
-                        producer.batch(TASKS, log.partition, &(0..BATCH).map(task).collect::<Vec<_>>())?;
-                    let offset = self.kafka.produce(TASKS, log.partition, batch).await?;
+                    let offset = self.kafka.produce(&mut producer, TASKS, log.partition, &tasks).await?;
                     offset.ok_or_else(|| ChaosError::broken("a batch of tasks is refused".to_owned()))?;
                 }
                 self.end.set(self.end.get() + BATCH);

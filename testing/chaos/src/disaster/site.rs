@@ -54,6 +54,11 @@ impl Ran {
         let code = self.code.map_or_else(|| "a signal".to_owned(), |code| format!("exit code {code}"));
         format!("{code} {}", self.stderr)
     }
+
+    /// The violation if this is a backup that had no reason to fail.
+    pub(super) fn failed_backup(&self) -> ChaosError {
+        ChaosError::broken(format!("a backup failed without a reason: {}", self.text()))
+    }
 }
 
 /// The output of `tidelog backup list --json`.
@@ -115,12 +120,6 @@ impl Site {
         let mut site = Self { cluster, tidelog, dir, nodes, client, kafka, store, name: String::new() };
         site.name = site.ask::<Listed>(&["backup", "list"]).await?.cluster;
         Ok(site)
-    }
-
-    /// Ends a node, starts it again, and waits until all nodes are ready.
-    pub(super) async fn restart(&mut self, node: u64, how: ProcessSignal) -> Result<()> {
-        self.cluster.end(&[node], how).await?;
-        self.resume(&[node]).await
     }
 
     /// Waits until the cluster has no change of members in progress.

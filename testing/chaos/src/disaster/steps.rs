@@ -228,8 +228,7 @@ impl World<'_> {
         records: &[Content],
     ) -> Result<Option<i64>> {
         let Some(producer) = self.producers.get_mut(producer) else { return Ok(None) };
-        let batch = producer.batch(channel, log.partition, records)?;
-        self.site.kafka.produce(channel, log.partition, batch).await
+        self.site.kafka.produce(producer, channel, log.partition, records).await
     }
 
     /// A record with one of a few keys. One in twelve is a tombstone.
@@ -281,13 +280,10 @@ impl World<'_> {
             match client.create_channel_with(new, options).await {
                 Ok((generation, _)) => Ok(generation),
                 // An earlier attempt may have created it.
-                Err(error) => client
-                    .channel(name)
-                    .await
-                    .ok()
-                    .map(|it| it.generation)
-                    .filter(|it| Some(*it) > known)
-                    .ok_or(error),
+                Err(error) => match client.channel(name).await {
+                    Ok(info) if Some(info.generation) > known => Ok(info.generation),
+                    Ok(_) | Err(_) => Err(error),
+                },
             }
         })
         .await?;
@@ -502,6 +498,7 @@ impl World<'_> {
         self.history.note(&format!("restart node {node} ({how:?})"));
         self.history.used(Feature::Restart);
         self.history.count("restarts of a node");
-        self.site.restart(node, how).await
+        self.site.cluster.end(&[node], how).await?;
+        self.site.resume(&[node]).await
     }
 }

@@ -63,12 +63,6 @@ pub(crate) struct Disk {
     session: Option<BackgroundSession>,
 }
 
-impl std::fmt::Debug for Disk {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Disk").field("folder", &self.folder).finish_non_exhaustive()
-    }
-}
-
 impl Disk {
     /// Mounts a new, empty disk on `folder`, and creates the folder if necessary.
     ///

@@ -53,10 +53,7 @@ impl Proxy {
     pub(crate) async fn start(nodes: BTreeMap<u64, NodeAddresses>, mut rng: Rng) -> io::Result<Self> {
         let mut sockets = BTreeMap::new();
         for (node, addresses) in &nodes {
-            // Large buffers, so that the proxy loses only the datagrams that it drops deliberately.
-            let socket = tidelog_tls::udp_socket(addresses.advertised)?;
-            socket.set_nonblocking(true)?;
-            sockets.insert(*node, UdpSocket::from_std(socket)?);
+            sockets.insert(*node, bind(addresses.advertised)?);
         }
         let shared = Arc::new(Shared {
             nodes,
@@ -82,6 +79,13 @@ impl Proxy {
     pub(crate) fn counts(&self) -> (u64, u64) {
         (self.shared.sent_on.load(Ordering::Relaxed), self.shared.lost.load(Ordering::Relaxed))
     }
+}
+
+/// A socket with large buffers, so that only the datagrams are lost that the test drops deliberately.
+pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = tidelog_tls::udp_socket(address)?;
+    socket.set_nonblocking(true)?;
+    UdpSocket::from_std(socket)
 }
 
 impl Shared {

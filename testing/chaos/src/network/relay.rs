@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::proxy::{DATAGRAM_BYTES, LATE_MAX, NodeAddresses};
+use super::proxy::{DATAGRAM_BYTES, LATE_MAX, NodeAddresses, bind};
 
 /// The relay forgets a client after this time without a datagram.
 const IDLE_MAX: Duration = Duration::from_secs(15);
@@ -46,12 +46,6 @@ impl Relay {
     pub(crate) async fn stop(mut self) {
         self.task.shutdown().await;
     }
-}
-
-fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = tidelog_tls::udp_socket(address)?;
-    socket.set_nonblocking(true)?;
-    UdpSocket::from_std(socket)
 }
 
 async fn listen(front: Arc<UdpSocket>, node: SocketAddr, delay: watch::Receiver<Duration>) {

@@ -20,7 +20,7 @@ use tidelog_wire::ids::{LogId, NodeId, Offset};
 use tokio::time::Instant;
 
 use super::{create, fill, lacking, mib, resident_mib, segments, start};
-use crate::check::Checked;
+use crate::check::{Checked, logs_of};
 use crate::cluster::{Cluster, ProcessSignal, StartMode};
 use crate::error::Result;
 use crate::run::RunFlags;
@@ -68,7 +68,7 @@ pub(crate) async fn run(
         logs.push((create(&client, name).await?, fill(&client, name, SMALL_BYTES, 3).await?));
     }
     let end = fill(&client, LARGE, bytes, 4).await?;
-    logs.push((super::log_of(client.channel(LARGE).await?.generation), end));
+    logs.push((client.log(LARGE, 0).await?, end));
 
     bar.set_message("restarted: catching up");
     let [ours, theirs] = [AWAY, 0].map(|node| cluster.layout.data_dir(node).join("logs"));
@@ -88,7 +88,7 @@ pub(crate) async fn run(
 
     bar.set_message("comparing every segment");
     let mut checked = Checked::default();
-    let kept = Checked::existing_logs(&client).await?;
+    let kept = logs_of(&client.metadata(None).await?.channels);
     cluster.stop_all().await?;
     let copy_seconds = copy(&theirs, &place.dir.join("copied"), lacked)?;
     checked.files(&kept, |node| cluster.layout.data_dir(node))?;
