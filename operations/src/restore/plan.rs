@@ -219,13 +219,17 @@ impl Source {
     async fn newest(&self, log: LogId) -> Result<SavedLog> {
         let (mut stored, extent) =
             (self.stored.get(&log).cloned().unwrap_or_default(), self.state.extent(log));
-        let (known, closed_at) =
-            (extent.map(|Extent { end, chain, .. }| (end, chain)), self.state.closed_ends.get(&log).copied());
+        let closed_at = self.state.closed_ends.get(&log).copied();
         let mut segments = self.state.history(&self.archive, stored.segments.clone(), None).await?;
         // A recorded start beyond the end may be that of a discarded history.
-        let end = segments.last().map(|last| last.end).max(known.map(|(end, _)| end)).max(closed_at);
+        let end = segments.last().map(|last| last.end).max(extent.map(|extent| extent.end)).max(closed_at);
         stored.starts.retain(|start| end.is_none_or(|end| *start <= end));
-        let start = extent.map_or(stored.start(), |extent| extent.start);
+        // No checkpoint has a closed log. A catalogue from before the deletion has only its first offset.
+        let start = match extent {
+            Some(extent) if closed_at.is_none() => extent.start,
+            Some(_) | None => stored.start().max(extent.unwrap_or_default().start),
+        };
+        let known = extent.filter(|extent| extent.end >= start).map(|Extent { end, chain, .. }| (end, chain));
         // Older segments are there only for backups, and have gaps between them.
         segments.retain(|segment| segment.end > start.max(stored.start()));
         let (recorded, first_ever) = (self.recorded(log), self.first_ever(log));

@@ -363,6 +363,32 @@ fn a_deleted_channel_is_not_verified_without_its_last_records() {
     assert_eq!(restored["partitions"][0]["lost"], json!([[100, 150]]), "{restored}");
 }
 
+/// Regression: the archived list of channels was older than a deletion, and the checkpoint of the logs was newer. The
+/// restore took the first offset of each log for its start, and returned trimmed records.
+#[test]
+fn trimmed_records_do_not_return_with_a_channel_whose_deletion_is_half_archived() {
+    let (old, store, url) = archived_cluster();
+    for (name, to) in [("orders", "30"), ("emptied", "100")] {
+        old.create(name, &[]);
+        old.send(name, &records(0..100));
+        old.json(&["channel", "trim", name, "--to", to]);
+    }
+    old.json(&["backup", "--name", "early"]);
+    old.delete("orders");
+    old.delete("emptied");
+    old.json(&["backup", "--name", "late"]);
+    drop(old);
+    let newer = ["/groups/0/", "/backups/late/"].into_iter().flat_map(|part| objects(store.path(), part));
+    newer.for_each(|object| std::fs::remove_file(object).unwrap());
+
+    let new = Cluster::of(1);
+    for (name, start) in [("orders", 30), ("emptied", 100)] {
+        let restored = new.json(&["restore", "--from", &url, "--channel", name]);
+        assert_eq!(restored["partitions"][0]["offsets"], json!([start, 100]), "{restored}");
+    }
+    assert!(new.consume(&["orders", "--until-end"]) == records(30..100));
+}
+
 /// Regression: the restore ended before the batch with the offset of `--until`, and printed "verified".
 #[test]
 fn a_restore_names_the_wanted_records_of_a_batch_that_until_divides() {
