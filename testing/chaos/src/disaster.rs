@@ -36,7 +36,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde::Serialize;
 use tidelog_pairs::Pairs;
-use tidelog_tools::files::remove_folder;
+use tidelog_tools::files::{failed, remove_folder};
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::Instant;
 
@@ -47,6 +47,8 @@ use world::{History, World};
 
 /// Ports of one job: enough for two attempts to place five nodes.
 const PORTS_PER_JOB: u16 = 100;
+/// The file with the report of a failed seed, in its kept folder.
+const REPORT: &str = "report.txt";
 
 /// The flags of the disaster test.
 #[derive(Debug, Args)]
@@ -96,19 +98,30 @@ struct Failed {
     kept: PathBuf,
 }
 
+impl Failed {
+    fn text(&self, seed: u64) -> String {
+        let mut lines = vec![format!("history of seed {seed}:")];
+        lines.extend(self.history.iter().cloned());
+        lines.extend(self.violations.lines().map(|line| format!("BROKEN: seed {seed}: {line}")));
+        lines.push(format!("kept {}\n", self.kept.display()));
+        lines.join("\n")
+    }
+
+    /// Writes the report at once, because an interrupted run prints no summary.
+    #[expect(clippy::disallowed_methods, reason = "writes the report beside the files of the nodes")]
+    fn save(&self, seed: u64) -> Result<()> {
+        let path = self.kept.join(REPORT);
+        Ok(std::fs::write(&path, self.text(seed)).map_err(failed(&path, "write it"))?)
+    }
+}
+
 impl Summary {
     pub(crate) fn is_good(&self) -> bool {
         self.failed.is_empty()
     }
 
     pub(crate) fn text(&self) -> String {
-        let mut lines = Vec::new();
-        for (seed, Failed { history, violations, kept }) in &self.failed {
-            lines.push(format!("history of seed {seed}:"));
-            lines.extend(history.iter().cloned());
-            lines.extend(violations.lines().map(|line| format!("BROKEN: seed {seed}: {line}")));
-            lines.push(format!("kept {}\n", kept.display()));
-        }
+        let mut lines: Vec<String> = self.failed.iter().map(|(seed, failure)| failure.text(*seed)).collect();
         lines.extend(self.events.iter().map(|(event, count)| format!("{count:>8}  {event}")));
         lines.push(self.pairs.to_string().trim_end().to_owned());
         let failed: Vec<&u64> = self.failed.keys().collect();
@@ -118,7 +131,7 @@ impl Summary {
         lines.join("\n")
     }
 
-    /// Adds the result of a seed, and deletes its files if it has passed.
+    /// Adds the result of a seed, and deletes its files if it has passed. Otherwise adds its report to them.
     fn add(&mut self, place: RunFlags, history: History, outcome: Result<()>) -> Result<()> {
         self.seeds += 1;
         let (seed, seconds) = (place.seed, history.seconds());
@@ -134,7 +147,9 @@ impl Summary {
             Err(error) if error.is_finding() => {
                 let violations = error.to_string();
                 eprintln!("seed {seed} FAILED: {}", violations.lines().next().unwrap_or_default());
-                self.failed.insert(seed, Failed { history: history.lines, violations, kept: place.dir });
+                let failure = Failed { history: history.lines, violations, kept: place.dir };
+                failure.save(seed)?;
+                self.failed.insert(seed, failure);
                 Ok(())
             }
             Err(error) => Err(error),
@@ -175,4 +190,21 @@ pub(crate) async fn run(options: &Options, place: &RunFlags) -> Result<Summary> 
     }
     summary.seconds = began.elapsed().as_secs();
     Ok(summary)
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_tools::files::last_lines;
+
+    use super::*;
+
+    #[test]
+    fn a_failed_seed_leaves_its_report_in_its_folder() {
+        let (dir, mut history) = (tempfile::tempdir().unwrap(), History::new());
+        history.note("LOSE ALL NODES");
+        let place = RunFlags { seed: 7, dir: dir.path().to_owned(), server: PathBuf::new() };
+        Summary::default().add(place, history, Err(ChaosError::broken("a gap".to_owned()))).unwrap();
+        let report = last_lines(&dir.path().join(REPORT), 10);
+        assert!(report.contains("LOSE ALL NODES | BROKEN: seed 7: a gap"), "{report}");
+    }
 }
