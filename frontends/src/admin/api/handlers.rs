@@ -323,7 +323,7 @@ pub(super) async fn preview_reset(call: Call) -> Answered {
 pub(super) async fn apply_reset(call: Call) -> Answered {
     let requests::GroupPath { group } = call.parameters()?;
     let ResetPreview { partitions, .. } = call.body()?;
-    operations::apply_reset(&call.caller, &group, &partitions).await.map(done)
+    operations::apply_reset(&call.caller, &group, &partitions).await.map(drop).map(done)
 }
 
 pub(super) async fn list_users(call: Call) -> Answered {

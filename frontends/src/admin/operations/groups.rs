@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidelog_broker::Broker;
 use tidelog_operations::AdminClient;
-use tidelog_operations::reset_offsets::{self, Plan, PlannedOffset, Reset, Unfinished};
+use tidelog_operations::reset_offsets::{self, Kind, Plan, PlannedOffset, Reset, Unfinished};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 use tidelog_wire::protocol::{
     Answer, ConsumerGroupInfo, ConsumerRequest, GroupLagDetail, GroupLags, OffsetSpec, Request, UsageAnswer,
@@ -107,8 +107,13 @@ pub(crate) async fn preview_reset(
     Ok(ResetPreview { members, partitions: offsets.into_iter().map(step).collect() })
 }
 
-/// Sets the offsets of a preview. Fails while the group has members, and if a channel was created again.
-pub(crate) async fn apply_reset(caller: &HttpCaller, name: &str, steps: &[ResetStep]) -> Result<(), Problem> {
+/// Sets the offsets of a preview, and returns the kind of the group. Fails while the group has members, and if a
+/// channel was created again.
+pub(crate) async fn apply_reset(
+    caller: &HttpCaller,
+    name: &str,
+    steps: &[ResetStep],
+) -> Result<Kind, Problem> {
     let broker = caller.acting()?;
     let mut by_channel: BTreeMap<(&str, Generation), Vec<&ResetStep>> = BTreeMap::new();
     for step in steps {
@@ -133,11 +138,13 @@ pub(crate) async fn apply_reset(caller: &HttpCaller, name: &str, steps: &[ResetS
     futures_util::stream::iter(checks).buffered(ASKED_AT_ONCE).try_collect::<()>().await?;
     let client = admin(broker);
     let kind = reset_offsets::kind_of(&client, name).await?;
-    reset_offsets::apply(&client, name, kind, &offsets).await.map_err(|Unfinished { done, cause }| match done
-    {
-        0 => cause.into(),
-        done => Refusal::PartlyReset { done, all: offsets.len(), cause: cause.to_string() }.into(),
-    })
+    match reset_offsets::apply(&client, name, kind, &offsets).await {
+        Ok(()) => Ok(kind),
+        Err(Unfinished { done: 0, cause }) => Err(cause.into()),
+        Err(Unfinished { done, cause }) => {
+            Err(Refusal::PartlyReset { done, all: offsets.len(), cause: cause.to_string() }.into())
+        }
+    }
 }
 
 /// The client through which an operation has the permissions of `broker`.

@@ -75,6 +75,22 @@ async fn a_reader_of_a_share_group_and_of_its_channel_resets_it() {
     assert_eq!(alice.get("/v1/groups/mailer").await.refusal(), "404 E2258", "it is no consumer group");
 }
 
+/// Regression: the console went to the page of a consumer group with that name, which does not exist.
+#[tokio::test]
+async fn the_console_shows_a_share_group_after_its_reset() {
+    let node = TestNode::start().await;
+    let served = Served::anonymous(&node);
+    let (jobs, client) = (create(&served, "jobs", 1).await[0], served.client());
+    served.broker.records().produce(jobs, batch_of(&["a", "b", "c"])).await.unwrap();
+    served.broker.queues().subscribe("mailer", "jobs", vec![(jobs, Offset(1))]).await.unwrap();
+
+    let answer = submit(&client, "/console/reset-group?name=mailer&to=latest", &[]).await;
+    let next = "/console/share-group?name=mailer&done=reset";
+    assert_eq!(answer.header("location"), Some(next), "{answer:?}");
+    let page = client.get(next).await;
+    assert!(page.status == 200 && page.body.contains("The offsets are set."), "{page:?}");
+}
+
 const LETTERS: &str = "/v1/share-groups/mailer/dead-letters";
 
 struct Unlimited;

@@ -3,7 +3,7 @@
 //! The preview of a reset carries its offsets in the form. So the operator gets exactly what the page showed.
 
 use maud::{Markup, html};
-use tidelog_operations::reset_offsets::Reset;
+use tidelog_operations::reset_offsets::{Kind, Reset};
 use tidelog_wire::ids::Partition;
 use tidelog_wire::lengths::wide;
 
@@ -132,8 +132,11 @@ pub(super) async fn reset(visit: &Visit) -> Result<Outcome, Problem> {
     if steps.is_empty() {
         return Err(Problem::malformed("the form has no offsets: look at a preview first"));
     }
-    operations::apply_reset(&visit.caller, name, &steps).await?;
-    Ok(Outcome::Go(link("group", &[("name", name), ("done", "reset")])))
+    let next = match operations::apply_reset(&visit.caller, name, &steps).await? {
+        Kind::Consumer => "group",
+        Kind::Share => "share-group",
+    };
+    Ok(Outcome::Go(link(next, &[("name", name), ("done", "reset")])))
 }
 
 pub(super) async fn delete_form(visit: &Visit) -> Result<Page, Problem> {
