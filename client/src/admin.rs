@@ -361,8 +361,7 @@ impl Client {
         &self,
     ) -> Result<Vec<(GroupId, Vec<ConsumerGroupSummary>)>, ClientError> {
         let mut stored = Vec::new();
-        let raft_groups = self.cluster().await?.groups.into_iter().map(|group| group.group);
-        for stored_by in raft_groups.filter(|group| *group != GroupId::META) {
+        for stored_by in self.data_groups().await? {
             let request = Request::Consumers(ConsumerRequest::List { stored_by });
             ask!(self, Target::Any, request, Answer::ConsumerGroups(found) => stored.push((stored_by, found)))?;
         }

@@ -3,7 +3,7 @@
 use tidelog_wire::protocol::{AccessRequest, Answer, Request};
 use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
 
-use crate::admin::unexpected;
+use crate::admin::{ask, unexpected};
 use crate::client::{Client, Target};
 use crate::error::ClientError;
 
@@ -13,11 +13,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn quotas(&self) -> Result<Vec<(Entity, Rates)>, ClientError> {
-        let request = Request::Access(AccessRequest::Quotas);
-        match self.answer(self.call_of(Target::Any, &request)).await? {
-            (_, Answer::Quotas(quotas)) => Ok(quotas),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        ask!(self, Target::Any, Request::Access(AccessRequest::Quotas), Answer::Quotas(quotas) => quotas)
     }
 
     /// Sets or removes rates of a quota. On return, the change is durable on a quorum.

@@ -93,7 +93,7 @@ impl Client {
         ask!(self, leader_of(channel, log), request, Answer::Done => ())
     }
 
-    async fn data_groups(&self) -> Result<Vec<GroupId>, ClientError> {
+    pub(crate) async fn data_groups(&self) -> Result<Vec<GroupId>, ClientError> {
         let groups = self.cluster().await?.groups.into_iter().map(|group| group.group);
         Ok(groups.filter(|group| *group != GroupId::META).collect())
     }

@@ -70,7 +70,7 @@ pub(crate) async fn events(caller: &HttpCaller, request: EventsRequest) -> Resul
 pub(crate) async fn history(caller: &HttpCaller) -> Result<Vec<Sample>, Problem> {
     let answer = caller.viewing()?.monitoring().usage(UsageRequest::History).await?;
     let UsageAnswer::History(samples) = answer else {
-        return Err(Problem::unexpected(&Answer::Usage(answer)));
+        return Err(Problem::unexpected());
     };
     Ok(samples)
 }

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tidelog_broker::BrokerError;
 use tidelog_operations::OperationError;
-use tidelog_wire::protocol::{Answer, ErrorCode, ErrorReply, RequestError, Retry, as_cause};
+use tidelog_wire::protocol::{ErrorCode, ErrorReply, RequestError, Retry, as_cause};
 
 /// A request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,8 +104,8 @@ impl Problem {
         Refusal::Missing { what: what.into(), next: "check the name in the list" }.into()
     }
 
-    /// An answer does not belong to its request, which is a bug. Does not show it, because it may have records.
-    pub(crate) fn unexpected(_: &Answer) -> Self {
+    /// An answer does not belong to its request, which is a bug. The error omits it, because it may have records.
+    pub(crate) fn unexpected() -> Self {
         Self::bug("an answer of another kind")
     }
 

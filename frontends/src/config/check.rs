@@ -82,11 +82,8 @@ impl Configuration {
         if settings.raft_dir.is_none() || settings.archive_when_disk_full == WhenDiskFull::Refuse {
             return Ok(());
         }
-        Err(self.contradiction(
-            "archive.when_disk_full",
-            "`raft.dir` is given, and removing records frees no space on that volume".to_owned(),
-            "refuse".to_owned(),
-        ))
+        let because = "`raft.dir` is given, and removing records frees no space on that volume";
+        self.reject("archive.when_disk_full", because, "refuse")
     }
 
     /// The value of a key as text.
@@ -95,14 +92,16 @@ impl Configuration {
         found.map(|(_, text)| text).unwrap_or_default()
     }
 
-    pub(super) fn contradiction(&self, key: &'static str, because: String, allowed: String) -> ConfigError {
-        ConfigError::Contradiction {
+    /// Fails with a contradiction. `key` is the one to change.
+    pub(super) fn reject(&self, key: &'static str, because: &str, allowed: &str) -> Result<(), ConfigError> {
+        let (value, origin) = (self.text_of(key), self.origin(key));
+        Err(ConfigError::Contradiction {
             key,
-            value: self.text_of(key),
-            origin: self.origin(key),
-            because,
-            allowed,
-        }
+            value,
+            origin,
+            because: because.into(),
+            allowed: allowed.into(),
+        })
     }
 
     /// The cluster checks the zone too, but only after the node has opened its data directory.
@@ -110,38 +109,35 @@ impl Configuration {
         let zones = &self.settings.zones;
         if zones.len() > ZONES_MAX {
             let because = format!("it has {} names", zones.len());
-            return Err(self.contradiction("zones", because, format!("at most {ZONES_MAX}")));
+            return self.reject("zones", &because, &format!("at most {ZONES_MAX}"));
         }
         if self.settings.zone.is_none() && !zones.is_empty() {
-            let allowed = "the name from `zones` of the zone that this node is in".to_owned();
-            return Err(self.contradiction("zone", "`zones` declares zones".to_owned(), allowed));
+            let allowed = "the name from `zones` of the zone that this node is in";
+            return self.reject("zone", "`zones` declares zones", allowed);
         }
         let Some(zone) = self.settings.zone.as_ref().filter(|zone| !zones.contains(*zone)) else {
             return Ok(());
         };
         let allowed = "a name from `zones`; for a new zone, add it there, and in a running cluster also run \
                        `tidelog cluster zone add`";
-        Err(self.contradiction("zone", instead_of(zone, zones), allowed.to_owned()))
+        self.reject("zone", &instead_of(zone, zones), allowed)
     }
 
     fn check_traces(&self) -> Result<(), ConfigError> {
         if cfg!(feature = "otlp") || self.settings.otlp_endpoint.is_none() {
             return Ok(());
         }
-        let because = "this program was built without the feature `otlp`".to_owned();
-        let allowed = "an empty value, or a program from `cargo build --release --features otlp`".to_owned();
-        Err(self.contradiction("otlp.endpoint", because, allowed))
+        let because = "this program was built without the feature `otlp`";
+        let allowed = "an empty value, or a program from `cargo build --release --features otlp`";
+        self.reject("otlp.endpoint", because, allowed)
     }
 
     fn check_ports(&self) -> Result<(), ConfigError> {
         let (node, port) = (self.settings.node, self.settings.base_port);
         if self.derived_port(3).is_none() {
             let highest = 65_535 - 3 - PORTS_PER_NODE * node;
-            return Err(self.contradiction(
-                "base_port",
-                format!("node {node} would need port {}", port + PORTS_PER_NODE * node + 3),
-                format!("0 to {highest} for this node"),
-            ));
+            let because = format!("node {node} would need port {}", port + PORTS_PER_NODE * node + 3);
+            return self.reject("base_port", &because, &format!("0 to {highest} for this node"));
         }
         let Endpoints { native, peers, kafka, admin, metrics } = self.endpoints();
         let mut pairs = vec![("listen.native", native, peers, "peers")];
@@ -152,11 +148,8 @@ impl Configuration {
         }
         for (key, left, right, other) in pairs {
             if left == right && left.port() != 0 {
-                return Err(self.contradiction(
-                    key,
-                    format!("{left} is also the {other} address"),
-                    "an address that no other key uses".to_owned(),
-                ));
+                let because = format!("{left} is also the {other} address");
+                return self.reject(key, &because, "an address that no other key uses");
             }
         }
         Ok(())
@@ -169,18 +162,13 @@ impl Configuration {
         let missing = given.iter().find(|(_, path)| path.is_none());
         if let (Some((key, _)), Some((present, _))) = (missing, given.iter().find(|(_, path)| path.is_some()))
         {
-            return Err(self.contradiction(
-                key,
-                format!("`{present}` is given"),
-                "a path for all three of tls.ca, tls.cert and tls.key, or for none".to_owned(),
-            ));
+            let allowed = "a path for all three of tls.ca, tls.cert and tls.key, or for none";
+            return self.reject(key, &format!("`{present}` is given"), allowed);
         }
         if self.has_other_peers() && settings.tls_ca.is_none() {
-            return Err(self.contradiction(
-                "tls.ca",
-                "`peers` names other nodes, and nodes talk over mutual TLS only".to_owned(),
-                "paths of certificates from the cluster's authority: `tidelog certs` creates them".to_owned(),
-            ));
+            let because = "`peers` names other nodes, and nodes talk over mutual TLS only";
+            let allowed = "paths of certificates from the cluster's authority: `tidelog certs` creates them";
+            return self.reject("tls.ca", because, allowed);
         }
         Ok(())
     }
@@ -197,31 +185,22 @@ impl Configuration {
             ("listen.peers", settings.listen_peers, peers),
         ] {
             if !address.ip().is_loopback() && settings.tls_ca.is_none() {
-                return Err(exposed(
-                    key,
-                    own,
-                    address,
-                    "set tls.ca, tls.cert and tls.key, so that every client needs a certificate of the cluster's authority",
-                ));
+                let because = "set tls.ca, tls.cert and tls.key, so that every client needs a certificate of the \
+                               cluster's authority";
+                return Err(exposed(key, own, address, because));
             }
             if matches!(self.advertised(address).host(), Host::Ip(ip) if ip.is_unspecified()) {
-                return Err(self.contradiction(
-                    "advertise_host",
-                    format!("other machines cannot connect to {address}"),
-                    "the host name or IP address that other machines use for this node, here or in `peers`"
-                        .to_owned(),
-                ));
+                let because = format!("other machines cannot connect to {address}");
+                let allowed =
+                    "the host name or IP address that other machines use for this node, here or in `peers`";
+                return self.reject("advertise_host", &because, allowed);
             }
         }
         self.check_kafka()?;
         if !admin.ip().is_loopback() && settings.admin_tls_cert.is_none() {
-            return Err(exposed(
-                "listen.admin",
-                settings.listen_admin,
-                admin,
-                "set admin.tls_cert and admin.tls_key, so that admin HTTP demands TLS and a login; or set listen.admin to a \
-                 loopback address, and listen.metrics for probes and Prometheus",
-            ));
+            let because = "set admin.tls_cert and admin.tls_key, so that admin HTTP demands TLS and a login; or set \
+                           listen.admin to a loopback address, and listen.metrics for probes and Prometheus";
+            return Err(exposed("listen.admin", settings.listen_admin, admin, because));
         }
         self.check_admin(admin)
     }
@@ -232,20 +211,12 @@ impl Configuration {
             (Some(_), None) => (key, cert),
             (None, Some(_)) => (cert, key),
             _ if matches!(self.advertised_admin(admin).host(), Host::Ip(ip) if ip.is_unspecified()) => {
-                let allowed = "the host name or IP address that other machines use for this node".to_owned();
-                return Err(self.contradiction(
-                    "advertise_host",
-                    format!("nobody can connect to {admin}"),
-                    allowed,
-                ));
+                let allowed = "the host name or IP address that other machines use for this node";
+                return self.reject("advertise_host", &format!("nobody can connect to {admin}"), allowed);
             }
             _ => return Ok(()),
         };
-        Err(self.contradiction(
-            missing,
-            format!("`{given}` is given"),
-            "a path for both, or for none".to_owned(),
-        ))
+        self.reject(missing, &format!("`{given}` is given"), "a path for both, or for none")
     }
 
     /// The address that browsers use to reach the admin socket `listening`.
@@ -264,47 +235,31 @@ impl Configuration {
         let settings = &self.settings;
         let listening = self.endpoints().peers;
         if self.has_other_peers() && listening.port() == 0 {
-            return Err(self.contradiction(
-                if settings.listen_peers.is_some() { "listen.peers" } else { "base_port" },
-                "`peers` names other nodes, which need a fixed address of this node".to_owned(),
-                "a fixed port".to_owned(),
-            ));
+            let key = if settings.listen_peers.is_some() { "listen.peers" } else { "base_port" };
+            let because = "`peers` names other nodes, which need a fixed address of this node";
+            return self.reject(key, because, "a fixed port");
         }
-        let advertised = self.advertised(listening);
-        match settings.peers.get(&NodeId(settings.node)) {
-            Some(own) if listening.port() != 0 && are_two(own, &advertised) => Err(self.contradiction(
+        let (node, advertised) = (settings.node, self.advertised(listening));
+        match settings.peers.get(&NodeId(node)) {
+            Some(own) if listening.port() != 0 && are_two(own, &advertised) => self.reject(
                 "peers",
-                format!(
-                    "it gives {own} as the address of this node {}, which listens at {advertised}",
-                    settings.node
-                ),
-                format!(
-                    "{}={advertised}, or another `base_port`, `listen.peers` or `advertise_host`",
-                    settings.node
-                ),
-            )),
+                &format!("it gives {own} as the address of this node {node}, which listens at {advertised}"),
+                &format!("{node}={advertised}, or another `base_port`, `listen.peers` or `advertise_host`"),
+            ),
             Some(_) | None => Ok(()),
         }
     }
 
     fn check_raft(&self) -> Result<(), ConfigError> {
-        let settings = &self.settings;
-        if settings.election_ticks_min <= settings.heartbeat_ticks {
-            return Err(self.contradiction(
-                "raft.election_ticks_min",
-                format!(
-                    "a leader sends a heartbeat only every {} ticks (raft.heartbeat_ticks)",
-                    settings.heartbeat_ticks
-                ),
-                format!("more than {}", settings.heartbeat_ticks),
-            ));
+        let (heartbeat, min) = (self.settings.heartbeat_ticks, self.settings.election_ticks_min);
+        if min <= heartbeat {
+            let because =
+                format!("a leader sends a heartbeat only every {heartbeat} ticks (raft.heartbeat_ticks)");
+            return self.reject("raft.election_ticks_min", &because, &format!("more than {heartbeat}"));
         }
-        if settings.election_ticks_max <= settings.election_ticks_min {
-            return Err(self.contradiction(
-                "raft.election_ticks_max",
-                format!("the minimum is {} (raft.election_ticks_min)", settings.election_ticks_min),
-                format!("more than {}", settings.election_ticks_min),
-            ));
+        if self.settings.election_ticks_max <= min {
+            let because = format!("the minimum is {min} (raft.election_ticks_min)");
+            return self.reject("raft.election_ticks_max", &because, &format!("more than {min}"));
         }
         Ok(())
     }

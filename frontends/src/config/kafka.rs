@@ -41,11 +41,8 @@ impl Configuration {
         let mut seen = BTreeSet::new();
         for (name, address) in listening.iter() {
             if !seen.insert(*address) {
-                return Err(self.contradiction(
-                    "kafka.listen",
-                    format!("two listeners would use {address}"),
-                    "an address for each listener that no other one uses".to_owned(),
-                ));
+                let allowed = "an address for each listener that no other one uses";
+                return self.reject("kafka.listen", &format!("two listeners would use {address}"), allowed);
             }
             let is_open = !address.ip().is_loopback() && !self.kafka_security(name).has_tls();
             if is_open && !self.settings.kafka_allow_plaintext && !self.settings.development {
@@ -67,8 +64,8 @@ impl Configuration {
         if !self.settings.development || self.settings.tls_ca.is_none() {
             return Ok(());
         }
-        let allowed = "false; for a cluster in a trusted network, set `kafka.allow_plaintext`".to_owned();
-        Err(self.contradiction("development", "`tls.ca` lets other nodes join".to_owned(), allowed))
+        let allowed = "false; for a cluster in a trusted network, set `kafka.allow_plaintext`";
+        self.reject("development", "`tls.ca` lets other nodes join", allowed)
     }
 
     /// Every name that a key uses must be the name of a listener.
@@ -78,12 +75,8 @@ impl Configuration {
         let security = settings.kafka_security.iter().map(|(name, _)| ("kafka.security", name));
         let unknown = advertise.chain(security).find(|(_, name)| settings.kafka_listen.get(name).is_none());
         let Some((key, _)) = unknown else { return Ok(()) };
-        let listeners = &settings.kafka_listen;
-        Err(self.contradiction(
-            key,
-            format!("`kafka.listen` is `{listeners}`"),
-            "a value for each listener with the name that it has in `kafka.listen`".to_owned(),
-        ))
+        let because = format!("`kafka.listen` is `{}`", settings.kafka_listen);
+        self.reject(key, &because, "a value for each listener with the name that it has in `kafka.listen`")
     }
 
     /// Listeners with TLS need a certificate and a key, and an authority if users have certificates.
@@ -102,33 +95,27 @@ impl Configuration {
         ];
         for (key, path, needed) in given {
             if let (None, Some(because)) = (path, needed) {
-                let allowed = "the path of a PEM file: `tidelog certs kafka` creates one".to_owned();
-                return Err(self.contradiction(key, because.clone(), allowed));
+                let allowed = "the path of a PEM file: `tidelog certs kafka` creates one";
+                return self.reject(key, because, allowed);
             }
         }
         Ok(())
     }
 
     fn check_advertised(&self, advertised: &ByListener<Address>) -> Result<(), ConfigError> {
-        let unusable =
-            |because, allowed: &str| Err(self.contradiction("kafka.advertise", because, allowed.to_owned()));
         let has_no_host = |address: &Address| matches!(address.host(), Host::Ip(ip) if ip.is_unspecified());
         if let Some((_, address)) = advertised.iter().find(|(_, address)| has_no_host(address)) {
-            return unusable(
-                format!("clients cannot connect to {address}"),
-                "the address that Kafka clients use for this node, or `advertise_host`",
-            );
+            let allowed = "the address that Kafka clients use for this node, or `advertise_host`";
+            return self.reject("kafka.advertise", &format!("clients cannot connect to {address}"), allowed);
         }
         // The node may still get a longer port than 0.
         let longest = advertised.map(|_, address| Address::new(address.host(), u16::MAX));
         let bytes = longest.to_string().len();
         if bytes > TEXT_BYTES_MAX {
-            return unusable(
-                format!(
-                    "names and addresses of all listeners have {bytes} bytes, and the cluster stores {TEXT_BYTES_MAX}"
-                ),
-                "shorter names, or fewer listeners",
+            let because = format!(
+                "names and addresses of all listeners have {bytes} bytes, and the cluster stores {TEXT_BYTES_MAX}"
             );
+            return self.reject("kafka.advertise", &because, "shorter names, or fewer listeners");
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use toml::de::{DeInteger, DeTable, DeValue};
 
 use super::error::{ConfigError, Origin};
 use super::keys::{KEYS, Key, VARIABLE_PREFIX};
@@ -138,20 +138,13 @@ pub(super) fn file(path: &Path, content: &str) -> Result<Layer, ConfigError> {
     let mut reader = FileReader { path, content, layer: Layer::new() };
     for (name, value) in table.get_ref() {
         let is_table_of_keys = KEYS.iter().any(|key| key.name.starts_with(&format!("{}.", name.get_ref())));
-        match value.get_ref() {
-            DeValue::Table(inner) if is_table_of_keys => {
-                for (inner_name, inner_value) in inner {
-                    let full = format!("{}.{}", name.get_ref(), inner_name.get_ref());
-                    reader.take(&full, inner_name.span().start, inner_value)?;
-                }
+        if is_table_of_keys && let Some(inner) = value.get_ref().as_table() {
+            for (inner_name, inner_value) in inner {
+                let full = format!("{}.{}", name.get_ref(), inner_name.get_ref());
+                reader.take(&full, inner_name.span().start, inner_value)?;
             }
-            DeValue::Table(_)
-            | DeValue::String(_)
-            | DeValue::Integer(_)
-            | DeValue::Float(_)
-            | DeValue::Boolean(_)
-            | DeValue::Datetime(_)
-            | DeValue::Array(_) => reader.take(name.get_ref(), name.span().start, value)?,
+        } else {
+            reader.take(name.get_ref(), name.span().start, value)?;
         }
     }
     Ok(reader.layer)
@@ -171,13 +164,8 @@ impl FileReader<'_> {
             return Err(ConfigError::UnknownKey { key: name.to_owned(), origin, suggestion });
         };
         let Some(mut text) = text_of(value.get_ref()) else {
-            let written = self.content.get(value.span()).unwrap_or_default().to_owned();
-            return Err(ConfigError::BadValue {
-                key: key.name,
-                value: written,
-                origin,
-                allowed: (key.allowed)(),
-            });
+            let value = self.content.get(value.span()).unwrap_or_default().to_owned();
+            return Err(ConfigError::BadValue { key: key.name, value, origin, allowed: (key.allowed)() });
         };
         if (key.is_path)() && !text.is_empty() {
             let directory = self.path.parent().unwrap_or(Path::new(""));
@@ -208,33 +196,15 @@ fn text_of(value: &DeValue<'_>) -> Option<String> {
 }
 
 fn item_text(item: &DeValue<'_>) -> Option<String> {
-    match item {
-        DeValue::String(text) => Some(text.clone().into_owned()),
-        DeValue::Table(fields) => {
-            let field = |name: &str| fields.get(name).and_then(|value| scalar(value.get_ref()));
-            if fields.len() != 2 {
-                return None;
-            }
-            Some(format!("{}={}", field("node")?, field("address")?))
-        }
-        DeValue::Integer(_)
-        | DeValue::Float(_)
-        | DeValue::Boolean(_)
-        | DeValue::Datetime(_)
-        | DeValue::Array(_) => None,
+    if let Some(text) = item.as_str() {
+        return Some(text.to_owned());
     }
-}
-
-fn scalar(value: &DeValue<'_>) -> Option<String> {
-    match value {
-        DeValue::String(text) => Some(text.clone().into_owned()),
-        DeValue::Integer(number) => Some(number.as_str().to_owned()),
-        DeValue::Boolean(_)
-        | DeValue::Float(_)
-        | DeValue::Datetime(_)
-        | DeValue::Array(_)
-        | DeValue::Table(_) => None,
-    }
+    let fields = item.as_table().filter(|fields| fields.len() == 2)?;
+    let field = |name: &str| {
+        let value = fields.get(name)?.get_ref();
+        value.as_str().or_else(|| value.as_integer().map(DeInteger::as_str)).map(str::to_owned)
+    };
+    Some(format!("{}={}", field("node")?, field("address")?))
 }
 
 fn line_of(content: &str, at: usize) -> usize {

@@ -115,7 +115,7 @@ pub(super) fn of_reply(reply: ErrorReply) -> Refused {
     (code, reply.message)
 }
 
-/// The code and the message for a request about the whole cluster that was not begun.
+/// The code and the message for a change of topics, or for a request about the whole cluster that was not begun.
 pub(super) fn of_cluster(error: &BrokerError) -> Refused {
     (of_change(error), error.to_string())
 }
@@ -125,11 +125,11 @@ pub(super) fn fields(result: Result<(), Refused>) -> (ErrorCode, Option<String>)
     result.map_or_else(|(code, message)| (code, Some(message)), |()| (ErrorCode::NONE, None))
 }
 
-/// The code for settings that cannot be read or changed.
-pub(super) fn of_settings(error: &BrokerError) -> ErrorCode {
+/// The code and the message for settings that cannot be read or changed.
+pub(super) fn of_settings(error: &BrokerError) -> Refused {
     match error {
-        BrokerError::InvalidRequest { .. } => ErrorCode::INVALID_CONFIG,
-        error => of_change(error),
+        BrokerError::InvalidRequest { .. } => (ErrorCode::INVALID_CONFIG, error.to_string()),
+        error => of_cluster(error),
     }
 }
 

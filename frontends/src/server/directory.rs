@@ -99,10 +99,7 @@ pub(super) fn decide(
         StartMode::Usual | StartMode::Bootstrap | StartMode::Resume => None,
     };
     if let Some(start) = wanted {
-        return match configuration.has_other_peers() {
-            true => Ok(start),
-            false => Err(ServerError::NobodyToJoin),
-        };
+        return if configuration.has_other_peers() { Ok(start) } else { Err(ServerError::NobodyToJoin) };
     }
     let hosts: BTreeSet<_> = settings.peers.keys().copied().chain([NodeId(settings.node)]).collect();
     if mode == StartMode::Bootstrap || mode == StartMode::Usual && configuration.is_bare() {

@@ -69,23 +69,18 @@ pub(crate) async fn claim_again(wanted: &Endpoints) -> Result<Claimed, ServerErr
 fn claim_block(wanted: &Endpoints) -> Result<Claimed, ServerError> {
     let mut last = None;
     for _ in 0..ATTEMPTS {
-        let first = match free_port(wanted.native.ip()) {
-            Ok(port) => port,
-            Err(source) => {
-                return Err(ServerError::Address { key: "listen.native", address: wanted.native, source });
-            }
-        };
+        let first = free_port(wanted.native.ip()).map_err(failed("listen.native", wanted.native))?;
         let Some(block) = block_at(wanted, first) else { continue };
         match claim_exactly(&block) {
             Ok(claimed) => return Ok(claimed),
             Err(error) => last = Some(error),
         }
     }
-    Err(last.unwrap_or_else(|| ServerError::Address {
-        key: "base_port",
-        address: wanted.native,
-        source: io::Error::from(io::ErrorKind::AddrInUse),
-    }))
+    Err(last.unwrap_or_else(|| failed("base_port", wanted.native)(io::ErrorKind::AddrInUse.into())))
+}
+
+fn failed(key: &'static str, address: SocketAddr) -> impl FnOnce(io::Error) -> ServerError {
+    move |source| ServerError::Address { key, address, source }
 }
 
 fn free_port(host: IpAddr) -> io::Result<u16> {
@@ -106,7 +101,6 @@ fn block_at(wanted: &Endpoints, first: u16) -> Option<Endpoints> {
 }
 
 fn claim_exactly(wanted: &Endpoints) -> Result<Claimed, ServerError> {
-    let failed = |key, address| move |source| ServerError::Address { key, address, source };
     let native = tidelog_tls::udp_socket(wanted.native).map_err(failed("listen.native", wanted.native))?;
     let tried = UdpSocket::bind(wanted.peers).map_err(failed("listen.peers", wanted.peers))?;
     let open = |key, address| {

@@ -152,10 +152,7 @@ pub(super) fn failure(visit: &Visit, problem: &Problem) -> Page {
                 @if problem.login_helps { a.button href=(link("login", &[("next", &here)])) { "Log in as another user" } }
             }
         };
-        Page::new(title)
-            .fixed(widgets::heading(&[], title, &html! {}))
-            .fixed(widgets::problem(problem))
-            .fixed(actions)
+        widgets::page(&[], title, &html! {}).fixed(widgets::problem(problem)).fixed(actions)
     };
     Page { has_failed: true, ..page }
 }

@@ -7,7 +7,7 @@ use tidelog_wire::ids::NodeId;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{Event, GroupState, Level};
 
-use super::visit::{Visit, link};
+use super::visit::{Page, Visit, link};
 use super::{contents, text};
 use crate::admin::problem::Problem;
 
@@ -119,6 +119,11 @@ pub(super) fn heading(above: &[(&str, String)], title: &str, actions: &Markup) -
             @if !actions.0.is_empty() { div.actions { (actions) } }
         }
     }
+}
+
+/// A page that begins with its title as the [`heading`].
+pub(super) fn page(above: &[(&str, String)], title: &str, actions: &Markup) -> Page {
+    Page::new(title).fixed(heading(above, title, actions))
 }
 
 /// The heading of a section, with a short explanation.
@@ -233,6 +238,11 @@ impl<'a> Pager<'a> {
         all.get(self.rows.clone()).unwrap_or_default()
     }
 
+    /// A [`table`] with the rows of this page, and the links to other pages.
+    pub(super) fn table(&self, label: &str, columns: &[Column<'_>], rows: &Markup, blank: &str) -> Markup {
+        html! { (table(label, columns, rows, blank)) (self.links()) }
+    }
+
     /// The links to the pages before and after. Nothing if there are none.
     pub(super) fn links(&self) -> Markup {
         let to = |number: usize| self.visit.link_with(&[(self.field, &number.to_string())]);
@@ -273,6 +283,18 @@ pub(super) fn form(visit: &Visit, fields: &Markup, button: Button<'_>, cancel: &
             }
         }
     }
+}
+
+/// A page that has only a [`form`]. The way back leads to the last page `above`, or to the overview.
+pub(super) fn form_page(
+    visit: &Visit,
+    above: &[(&str, String)],
+    title: &str,
+    fields: &Markup,
+    button: Button<'_>,
+) -> Page {
+    let cancel = above.last().map_or("/", |(_, address)| address.as_str());
+    page(above, title, &html! {}).fixed(form(visit, fields, button, cancel))
 }
 
 pub(super) fn hidden(name: &str, value: &str) -> Markup {

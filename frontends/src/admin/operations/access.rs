@@ -13,7 +13,7 @@ use crate::admin::problem::Problem;
 /// The names of all users.
 pub(crate) async fn users(caller: &HttpCaller) -> Result<Vec<String>, Problem> {
     let answer = access(&*caller.acting()?, AccessRequest::Users).await?;
-    let Answer::Users(users) = answer else { return Err(Problem::unexpected(&answer)) };
+    let Answer::Users(users) = answer else { return Err(Problem::unexpected()) };
     Ok(users)
 }
 
@@ -30,7 +30,7 @@ pub(crate) async fn set_user(caller: &HttpCaller, name: &str, password: &str) ->
     }
     // This also checks the permission, before any work.
     let answer = access(&broker, AccessRequest::SaltCluster).await?;
-    let Answer::SaltCluster(cluster) = answer else { return Err(Problem::unexpected(&answer)) };
+    let Answer::SaltCluster(cluster) = answer else { return Err(Problem::unexpected()) };
     let (user, password) = (name.to_owned(), password.to_owned());
     let keys = caller.state().logins.hash(move || scram::user_keys(cluster, &user, &password)).await?;
     access(&broker, AccessRequest::SetUser { name: name.to_owned(), keys: Box::new(keys) }).await.map(drop)
@@ -48,7 +48,7 @@ pub(crate) async fn remove_user(caller: &HttpCaller, name: &str) -> Result<(), P
 /// All rules.
 pub(crate) async fn permissions(caller: &HttpCaller) -> Result<Vec<Acl>, Problem> {
     let answer = access(&*caller.acting()?, AccessRequest::Acls).await?;
-    let Answer::Acls(rules) = answer else { return Err(Problem::unexpected(&answer)) };
+    let Answer::Acls(rules) = answer else { return Err(Problem::unexpected()) };
     Ok(rules)
 }
 

@@ -8,13 +8,16 @@ use tidelog_broker::{Broker, BrokerError, SettingChange};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 use tidelog_wire::protocol::{
-    Answer, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, LogStarts, NewChannel, Request,
-    SettingInfo, UsageAnswer, UsageRequest,
+    Answer, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, LogStarts, NewChannel, OffsetSpec,
+    Request, SettingInfo, UsageAnswer, UsageRequest,
 };
 
 use super::call;
 use crate::admin::caller::HttpCaller;
 use crate::admin::problem::Problem;
+
+/// The names of the channels that a caller may see.
+pub(crate) type ChannelNames = BTreeMap<Generation, String>;
 
 /// A channel in the list.
 #[derive(Clone, Debug)]
@@ -80,7 +83,7 @@ pub(crate) async fn channel(caller: &HttpCaller, name: &str) -> Result<ChannelDe
             return Ok(None);
         }
         let answer = call(&broker, Request::Settings { channel: name.to_owned() }).await?;
-        let Answer::Settings(settings) = answer else { return Err(Problem::unexpected(&answer)) };
+        let Answer::Settings(settings) = answer else { return Err(Problem::unexpected()) };
         Ok(Some(settings))
     };
     let starts = Box::pin(broker.monitoring().usage(UsageRequest::Starts { channel: name.to_owned() }));
@@ -95,7 +98,7 @@ pub(crate) async fn create_channel(caller: &HttpCaller, draft: ChannelDraft) -> 
     let channels = vec![NewChannel { name, partitions, replicas, segment_bytes: None }];
     let options = ChannelOptions { start: ChannelStart::Continue, settings: settings.into_iter().collect() };
     let answer = call(&*caller.acting()?, Request::CreateChannels { channels, options }).await?;
-    let Answer::ChannelsCreated(mut created) = answer else { return Err(Problem::unexpected(&answer)) };
+    let Answer::ChannelsCreated(mut created) = answer else { return Err(Problem::unexpected()) };
     Ok(created.pop().ok_or_else(|| Problem::bug("no channel"))??.generation)
 }
 
@@ -128,7 +131,7 @@ pub(crate) async fn trim(caller: &HttpCaller, name: &str, log: LogId, to: Offset
     let broker = caller.acting()?;
     let log = log_of(&find_channel(&broker, name, Some(log.generation)).await?, log.partition)?;
     let answer = call(&broker, Request::Trim { log, to }).await?;
-    let Answer::Trimmed { log_start } = answer else { return Err(Problem::unexpected(&answer)) };
+    let Answer::Trimmed { log_start } = answer else { return Err(Problem::unexpected()) };
     Ok(log_start)
 }
 
@@ -163,11 +166,20 @@ pub(super) fn log_of(channel: &ChannelInfo, partition: Partition) -> Result<LogI
     if usize::try_from(partition.get()).is_ok_and(|number| number < count) {
         return Ok(log);
     }
-    Err(BrokerError::UnknownLog {
-        log,
-        reason: format!("the channel has {count} partitions, counted from 0"),
-    }
-    .into())
+    let reason = format!("the channel has {count} partitions, counted from 0");
+    Err(BrokerError::UnknownLog { log, reason }.into())
+}
+
+/// The high watermark, from the leader.
+pub(super) async fn log_end(broker: &Broker, log: LogId) -> Result<Offset, Problem> {
+    let answer = call(broker, Request::OffsetAt { log, at: OffsetSpec::Latest, any_replica: false }).await?;
+    let Answer::Offset { offset } = answer else { return Err(Problem::unexpected()) };
+    Ok(offset)
+}
+
+pub(crate) fn channel_names(broker: &Broker) -> Result<ChannelNames, Problem> {
+    let channels = broker.cluster().metadata(None)?.channels;
+    Ok(channels.into_iter().map(|channel| (channel.generation, channel.name)).collect())
 }
 
 /// Sizes and rates by name. A list is useful without them, so an error only makes them unknown.

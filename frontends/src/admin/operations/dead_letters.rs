@@ -9,12 +9,12 @@ use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 use tidelog_wire::lengths::{narrow, wide};
 use tidelog_wire::protocol::{
-    Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, OffsetSpec, QueueAnswer,
-    QueueRequest, Request,
+    Answer, DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, QueueAnswer, QueueRequest,
+    Request,
 };
 
 use super::call;
-use super::channels::find_channel;
+use super::channels::{find_channel, log_end};
 use super::share_groups::{NamedQueue, share_group};
 use crate::admin::caller::HttpCaller;
 use crate::admin::problem::{Problem, Refusal};
@@ -145,8 +145,7 @@ async fn settle_all(
 ) -> Result<(), Problem> {
     let count = if action == DeadLetterAction::Retry { RETRIES_MAX } else { DEAD_LETTERS_PER_REQUEST_MAX };
     // Workers that keep failing must not prolong the loop.
-    let answer = call(broker, Request::OffsetAt { log, at: OffsetSpec::Latest, any_replica: false }).await?;
-    let Answer::Offset { offset: end } = answer else { return Err(Problem::unexpected(&answer)) };
+    let end = log_end(broker, log).await?;
     let mut from = Offset::ZERO;
     while from < end {
         let page = read(broker, group, log, from, count, false).await?;
@@ -165,10 +164,9 @@ async fn settle(
     action: DeadLetterAction,
     settled: &mut SettledLetters,
 ) -> Result<(), Problem> {
-    let answer =
-        call(broker, Request::Queues(QueueRequest::Settle { group: group.to_owned(), log, offsets, action }))
-            .await?;
-    let Answer::Queues(QueueAnswer::Settled(part)) = answer else { return Err(Problem::unexpected(&answer)) };
+    let request = QueueRequest::Settle { group: group.to_owned(), log, offsets, action };
+    let answer = call(broker, Request::Queues(request)).await?;
+    let Answer::Queues(QueueAnswer::Settled(part)) = answer else { return Err(Problem::unexpected()) };
     settled.done += wide(part.done.len());
     settled.gone += wide(part.gone.len());
     Ok(())
@@ -183,11 +181,10 @@ async fn read(
     with_reports: bool,
 ) -> Result<Vec<DeadLetterInfo>, Problem> {
     let (group, count) = (group.to_owned(), u32::try_from(count).unwrap_or(u32::MAX));
-    let answer =
-        call(broker, Request::Queues(QueueRequest::DeadLetters { group, log, from, count, with_reports }))
-            .await?;
+    let request = QueueRequest::DeadLetters { group, log, from, count, with_reports };
+    let answer = call(broker, Request::Queues(request)).await?;
     let Answer::Queues(QueueAnswer::DeadLetters(page)) = answer else {
-        return Err(Problem::unexpected(&answer));
+        return Err(Problem::unexpected());
     };
     Ok(page)
 }

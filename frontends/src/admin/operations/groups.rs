@@ -14,12 +14,11 @@ use tidelog_operations::AdminClient;
 use tidelog_operations::reset_offsets::{self, Kind, Plan, PlannedOffset, Reset, Unfinished};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 use tidelog_wire::protocol::{
-    Answer, ConsumerGroupInfo, ConsumerRequest, GroupLagDetail, GroupLags, OffsetSpec, Request, UsageAnswer,
-    UsageRequest,
+    Answer, ConsumerGroupInfo, ConsumerRequest, GroupLagDetail, GroupLags, Request, UsageAnswer, UsageRequest,
 };
 
 use super::call;
-use super::channels::{find_channel, log_of};
+use super::channels::{channel_names, find_channel, log_end, log_of};
 use crate::admin::caller::HttpCaller;
 use crate::admin::problem::{Problem, Refusal};
 
@@ -64,7 +63,7 @@ pub(crate) struct ResetStep {
 /// The consumer groups that the caller may see, with their lag.
 pub(crate) async fn groups(caller: &HttpCaller) -> Result<GroupLags, Problem> {
     let answer = Box::pin(caller.viewing()?.monitoring().usage(UsageRequest::Groups)).await?;
-    let UsageAnswer::Groups(groups) = answer else { return Err(Problem::unexpected(&Answer::Usage(answer))) };
+    let UsageAnswer::Groups(groups) = answer else { return Err(Problem::unexpected()) };
     Ok(groups)
 }
 
@@ -129,7 +128,7 @@ pub(crate) async fn apply_reset(
     let within_log = |(log, to): (LogId, Offset)| {
         let broker = Arc::clone(&broker);
         async move {
-            let end = offset_at(&broker, log, OffsetSpec::Latest).await?;
+            let end = log_end(&broker, log).await?;
             let beyond = || Problem::malformed(format!("offset {to} is beyond the end {end} of log {log}"));
             (to <= end).then_some(()).ok_or_else(beyond)
         }
@@ -164,24 +163,8 @@ pub(crate) async fn delete_group(caller: &HttpCaller, name: &str) -> Result<(), 
 async fn describe(broker: &Broker, name: &str) -> Result<Option<ConsumerGroupInfo>, Problem> {
     let answer =
         call(broker, Request::Consumers(ConsumerRequest::Describe { name: name.to_owned() })).await?;
-    let Answer::ConsumerGroup(group) = answer else { return Err(Problem::unexpected(&answer)) };
+    let Answer::ConsumerGroup(group) = answer else { return Err(Problem::unexpected()) };
     Ok(group.map(|group| *group))
-}
-
-async fn offset_at(broker: &Broker, log: LogId, at: OffsetSpec) -> Result<Offset, Problem> {
-    let answer = call(broker, Request::OffsetAt { log, at, any_replica: false }).await?;
-    let Answer::Offset { offset } = answer else { return Err(Problem::unexpected(&answer)) };
-    Ok(offset)
-}
-
-pub(super) fn channel_names(broker: &Broker) -> Result<BTreeMap<Generation, String>, Problem> {
-    Ok(broker
-        .cluster()
-        .metadata(None)?
-        .channels
-        .into_iter()
-        .map(|channel| (channel.generation, channel.name))
-        .collect())
 }
 
 fn no_group(name: &str) -> Problem {

@@ -75,7 +75,7 @@ pub(crate) async fn produce(
     let batch = pushed.and_then(|_taken| builder.build(None));
     let batch = batch.map_err(|error| BrokerError::InvalidRequest { reason: error.to_string() })?;
     let answer = Box::pin(broker.call(Request::Produce { log }, batch.into_bytes())).await?;
-    let Answer::Produced { base_offset, .. } = answer else { return Err(Problem::unexpected(&answer)) };
+    let Answer::Produced { base_offset, .. } = answer else { return Err(Problem::unexpected()) };
     Ok(Appended { partition, offset: base_offset })
 }
 
@@ -92,6 +92,6 @@ pub(crate) async fn browse(
     let hides = isolation == Isolation::Committed && broker.transactions().are_supported();
     let kind = if hides { Request::BrowseCommitted } else { Request::Browse };
     let answer = call(&broker, kind(BrowseRequest { log, from, count, search })).await?;
-    let Answer::Browsed(page) = answer else { return Err(Problem::unexpected(&answer)) };
+    let Answer::Browsed(page) = answer else { return Err(Problem::unexpected()) };
     Ok((log, page))
 }

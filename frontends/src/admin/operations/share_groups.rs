@@ -7,7 +7,7 @@ use tidelog_wire::protocol::{
 };
 
 use super::call;
-use super::groups::channel_names;
+use super::channels::channel_names;
 use crate::admin::caller::HttpCaller;
 use crate::admin::problem::Problem;
 
@@ -35,7 +35,7 @@ pub(crate) struct NamedQueue {
 /// The subscriptions of share groups that the caller may see, with the sums of their queues.
 pub(crate) async fn share_groups(caller: &HttpCaller) -> Result<QueueUsage, Problem> {
     let answer = Box::pin(caller.viewing()?.monitoring().usage(UsageRequest::Queues)).await?;
-    let UsageAnswer::Queues(all) = answer else { return Err(Problem::unexpected(&Answer::Usage(answer))) };
+    let UsageAnswer::Queues(all) = answer else { return Err(Problem::unexpected()) };
     Ok(all)
 }
 
@@ -46,7 +46,7 @@ pub(crate) async fn share_group(caller: &HttpCaller, name: &str) -> Result<Share
     let (described, usage) = tokio::join!(described, share_groups(caller));
     let answer = described?;
     let Answer::Queues(QueueAnswer::Described(info)) = answer else {
-        return Err(Problem::unexpected(&answer));
+        return Err(Problem::unexpected());
     };
     let info = *info.ok_or_else(|| Problem::missing(format!("share group `{name}`")))?;
     let (all, names) = (usage?.subscriptions, channel_names(&broker)?);

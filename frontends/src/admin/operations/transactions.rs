@@ -1,25 +1,20 @@
 //! Transactions: the partitions that they hold back, and one transactional id.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidelog_broker::Broker;
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::Generation;
 use tidelog_wire::protocol::{
     Answer, OpenRecords, Request, TRANSACTIONS_PER_ANSWER_MAX, TransactionAnswer, TransactionInfo,
     TransactionRequest,
 };
 
 use super::call;
+use super::channels::{ChannelNames, channel_names};
 use crate::admin::caller::HttpCaller;
 use crate::admin::problem::Problem;
 
 /// Longest wait for another node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-
-/// The names of the channels that a caller may see.
-pub(crate) type ChannelNames = BTreeMap<Generation, String>;
 
 /// The oldest open transaction of each partition.
 pub(crate) struct HeldPartitions {
@@ -37,7 +32,7 @@ pub(crate) async fn held_partitions(caller: &HttpCaller) -> Result<HeldPartition
     let (nodes, mut held, mut whole) = (broker.cluster().metadata(Some(&[]))?.nodes.len(), Vec::new(), 0);
     for (_, answer) in broker.call_all(Request::Transactions(TransactionRequest::Held), ANSWER_WITHIN).await {
         let Answer::Transactions(TransactionAnswer::Open(of_node)) = answer else {
-            return Err(Problem::unexpected(&answer));
+            return Err(Problem::unexpected());
         };
         whole += usize::from(of_node.len() < TRANSACTIONS_PER_ANSWER_MAX);
         held.extend(of_node);
@@ -57,17 +52,7 @@ pub(crate) async fn transaction(
     let answer =
         call(&broker, Request::Transactions(TransactionRequest::Describe { id: id.to_owned() })).await?;
     let Answer::Transactions(TransactionAnswer::Described(info)) = answer else {
-        return Err(Problem::unexpected(&answer));
+        return Err(Problem::unexpected());
     };
     Ok((*info.ok_or_else(|| Problem::missing("transactional id with this name"))?, channel_names(&broker)?))
-}
-
-fn channel_names(broker: &Broker) -> Result<ChannelNames, Problem> {
-    Ok(broker
-        .cluster()
-        .metadata(None)?
-        .channels
-        .into_iter()
-        .map(|channel| (channel.generation, channel.name))
-        .collect())
 }

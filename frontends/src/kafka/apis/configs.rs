@@ -54,28 +54,26 @@ pub(super) async fn describe(client: &Client, request: DescribeConfigsRequest) -
                 let settings = broker.channels().settings(&resource_name);
                 settings
                     .map(|settings| settings.into_iter().map(|one| of_topic(one, is_documented)).collect())
-                    .map_err(|error| (errors::of_settings(&error), error.to_string()))
+                    .map_err(|error| errors::of_settings(&error))
             }
             BROKER => of_broker(client, &resource_name),
             GROUP => {
                 let settings = broker.queues().settings(&resource_name);
                 settings
                     .map(|settings| settings.into_iter().map(of_group).collect())
-                    .map_err(|error| (errors::of_settings(&error), error.to_string()))
+                    .map_err(|error| errors::of_settings(&error))
             }
             other => Err((ErrorCode::INVALID_REQUEST, format!("no settings of resource type {other}"))),
         };
-        let (error, mut configs): (_, Vec<DescribeConfigsResourceResult>) = match found {
-            Ok(configs) => (None, configs),
-            Err(refused) => (Some(refused), Vec::new()),
-        };
+        let (error_code, error_message) = errors::fields(found.as_ref().map(drop).map_err(Clone::clone));
+        let mut configs: Vec<DescribeConfigsResourceResult> = found.unwrap_or_default();
         if let Some(keys) = configuration_keys {
             configs.retain(|config| keys.contains(&config.name));
         }
         results.push(DescribeConfigsResult {
             configs,
-            error_code: error.as_ref().map_or(ErrorCode::NONE, |(code, _)| *code),
-            error_message: error.map(|(_, message)| message),
+            error_code,
+            error_message,
             resource_type,
             resource_name,
         });
@@ -143,7 +141,7 @@ fn of_broker(client: &Client, name: &str) -> Result<Vec<DescribeConfigsResourceR
         let message = format!("node {} knows only its own settings, not those of `{name}`", broker.node());
         return Err((ErrorCode::INVALID_REQUEST, message));
     }
-    let refused = |error: BrokerError| (errors::of_settings(&error), error.to_string());
+    let refused = |error: BrokerError| errors::of_settings(&error);
     broker.check(Operation::DescribeConfigs, ResourceKind::Cluster, "").map_err(refused)?;
     let setting = |name: &str, kind, value, config_source| DescribeConfigsResourceResult {
         name: name.to_owned(),
@@ -277,7 +275,7 @@ async fn change(
     // MirrorMaker resets every setting that its source does not set, also those of a newer Kafka.
     changes.retain(|name, change| *change != SettingChange::Reset || Setting::named(name).is_some());
     let changed = broker.channels().change_settings(name, &changes, only_check).await;
-    changed.map_err(|error: BrokerError| (errors::of_settings(&error), error.to_string()))
+    changed.map_err(|error: BrokerError| errors::of_settings(&error))
 }
 
 async fn change_group(
@@ -299,7 +297,7 @@ async fn change_group(
     } else {
         queues.configure(name, changes, false).await
     };
-    changed.map_err(|error| (errors::of_settings(&error), error.to_string()))
+    changed.map_err(|error| errors::of_settings(&error))
 }
 
 fn response(

@@ -16,12 +16,8 @@ pub(super) async fn answer(broker: &Broker, request: CreatePartitionsRequest) ->
     let mut promised = Vec::new();
     for topic in request.topics {
         let added = add_to_one(broker, &topic, request.validate_only).await;
-        let error = added.map(|shares| promised.extend(shares)).err();
-        results.push(CreatePartitionsTopicResult {
-            name: topic.name,
-            error_code: error.as_ref().map_or(ErrorCode::NONE, |(code, _)| *code),
-            error_message: error.map(|(_, message)| message),
-        });
+        let (error_code, error_message) = errors::fields(added.map(|shares| promised.extend(shares)));
+        results.push(CreatePartitionsTopicResult { name: topic.name, error_code, error_message });
     }
     CreatePartitionsResponse { results, ..CreatePartitionsResponse::default() }
 }
@@ -32,15 +28,11 @@ async fn add_to_one(
     topic: &CreatePartitionsTopic,
     only_check: bool,
 ) -> Result<Vec<Share>, Refused> {
-    let refused = |error: &BrokerError| (errors::of_change(error), error.to_string());
-    let allowed = broker.check(Operation::Alter, ResourceKind::Channel, &topic.name);
-    allowed.map_err(|error| refused(&error))?;
-    let found = broker
-        .cluster()
-        .metadata(Some(std::slice::from_ref(&topic.name)))
-        .map_err(|error| refused(&error))?;
-    let unknown = BrokerError::UnknownChannel { name: topic.name.clone() };
-    let channel = found.channels.first().ok_or_else(|| refused(&unknown))?;
+    let refused = |error: BrokerError| errors::of_cluster(&error);
+    broker.check(Operation::Alter, ResourceKind::Channel, &topic.name).map_err(refused)?;
+    let found = broker.cluster().metadata(Some(std::slice::from_ref(&topic.name))).map_err(refused)?;
+    let unknown = || refused(BrokerError::UnknownChannel { name: topic.name.clone() });
+    let channel = found.channels.first().ok_or_else(unknown)?;
     let present = channel.partitions.len();
     let wanted = u32::try_from(topic.count).ok();
     let more = wanted.and_then(|wanted| usize::try_from(wanted).ok()?.checked_sub(present));
@@ -60,7 +52,7 @@ async fn add_to_one(
         if matches!(error, BrokerError::InvalidRequest { .. }) {
             (ErrorCode::INVALID_PARTITIONS, error.to_string())
         } else {
-            refused(&error)
+            refused(error)
         }
     })
 }

@@ -87,7 +87,7 @@ pub(super) fn check_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<Created
     let possible = new.iter().zip(&results).filter(|(_, result)| result.is_ok());
     let partitions = possible.clone().map(|((new, _), _)| u64::from(new.partitions)).sum();
     let refused = broker.channels().admit_partitions(wide(possible.count()), partitions).err();
-    let refused = refused.map(|error| (errors::of_change(&error), error.to_string()));
+    let refused = refused.map(|error| errors::of_cluster(&error));
     results
         .into_iter()
         .map(|result| result.and_then(|created| refused.clone().map_or(Ok(created), Err)))
@@ -95,12 +95,9 @@ pub(super) fn check_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<Created
 }
 
 fn only_check(broker: &Broker, name: &str) -> Result<CreatedChannel, Refused> {
-    broker.channels().check_creation(name).map_err(|error| (errors::of_change(&error), error.to_string()))?;
+    broker.channels().check_creation(name).map_err(|error| errors::of_cluster(&error))?;
     match broker.channels().find_log(ChannelRef::Name(name), 0, Operation::Describe) {
-        Ok(_) => {
-            let error = BrokerError::ChannelExists { name: name.to_owned() };
-            Err((errors::of_change(&error), error.to_string()))
-        }
+        Ok(_) => Err(errors::of_cluster(&BrokerError::ChannelExists { name: name.to_owned() })),
         Err(_) => Ok(CreatedChannel { generation: Generation::ZERO, uuid: ChannelUuid(0) }),
     }
 }
@@ -108,7 +105,6 @@ fn only_check(broker: &Broker, name: &str) -> Result<CreatedChannel, Refused> {
 /// Creates the topics with one command for all that have the same settings. Returns the results in
 /// order.
 async fn create_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<CreatedChannel, Refused>> {
-    let refused = |error: &BrokerError| (errors::of_change(error), error.to_string());
     let mut by_settings: BTreeMap<&NewSettings, Vec<usize>> = BTreeMap::new();
     for (place, (_, settings)) in new.iter().enumerate() {
         by_settings.entry(settings).or_default().push(place);
@@ -117,17 +113,11 @@ async fn create_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<CreatedChan
     for (settings, places) in by_settings {
         for places in places.chunks(CHANNELS_PER_REQUEST_MAX) {
             let channels = places.iter().filter_map(|place| new.get(*place)).map(|(new, _)| new.clone());
-            match broker
-                .channels()
-                .create_channels(channels.collect(), ChannelStart::Continue, settings)
-                .await
-            {
-                Ok(created) => {
-                    let created = created.into_iter().map(|one| one.map_err(|error| refused(&error)));
-                    results.extend(places.iter().copied().zip(created));
-                }
-                Err(error) => results.extend(places.iter().map(|place| (*place, Err(refused(&error))))),
-            }
+            let created =
+                broker.channels().create_channels(channels.collect(), ChannelStart::Continue, settings).await;
+            let created = created.unwrap_or_else(|error| vec![Err(error); places.len()]);
+            let created = created.into_iter().map(|one| one.map_err(|error| errors::of_cluster(&error)));
+            results.extend(places.iter().copied().zip(created));
         }
     }
     (0..new.len()).map(|place| results.remove(&place).unwrap_or_else(no_result)).collect()
@@ -185,7 +175,7 @@ fn check(
     let wanted =
         topic.configs.iter().filter_map(|config| Some((config.name.as_str(), config.value.as_deref()?)));
     let settings = broker.channels().new_settings(wanted, replicas);
-    let settings = settings.map_err(|error| (errors::of_settings(&error), error.to_string()))?;
+    let settings = settings.map_err(|error| errors::of_settings(&error))?;
     Ok((NewChannel { name: topic.name, partitions, replicas, segment_bytes: None }, settings))
 }
 

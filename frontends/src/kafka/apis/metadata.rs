@@ -39,10 +39,9 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
         topics.map(|topics| topics.into_iter().map(|topic| find(broker, topic)).collect());
     let names: Option<Vec<String>> = asked.as_ref().map(|asked| asked.iter().flatten().cloned().collect());
     let (wants, settings) = (request.allow_auto_topic_creation, &client.shared.settings);
-    let (mut found, failed) = match look(broker, names.as_deref(), wants, settings).await {
-        Ok(found) => found,
-        // Clients retry if there are no brokers in the answer.
-        Err(_) => return MetadataResponse::default(),
+    // Clients retry if there are no brokers in the answer.
+    let Ok((mut found, failed)) = look(broker, names.as_deref(), wants, settings).await else {
+        return MetadataResponse::default();
     };
     broker.cluster().add_expected_leaders(&mut found);
     let brokers = serving(client, &found.nodes);
@@ -52,26 +51,16 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
     let topics = match asked {
         None => listed(&found.channels).map(|channel| topic(broker, &brokers, &connected, channel)).collect(),
         Some(asked) => {
-            let answer = |asked: Asked| match asked {
-                Err(unknown) => unknown,
-                Ok(name) => match channels.get(name.as_str()) {
-                    Some(channel) => topic(broker, &brokers, &connected, channel),
-                    None => {
-                        let error_code =
-                            failed.get(&name).copied().unwrap_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-                        MetadataResponseTopic {
-                            error_code,
-                            name: Some(name),
-                            ..MetadataResponseTopic::default()
-                        }
-                    }
+            let named = |name: String| match channels.get(name.as_str()) {
+                Some(channel) => topic(broker, &brokers, &connected, channel),
+                None => MetadataResponseTopic {
+                    error_code: failed.get(&name).copied().unwrap_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+                    name: Some(name),
+                    ..MetadataResponseTopic::default()
                 },
             };
-            asked
-                .into_iter()
-                .map(answer)
-                .map(|topic| if is_certain { topic } else { retried(topic) })
-                .collect()
+            let topics = asked.into_iter().map(|asked| asked.map_or_else(|unknown| unknown, named));
+            topics.map(|topic| if is_certain { topic } else { retried(topic) }).collect()
         }
     };
     MetadataResponse {
@@ -196,22 +185,14 @@ fn topic(
     connected: &BTreeSet<NodeId>,
     channel: &ChannelInfo,
 ) -> MetadataResponseTopic {
-    MetadataResponseTopic {
-        error_code: match channel.state {
-            ChannelState::Creating => ErrorCode::LEADER_NOT_AVAILABLE,
-            ChannelState::Active => ErrorCode::NONE,
-            ChannelState::Deleting => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
-        },
-        name: Some(channel.name.clone()),
-        topic_id: channel.uuid,
-        partitions: match channel.state {
-            ChannelState::Active => {
-                channel.partitions.iter().map(|info| partition(broker, brokers, connected, info)).collect()
-            }
-            ChannelState::Creating | ChannelState::Deleting => Vec::new(),
-        },
-        ..MetadataResponseTopic::default()
-    }
+    let described = |info: &PartitionInfo| partition(broker, brokers, connected, info);
+    let (error_code, partitions) = match channel.state {
+        ChannelState::Creating => (ErrorCode::LEADER_NOT_AVAILABLE, Vec::new()),
+        ChannelState::Active => (ErrorCode::NONE, channel.partitions.iter().map(described).collect()),
+        ChannelState::Deleting => (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Vec::new()),
+    };
+    let (name, topic_id) = (Some(channel.name.clone()), channel.uuid);
+    MetadataResponseTopic { error_code, name, topic_id, partitions, ..MetadataResponseTopic::default() }
 }
 
 fn partition(

@@ -6,9 +6,7 @@ use tidelog_wire::access::{Acl, Operation};
 use crate::admin::console::contents;
 use crate::admin::console::visit::{Outcome, Page, Visit, link};
 use crate::admin::console::widgets::Column::{Actions, Text};
-use crate::admin::console::widgets::{
-    self, Button, Field, Pager, ROWS, Tone, form, heading, hidden, section, table,
-};
+use crate::admin::console::widgets::{self, Button, Field, Pager, ROWS, Tone, heading, hidden, section};
 use crate::admin::operations;
 use crate::admin::problem::Problem;
 
@@ -45,8 +43,7 @@ fn user_table(visit: &Visit, users: &[String]) -> Markup {
     };
     html! {
         (section("Users", "They log in with a password, here and in Kafka clients."))
-        (table("Users", &[Text("User"), Actions], &rows, widgets::blank(visit, "There are no users.")))
-        (pager.links())
+        (pager.table("Users", &[Text("User"), Actions], &rows, widgets::blank(visit, "There are no users.")))
     }
 }
 
@@ -70,17 +67,13 @@ fn rule_table(visit: &Visit, rules: &[Acl]) -> Markup {
     let columns = [Text("Principal"), Text("Operations"), Text("Resource"), Actions];
     html! {
         (section("Permissions", "The administrators in the configuration of the nodes need none."))
-        (table("Permissions", &columns, &rows, widgets::blank(visit, "There are no permissions.")))
-        (pager.links())
+        (pager.table("Permissions", &columns, &rows, widgets::blank(visit, "There are no permissions.")))
     }
 }
 
 fn form_page(visit: &Visit, title: &str, fields: &Markup, button: Button<'_>) -> Result<Page, Problem> {
     visit.caller.acting()?;
-    let list = link("access", &[]);
-    Ok(Page::new(title)
-        .fixed(heading(&[("Users and permissions", list.clone())], title, &html! {}))
-        .fixed(form(visit, fields, button, &list)))
+    Ok(widgets::form_page(visit, &[("Users and permissions", link("access", &[]))], title, fields, button))
 }
 
 fn done(what: &str) -> Result<Outcome, Problem> {
@@ -94,22 +87,14 @@ pub(super) async fn set_user_form(visit: &Visit) -> Result<Page, Problem> {
         html! { div.columns { (password("password", "Password")) (password("repeated", "Password again")) } };
     if name.is_empty() {
         let user = Field::new("user", "Name", "A new user has no permissions.").required().text(visit);
-        return form_page(
-            visit,
-            "Add a user",
-            &html! { (user) (passwords) },
-            Button::Primary("Add the user"),
-        );
+        let fields = html! { (user) (passwords) };
+        return form_page(visit, "Add a user", &fields, Button::Primary("Add the user"));
     }
     let warning =
         Tone::Warn.notice("All connections and logins of this user end, until they use the new password.");
     let fields = html! { (hidden("name", name)) (warning) (passwords) };
-    form_page(
-        visit,
-        &format!("Change the password of {name}"),
-        &fields,
-        Button::Primary("Change the password"),
-    )
+    let title = format!("Change the password of {name}");
+    form_page(visit, &title, &fields, Button::Primary("Change the password"))
 }
 
 pub(super) async fn set_user(visit: &Visit) -> Result<Outcome, Problem> {

@@ -13,7 +13,7 @@ use tidelog_wire::protocol::{ChannelInfo, SettingInfo};
 use super::channels::{above, description, setting_value};
 use crate::admin::console::text;
 use crate::admin::console::visit::{Outcome, Page, Visit, link};
-use crate::admin::console::widgets::{self, Button, Column, Field, Tone, form, heading, hidden, known};
+use crate::admin::console::widgets::{self, Button, Column, Field, Tone, hidden, known};
 use crate::admin::operations::{self, ChannelChange, ChannelDetail, ChannelDraft, NewRecord};
 use crate::admin::problem::Problem;
 
@@ -33,9 +33,8 @@ fn form_page(visit: &Visit, info: &ChannelInfo, title: &str, fields: &Markup, bu
         (hidden("generation", visit.fields.typed("generation").unwrap_or(&info.generation.to_string())))
         (fields)
     };
-    Page::new(format!("{title}: {}", info.name))
-        .fixed(heading(&above(&info.name), title, &html! {}))
-        .fixed(form(visit, &fields, button, &link("channel", &[("name", &info.name)])))
+    let page = widgets::form_page(visit, &above(&info.name), title, &fields, button);
+    Page { title: format!("{title}: {}", info.name), ..page }
 }
 
 /// The lines `NAME=VALUE` of a field.
@@ -63,10 +62,8 @@ pub(super) async fn create_form(visit: &Visit) -> Result<Page, Problem> {
         }
         (settings.placeholder("retention.ms=604800000").lines(visit, 3))
     };
-    let list = link("channels", &[]);
-    Ok(Page::new("Create a channel")
-        .fixed(heading(&[("Channels", list.clone())], "Create a channel", &html! {}))
-        .fixed(form(visit, &fields, Button::Primary("Create the channel"), &list)))
+    let button = Button::Primary("Create the channel");
+    Ok(widgets::form_page(visit, &[("Channels", link("channels", &[]))], "Create a channel", &fields, button))
 }
 
 pub(super) async fn create(visit: &Visit) -> Result<Outcome, Problem> {

@@ -87,13 +87,9 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         if only_troubled { "No channel needs attention." } else { "There is no channel that you may see." };
     let troubled = html! { label.tick { input type="checkbox" name="troubled" checked[only_troubled]; "Needs attention" } };
     let create = html! { a.button.primary href=(link("create-channel", &[])) { "Create a channel" } };
-    Ok(Page::new("Channels")
-        .fixed(widgets::heading(&[], "Channels", &create))
+    Ok(widgets::page(&[], "Channels", &create)
         .fixed(widgets::filter(visit, "Name of a channel", &troubled))
-        .live(
-            "list",
-            html! { (table("Channels", &columns, &rows, widgets::blank(visit, blank))) (pager.links()) },
-        ))
+        .live("list", pager.table("Channels", &columns, &rows, widgets::blank(visit, blank))))
 }
 
 pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
@@ -126,8 +122,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         a.button.danger href=(to("delete-channel")) { "Delete" }
     };
     let partitions = partitions(&info, &pager, health.as_deref(), &compared);
-    Ok(Page::new(name)
-        .fixed(widgets::heading(&[("Channels", link("channels", &[]))], name, &actions))
+    Ok(widgets::page(&[("Channels", link("channels", &[]))], name, &actions)
         .live("facts", facts)
         .live("partitions", partitions)
         .live("starts", starts_table(pager.of(&info.partitions), &starts))
@@ -173,8 +168,7 @@ fn partitions(
     html! {
         (section("Partitions", "Equal chains prove that the replicas have the same history."))
         @if let Err(problem) = compared { (Tone::Neutral.notice(&format!("The replicas are not compared. {}", problem.message))) }
-        (table("Partitions", &columns, &rows, "The channel has no partitions yet."))
-        (pager.links())
+        (pager.table("Partitions", &columns, &rows, "The channel has no partitions yet."))
     }
 }
 
@@ -225,12 +219,8 @@ fn settings_table(settings: Option<&[SettingInfo]>) -> Markup {
             }
         }
     };
-    table(
-        "Settings",
-        &["Name", "Value", "Source", "Meaning"].map(Text),
-        &rows,
-        "Settings need the permission `describe-configs`.",
-    )
+    let blank = "Settings need the permission `describe-configs`.";
+    table("Settings", &["Name", "Value", "Source", "Meaning"].map(Text), &rows, blank)
 }
 
 /// The value of a setting. A large duration or size also comes in a unit that people can read.

@@ -144,8 +144,7 @@ pub(super) async fn events(visit: &Visit) -> Result<Page, Problem> {
     let kinds: Vec<_> =
         [("", "all")].into_iter().chain(EventKind::ALL.map(|kind| (kind.name(), kind.name()))).collect();
     let kinds = Field::new("kind", "Kind", "").value(kind).choice(visit, &kinds);
-    Ok(Page::new("Events")
-        .fixed(widgets::heading(&[], "Events", &html! {}))
+    Ok(widgets::page(&[], "Events", &html! {})
         .fixed(widgets::filter(visit, "Text or user", &kinds))
         .live("list", list))
 }
@@ -162,10 +161,8 @@ pub(super) async fn acknowledge_form(visit: &Visit) -> Result<Page, Problem> {
         @if finding.affected.partition_count > 0 { p { "Affected partitions: " (finding.affected) } }
         p { "An acknowledgement brings no record back. The verdict then no longer shows this loss, and the events name you." }
     };
-    let title = format!("Acknowledge loss {loss}");
-    Ok(Page::new(&title)
-        .fixed(widgets::heading(&[("Overview", "/".to_owned())], &title, &html! {}))
-        .fixed(widgets::form(visit, &fields, Button::Danger("Acknowledge the loss"), "/")))
+    let (title, button) = (format!("Acknowledge loss {loss}"), Button::Danger("Acknowledge the loss"));
+    Ok(widgets::form_page(visit, &[("Overview", "/".to_owned())], &title, &fields, button))
 }
 
 pub(super) async fn acknowledge(visit: &Visit) -> Result<Outcome, Problem> {

@@ -6,7 +6,7 @@ use tidelog_wire::protocol::{DeadLetterAction, DeadLetterInfo};
 
 use crate::admin::console::visit::{Outcome, Page, Visit, link, within};
 use crate::admin::console::widgets::Column::{Actions, Number, Text};
-use crate::admin::console::widgets::{self, Button, Tone, form, hidden, section, table};
+use crate::admin::console::widgets::{self, Button, Tone, hidden, section, table};
 use crate::admin::console::{contents, text};
 use crate::admin::operations::{self, DeadLetterPage, NamedQueue, QueuedRecord};
 use crate::admin::problem::Problem;
@@ -148,10 +148,8 @@ async fn confirmation(visit: &Visit, action: DeadLetterAction) -> Result<Page, P
         (tone.notice(&format!("{which} {effect}")))
     };
     let button = if tone == Tone::Bad { Button::Danger(&title) } else { Button::Primary(&title) };
-    let back = link("share-group", &[("name", name)]);
-    let heading =
-        widgets::heading(&[("Groups", link("groups", &[])), (name, back.clone())], &title, &html! {});
-    Ok(Page::new(title.as_str()).fixed(heading).fixed(form(visit, &fields, button, &back)))
+    let above = [("Groups", link("groups", &[])), (name, link("share-group", &[("name", name)]))];
+    Ok(widgets::form_page(visit, &above, &title, &fields, button))
 }
 
 async fn settle(visit: &Visit, action: DeadLetterAction) -> Result<Outcome, Problem> {

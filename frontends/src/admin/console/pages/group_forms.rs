@@ -153,12 +153,8 @@ pub(super) async fn delete_form(visit: &Visit) -> Result<Page, Problem> {
          `auto.offset.reset` says, so they may skip or repeat records."
     );
     let fields = html! { (hidden("name", name)) (Tone::Bad.notice(&warning)) };
-    Ok(page.fixed(form(
-        visit,
-        &fields,
-        Button::Danger("Delete the consumer group"),
-        &link("group", &[("name", name)]),
-    )))
+    let back = link("group", &[("name", name)]);
+    Ok(page.fixed(form(visit, &fields, Button::Danger("Delete the consumer group"), &back)))
 }
 
 pub(super) async fn delete(visit: &Visit) -> Result<Outcome, Problem> {

@@ -9,7 +9,7 @@ use tidelog_wire::protocol::{ConsumerGroupInfo, GroupLag, GroupLags};
 
 use crate::admin::console::visit::{Page, Visit, link};
 use crate::admin::console::widgets::Column::{Number, Sorted, Text};
-use crate::admin::console::widgets::{self, Pager, ROWS, Tone, known, section, table, unknown};
+use crate::admin::console::widgets::{self, Pager, ROWS, Tone, known, section, unknown};
 use crate::admin::console::{contents, plots, text};
 use crate::admin::operations::{self, GroupDetail};
 use crate::admin::problem::Problem;
@@ -52,11 +52,9 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let list = html! {
         (section("Consumer groups", ""))
         @if !complete { (Tone::Warn.notice("Some coordinators did not answer, so consumer groups may be missing.")) }
-        (table("Consumer groups", &columns, &rows, widgets::blank(visit, blank)))
-        (pager.links())
+        (pager.table("Consumer groups", &columns, &rows, widgets::blank(visit, blank)))
     };
-    Ok(Page::new("Groups")
-        .fixed(widgets::heading(&[], "Groups", &html! {}))
+    Ok(widgets::page(&[], "Groups", &html! {})
         .fixed(widgets::filter(visit, "Name of a group", &html! {}))
         .live("list", list)
         .live("share-groups", super::share_groups::list(visit, queues?)))
@@ -78,8 +76,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         a.button href=(link("reset-group", &[("name", name)])) { "Reset offsets" }
         a.button.danger href=(link("delete-group", &[("name", name)])) { "Delete" }
     };
-    Ok(Page::new(name)
-        .fixed(widgets::heading(&[("Groups", link("groups", &[]))], name, &actions))
+    Ok(widgets::page(&[("Groups", link("groups", &[]))], name, &actions)
         .live("facts", facts)
         .live("members", members(visit, &group.info))
         .live("partitions", partitions(visit, &group)))
@@ -104,8 +101,7 @@ fn members(visit: &Visit, info: &ConsumerGroupInfo) -> Markup {
         if info.assignor.is_empty() { String::new() } else { format!("Assignor: {}", info.assignor) };
     html! {
         (section("Members", &assignor))
-        (table("Members", &[Text("Member"), Text("Client"), Text("Host"), Number("Partitions")], &rows, "No consumer is connected."))
-        (pager.links())
+        (pager.table("Members", &[Text("Member"), Text("Client"), Text("Host"), Number("Partitions")], &rows, "No consumer is connected."))
     }
 }
 
@@ -154,7 +150,6 @@ fn partitions(visit: &Visit, GroupDetail { info, lag, channels }: &GroupDetail) 
     ];
     html! {
         (section("Partitions", "A committed offset links to the next records that the group reads."))
-        (table("Partitions", &columns, &rows, "The group reads no partition that you may see."))
-        (pager.links())
+        (pager.table("Partitions", &columns, &rows, "The group reads no partition that you may see."))
     }
 }

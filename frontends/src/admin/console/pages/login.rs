@@ -3,7 +3,7 @@
 use maud::html;
 
 use crate::admin::console::visit::{Outcome, Page, Visit, link};
-use crate::admin::console::widgets::{Button, Field, form, heading, hidden};
+use crate::admin::console::widgets::{self, Button, Field, hidden};
 use crate::admin::problem::Problem;
 
 pub(super) async fn login_form(visit: &Visit) -> Result<Page, Problem> {
@@ -23,7 +23,7 @@ pub(super) fn page(visit: &Visit, next: &str) -> Page {
             p.faint { "The users of Kafka clients work here. " code { "tidelog user set NAME" } " adds one." }
         }
     };
-    Page::new("Log in").fixed(heading(&[], "Log in", &html! {})).fixed(form)
+    widgets::page(&[], "Log in", &html! {}).fixed(form)
 }
 
 pub(super) async fn log_in(visit: &Visit) -> Result<Outcome, Problem> {
@@ -36,8 +36,7 @@ pub(super) async fn log_in(visit: &Visit) -> Result<Outcome, Problem> {
 }
 
 pub(super) async fn logout_form(visit: &Visit) -> Result<Page, Problem> {
-    let form = form(visit, &html! {}, Button::Primary("Log out"), "/");
-    Ok(Page::new("Log out").fixed(heading(&[], "Log out", &html! {})).fixed(form))
+    Ok(widgets::form_page(visit, &[], "Log out", &html! {}, Button::Primary("Log out")))
 }
 
 pub(super) async fn log_out(visit: &Visit) -> Result<Outcome, Problem> {

@@ -2,10 +2,8 @@
 //!
 //! These pages use the reports of the nodes. They name each node without one, because its part is unknown.
 
-use std::collections::BTreeMap;
-
 use maud::{Markup, html};
-use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId};
+use tidelog_wire::ids::{GroupId, LogId, NodeId};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{ArchiveReport, EventKind, EventPage, GroupState, Health, NodeReport, Transfer};
 
@@ -14,7 +12,7 @@ use crate::admin::console::text;
 use crate::admin::console::visit::{Page, Visit, link, within};
 use crate::admin::console::widgets::Column::{Number, Text};
 use crate::admin::console::widgets::{self, Pager, ROWS, Tone, known, prose, section, table};
-use crate::admin::operations::{self, BackupState, Backups};
+use crate::admin::operations::{self, BackupState, Backups, ChannelNames};
 use crate::admin::problem::Problem;
 
 /// The newest events among which these pages look for their own.
@@ -52,7 +50,7 @@ fn history(title: &str, events: Result<EventPage, Problem>, kinds: &[EventKind])
 }
 
 /// The names of channels by generation, as far as the caller may see them.
-struct Names(BTreeMap<Generation, String>);
+struct Names(ChannelNames);
 
 impl Names {
     /// Reads the list of channels only if a report names a log, because it may be long.
@@ -60,12 +58,10 @@ impl Names {
         let names_logs = |report: &NodeReport| {
             !report.damaged.is_empty() || report.transfers.iter().any(|transfer| transfer.repaired.is_some())
         };
-        let channels = if reports(health).any(names_logs) {
-            visit.caller.viewing()?.cluster().metadata(None)?.channels
-        } else {
-            Vec::new()
-        };
-        Ok(Self(channels.into_iter().map(|channel| (channel.generation, channel.name)).collect()))
+        if !reports(health).any(names_logs) {
+            return Ok(Self(ChannelNames::new()));
+        }
+        operations::channel_names(&*visit.caller.viewing()?).map(Self)
     }
 
     fn log(&self, log: LogId) -> Markup {
@@ -118,8 +114,7 @@ fn transfers(visit: &Visit, health: &Health, names: &Names) -> Markup {
     };
     html! {
         (section("In progress", "A node receives a damaged range again, or a whole replica."))
-        (table("Repairs and copies", &["What", "From", "To", "Progress"].map(Text), &rows, "No node reports a repair or a copy."))
-        (pager.links())
+        (pager.table("Repairs and copies", &["What", "From", "To", "Progress"].map(Text), &rows, "No node reports a repair or a copy."))
     }
 }
 
@@ -141,8 +136,7 @@ fn behind(visit: &Visit, health: &Health) -> Markup {
     };
     html! {
         (section("Replicas that lack records", "A raft group replicates the logs of some partitions."))
-        (table("Raft groups", &["Raft group", "State", "Leader", "Behind"].map(Text), &rows, "All voters have all records."))
-        (pager.links())
+        (pager.table("Raft groups", &["Raft group", "State", "Leader", "Behind"].map(Text), &rows, "All voters have all records."))
     }
 }
 
@@ -164,8 +158,7 @@ fn damaged(visit: &Visit, health: &Health, names: &Names) -> Markup {
     };
     html! {
         (section("Damaged ranges", "A node cannot read these offsets. It repairs them from another replica."))
-        (table("Damaged ranges", &["Log", "Node", "Offsets"].map(Text), &rows, "No node reports damage."))
-        (pager.links())
+        (pager.table("Damaged ranges", &["Log", "Node", "Offsets"].map(Text), &rows, "No node reports damage."))
     }
 }
 
@@ -259,8 +252,7 @@ fn stored_backups(visit: &Visit, Backups { url, backups, omitted }: &Backups) ->
     ];
     html! {
         (section("Backups", "`tidelog backup` takes one. `tidelog backup list` also checks that its segments are there."))
-        (table("Backups", &columns, &rows, if url.is_some() { "The store has no backup." } else { "Backups need an archive." }))
-        (pager.links())
+        (pager.table("Backups", &columns, &rows, if url.is_some() { "The store has no backup." } else { "Backups need an archive." }))
         @if *omitted > 0 { p.faint { "The store has " (text::counted(wide(*omitted), "more backup")) "." } }
     }
 }

@@ -5,7 +5,7 @@ use tidelog_wire::quotas::{Direction, Entity, Rates};
 
 use crate::admin::console::visit::{Outcome, Page, Visit, link};
 use crate::admin::console::widgets::Column::{Actions, Number, Text};
-use crate::admin::console::widgets::{self, Button, Field, Pager, ROWS, Tone, form, heading, hidden, table};
+use crate::admin::console::widgets::{self, Button, Field, Pager, ROWS, Tone, hidden};
 use crate::admin::console::{contents, text};
 use crate::admin::operations;
 use crate::admin::problem::Problem;
@@ -14,8 +14,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let (mut quotas, matches) = (operations::quotas(&visit.caller).await?, widgets::matcher(visit));
     quotas.retain(|(entity, _)| matches(&entity.to_string()));
     let actions = html! { a.button href=(link("set-quota", &[])) { "Add a quota" } };
-    Ok(Page::new("Quotas")
-        .fixed(heading(&[("Users and permissions", link("access", &[]))], "Quotas", &actions))
+    Ok(widgets::page(&[("Users and permissions", link("access", &[]))], "Quotas", &actions)
         .fixed(widgets::filter(visit, "User or client id", &html! {}))
         .live("quotas", quota_table(visit, &quotas)))
 }
@@ -40,10 +39,7 @@ fn quota_table(visit: &Visit, quotas: &[(Entity, Rates)]) -> Markup {
         }
     };
     let columns = [Text("For"), Number("Writing, on each node"), Number("Reading, on each node"), Actions];
-    html! {
-        (table("Quotas", &columns, &rows, widgets::blank(visit, "There are no quotas.")))
-        (pager.links())
-    }
+    pager.table("Quotas", &columns, &rows, widgets::blank(visit, "There are no quotas."))
 }
 
 fn link_to(page: &str, entity: &Entity) -> String {
@@ -68,10 +64,7 @@ fn hidden_entity(visit: &Visit) -> Markup {
 
 fn form_page(visit: &Visit, title: &str, fields: &Markup, button: Button<'_>) -> Result<Page, Problem> {
     visit.caller.acting()?;
-    let list = link("quotas", &[]);
-    Ok(Page::new(title)
-        .fixed(heading(&[("Quotas", list.clone())], title, &html! {}))
-        .fixed(form(visit, fields, button, &list)))
+    Ok(widgets::form_page(visit, &[("Quotas", link("quotas", &[]))], title, fields, button))
 }
 
 fn rate_fields(visit: &Visit, rates: Rates) -> Markup {

@@ -23,7 +23,7 @@ use super::positions::{Cursor, POSITIONS, position};
 use crate::admin::console::contents::{Format, excerpt};
 use crate::admin::console::text;
 use crate::admin::console::visit::{Page, Visit, link, within};
-use crate::admin::console::widgets::{Field, Tone, heading, hidden, prose};
+use crate::admin::console::widgets::{self, Field, Tone, heading, hidden, prose};
 use crate::admin::operations::{self, RecordQuery};
 use crate::admin::problem::Problem;
 
@@ -326,8 +326,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         }
     };
     let title = format!("Offset {offset} of partition {partition}");
-    Ok(Page::new(&title)
-        .fixed(heading(&[channels, channel, ("Records", link("records", &around))], &title, &actions))
+    Ok(widgets::page(&[channels, channel, ("Records", link("records", &around))], &title, &actions)
         .fixed(html! { ol.card.records { (row(visit, log.generation, partition, record, IN_FULL)) } }))
 }
 

@@ -79,8 +79,7 @@ pub(super) fn list(visit: &Visit, QueueUsage { mut subscriptions, complete }: Qu
     html! {
         (section("Share groups", "The unfinished records of their work queues."))
         @if !complete { (Tone::Warn.notice("There are too many subscriptions to list them all.")) }
-        (table("Share groups", &columns, &rows, widgets::blank(visit, "No share group that you may see has a queue.")))
-        (pager.links())
+        (pager.table("Share groups", &columns, &rows, widgets::blank(visit, "No share group that you may see has a queue.")))
     }
 }
 
@@ -88,8 +87,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     let name = visit.fields.text("name");
     let group = operations::share_group(&visit.caller, name).await?;
     let letters = dead_letters::list(visit, &group.queues).await;
-    Ok(Page::new(name)
-        .fixed(widgets::heading(&[("Groups", link("groups", &[]))], name, &html! {}))
+    Ok(widgets::page(&[("Groups", link("groups", &[]))], name, &html! {})
         .live("channels", channels(visit, &group.subscriptions))
         .live("dead-letters", letters)
         .live("queues", queues(visit, &group.queues))
@@ -115,8 +113,7 @@ fn channels(visit: &Visit, all: &[SubscriptionUsage]) -> Markup {
     html! {
         (section("Channels", "Dead records wait until their letters are written. Then they count as dead letters, and as given up."))
         @for notice in all.iter().flat_map(troubles).take(NAMED_MAX) { (Tone::Warn.notice(&notice)) }
-        (table("Channels", &columns, &rows, "The group subscribes to no channel that you may see."))
-        (pager.links())
+        (pager.table("Channels", &columns, &rows, "The group subscribes to no channel that you may see."))
     }
 }
 
@@ -160,8 +157,7 @@ fn queues(visit: &Visit, all: &[NamedQueue]) -> Markup {
     let columns = columns(&[Text("Channel"), Number("Partition"), Number("Start")], &[Text("Trouble")]);
     html! {
         (section("Queues", "The start links to the oldest unfinished record."))
-        (table("Queues", &columns, &rows, "The group has no queue that you may see."))
-        (pager.links())
+        (pager.table("Queues", &columns, &rows, "The group has no queue that you may see."))
     }
 }
 
@@ -178,8 +174,7 @@ fn members(visit: &Visit, all: &[ConsumerMemberInfo]) -> Markup {
     };
     html! {
         (section("Members", "Only Kafka clients are members. Native workers, such as `tidelog work`, are not listed."))
-        (table("Members", &["Member", "Client", "Host"].map(Text), &rows, "No Kafka client is connected."))
-        (pager.links())
+        (pager.table("Members", &["Member", "Client", "Host"].map(Text), &rows, "No Kafka client is connected."))
     }
 }
 

@@ -5,7 +5,7 @@ use tidelog_wire::protocol::{OpenRecords, Owner, TransactionInfo};
 
 use crate::admin::console::visit::{Page, Visit, link};
 use crate::admin::console::widgets::Column::{Number, Text};
-use crate::admin::console::widgets::{self, Pager, ROWS, Tone, section, table};
+use crate::admin::console::widgets::{self, Pager, ROWS, Tone, section};
 use crate::admin::console::{contents, text};
 use crate::admin::operations::{self, HeldPartitions};
 use crate::admin::problem::Problem;
@@ -31,11 +31,9 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let list = html! {
         (section("Held partitions", "Readers of committed records stop before the oldest open transaction of a partition."))
         @if !complete { (Tone::Warn.notice("Partitions may be missing: a node did not answer, or has too many to list.")) }
-        (table("Held partitions", &columns, &rows, widgets::blank(visit, blank)))
-        (pager.links())
+        (pager.table("Held partitions", &columns, &rows, widgets::blank(visit, blank)))
     };
-    Ok(Page::new("Transactions")
-        .fixed(widgets::heading(&[], "Transactions", &html! {}))
+    Ok(widgets::page(&[], "Transactions", &html! {})
         .fixed(widgets::filter(visit, "Channel or transactional id", &html! {}))
         .live("list", list))
 }
@@ -95,14 +93,11 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     };
     let parts = html! {
         (section("Partitions", "`tidelog transaction abort ID` discards an open transaction in all of them."))
-        (table("Partitions", &[Text("Channel"), Number("Partition")], &partitions, "It has no partition that you may see."))
-        (of_logs.links())
+        (of_logs.table("Partitions", &[Text("Channel"), Number("Partition")], &partitions, "It has no partition that you may see."))
         (section("Consumer groups", ""))
-        (table("Consumer groups", &[Text("Consumer group")], &groups, "It has no consumer group that you may see."))
-        (of_groups.links())
+        (of_groups.table("Consumer groups", &[Text("Consumer group")], &groups, "It has no consumer group that you may see."))
     };
-    Ok(Page::new(id)
-        .fixed(widgets::heading(&[("Transactions", link("transactions", &[]))], id, &html! {}))
+    Ok(widgets::page(&[("Transactions", link("transactions", &[]))], id, &html! {})
         .live("facts", facts)
         .live("parts", parts))
 }

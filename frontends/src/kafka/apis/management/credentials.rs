@@ -127,10 +127,8 @@ fn change(users: &Users, name: &str, wanted: Vec<Wanted>) -> Result<AccessReques
             }
         };
         if *change != KeysChange::Keep {
-            return Err(refused(
-                ErrorCode::DUPLICATE_RESOURCE,
-                "a request may change each mechanism only once",
-            ));
+            let problem = "a request may change each mechanism only once";
+            return Err(refused(ErrorCode::DUPLICATE_RESOURCE, problem));
         }
         *change = match password {
             Some(password) => KeysChange::Set(keys(hash, &password)?.into()),
@@ -138,10 +136,8 @@ fn change(users: &Users, name: &str, wanted: Vec<Wanted>) -> Result<AccessReques
                 KeysChange::Remove
             }
             None => {
-                return Err(refused(
-                    ErrorCode::RESOURCE_NOT_FOUND,
-                    "it has no password for the mechanism to remove",
-                ));
+                let problem = "it has no password for the mechanism to remove";
+                return Err(refused(ErrorCode::RESOURCE_NOT_FOUND, problem));
             }
         };
     }

@@ -134,12 +134,8 @@ pub(super) async fn delete(
     };
     let existed = broker.catch_up_catalogue().await && broker.queues().exists(group);
     for topic_name in request.topics.into_iter().map(|topic| topic.topic_name).collect::<BTreeSet<_>>() {
-        let deleted = match broker
-            .queues()
-            .delete(group, Some(&topic_name))
-            .await
-            .map_err(|error| of_share_group(&error))
-        {
+        let deleted = broker.queues().delete(group, Some(&topic_name)).await;
+        let deleted = match deleted.map_err(|error| of_share_group(&error)) {
             Ok(true) => Ok(()),
             Ok(false) if !existed => return failed(unknown_group(group)),
             Ok(false) => Err((
