@@ -3,7 +3,7 @@
 //! The preview of a reset carries its offsets in the form. So the operator gets exactly what the page showed.
 
 use maud::{Markup, html};
-use tidelog_operations::reset_offsets::Reset;
+use tidelog_operations::reset_offsets::{Kind, Reset};
 use tidelog_wire::ids::Partition;
 use tidelog_wire::lengths::wide;
 
@@ -132,8 +132,11 @@ pub(super) async fn reset(visit: &Visit) -> Result<Outcome, Problem> {
     if steps.is_empty() {
         return Err(Problem::malformed("the form has no offsets: look at a preview first"));
     }
-    operations::apply_reset(&visit.caller, name, &steps).await?;
-    Ok(Outcome::Go(link("group", &[("name", name), ("done", "reset")])))
+    let next = match operations::apply_reset(&visit.caller, name, &steps).await? {
+        Kind::Consumer => "group",
+        Kind::Share => "share-group",
+    };
+    Ok(Outcome::Go(link(next, &[("name", name), ("done", "reset")])))
 }
 
 pub(super) async fn delete_form(visit: &Visit) -> Result<Page, Problem> {
@@ -150,12 +153,8 @@ pub(super) async fn delete_form(visit: &Visit) -> Result<Page, Problem> {
          `auto.offset.reset` says, so they may skip or repeat records."
     );
     let fields = html! { (hidden("name", name)) (Tone::Bad.notice(&warning)) };
-    Ok(page.fixed(form(
-        visit,
-        &fields,
-        Button::Danger("Delete the consumer group"),
-        &link("group", &[("name", name)]),
-    )))
+    let back = link("group", &[("name", name)]);
+    Ok(page.fixed(form(visit, &fields, Button::Danger("Delete the consumer group"), &back)))
 }
 
 pub(super) async fn delete(visit: &Visit) -> Result<Outcome, Problem> {
