@@ -115,6 +115,12 @@ impl World {
                 self.record_finish((decision.coordinator, decision.number), group, decision.end);
                 return Ok(());
             }
+            // A new group has the oldest rules at first. The coordinator repeats the decision, or else the transaction hangs.
+            TransactionCommand::Finish(_)
+                if matches!(outcome, Outcome::Refused(Refusal::ApplyVersionTooLow { .. })) =>
+            {
+                return Ok(());
+            }
             TransactionCommand::Finish(decision) => {
                 let seen = format!("group {group}, {decision:?}: {outcome:?}");
                 return Err(Violation::of("a participant never refuses a decision", seen));
