@@ -110,7 +110,7 @@ impl fmt::Display for Report {
         for found in &self.broken {
             writeln!(out, "\nBROKEN: {}", found.broken)?;
             writeln!(out, "  after the operation: {}", found.operation)?;
-            writeln!(out, "  repeat: cargo xtask crash-states --{defect} --replay '{}'", found.state)?;
+            writeln!(out, "  repeat: cargo xtask crash-states{defect} --replay '{}'", found.state)?;
         }
         Ok(())
     }

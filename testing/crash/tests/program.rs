@@ -29,7 +29,7 @@ fn the_printed_command_repeats_a_violation() {
         let output = called(&[FIRST.as_slice(), &["--defect", defect]].concat());
         assert_eq!(output.status.code(), Some(1), "{}", said(&output));
         let said = said(&output);
-        let again = said.lines().find_map(|line| line.split_once("crash-states -- "));
+        let again = said.lines().find_map(|line| line.split_once("crash-states "));
         let again: Vec<&str> = again.unwrap().1.split(' ').map(|word| word.trim_matches('\'')).collect();
         let output = called(&again);
         assert_eq!(output.status.code(), Some(1), "{again:?}");
