@@ -20,6 +20,7 @@ use std::str::FromStr;
 
 use bincode::{Decode, Encode};
 
+use crate::enum_table::enum_table;
 use crate::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use crate::{encode_enum, encode_struct};
 
@@ -238,25 +239,33 @@ fn covers(rule: &str, name: &str) -> bool {
     }
 }
 
-/// Something that a principal does with a resource. The meanings are those of Kafka.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub enum Operation {
-    /// Reads records, and joins a consumer group.
-    Read,
-    /// Appends records.
-    Write,
-    /// Creates channels.
-    Create,
-    /// Deletes channels, records or consumer groups.
-    Delete,
-    /// Changes partitions, nodes, users or rules.
-    Alter,
-    /// Sees that the resource exists, and its state.
-    Describe,
-    /// Changes settings.
-    AlterConfigs,
-    /// Sees settings.
-    DescribeConfigs,
+enum_table! {
+    /// Something that a principal does with a resource. The meanings are those of Kafka.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+    pub enum Operation {
+        /// Reads records, and joins a consumer group.
+        Read => "read",
+        /// Appends records.
+        Write => "write",
+        /// Creates channels.
+        Create => "create",
+        /// Deletes channels, records or consumer groups.
+        Delete => "delete",
+        /// Changes partitions, nodes, users or rules.
+        Alter => "alter",
+        /// Sees that the resource exists, and its state.
+        Describe => "describe",
+        /// Changes settings.
+        AlterConfigs => "alter-configs",
+        /// Sees settings.
+        DescribeConfigs => "describe-configs",
+    }
+
+    /// Its name in texts.
+    pub const fn name(self);
+
+    /// All operations. The order never changes, because files and raft entries have a bit for each.
+    pub const ALL: [Self; 8];
 }
 
 /// Operations that a rule allows.
@@ -280,33 +289,6 @@ impl Field for Operations {
 }
 
 impl Operation {
-    /// All operations. The order never changes, because files and raft entries have a bit for each.
-    pub const ALL: [Self; 8] = [
-        Self::Read,
-        Self::Write,
-        Self::Create,
-        Self::Delete,
-        Self::Alter,
-        Self::Describe,
-        Self::AlterConfigs,
-        Self::DescribeConfigs,
-    ];
-
-    /// Its name in texts.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Read => "read",
-            Self::Write => "write",
-            Self::Create => "create",
-            Self::Delete => "delete",
-            Self::Alter => "alter",
-            Self::Describe => "describe",
-            Self::AlterConfigs => "alter-configs",
-            Self::DescribeConfigs => "describe-configs",
-        }
-    }
-
     /// Whether a rule that allows `granted` allows this operation.
     #[must_use]
     pub fn is_in(self, granted: &Operations) -> bool {

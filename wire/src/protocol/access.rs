@@ -4,6 +4,7 @@ use bincode::{Decode, Encode};
 
 use crate::access::{Acl, KeysChanges, UserKeys};
 use crate::certificates::Revocation;
+use crate::enum_table::enum_table;
 use crate::ids::CertificateId;
 use crate::quotas::{Entity, QuotaChange, Rates};
 
@@ -28,72 +29,54 @@ crate::encode_enum!(ArchivedAccess {
     4 = Quota { entity, rates },
 });
 
-/// A request about users and rules. Add new variants at the end only, because their order is the
-/// encoding.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[expect(missing_docs, reason = "the comments of the requests explain the fields")]
-pub enum AccessRequest {
-    /// Lists the names of all users. Any node answers.
-    Users,
-    /// Adds a user, or changes the password of an existing one. The password itself never leaves the
-    /// client.
-    SetUser { name: String, keys: Box<UserKeys> },
-    /// Removes a user and the rules for this user alone. A missing one is not an error.
-    RemoveUser { name: String },
-    /// Lists all rules. Any node answers.
-    Acls,
-    /// Allows a principal more operations on a resource.
-    Allow(Acl),
-    /// Takes operations away from a rule. A missing rule is not an error.
-    Withdraw(Acl),
-    /// Asks for which cluster the keys of a new password must be derived. After a restore of users, this
-    /// is the cluster that had them first. Any node answers.
-    SaltCluster,
-    /// As `SetUser`, but never changes a password: fails if the user exists with other keys.
-    AddUser { name: String, keys: Box<UserKeys> },
-    /// Revokes a certificate. With `force`, also if a group loses its majority, or the client its own access.
-    Revoke { id: CertificateId, revocation: Revocation, force: bool },
-    /// Undoes a revocation. A missing one is not an error.
-    Reinstate { id: CertificateId },
-    /// Lists the revoked certificates, as the answering node knows them.
-    Revocations,
-    /// Returns the certificates that the answering node uses and sees.
-    Certificates,
-    /// Sets or removes the keys of a user for single hash functions, with any salt. A user without keys no longer
-    /// exists, and the rules for the name stay.
-    ChangeKeys { name: String, changes: Box<KeysChanges> },
-    /// Lists all quotas. Any node answers.
-    Quotas,
-    /// Sets or removes rates of a quota. A dry run only checks the change.
-    ChangeQuota { change: Box<QuotaChange>, dry_run: bool },
-    /// Adds an item, unless somebody has removed it since the first request of this kind. Changes no password and no rate.
-    Restore(Box<ArchivedAccess>),
+enum_table! {
+    /// A request about users and rules. Add new variants at the end only, because their order is the
+    /// encoding.
+    #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+    #[expect(missing_docs, reason = "the comments of the requests explain the fields")]
+    pub enum AccessRequest {
+        /// Lists the names of all users. Any node answers.
+        Users => "Users",
+        /// Adds a user, or changes the password of an existing one. The password itself never leaves the
+        /// client.
+        SetUser { name: String, keys: Box<UserKeys> } => "SetUser",
+        /// Removes a user and the rules for this user alone. A missing one is not an error.
+        RemoveUser { name: String } => "RemoveUser",
+        /// Lists all rules. Any node answers.
+        Acls => "Acls",
+        /// Allows a principal more operations on a resource.
+        Allow(Acl) => "Allow",
+        /// Takes operations away from a rule. A missing rule is not an error.
+        Withdraw(Acl) => "Withdraw",
+        /// Asks for which cluster the keys of a new password must be derived. After a restore of users, this
+        /// is the cluster that had them first. Any node answers.
+        SaltCluster => "SaltCluster",
+        /// As `SetUser`, but never changes a password: fails if the user exists with other keys.
+        AddUser { name: String, keys: Box<UserKeys> } => "AddUser",
+        /// Revokes a certificate. With `force`, also if a group loses its majority, or the client its own access.
+        Revoke { id: CertificateId, revocation: Revocation, force: bool } => "Revoke",
+        /// Undoes a revocation. A missing one is not an error.
+        Reinstate { id: CertificateId } => "Reinstate",
+        /// Lists the revoked certificates, as the answering node knows them.
+        Revocations => "Revocations",
+        /// Returns the certificates that the answering node uses and sees.
+        Certificates => "Certificates",
+        /// Sets or removes the keys of a user for single hash functions, with any salt. A user without keys no longer
+        /// exists, and the rules for the name stay.
+        ChangeKeys { name: String, changes: Box<KeysChanges> } => "ChangeKeys",
+        /// Lists all quotas. Any node answers.
+        Quotas => "Quotas",
+        /// Sets or removes rates of a quota. A dry run only checks the change.
+        ChangeQuota { change: Box<QuotaChange>, dry_run: bool } => "ChangeQuota",
+        /// Adds an item, unless somebody has removed it since the first request of this kind. Changes no password and no rate.
+        Restore(Box<ArchivedAccess>) => "RestoreAccess",
+    }
+
+    /// Name of the request in errors and logs.
+    pub const fn name(&self);
 }
 
 impl AccessRequest {
-    /// Name of the request in errors and logs.
-    #[must_use]
-    pub const fn name(&self) -> &'static str {
-        match self {
-            Self::Users => "Users",
-            Self::SetUser { .. } => "SetUser",
-            Self::RemoveUser { .. } => "RemoveUser",
-            Self::Acls => "Acls",
-            Self::Allow(_) => "Allow",
-            Self::Withdraw(_) => "Withdraw",
-            Self::SaltCluster => "SaltCluster",
-            Self::AddUser { .. } => "AddUser",
-            Self::Revoke { .. } => "Revoke",
-            Self::Reinstate { .. } => "Reinstate",
-            Self::Revocations => "Revocations",
-            Self::Certificates => "Certificates",
-            Self::ChangeKeys { .. } => "ChangeKeys",
-            Self::Quotas => "Quotas",
-            Self::ChangeQuota { .. } => "ChangeQuota",
-            Self::Restore(_) => "RestoreAccess",
-        }
-    }
-
     /// Whether the request changes users, rules or quotas.
     #[must_use]
     pub const fn has_side_effects(&self) -> bool {

@@ -6,32 +6,38 @@
 use bincode::{Decode, Encode};
 use serde::Serialize;
 
+use crate::enum_table::enum_table;
 use crate::ids::{GroupId, LogId, Offset};
 
-/// A request about consumer groups. Add new variants at the end only, because their order is the
-/// encoding.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[expect(missing_docs, reason = "the comments of the requests explain the fields")]
-pub enum ConsumerRequest {
-    /// Lists the consumer groups whose offsets a raft group stores. Its leader answers.
-    List { stored_by: GroupId },
-    /// Describes one consumer group. Its coordinator answers.
-    Describe { name: String },
-    /// Sets at most [`OFFSETS_PER_REQUEST_MAX`] committed offsets. Others stay as they are. Creates the
-    /// consumer group if it does not exist, and fails while it has members.
-    SetOffsets { name: String, offsets: Vec<(LogId, Offset)> },
-    /// Deletes a consumer group with its offsets. Fails while it has members. A missing one is not
-    /// an error.
-    Delete { name: String },
-    /// Adds at most [`OFFSETS_PER_REQUEST_MAX`] commits from a backup, for those logs for which the consumer
-    /// group has none. So a repetition changes nothing. Creates the consumer group if it does not exist.
-    /// Fails if a member reads a log that would get a commit.
-    AddCommits { name: String, commits: Vec<Commit> },
-    /// As `SetOffsets`, for a reader that stores its progress. It is no reset, so it causes no event.
-    CommitOffsets { name: String, offsets: Vec<(LogId, Offset)> },
-    /// Deletes those of at most [`DELETIONS_PER_REQUEST_MAX`] consumer groups of one raft group that have no
-    /// members. Its leader answers with a list of those that no longer exist.
-    DeleteEmpty { stored_by: GroupId, names: Vec<String> },
+enum_table! {
+    /// A request about consumer groups. Add new variants at the end only, because their order is the
+    /// encoding.
+    #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+    #[expect(missing_docs, reason = "the comments of the requests explain the fields")]
+    pub enum ConsumerRequest {
+        /// Lists the consumer groups whose offsets a raft group stores. Its leader answers.
+        List { stored_by: GroupId } => "ListConsumerGroups",
+        /// Describes one consumer group. Its coordinator answers.
+        Describe { name: String } => "DescribeConsumerGroup",
+        /// Sets at most [`OFFSETS_PER_REQUEST_MAX`] committed offsets. Others stay as they are. Creates the
+        /// consumer group if it does not exist, and fails while it has members.
+        SetOffsets { name: String, offsets: Vec<(LogId, Offset)> } => "SetConsumerOffsets",
+        /// Deletes a consumer group with its offsets. Fails while it has members. A missing one is not
+        /// an error.
+        Delete { name: String } => "DeleteConsumerGroup",
+        /// Adds at most [`OFFSETS_PER_REQUEST_MAX`] commits from a backup, for those logs for which the consumer
+        /// group has none. So a repetition changes nothing. Creates the consumer group if it does not exist.
+        /// Fails if a member reads a log that would get a commit.
+        AddCommits { name: String, commits: Vec<Commit> } => "AddCommits",
+        /// As `SetOffsets`, for a reader that stores its progress. It is no reset, so it causes no event.
+        CommitOffsets { name: String, offsets: Vec<(LogId, Offset)> } => "CommitOffsets",
+        /// Deletes those of at most [`DELETIONS_PER_REQUEST_MAX`] consumer groups of one raft group that have no
+        /// members. Its leader answers with a list of those that no longer exist.
+        DeleteEmpty { stored_by: GroupId, names: Vec<String> } => "DeleteEmptyConsumerGroups",
+    }
+
+    /// Name of the request in errors and logs.
+    pub const fn name(&self);
 }
 
 /// A commit of a consumer group, as it moves to another log. It has no leader epoch, because that log counts
@@ -126,20 +132,6 @@ pub struct ConsumerPartitionInfo {
 }
 
 impl ConsumerRequest {
-    /// Name of the request in errors and logs.
-    #[must_use]
-    pub const fn name(&self) -> &'static str {
-        match self {
-            Self::List { .. } => "ListConsumerGroups",
-            Self::Describe { .. } => "DescribeConsumerGroup",
-            Self::SetOffsets { .. } => "SetConsumerOffsets",
-            Self::Delete { .. } => "DeleteConsumerGroup",
-            Self::AddCommits { .. } => "AddCommits",
-            Self::CommitOffsets { .. } => "CommitOffsets",
-            Self::DeleteEmpty { .. } => "DeleteEmptyConsumerGroups",
-        }
-    }
-
     /// Whether the request changes consumer groups.
     #[must_use]
     pub const fn has_side_effects(&self) -> bool {

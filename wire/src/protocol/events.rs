@@ -4,6 +4,7 @@ use bincode::{Decode, Encode};
 use serde::Serialize;
 
 use super::health::{Affected, AffectedChannel};
+use crate::enum_table::enum_table;
 use crate::ids::{NodeId, TimestampMs};
 use crate::{encode_enum, encode_struct};
 
@@ -66,62 +67,37 @@ pub struct Event {
     pub text: String,
 }
 
-/// What an event is about. Add new variants at the end only, because their order is the encoding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum EventKind {
-    /// Raft groups have a new leader.
-    Leader,
-    /// A node started, joined or left, or was missed.
-    Member,
-    /// A damaged range was repaired, or a replica was copied.
-    Repair,
-    /// A backup ended.
-    Backup,
-    /// A restore drill ended.
-    Drill,
-    /// A channel was created, changed or deleted.
-    Channel,
-    /// The offsets of a consumer group were reset or deleted.
-    Group,
-    /// A user or a permission changed.
-    Access,
-    /// Records were lost, or an operator acknowledged that.
-    Loss,
-    /// A client deleted the oldest records of a partition, or an operator aborted a transaction.
-    Trim,
-}
-
-impl EventKind {
-    /// All kinds.
-    pub const ALL: [Self; 10] = [
-        Self::Leader,
-        Self::Member,
-        Self::Repair,
-        Self::Backup,
-        Self::Drill,
-        Self::Channel,
-        Self::Group,
-        Self::Access,
-        Self::Loss,
-        Self::Trim,
-    ];
+enum_table! {
+    /// What an event is about. Add new variants at the end only, because their order is the encoding.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+    #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+    #[serde(rename_all = "snake_case")]
+    pub enum EventKind {
+        /// Raft groups have a new leader.
+        Leader => "leader",
+        /// A node started, joined or left, or was missed.
+        Member => "member",
+        /// A damaged range was repaired, or a replica was copied.
+        Repair => "repair",
+        /// A backup ended.
+        Backup => "backup",
+        /// A restore drill ended.
+        Drill => "drill",
+        /// A channel was created, changed or deleted.
+        Channel => "channel",
+        /// The offsets of a consumer group were reset or deleted.
+        Group => "group",
+        /// A user or a permission changed.
+        Access => "access",
+        /// Records were lost, or an operator acknowledged that.
+        Loss => "loss",
+        /// A client deleted the oldest records of a partition, or an operator aborted a transaction.
+        Trim => "trim",
+    }
 
     /// The name for people, and in JSON.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Leader => "leader",
-            Self::Member => "member",
-            Self::Repair => "repair",
-            Self::Backup => "backup",
-            Self::Drill => "drill",
-            Self::Channel => "channel",
-            Self::Group => "group",
-            Self::Access => "access",
-            Self::Loss => "loss",
-            Self::Trim => "trim",
-        }
-    }
+    pub const fn name(self);
+
+    /// All kinds.
+    pub const ALL: [Self; 10];
 }

@@ -2,6 +2,7 @@
 
 use bincode::{Decode, Encode};
 
+use crate::enum_table::enum_table;
 use crate::ids::{Generation, NodeId, Offset};
 
 /// The error of a failed request.
@@ -47,91 +48,64 @@ pub enum Retry {
     MayHaveCommitted,
 }
 
-/// The cause of an error. Add new variants at the end only, because their order is the encoding.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[expect(missing_docs, reason = "the comments of the errors explain the fields")]
-pub enum ErrorCode {
-    /// Another node leads the group; `None` if it is not known.
-    NotLeader { leader: Option<NodeId> },
-    /// No channel has this name, or no log has this id.
-    UnknownChannel,
-    /// The channel was deleted and created again with the same name. The generation in the request no
-    /// longer exists.
-    GenerationMismatch { asked: Generation, current: Generation },
-    /// The offset in the request is outside of the log, which ends at the high watermark.
-    OffsetOutOfRange { asked: Offset, start: Offset, end: Offset },
-    /// The batch is larger than this node accepts.
-    BatchTooLarge { bytes: u64, max: u64 },
-    /// The checksum of the batch is wrong: the batch changed in transit.
-    CorruptBatch,
-    /// The batch breaks a rule of the format.
-    InvalidBatch,
-    /// The producer's sequence has a gap, or a retry came too late to be recognised.
-    OutOfOrderSequence,
-    /// A newer producer took over the producer id.
-    ProducerFenced,
-    /// The group has no leader with a quorum.
-    NoQuorum,
-    /// The deadline passed. The request may still be committed.
-    TimedOutMayHaveCommitted,
-    /// A queue is full. Retry after this time at the earliest.
-    Busy { retry_after_ms: u32 },
-    /// The node is starting.
-    NotReady,
-    /// This node cannot read the offsets from `start` up to `end`. Another replica may have them.
-    DamagedRange { start: Offset, end: Offset },
-    /// The client has no permission for the request.
-    Unauthorized,
-    /// This node does not support the request.
-    Unsupported,
-    /// The request breaks a rule or a limit of the protocol.
-    InvalidRequest,
-    /// A channel with this name exists.
-    ChannelExists,
-    /// The disks of too many nodes are full.
-    DiskFull,
-    /// The node is stopping.
-    ShuttingDown,
-    /// A bug, or a failure of this node only.
-    Internal,
-    /// The log does not know the producer, and the batch does not begin at sequence 0.
-    UnknownProducer,
-    /// The worker does not hold the lock of a record: it has expired, or belongs to another worker.
-    LockLost,
-    /// No share group has this name, or it does not subscribe to the channel.
-    NotSubscribed,
-}
+enum_table! {
+    /// The cause of an error. Add new variants at the end only, because their order is the encoding.
+    #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+    #[expect(missing_docs, reason = "the comments of the errors explain the fields")]
+    pub enum ErrorCode {
+        /// Another node leads the group; `None` if it is not known.
+        NotLeader { leader: Option<NodeId> } => "another node leads",
+        /// No channel has this name, or no log has this id.
+        UnknownChannel => "no such channel or partition",
+        /// The channel was deleted and created again with the same name. The generation in the request no
+        /// longer exists.
+        GenerationMismatch { asked: Generation, current: Generation }
+            => "the channel was deleted and created again",
+        /// The offset in the request is outside of the log, which ends at the high watermark.
+        OffsetOutOfRange { asked: Offset, start: Offset, end: Offset } => "the offset is outside of the log",
+        /// The batch is larger than this node accepts.
+        BatchTooLarge { bytes: u64, max: u64 } => "the batch is too large",
+        /// The checksum of the batch is wrong: the batch changed in transit.
+        CorruptBatch => "the batch was corrupted in transit",
+        /// The batch breaks a rule of the format.
+        InvalidBatch => "the batch is invalid",
+        /// The producer's sequence has a gap, or a retry came too late to be recognised.
+        OutOfOrderSequence => "an earlier batch of the producer is missing",
+        /// A newer producer took over the producer id.
+        ProducerFenced => "a newer producer has taken over",
+        /// The group has no leader with a quorum.
+        NoQuorum => "the group has no leader",
+        /// The deadline passed. The request may still be committed.
+        TimedOutMayHaveCommitted => "the group did not answer in time",
+        /// A queue is full. Retry after this time at the earliest.
+        Busy { retry_after_ms: u32 } => "too many requests are in progress",
+        /// The node is starting.
+        NotReady => "the node is not ready",
+        /// This node cannot read the offsets from `start` up to `end`. Another replica may have them.
+        DamagedRange { start: Offset, end: Offset } => "the records are damaged on this node",
+        /// The client has no permission for the request.
+        Unauthorized => "the client has no permission",
+        /// This node does not support the request.
+        Unsupported => "the node does not support the request",
+        /// The request breaks a rule or a limit of the protocol.
+        InvalidRequest => "the request breaks a rule",
+        /// A channel with this name exists.
+        ChannelExists => "the channel exists already",
+        /// The disks of too many nodes are full.
+        DiskFull => "the disks of a majority are full",
+        /// The node is stopping.
+        ShuttingDown => "the node is stopping",
+        /// A bug, or a failure of this node only.
+        Internal => "the node failed",
+        /// The log does not know the producer, and the batch does not begin at sequence 0.
+        UnknownProducer => "the log does not know the producer",
+        /// The worker does not hold the lock of a record: it has expired, or belongs to another worker.
+        LockLost => "the worker does not hold the lock",
+        /// No share group has this name, or it does not subscribe to the channel.
+        NotSubscribed => "the share group does not subscribe to the channel",
+    }
 
-impl ErrorCode {
     /// A short description of the cause. It does not say whether the request took effect, unlike
     /// [`ErrorReply::message`]. So an error that covers several attempts can include it.
-    #[must_use]
-    pub const fn reason(&self) -> &'static str {
-        match self {
-            Self::NotLeader { .. } => "another node leads",
-            Self::UnknownChannel => "no such channel or partition",
-            Self::GenerationMismatch { .. } => "the channel was deleted and created again",
-            Self::OffsetOutOfRange { .. } => "the offset is outside of the log",
-            Self::BatchTooLarge { .. } => "the batch is too large",
-            Self::CorruptBatch => "the batch was corrupted in transit",
-            Self::InvalidBatch => "the batch is invalid",
-            Self::OutOfOrderSequence => "an earlier batch of the producer is missing",
-            Self::ProducerFenced => "a newer producer has taken over",
-            Self::NoQuorum => "the group has no leader",
-            Self::TimedOutMayHaveCommitted => "the group did not answer in time",
-            Self::Busy { .. } => "too many requests are in progress",
-            Self::NotReady => "the node is not ready",
-            Self::DamagedRange { .. } => "the records are damaged on this node",
-            Self::Unauthorized => "the client has no permission",
-            Self::Unsupported => "the node does not support the request",
-            Self::InvalidRequest => "the request breaks a rule",
-            Self::ChannelExists => "the channel exists already",
-            Self::DiskFull => "the disks of a majority are full",
-            Self::ShuttingDown => "the node is stopping",
-            Self::Internal => "the node failed",
-            Self::UnknownProducer => "the log does not know the producer",
-            Self::LockLost => "the worker does not hold the lock",
-            Self::NotSubscribed => "the share group does not subscribe to the channel",
-        }
-    }
+    pub const fn reason(&self);
 }

@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::answer::{DamagedRange, NodeInfo, ReplicaRole};
 use super::cluster::NodeState;
+use crate::enum_table::enum_table;
 use crate::ids::{GroupId, LogId, NodeId, ReplicaId, Term, TimestampMs};
 
 /// A request about health. Any node answers. Add new variants at the end only, because their order is the
@@ -31,36 +32,30 @@ pub enum HealthRequest {
     ConfirmTime { time: TimestampMs },
 }
 
-/// How bad a finding is, in ascending order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum Level {
-    /// The cluster needs no attention. A finding of this level is a notice: a tenant has caused it for itself.
-    Healthy,
-    /// Everything is served, but with less safety, or not for long.
-    Degraded,
-    /// Some partitions, or changes of the catalogue, are not served.
-    Unavailable,
-    /// Acknowledged records are gone, or may be. Stays until an operator acknowledges it.
-    DataLost,
+enum_table! {
+    /// How bad a finding is, in ascending order.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+    #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+    #[serde(rename_all = "snake_case")]
+    pub enum Level {
+        /// The cluster needs no attention. A finding of this level is a notice: a tenant has caused it for itself.
+        Healthy => "healthy",
+        /// Everything is served, but with less safety, or not for long.
+        Degraded => "degraded",
+        /// Some partitions, or changes of the catalogue, are not served.
+        Unavailable => "unavailable",
+        /// Acknowledged records are gone, or may be. Stays until an operator acknowledges it.
+        DataLost => "data lost",
+    }
+
+    /// The name for people.
+    pub const fn name(self);
+
+    /// All levels, in ascending order.
+    pub const ALL: [Self; 4];
 }
 
 impl Level {
-    /// All levels, in ascending order.
-    pub const ALL: [Self; 4] = [Self::Healthy, Self::Degraded, Self::Unavailable, Self::DataLost];
-
-    /// The name for people.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Healthy => "healthy",
-            Self::Degraded => "degraded",
-            Self::Unavailable => "unavailable",
-            Self::DataLost => "data lost",
-        }
-    }
-
     /// The name in JSON and in the labels of metrics.
     #[must_use]
     pub const fn label(self) -> &'static str {
@@ -143,83 +138,69 @@ impl std::fmt::Display for LossBudget {
     }
 }
 
-/// Declares [`FindingKind`] with the name of each kind.
-macro_rules! finding_kinds {
-    ($( $(#[$about:meta])* $kind:ident = $name:literal, )+) => {
-        /// What a finding is about. Add new variants at the end only, because their order is the encoding.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
-        #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-        #[serde(rename_all = "snake_case")]
-        pub enum FindingKind {
-            $( $(#[$about])* $kind, )+
-        }
+enum_table! {
+    /// What a finding is about. Add new variants at the end only, because their order is the encoding.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+    #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+    #[serde(rename_all = "snake_case")]
+    pub enum FindingKind {
+        /// No node that answers is connected to a member.
+        NodeDown => "node_down",
+        /// A member runs, but gave no report.
+        NodeSilent => "node_silent",
+        /// A member runs, but cannot confirm its catalogue, so it refuses clients.
+        NodeCutOff => "node_cut_off",
+        /// Two members that run are not connected to each other.
+        BrokenLink => "broken_link",
+        /// The meta group has no leader.
+        NoMajority => "no_majority",
+        /// Partitions have no leader.
+        PartitionsOffline => "partitions_offline",
+        /// Partitions have no replica left.
+        PartitionsLost => "partitions_lost",
+        /// Partitions are served, but some voters lack their records.
+        UnderReplicated => "under_replicated",
+        /// A replica has stopped because of an error.
+        ReplicaHalted => "replica_halted",
+        /// A node cannot read a range of records.
+        DamagedRange => "damaged_range",
+        /// A loss that no operator has acknowledged yet.
+        RecordsLost => "records_lost",
+        /// A node is being removed, and the cluster cannot complete that.
+        RemovalStuck => "removal_stuck",
+        /// A disk is full, or will be soon.
+        DiskFilling => "disk_filling",
+        /// A certificate expires soon, or has expired.
+        CertificateExpiring => "certificate_expiring",
+        /// The archive lacks records that it should have by now.
+        ArchiveLagging => "archive_lagging",
+        /// The last restore drill failed.
+        DrillFailed => "drill_failed",
+        /// The clocks of the nodes differ.
+        ClockSkew => "clock_skew",
+        /// A limit is reached, or nearly.
+        LimitNear => "limit_near",
+        /// The cluster has three zones or more, but a raft group needs the voters of one of them.
+        ZoneMajority => "zone_majority",
+        /// An open transaction has held readers of committed records back for too long.
+        TransactionOpen => "transaction_open",
+        /// A work queue cannot write its dead letters, cannot read its log, or is at its limit.
+        QueueStuck => "queue_stuck",
+        /// A thread or a background task of a node makes no progress.
+        TaskStalled => "task_stalled",
+        /// Removal by age pauses, because the clocks have jumped or no majority of them agrees.
+        TimeInDoubt => "time_in_doubt",
+        /// Work queues have dead letters that nobody has retried or discarded.
+        DeadLetters => "dead_letters",
+        /// Work queues have lost unfinished records within the last 24 hours.
+        JobsRemoved => "jobs_removed",
+    }
 
-        impl FindingKind {
-            /// All kinds.
-            pub const ALL: &[Self] = &[$(Self::$kind),+];
+    /// The stable name in JSON, in the labels of metrics, and in `docs/operations/health.md`.
+    pub const fn name(self);
 
-            /// The stable name in JSON, in the labels of metrics, and in `docs/operations/health.md`.
-            #[must_use]
-            pub const fn name(self) -> &'static str {
-                match self {
-                    $( Self::$kind => $name, )+
-                }
-            }
-        }
-    };
-}
-
-finding_kinds! {
-    /// No node that answers is connected to a member.
-    NodeDown = "node_down",
-    /// A member runs, but gave no report.
-    NodeSilent = "node_silent",
-    /// A member runs, but cannot confirm its catalogue, so it refuses clients.
-    NodeCutOff = "node_cut_off",
-    /// Two members that run are not connected to each other.
-    BrokenLink = "broken_link",
-    /// The meta group has no leader.
-    NoMajority = "no_majority",
-    /// Partitions have no leader.
-    PartitionsOffline = "partitions_offline",
-    /// Partitions have no replica left.
-    PartitionsLost = "partitions_lost",
-    /// Partitions are served, but some voters lack their records.
-    UnderReplicated = "under_replicated",
-    /// A replica has stopped because of an error.
-    ReplicaHalted = "replica_halted",
-    /// A node cannot read a range of records.
-    DamagedRange = "damaged_range",
-    /// A loss that no operator has acknowledged yet.
-    RecordsLost = "records_lost",
-    /// A node is being removed, and the cluster cannot complete that.
-    RemovalStuck = "removal_stuck",
-    /// A disk is full, or will be soon.
-    DiskFilling = "disk_filling",
-    /// A certificate expires soon, or has expired.
-    CertificateExpiring = "certificate_expiring",
-    /// The archive lacks records that it should have by now.
-    ArchiveLagging = "archive_lagging",
-    /// The last restore drill failed.
-    DrillFailed = "drill_failed",
-    /// The clocks of the nodes differ.
-    ClockSkew = "clock_skew",
-    /// A limit is reached, or nearly.
-    LimitNear = "limit_near",
-    /// The cluster has three zones or more, but a raft group needs the voters of one of them.
-    ZoneMajority = "zone_majority",
-    /// An open transaction has held readers of committed records back for too long.
-    TransactionOpen = "transaction_open",
-    /// A work queue cannot write its dead letters, cannot read its log, or is at its limit.
-    QueueStuck = "queue_stuck",
-    /// A thread or a background task of a node makes no progress.
-    TaskStalled = "task_stalled",
-    /// Removal by age pauses, because the clocks have jumped or no majority of them agrees.
-    TimeInDoubt = "time_in_doubt",
-    /// Work queues have dead letters that nobody has retried or discarded.
-    DeadLetters = "dead_letters",
-    /// Work queues have lost unfinished records within the last 24 hours.
-    JobsRemoved = "jobs_removed",
+    /// All kinds.
+    pub const ALL: &[Self];
 }
 
 /// One thing that is wrong.
@@ -327,33 +308,25 @@ pub struct NodeHealth {
     pub report: Option<NodeReport>,
 }
 
-/// Whether a member runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(tag = "state", rename_all = "snake_case")]
-#[expect(missing_docs, reason = "the comments of the states explain the fields")]
-pub enum Presence {
-    /// It has reported, and serves clients.
-    Up,
-    /// It has reported, but cannot confirm its catalogue.
-    CutOff,
-    /// Some node is connected to it, but it gave no report.
-    Silent,
-    /// No node that has reported is connected to it, since this time at the latest.
-    Down { since: Option<TimestampMs> },
-}
-
-impl Presence {
-    /// The name for people.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Up => "up",
-            Self::CutOff => "cut off",
-            Self::Silent => "no answer",
-            Self::Down { .. } => "down",
-        }
+enum_table! {
+    /// Whether a member runs.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+    #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+    #[serde(tag = "state", rename_all = "snake_case")]
+    #[expect(missing_docs, reason = "the comments of the states explain the fields")]
+    pub enum Presence {
+        /// It has reported, and serves clients.
+        Up => "up",
+        /// It has reported, but cannot confirm its catalogue.
+        CutOff => "cut off",
+        /// Some node is connected to it, but it gave no report.
+        Silent => "no answer",
+        /// No node that has reported is connected to it, since this time at the latest.
+        Down { since: Option<TimestampMs> } => "down",
     }
+
+    /// The name for people.
+    pub const fn name(self);
 }
 
 /// A raft group.
@@ -372,19 +345,24 @@ pub struct GroupHealth {
     pub in_sync: Vec<NodeId>,
 }
 
-/// The state of a raft group, and so of its partitions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum GroupState {
-    /// All voters have all records.
-    Replicated,
-    /// It is served, but some voters lack records.
-    UnderReplicated,
-    /// No leader is known.
-    Offline,
-    /// No replica is left.
-    Lost,
+enum_table! {
+    /// The state of a raft group, and so of its partitions.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+    #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+    #[serde(rename_all = "snake_case")]
+    pub enum GroupState {
+        /// All voters have all records.
+        Replicated => "replicated",
+        /// It is served, but some voters lack records.
+        UnderReplicated => "under-replicated",
+        /// No leader is known.
+        Offline => "offline",
+        /// No replica is left.
+        Lost => "lost",
+    }
+
+    /// The name for people.
+    pub const fn name(self);
 }
 
 impl GroupState {
@@ -392,17 +370,6 @@ impl GroupState {
     #[must_use]
     pub const fn is_served(self) -> bool {
         matches!(self, Self::Replicated | Self::UnderReplicated)
-    }
-
-    /// The name for people.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Replicated => "replicated",
-            Self::UnderReplicated => "under-replicated",
-            Self::Offline => "offline",
-            Self::Lost => "lost",
-        }
     }
 }
 

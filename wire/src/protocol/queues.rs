@@ -6,6 +6,7 @@ use bincode::{Decode, Encode};
 use serde::Serialize;
 
 use super::request::OffsetSpec;
+use crate::enum_table::enum_table;
 use crate::ids::{Generation, GroupId, LogId, NodeId, Offset, QueueId, TimestampMs};
 
 /// Most records that one request takes or retries, and most ranges that it acknowledges in one log.
@@ -17,56 +18,66 @@ pub const FAILURE_MESSAGE_BYTES_MAX: usize = 255;
 /// Most bytes of [`FailureReport::output`].
 pub const FAILURE_OUTPUT_BYTES_MAX: usize = 1_024;
 
-/// A request about work queues. `group` is the name of a share group. Add new variants at the end only, because their
-/// order is the encoding.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[expect(missing_docs, reason = "the comments of the requests explain the fields")]
-pub enum QueueRequest {
-    /// Changes settings of a group, also before it subscribes to anything. Those in `reset` get their defaults back. With
-    /// `only_new`, a group that exists stays as it is. Any node answers.
-    Configure { group: String, set: Vec<(String, String)>, reset: Vec<String>, only_new: bool },
-    /// Gives the group a queue for each log of `channel`, now and later. Changes nothing if it has them. Without
-    /// `starts`, they begin where `share.auto.offset.reset` says. With them, all other logs begin at their first record.
-    /// A restore names the `tenant` of its source, which needs `alter` on the cluster. The group's coordinator answers.
-    Subscribe { group: String, channel: String, starts: Vec<(LogId, Offset)>, tenant: Option<u64> },
-    /// Locks records in the logs that the answering node leads, and returns them.
-    Take(TakeRequest),
-    /// Acknowledges records of one log: all or none. Its leader answers once a quorum has the change. The records that
-    /// are given up by it have the `report` in their dead letters.
-    Acknowledge { group: String, records: Acknowledgements, report: Option<FailureReport> },
-    /// Returns the groups that the client may see. Any node answers.
-    List,
-    /// Describes one group with its queues. Its coordinator answers.
-    Describe { group: String },
-    /// Lets queues begin again at these offsets. Fails while the group has members, or locked or dead records in
-    /// these logs. Its coordinator answers.
-    Reset { group: String, starts: Vec<(LogId, Offset)> },
-    /// Retries or discards the dead letters with these offsets. Other offsets stay as they are. The log's leader answers.
-    Settle { group: String, log: LogId, offsets: Vec<Offset>, action: DeadLetterAction },
-    /// Deletes the queues of one channel, or with `None` the whole group. Fails as `Reset` does. A missing group is
-    /// not an error. Its coordinator answers.
-    Delete { group: String, channel: Option<String> },
-    /// The part of a coordinator's work that the leader of the raft group `stored_by` does.
-    Manage { queue: QueueId, stored_by: GroupId, step: QueueStep },
-    /// Lists up to `count` dead letters of one queue, from an offset on. Only an empty list shows the end. With
-    /// `with_reports`, the node reads the letters, if the client may. The log's leader answers.
-    DeadLetters { group: String, log: LogId, from: Offset, count: u32, with_reports: bool },
-    /// Replaces a queue by the encoded one in the payload, unless somebody has used it. Needs `alter` on the cluster. The
-    /// log's leader answers.
-    Restore { group: String, log: LogId },
-    /// Between nodes: appends the batch of dead letters in the payload. With `frees_space`, retention waits for it, so
-    /// full disks take a few. With `exceeds_limit`, `max.message.bytes` does not apply.
-    WriteLetters { log: LogId, frees_space: bool, exceeds_limit: bool },
-    /// Between nodes: reads the first of these letters, or without `with_records` only their notices.
-    ReadLetters { log: LogId, offsets: Vec<Offset>, with_records: bool },
-    /// Between nodes: gives a Kafka client no records, because another node has one for it that must be alone.
-    Reserve(Reservation),
-    /// Points the dead letters of one queue to the `copies` of deleted logs: each has the deleted log, its copy, and the end
-    /// of what was copied. Needs `alter` on the cluster. The log's leader answers.
-    Relink { group: String, log: LogId, copies: Vec<(LogId, (LogId, Offset))> },
-    /// Between nodes: asks where a log with letters may have gaps, and whether it has the letters at `offsets`. `known` is
-    /// the last answer. The log's leader answers.
-    CheckLetters { log: LogId, known: Option<LetterGaps>, offsets: Vec<Offset> },
+enum_table! {
+    /// A request about work queues. `group` is the name of a share group. Add new variants at the end only, because their
+    /// order is the encoding.
+    #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+    #[expect(missing_docs, reason = "the comments of the requests explain the fields")]
+    pub enum QueueRequest {
+        /// Changes settings of a group, also before it subscribes to anything. Those in `reset` get their defaults back. With
+        /// `only_new`, a group that exists stays as it is. Any node answers.
+        Configure { group: String, set: Vec<(String, String)>, reset: Vec<String>, only_new: bool }
+            => "ConfigureShareGroup",
+        /// Gives the group a queue for each log of `channel`, now and later. Changes nothing if it has them. Without
+        /// `starts`, they begin where `share.auto.offset.reset` says. With them, all other logs begin at their first record.
+        /// A restore names the `tenant` of its source, which needs `alter` on the cluster. The group's coordinator answers.
+        Subscribe { group: String, channel: String, starts: Vec<(LogId, Offset)>, tenant: Option<u64> }
+            => "Subscribe",
+        /// Locks records in the logs that the answering node leads, and returns them.
+        Take(TakeRequest) => "Take",
+        /// Acknowledges records of one log: all or none. Its leader answers once a quorum has the change. The records that
+        /// are given up by it have the `report` in their dead letters.
+        Acknowledge { group: String, records: Acknowledgements, report: Option<FailureReport> }
+            => "Acknowledge",
+        /// Returns the groups that the client may see. Any node answers.
+        List => "ListShareGroups",
+        /// Describes one group with its queues. Its coordinator answers.
+        Describe { group: String } => "DescribeShareGroup",
+        /// Lets queues begin again at these offsets. Fails while the group has members, or locked or dead records in
+        /// these logs. Its coordinator answers.
+        Reset { group: String, starts: Vec<(LogId, Offset)> } => "ResetQueues",
+        /// Retries or discards the dead letters with these offsets. Other offsets stay as they are. The log's leader answers.
+        Settle { group: String, log: LogId, offsets: Vec<Offset>, action: DeadLetterAction }
+            => "SettleDeadLetters",
+        /// Deletes the queues of one channel, or with `None` the whole group. Fails as `Reset` does. A missing group is
+        /// not an error. Its coordinator answers.
+        Delete { group: String, channel: Option<String> } => "DeleteShareGroup",
+        /// The part of a coordinator's work that the leader of the raft group `stored_by` does.
+        Manage { queue: QueueId, stored_by: GroupId, step: QueueStep } => "ManageQueues",
+        /// Lists up to `count` dead letters of one queue, from an offset on. Only an empty list shows the end. With
+        /// `with_reports`, the node reads the letters, if the client may. The log's leader answers.
+        DeadLetters { group: String, log: LogId, from: Offset, count: u32, with_reports: bool }
+            => "ListDeadLetters",
+        /// Replaces a queue by the encoded one in the payload, unless somebody has used it. Needs `alter` on the cluster. The
+        /// log's leader answers.
+        Restore { group: String, log: LogId } => "RestoreQueue",
+        /// Between nodes: appends the batch of dead letters in the payload. With `frees_space`, retention waits for it, so
+        /// full disks take a few. With `exceeds_limit`, `max.message.bytes` does not apply.
+        WriteLetters { log: LogId, frees_space: bool, exceeds_limit: bool } => "WriteLetters",
+        /// Between nodes: reads the first of these letters, or without `with_records` only their notices.
+        ReadLetters { log: LogId, offsets: Vec<Offset>, with_records: bool } => "ReadLetters",
+        /// Between nodes: gives a Kafka client no records, because another node has one for it that must be alone.
+        Reserve(Reservation) => "ReserveMember",
+        /// Points the dead letters of one queue to the `copies` of deleted logs: each has the deleted log, its copy, and the end
+        /// of what was copied. Needs `alter` on the cluster. The log's leader answers.
+        Relink { group: String, log: LogId, copies: Vec<(LogId, (LogId, Offset))> } => "RelinkLetters",
+        /// Between nodes: asks where a log with letters may have gaps, and whether it has the letters at `offsets`. `known` is
+        /// the last answer. The log's leader answers.
+        CheckLetters { log: LogId, known: Option<LetterGaps>, offsets: Vec<Offset> } => "CheckLetters",
+    }
+
+    /// Name of the request in errors and logs.
+    pub const fn name(&self);
 }
 
 /// The parameters of [`QueueRequest::Reserve`].
@@ -383,30 +394,6 @@ impl QueueInfo {
 }
 
 impl QueueRequest {
-    /// Name of the request in errors and logs.
-    #[must_use]
-    pub const fn name(&self) -> &'static str {
-        match self {
-            Self::Configure { .. } => "ConfigureShareGroup",
-            Self::Subscribe { .. } => "Subscribe",
-            Self::Take(_) => "Take",
-            Self::Acknowledge { .. } => "Acknowledge",
-            Self::List => "ListShareGroups",
-            Self::Describe { .. } => "DescribeShareGroup",
-            Self::Reset { .. } => "ResetQueues",
-            Self::Settle { .. } => "SettleDeadLetters",
-            Self::Delete { .. } => "DeleteShareGroup",
-            Self::Manage { .. } => "ManageQueues",
-            Self::DeadLetters { .. } => "ListDeadLetters",
-            Self::Restore { .. } => "RestoreQueue",
-            Self::WriteLetters { .. } => "WriteLetters",
-            Self::ReadLetters { .. } => "ReadLetters",
-            Self::Reserve(_) => "ReserveMember",
-            Self::Relink { .. } => "RelinkLetters",
-            Self::CheckLetters { .. } => "CheckLetters",
-        }
-    }
-
     /// Whether the request changes a group or a queue. A lost `Take` does not count: its locks expire, and its
     /// acknowledgements can be repeated.
     #[must_use]

@@ -5,30 +5,36 @@
 use bincode::{Decode, Encode};
 use serde::Serialize;
 
+use crate::enum_table::enum_table;
 use crate::ids::{Generation, GroupId, LogId, Offset, ProducerEpoch, ProducerId, TimestampMs};
 
 /// Most items in one page of a list. A shorter page is the last one.
 pub const TRANSACTIONS_PER_ANSWER_MAX: usize = 1000;
 
-/// A request about transactions. Add new variants at the end only, because their order is the encoding.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[expect(missing_docs, reason = "the comments of the requests explain the fields")]
-pub enum TransactionRequest {
-    /// Returns a page of the transactional ids of one coordinator, by name. Its leader answers. Without `with_idle`,
-    /// the page has only ids whose transaction is open or ending.
-    List { coordinator: GroupId, with_idle: bool, after: Option<String> },
-    /// Describes one transactional id. The leader of its coordinator answers.
-    Describe { id: String },
-    /// Aborts the transaction with this [number](TransactionSummary::number) if it is open, and fences its producer. The
-    /// leader of the coordinator answers when all partitions have the outcome. Fails if the transaction may have committed.
-    Abort { id: String, number: u64 },
-    /// Returns a page of the open transactions in the logs of one raft group, by log and first offset. Its leader answers.
-    Open { group: GroupId, selection: OpenSelection, after: Option<(LogId, Offset)> },
-    /// Aborts the [copied](Owner::Copied) transaction of `producer` in one log. Its leader answers. A missing one is not
-    /// an error.
-    AbortCopied { log: LogId, producer: ProducerId },
-    /// Returns the oldest open transaction of the logs that the answering node leads: one page, the oldest first.
-    Held,
+enum_table! {
+    /// A request about transactions. Add new variants at the end only, because their order is the encoding.
+    #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+    #[expect(missing_docs, reason = "the comments of the requests explain the fields")]
+    pub enum TransactionRequest {
+        /// Returns a page of the transactional ids of one coordinator, by name. Its leader answers. Without `with_idle`,
+        /// the page has only ids whose transaction is open or ending.
+        List { coordinator: GroupId, with_idle: bool, after: Option<String> } => "ListTransactions",
+        /// Describes one transactional id. The leader of its coordinator answers.
+        Describe { id: String } => "DescribeTransaction",
+        /// Aborts the transaction with this [number](TransactionSummary::number) if it is open, and fences its producer. The
+        /// leader of the coordinator answers when all partitions have the outcome. Fails if the transaction may have committed.
+        Abort { id: String, number: u64 } => "AbortTransaction",
+        /// Returns a page of the open transactions in the logs of one raft group, by log and first offset. Its leader answers.
+        Open { group: GroupId, selection: OpenSelection, after: Option<(LogId, Offset)> } => "ListOpenRecords",
+        /// Aborts the [copied](Owner::Copied) transaction of `producer` in one log. Its leader answers. A missing one is not
+        /// an error.
+        AbortCopied { log: LogId, producer: ProducerId } => "AbortCopiedTransaction",
+        /// Returns the oldest open transaction of the logs that the answering node leads: one page, the oldest first.
+        Held => "ListHeldPartitions",
+    }
+
+    /// Name of the request in errors and logs.
+    pub const fn name(&self);
 }
 
 /// Which open transactions [`TransactionRequest::Open`] returns.
@@ -51,41 +57,30 @@ pub enum TransactionAnswer {
     Open(Vec<OpenRecords>),
 }
 
-/// Where the transaction of a transactional id is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum TransactionStatus {
-    /// The producer has begun none since it was initialized.
-    Empty,
-    /// It is not decided.
-    Open,
-    /// It is committed, and some partitions may lack the outcome.
-    Committing,
-    /// It is aborted, and some partitions may lack the outcome.
-    Aborting,
-    /// The last one was committed.
-    Committed,
-    /// The last one was aborted.
-    Aborted,
-}
-
-impl TransactionStatus {
-    /// All states.
-    pub const ALL: [Self; 6] =
-        [Self::Empty, Self::Open, Self::Committing, Self::Aborting, Self::Committed, Self::Aborted];
+enum_table! {
+    /// Where the transaction of a transactional id is.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum TransactionStatus {
+        /// The producer has begun none since it was initialized.
+        Empty => "empty",
+        /// It is not decided.
+        Open => "open",
+        /// It is committed, and some partitions may lack the outcome.
+        Committing => "committing",
+        /// It is aborted, and some partitions may lack the outcome.
+        Aborting => "aborting",
+        /// The last one was committed.
+        Committed => "committed",
+        /// The last one was aborted.
+        Aborted => "aborted",
+    }
 
     /// The name for people, and in JSON.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Empty => "empty",
-            Self::Open => "open",
-            Self::Committing => "committing",
-            Self::Aborting => "aborting",
-            Self::Committed => "committed",
-            Self::Aborted => "aborted",
-        }
-    }
+    pub const fn name(self);
+
+    /// All states.
+    pub const ALL: [Self; 6];
 }
 
 /// A transactional id in a list.
@@ -166,19 +161,6 @@ impl OpenRecords {
 }
 
 impl TransactionRequest {
-    /// Name of the request in errors and logs.
-    #[must_use]
-    pub const fn name(&self) -> &'static str {
-        match self {
-            Self::List { .. } => "ListTransactions",
-            Self::Describe { .. } => "DescribeTransaction",
-            Self::Abort { .. } => "AbortTransaction",
-            Self::Open { .. } => "ListOpenRecords",
-            Self::AbortCopied { .. } => "AbortCopiedTransaction",
-            Self::Held => "ListHeldPartitions",
-        }
-    }
-
     /// Whether the request changes a transaction.
     #[must_use]
     pub const fn has_side_effects(&self) -> bool {

@@ -11,6 +11,7 @@ use std::fmt;
 use bincode::{Decode, Encode};
 use serde::Serialize;
 
+use crate::enum_table::enum_table;
 use crate::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, QueueId, TimestampMs};
 
 /// Seconds between two [samples](Sample) of the last hour.
@@ -393,37 +394,27 @@ pub struct StuckQueues {
     pub reason: String,
 }
 
-/// Why a work queue is stuck. Add new variants at the end only.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum StuckCause {
-    /// It cannot write its dead letters.
-    DeadLetters,
-    /// It cannot read its log.
-    Unreadable,
-    /// It is at its limit of unfinished records.
-    Full,
-    /// Workers have held all its locks for minutes, while other records were deliverable.
-    AllLocked,
-    /// No worker has taken or held a record of its subscription for minutes, while records were deliverable.
-    NoWorker,
-}
-
-impl StuckCause {
-    /// All causes.
-    pub const ALL: [Self; 5] =
-        [Self::DeadLetters, Self::Unreadable, Self::Full, Self::AllLocked, Self::NoWorker];
+enum_table! {
+    /// Why a work queue is stuck. Add new variants at the end only.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+    #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+    #[serde(rename_all = "snake_case")]
+    pub enum StuckCause {
+        /// It cannot write its dead letters.
+        DeadLetters => "dead_letters",
+        /// It cannot read its log.
+        Unreadable => "unreadable",
+        /// It is at its limit of unfinished records.
+        Full => "full",
+        /// Workers have held all its locks for minutes, while other records were deliverable.
+        AllLocked => "all_locked",
+        /// No worker has taken or held a record of its subscription for minutes, while records were deliverable.
+        NoWorker => "no_worker",
+    }
 
     /// The stable name in JSON and in the labels of metrics.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::DeadLetters => "dead_letters",
-            Self::Unreadable => "unreadable",
-            Self::Full => "full",
-            Self::AllLocked => "all_locked",
-            Self::NoWorker => "no_worker",
-        }
-    }
+    pub const fn name(self);
+
+    /// All causes.
+    pub const ALL: [Self; 5];
 }
