@@ -12,6 +12,39 @@ use super::writer::Writer;
 /// First flexible version of an API that has none.
 const NEVER: i16 = i16::MAX;
 
+/// Declares an enum with one message of each API.
+macro_rules! message_enum {
+    ($name:ident $doc:literal $($key:literal $api:ident $message:ident)+) => {
+        #[doc = $doc]
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub enum $name {
+            $(#[doc = concat!(stringify!($name), " of API ", $key, ".")] $api($message),)+
+        }
+
+        impl $name {
+            /// The API of the message.
+            #[must_use]
+            pub const fn api(&self) -> ApiKey {
+                match self {
+                    $(Self::$api(_) => ApiKey::$api,)+
+                }
+            }
+
+            pub(super) fn read(api: ApiKey, from: &mut Reader, version: i16) -> Result<Self, DecodeError> {
+                match api {
+                    $(ApiKey::$api => Field::read(from, version).map(Self::$api),)+
+                }
+            }
+
+            pub(super) fn write(&self, to: &mut Writer, version: i16) {
+                match self {
+                    $(Self::$api(message) => message.write(to, version),)+
+                }
+            }
+        }
+    };
+}
+
 macro_rules! apis {
     ($($key:literal $api:ident $request:ident $response:ident $first:literal..=$last:literal $flexible:expr;)+) => {
         /// An API, that is, a kind of request.
@@ -65,61 +98,8 @@ macro_rules! apis {
             }
         }
 
-        /// A decoded request.
-        #[derive(Clone, Debug, PartialEq, Eq)]
-        pub enum Request {
-            $(#[doc = concat!("Request of API ", $key, ".")] $api($request),)+
-        }
-
-        impl Request {
-            /// The API of the request.
-            #[must_use]
-            pub const fn api(&self) -> ApiKey {
-                match self {
-                    $(Self::$api(_) => ApiKey::$api,)+
-                }
-            }
-
-            pub(super) fn read(api: ApiKey, from: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-                match api {
-                    $(ApiKey::$api => Field::read(from, version).map(Self::$api),)+
-                }
-            }
-
-            pub(super) fn write(&self, to: &mut Writer, version: i16) {
-                match self {
-                    $(Self::$api(request) => request.write(to, version),)+
-                }
-            }
-        }
-
-        /// A response to encode.
-        #[derive(Clone, Debug, PartialEq, Eq)]
-        pub enum Response {
-            $(#[doc = concat!("Response of API ", $key, ".")] $api($response),)+
-        }
-
-        impl Response {
-            /// The API of the response.
-            #[must_use]
-            pub const fn api(&self) -> ApiKey {
-                match self {
-                    $(Self::$api(_) => ApiKey::$api,)+
-                }
-            }
-
-            pub(super) fn read(api: ApiKey, from: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-                match api {
-                    $(ApiKey::$api => Field::read(from, version).map(Self::$api),)+
-                }
-            }
-
-            pub(super) fn write(&self, to: &mut Writer, version: i16) {
-                match self {
-                    $(Self::$api(response) => response.write(to, version),)+
-                }
-            }
-        }
+        message_enum!(Request "A decoded request." $($key $api $request)+);
+        message_enum!(Response "A response to encode." $($key $api $response)+);
 
         #[cfg(test)]
         pub(super) fn compare_all_with_kafka_protocol() {

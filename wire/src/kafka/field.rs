@@ -34,15 +34,22 @@ macro_rules! integers {
 
 integers!(i8 i16 i32 i64 u16 u64 u128);
 
-impl Field for FloatBits {
-    fn read(from: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        u64::read(from, version).map(Self)
-    }
+/// These types are encoded like the value that they wrap.
+macro_rules! newtypes {
+    ($($type:ident)+) => {$(
+        impl Field for $type {
+            fn read(from: &mut Reader, version: i16) -> Result<Self, DecodeError> {
+                Field::read(from, version).map(Self)
+            }
 
-    fn write(&self, to: &mut Writer, version: i16) {
-        self.0.write(to, version);
-    }
+            fn write(&self, to: &mut Writer, version: i16) {
+                self.0.write(to, version);
+            }
+        }
+    )+};
 }
+
+newtypes!(ChannelUuid ErrorCode FloatBits Secret);
 
 impl Field for bool {
     fn read(from: &mut Reader, _: i16) -> Result<Self, DecodeError> {
@@ -51,26 +58,6 @@ impl Field for bool {
 
     fn write(&self, to: &mut Writer, _: i16) {
         to.put(&[u8::from(*self)]);
-    }
-}
-
-impl Field for ErrorCode {
-    fn read(from: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        i16::read(from, version).map(Self)
-    }
-
-    fn write(&self, to: &mut Writer, version: i16) {
-        self.0.write(to, version);
-    }
-}
-
-impl Field for ChannelUuid {
-    fn read(from: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        u128::read(from, version).map(Self)
-    }
-
-    fn write(&self, to: &mut Writer, version: i16) {
-        self.0.write(to, version);
     }
 }
 
@@ -122,16 +109,6 @@ impl Field for Batches {
 
     fn write(&self, to: &mut Writer, _: i16) {
         to.put_pieces(&self.0);
-    }
-}
-
-impl Field for Secret {
-    fn read(from: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        Bytes::read(from, version).map(Self)
-    }
-
-    fn write(&self, to: &mut Writer, version: i16) {
-        self.0.write(to, version);
     }
 }
 
