@@ -27,15 +27,12 @@ use std::io::{self, ErrorKind};
 
 use tidelog_wire::ids::{Chain, Offset, TimestampMs};
 
-use super::compaction::{CompactionError, ServedCopy};
 use super::error::{LogError, ReadError};
 use super::recovery::actions::Recovery;
 use super::recovery::files::Listed;
 use super::segments::{Inspection, Segment, SegmentFacts};
-use super::sessions::{Ended, Session};
 use super::shared::LogShared;
 use crate::classifier::table::{MarkSide, RecoveryAction, Seen};
-use crate::invariants::{BrokenLog, Contradiction};
 use crate::locks::Arc;
 use crate::segment;
 use crate::segment::footer::Footer;
@@ -263,22 +260,12 @@ impl LogShared {
         let path = self.path.join(segment::file_name(base));
         self.core.open_files.open(self.core.storage.as_ref(), (self.id, base), self.session, &path)
     }
-}
 
-impl Session for LogShared {
-    fn end(&self, how: Ended) {
-        Self::end(self, how);
-    }
-
-    fn is_removed(&self) -> bool {
-        Self::is_removed(self)
-    }
-
-    fn holds(&self, checked: Result<(), Contradiction>) -> Result<(), BrokenLog> {
-        Self::holds(self, checked)
-    }
-
-    fn inspect_again(&self, base: Offset) -> Result<bool, ReadError> {
+    /// Checks again a segment that its writer could not seal because some frames could not be read.
+    /// If a segment is active, unsynced or known to be damaged, checks only its header, unless that is
+    /// already marked as damaged. Returns whether the segment was checked completely, or its header was
+    /// rewritten.
+    pub(crate) fn inspect_again(&self, base: Offset) -> Result<bool, ReadError> {
         let (segment, next) = {
             let mut view = self.view();
             let end = view.end;
@@ -302,11 +289,9 @@ impl Session for LogShared {
         Ok(true)
     }
 
-    fn serve_copy(&self, at: Offset) -> Result<Option<ServedCopy>, CompactionError> {
-        ServedCopy::open(self, at)
-    }
-
-    fn inspect_all(&self) -> Result<(), ReadError> {
+    /// Checks every segment that was not used yet. Returns the error of the first unusable one; all
+    /// others are checked too.
+    pub(crate) fn inspect_all(&self) -> Result<(), ReadError> {
         let mut outcome = Ok(());
         let mut at = self.view().start;
         loop {

@@ -17,7 +17,7 @@ use tidelog_wire::ids::LogId;
 use super::error::LogError;
 use super::recovery::actions::{Recovered, Standing};
 use super::recovery::report::LogRecovery;
-use super::sessions::{Ended, Removal, Reservation, Session};
+use super::sessions::{Ended, Removal, Reservation};
 use super::shared::{LogShared, View};
 use super::writing::writer::LogWriter;
 use crate::checkpoint::LogConfig;
@@ -73,9 +73,7 @@ impl DataDirectory {
         if recovered.report.read_only.is_some() {
             shared.fence();
         }
-        let session: Arc<dyn Session> = Arc::<LogShared>::clone(&shared);
-        self.core.sessions.opened(log, shared.session, &session);
-        drop(session);
+        self.core.sessions.opened(log, shared.session, &shared);
         if !recovered.trimmed.is_empty() {
             self.core.retention.release_files(log, &recovered.trimmed);
             self.core.unlink_unnamed_of(log);

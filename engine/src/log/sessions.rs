@@ -9,40 +9,12 @@
 //! Each session has a unique number. Caches of its files use it as part of their key.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
-use tidelog_wire::ids::{LogId, Offset, Partition};
+use tidelog_wire::ids::{LogId, Partition};
 
-use super::compaction::{CompactionError, ServedCopy};
-use super::error::ReadError;
-use crate::invariants::{BrokenLog, Contradiction};
+use super::shared::LogShared;
 use crate::locks::atomic::{AtomicU64, Ordering};
 use crate::locks::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-
-/// An open log, as seen by the engine.
-pub(crate) trait Session: fmt::Debug + Send + Sync {
-    /// Invalidates all handles of the session.
-    fn end(&self, how: Ended);
-
-    /// Whether the log was removed.
-    fn is_removed(&self) -> bool;
-
-    /// Fences the log if a check of an invariant has failed.
-    fn holds(&self, checked: Result<(), Contradiction>) -> Result<(), BrokenLog>;
-
-    /// Checks every segment that was not used yet. Returns the error of the first unusable one; all
-    /// others are checked too.
-    fn inspect_all(&self) -> Result<(), ReadError>;
-
-    /// Checks again a segment that its writer could not seal because some frames could not be read.
-    /// If a segment is active, unsynced or known to be damaged, checks only its header, unless that is
-    /// already marked as damaged. Returns whether the segment was checked completely, or its header was
-    /// rewritten.
-    fn inspect_again(&self, base: Offset) -> Result<bool, ReadError>;
-
-    /// Opens the sealed segment that contains `at` for a merge on another replica.
-    fn serve_copy(&self, at: Offset) -> Result<Option<ServedCopy>, CompactionError>;
-}
 
 /// How the session of a log ended. All of its handles are invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +42,7 @@ struct SessionState {
     /// Number of removals in progress. The log cannot be opened before they end.
     removers: u32,
     /// The latest session and its number.
-    latest: Option<(u64, Weak<dyn Session>)>,
+    latest: Option<(u64, Weak<LogShared>)>,
 }
 
 /// The logs that are open or still have readers.
@@ -115,7 +87,7 @@ impl LogSessions {
     }
 
     /// Registers the writer of a log that the caller has reserved. Ends the previous session.
-    pub(crate) fn opened(&self, log: LogId, number: u64, session: &Arc<dyn Session>) {
+    pub(crate) fn opened(&self, log: LogId, number: u64, session: &Arc<LogShared>) {
         let latest = Some((number, Arc::downgrade(session)));
         let before = self.logs().insert(log, SessionState { taken: Taken::Open, removers: 0, latest });
         debug_assert!(
@@ -144,7 +116,7 @@ impl LogSessions {
     }
 
     /// The latest session of a log, if it has any handle.
-    pub(crate) fn latest(&self, log: LogId) -> Option<Arc<dyn Session>> {
+    pub(crate) fn latest(&self, log: LogId) -> Option<Arc<LogShared>> {
         self.logs().get(&log).and_then(SessionState::session)
     }
 
@@ -175,7 +147,7 @@ impl LogSessions {
 }
 
 impl SessionState {
-    fn session(&self) -> Option<Arc<dyn Session>> {
+    fn session(&self) -> Option<Arc<LogShared>> {
         self.latest.as_ref()?.1.upgrade()
     }
 }
@@ -204,7 +176,7 @@ pub(crate) struct Removal<'a> {
     sessions: &'a LogSessions,
     log: LogId,
     /// The latest session, if it has any handle.
-    pub(crate) latest: Option<Arc<dyn Session>>,
+    pub(crate) latest: Option<Arc<LogShared>>,
 }
 
 impl Drop for Removal<'_> {

@@ -145,7 +145,7 @@ impl Engine {
     /// # Errors
     /// [`CompactionError::Read`]: the file cannot be opened, or its header is damaged.
     pub fn serve_copy(&self, log: LogId, at: Offset) -> Result<Option<ServedCopy>, CompactionError> {
-        self.core.sessions.latest(log).map_or(Ok(None), |shared| shared.serve_copy(at))
+        self.core.sessions.latest(log).map_or(Ok(None), |shared| ServedCopy::open(&shared, at))
     }
 
     fn active_file(&self, log: LogId, base: Offset, state: &LogState) -> Result<SegmentFile, LogError> {

@@ -21,7 +21,6 @@ use crate::log::ReadBatches;
 use crate::log::damage::Hole;
 use crate::log::error::ReadError;
 use crate::log::segments::Segment;
-use crate::log::sessions::Session as _;
 use crate::log::shared::{LogShared, View};
 use crate::segment;
 use crate::segment::batches::{READ_BYTES_MIN, Span, Taken, read_batches, take_batches};

@@ -29,7 +29,6 @@ use crate::locks::Arc;
 use crate::log::compaction::Compacted;
 use crate::log::error::ReadError;
 use crate::log::segments::Segment;
-use crate::log::sessions::Session as _;
 use crate::log::writing::writer::LogWriter;
 use crate::segment;
 use crate::segment::sealed::load_sealed;
