@@ -39,6 +39,8 @@ mod reading;
 #[cfg(feature = "remote")]
 pub mod remote;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use archive::{Archive, Check};
 pub use backup::{Backup, BackupLog, StoredBackup};
 pub use checkpoints::{CHECKPOINTS_KEPT, FoundCheckpoint};
@@ -54,3 +56,8 @@ pub use names::{
 pub use objects::memory::MemoryObjects;
 pub use objects::{Answer, ObjectError, ObjectInfo, Objects};
 pub use reading::{ArchiveReader, ArchivedRead};
+
+/// Locks `mutex`, also if it is poisoned.
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

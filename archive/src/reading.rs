@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -36,6 +36,7 @@ use tidelog_wire::lengths::narrow;
 use crate::archive::Archive;
 use crate::digest::Digest;
 use crate::error::ArchiveError;
+use crate::locked;
 use crate::manifest::Manifest;
 use crate::names::{ArchivedSegment, PIECE_BYTES};
 use crate::objects::ObjectError;
@@ -227,7 +228,7 @@ impl Shared {
             return Err(listing.lacks(log, before, from));
         };
         let mut opened = self.open(segment).await?;
-        let known = self.places().get(&(*segment, from)).copied();
+        let known = locked(&self.places).get(&(*segment, from)).copied();
         let is_sequential = known.is_some() || from == segment.base;
         let place = match known {
             Some(position) => FramePlace { offset: from, position },
@@ -250,8 +251,8 @@ impl Shared {
         let bytes_max = bytes_max.min(READ_BYTES_MAX);
         let read =
             self.complete(&mut opened, |reader, file| reader.read(file, place, bytes_max, until)).await?;
-        self.places().pop(&(*segment, from));
-        self.places().put((*segment, read.next.offset), read.next.position);
+        locked(&self.places).pop(&(*segment, from));
+        locked(&self.places).put((*segment, read.next.offset), read.next.position);
         Ok(ArchivedRead { batches: read.batches, next: read.next.offset })
     }
 
@@ -263,12 +264,12 @@ impl Shared {
     }
 
     async fn index(&self, opened: &mut Opened) -> Result<Arc<SealedIndex>, ArchiveError> {
-        let known = self.indexes().get(&opened.segment).cloned();
+        let known = locked(&self.indexes).get(&opened.segment).cloned();
         if let Some(index) = known {
             return Ok(index);
         }
         let index = Arc::new(self.complete(opened, |reader, file| reader.index(file)).await?);
-        self.indexes().put(opened.segment, Arc::clone(&index));
+        locked(&self.indexes).put(opened.segment, Arc::clone(&index));
         Ok(index)
     }
 
@@ -332,14 +333,6 @@ impl Shared {
         if let Some(segment) = self.listings.forget(log, offset) {
             self.fetcher.forget(&segment);
         }
-    }
-
-    fn indexes(&self) -> MutexGuard<'_, LruCache<ArchivedSegment, Arc<SealedIndex>>> {
-        self.indexes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn places(&self) -> MutexGuard<'_, LruCache<(ArchivedSegment, Offset), Position>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -21,6 +21,11 @@ pub(crate) use provider::sync::{Condvar, Mutex, MutexGuard, RwLock, atomic};
 pub(crate) use provider::thread::{Scope, scope};
 pub(crate) use std::sync::{Arc, OnceLock, PoisonError, TryLockError, Weak};
 
+/// Locks `mutex`, also if it is poisoned.
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Starts a scoped thread. Fails if the operating system cannot create one.
 #[cfg(not(feature = "interleave"))]
 pub(crate) fn spawn_in<'scope>(

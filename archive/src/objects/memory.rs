@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use tidelog_wire::lengths::wide;
 
 use super::{Answer, ObjectError, ObjectInfo, Objects};
+use crate::locked;
 
 /// An object store in memory. Clones share the same objects.
 #[derive(Clone, Debug, Default)]
@@ -22,12 +23,8 @@ impl MemoryObjects {
         Self::default()
     }
 
-    fn locked(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
-        self.objects.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn read(&self, name: &str, bytes_max: u64) -> Result<Bytes, ObjectError> {
-        let objects = self.locked();
+        let objects = locked(&self.objects);
         let content = objects.get(name).ok_or_else(|| ObjectError::Missing { object: name.to_owned() })?;
         let len = wide(content.len());
         if len > bytes_max {
@@ -39,7 +36,7 @@ impl MemoryObjects {
 
 impl Objects for MemoryObjects {
     fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Answer<'a, ()> {
-        self.locked().insert(name.to_owned(), content);
+        locked(&self.objects).insert(name.to_owned(), content);
         Box::pin(ready(Ok(())))
     }
 
@@ -48,14 +45,14 @@ impl Objects for MemoryObjects {
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {
-        let objects = self.locked();
+        let objects = locked(&self.objects);
         let from = objects.range(prefix.to_owned()..).take_while(|(name, _)| name.starts_with(prefix));
         let listed = from.map(|(name, content)| ObjectInfo { name: name.clone(), len: wide(content.len()) });
         Box::pin(ready(Ok(listed.collect())))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
-        self.locked().remove(name);
+        locked(&self.objects).remove(name);
         Box::pin(ready(Ok(())))
     }
 }

@@ -7,7 +7,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use lru::LruCache;
@@ -15,6 +15,7 @@ use tidelog_engine::storage::{EntryKind, File, OpenMode, Position, Storage, is_g
 use tidelog_wire::lengths::wide;
 
 use crate::error::ArchiveError;
+use crate::locked;
 use crate::names::ArchivedSegment;
 
 /// Suffix of the files in the cache.
@@ -76,13 +77,9 @@ impl Cache {
         &self.dir
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Opens a cached piece.
     pub(super) fn get(&self, id: &PieceId) -> Option<Arc<dyn File>> {
-        let path = self.state().files.get(id)?.path.clone();
+        let path = locked(&self.state).files.get(id)?.path.clone();
         match self.storage.open(&path, OpenMode::Read) {
             Ok(file) => Some(file),
             Err(error) => {
@@ -95,7 +92,7 @@ impl Cache {
 
     /// Whether a piece is in the cache.
     pub(super) fn has(&self, id: &PieceId) -> bool {
-        self.state().files.get(id).is_some()
+        locked(&self.state).files.get(id).is_some()
     }
 
     /// Caches a piece, unless the limit or the disk prevents it.
@@ -111,7 +108,7 @@ impl Cache {
         }
         let file = CachedFile { path, len };
         {
-            let mut state = self.state();
+            let mut state = locked(&self.state);
             // Another thread may have cached the same piece meanwhile.
             if written.is_ok() && state.files.get(&id).is_none() {
                 state.files.put(id, file);
@@ -126,7 +123,7 @@ impl Cache {
     fn reserve(&self, len: u64) -> Option<PathBuf> {
         loop {
             let oldest = {
-                let mut state = self.state();
+                let mut state = locked(&self.state);
                 let bytes = state.bytes.saturating_add(len);
                 if bytes <= self.bytes_max {
                     state.bytes = bytes;
@@ -142,7 +139,7 @@ impl Cache {
 
     /// Removes a piece, for example because it is damaged.
     pub(super) fn remove(&self, id: &PieceId) {
-        let removed = self.state().files.pop(id);
+        let removed = locked(&self.state).files.pop(id);
         if let Some(file) = removed {
             self.unlink(&file);
         }
@@ -159,7 +156,7 @@ impl Cache {
                 tracing::warn!(path = %file.path.display(), %error, "a file stays in the cache of archived records");
             }
             Ok(()) | Err(_) => {
-                let mut state = self.state();
+                let mut state = locked(&self.state);
                 state.bytes = state.bytes.saturating_sub(file.len);
             }
         }

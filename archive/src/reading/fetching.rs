@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -22,6 +22,7 @@ use tokio::sync::Semaphore;
 use super::cache::{Cache, PieceId};
 use crate::archive::Archive;
 use crate::error::ArchiveError;
+use crate::locked;
 use crate::manifest::Manifest;
 use crate::names::ArchivedSegment;
 
@@ -85,10 +86,6 @@ impl Fetcher {
         Self { source: Source { archive, permits, ..self.source.clone() }, running: Mutex::default() }
     }
 
-    fn running(&self) -> MutexGuard<'_, Running> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The manifest of a segment.
     pub(super) async fn manifest(&self, segment: &ArchivedSegment) -> Result<Arc<Manifest>, ArchiveError> {
         self.source.manifest(segment).await
@@ -96,13 +93,13 @@ impl Fetcher {
 
     /// Forgets the manifest of a segment that was removed.
     pub(super) fn forget(&self, segment: &ArchivedSegment) {
-        self.source.manifests().pop(segment);
+        locked(&self.source.manifests).pop(segment);
     }
 
     /// A verified piece from the archive.
     pub(super) async fn piece(&self, piece: PieceId) -> Result<Bytes, ArchiveError> {
         let fetch = {
-            let mut running = self.running();
+            let mut running = locked(&self.running);
             running.fetches.retain(|_, fetch| fetch.upgrade().is_some());
             let known = running.fetches.get(&piece).and_then(WeakShared::upgrade);
             // An earlier failure of a fetch ahead says nothing about now.
@@ -121,7 +118,7 @@ impl Fetcher {
     /// being fetched.
     pub(super) fn ahead(&self, piece: PieceId) {
         let fetch = {
-            let mut running = self.running();
+            let mut running = locked(&self.running);
             let is_known = running.fetches.get(&piece).and_then(WeakShared::upgrade).is_some();
             if is_known || self.source.cache.has(&piece) || running.ahead.len() >= AHEAD_MAX {
                 return;
@@ -139,7 +136,7 @@ impl Fetcher {
     /// this.
     pub(super) fn advance(&self) {
         let fetches: Vec<Shared<Fetch>> = {
-            let mut running = self.running();
+            let mut running = locked(&self.running);
             running.reads += 1;
             running.ahead.iter().map(|ahead| ahead.fetch.clone()).collect()
         };
@@ -147,7 +144,7 @@ impl Fetcher {
         for fetch in fetches {
             fetch.now_or_never();
         }
-        let mut running = self.running();
+        let mut running = locked(&self.running);
         let now = running.reads;
         let is_needed = |ahead: &Ahead| now.saturating_sub(ahead.begun) < READS_UNTIL_ABANDONED;
         running.ahead.retain(|ahead| ahead.fetch.peek().is_none() && is_needed(ahead));
@@ -165,17 +162,13 @@ impl Running {
 }
 
 impl Source {
-    fn manifests(&self) -> MutexGuard<'_, LruCache<ArchivedSegment, Arc<Manifest>>> {
-        self.manifests.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn manifest(&self, segment: &ArchivedSegment) -> Result<Arc<Manifest>, ArchiveError> {
-        let known = self.manifests().get(segment).cloned();
+        let known = locked(&self.manifests).get(segment).cloned();
         if let Some(manifest) = known {
             return Ok(manifest);
         }
         let manifest = Arc::new(self.archive.manifest(segment).await?);
-        self.manifests().put(*segment, Arc::clone(&manifest));
+        locked(&self.manifests).put(*segment, Arc::clone(&manifest));
         Ok(manifest)
     }
 

@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use lru::LruCache;
 use tidelog_engine::log::LogReader;
@@ -24,6 +24,7 @@ use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset, TimestampMs};
 use crate::archive::Archive;
 use crate::error::ArchiveError;
 use crate::history::Inclusion;
+use crate::locked;
 use crate::manifest::Manifest;
 use crate::names::ArchivedSegment;
 
@@ -126,7 +127,7 @@ impl Listing {
     }
 
     pub(super) fn newest(&self) -> MutexGuard<'_, BTreeMap<ArchivedSegment, TimestampMs>> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.newest)
     }
 }
 
@@ -160,10 +161,6 @@ impl Default for Listings {
 }
 
 impl Listings {
-    fn known(&self) -> MutexGuard<'_, LruCache<LogId, CachedListing>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The segments of a log, which should contain the records just below `until`.
     pub(super) async fn get(
         &self,
@@ -172,7 +169,7 @@ impl Listings {
         before: Option<&Before>,
         until: Offset,
     ) -> Result<Arc<Listing>, ArchiveError> {
-        if let Some(known) = self.known().get_mut(&log).filter(|known| known.answers(before)) {
+        if let Some(known) = locked(&self.known).get_mut(&log).filter(|known| known.answers(before)) {
             let last = until.get().checked_sub(1).map(Offset);
             if last.is_some_and(|last| known.listing.find(last).is_some()) {
                 return Ok(Arc::clone(&known.listing));
@@ -200,7 +197,7 @@ impl Listings {
             }
             None => archive.segments(log).await?,
         };
-        let mut known = self.known();
+        let mut known = locked(&self.known);
         let mut newest = known.get(&log).map(|known| known.listing.newest().clone()).unwrap_or_default();
         newest.retain(|segment, _| segments.binary_search(segment).is_ok());
         let listing = Arc::new(Listing { segments, newest: Mutex::new(newest) });
@@ -211,7 +208,7 @@ impl Listings {
 
     /// Repeats the listing of a log at its next use. Returns the segment that contained `offset`.
     pub(super) fn forget(&self, log: LogId, offset: Offset) -> Option<ArchivedSegment> {
-        let known = self.known().pop(&log)?;
+        let known = locked(&self.known).pop(&log)?;
         known.listing.find(offset).map(|(segment, _)| *segment)
     }
 }

@@ -25,7 +25,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use crate::locks::atomic::{AtomicBool, AtomicU64, Ordering};
-use crate::locks::{Arc, Mutex, PoisonError, TryLockError};
+use crate::locks::{Arc, Mutex, TryLockError, locked};
 use crate::storage::{OpenMode, Position, Storage};
 
 /// Length of the mark at the beginning of a complete reserve.
@@ -190,7 +190,7 @@ impl DiskReserve {
     /// from when that operation began. Returns whether the operation should be retried: the reserve
     /// was released now or since then.
     fn give_reserve(&self, before: u64) -> bool {
-        let changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let changing = locked(&self.changing);
         if self.given.load(Ordering::Acquire) != before {
             return true;
         }

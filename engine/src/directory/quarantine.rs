@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use tidelog_wire::ids::TimestampMs;
 
-use crate::locks::{Mutex, MutexGuard, PoisonError};
+use crate::locks::{Mutex, locked};
 use crate::storage::moving::{RefusedRange, Unreadable, copy_range, copy_to, kind_of, remove_tree, tree};
 use crate::storage::salvage::Salvage;
 use crate::storage::{
@@ -163,7 +163,7 @@ impl Quarantine {
         why: &str,
         now: TimestampMs,
     ) -> Result<Quarantined, QuarantineError> {
-        let mut own = self.own();
+        let mut own = locked(&self.own);
         let source = Salvage::new(storage.open(path, OpenMode::Read).map_err(failed(path, "read"))?);
         let end = source.len().map_err(failed(path, "read"))?.min(to.get());
         let bytes = end.saturating_sub(from.get());
@@ -200,7 +200,7 @@ impl Quarantine {
         why: &str,
         now: TimestampMs,
     ) -> Result<Quarantined, QuarantineError> {
-        let mut own = self.own();
+        let mut own = locked(&self.own);
         let target = self.next_path(storage, path, now, &mut own)?;
         self.write_note(storage, &target, &format!("moved whole from {}", path.display()), why)?;
         let copied = self.rename_or_copy(storage, path, &target).map_err(failed(path, "move a file"))?;
@@ -296,10 +296,6 @@ impl Quarantine {
             tracing::warn!(%error, "cannot enforce the limits of the quarantine; retrying with the next piece");
             Vec::new()
         })
-    }
-
-    fn own(&self) -> MutexGuard<'_, Own> {
-        self.own.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Evicts the oldest pieces while the total size is too large, and returns them. Pieces created

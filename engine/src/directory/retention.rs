@@ -21,7 +21,7 @@ use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use crate::checkpoint::store::KEPT;
 use crate::checkpoint::{Checkpoint, EntryId};
-use crate::locks::{Condvar, Mutex, MutexGuard, PoisonError};
+use crate::locks::{Condvar, Mutex, MutexGuard, PoisonError, locked};
 use crate::storage::open_files::SegmentKey;
 
 /// What one kept checkpoint names.
@@ -106,17 +106,13 @@ pub(crate) struct FileRetention {
 }
 
 impl FileRetention {
-    fn state(&self) -> MutexGuard<'_, RetentionState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Locks the state. Waits first until no file for which `concern` returns true is being
     /// unlinked.
     fn after_unlinking(
         &self,
         concern: impl Fn(SegmentKey, Offset) -> bool,
     ) -> MutexGuard<'_, RetentionState> {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         while state.unlinking.iter().any(|(key, end)| concern(*key, *end)) {
             state = self.unlinked.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
@@ -127,7 +123,7 @@ impl FileRetention {
     /// checkpoints to keep, newest first.
     pub(crate) fn named(&self, checkpoint: &Checkpoint, kept: usize) -> Vec<EntryId> {
         let logs = ranges(checkpoint);
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         state.writes_in_doubt.remove(&checkpoint.group);
         let known = state.named.entry(checkpoint.group).or_default();
         known.retain(|named| named.entry != checkpoint.applied);
@@ -141,13 +137,13 @@ impl FileRetention {
     /// The offset below which every kept checkpoint has only sealed segments of the log. `None` if one of them
     /// does not have the log, or cannot be read.
     pub(crate) fn sealed_end(&self, log: LogId) -> Option<Offset> {
-        self.state().sealed_end(log)
+        locked(&self.state).sealed_end(log)
     }
 
     /// Whether the newest checkpoint of a log has frames in this segment, and has it as the active one.
     pub(crate) fn is_active_in_newest(&self, (log, base): SegmentKey) -> bool {
         let has_frames = |named: &Named| named.logs.get(&log).is_some_and(|(_, end)| base < *end);
-        let state = self.state();
+        let state = locked(&self.state);
         let mut newest = state.named.values().filter_map(|kept| kept.first());
         newest.any(|named| named.sealed.get(&log) == Some(&base) && has_frames(named))
     }
@@ -155,7 +151,7 @@ impl FileRetention {
     /// Begins to replace a segment by a compacted one. `None` if a pin names it, or if a kept checkpoint has it
     /// as the segment that takes appends.
     pub(crate) fn begin_replacement(&self, (log, base): SegmentKey, end: Offset) -> Option<Replacement<'_>> {
-        let (mut state, key) = (self.state(), (log, base));
+        let (mut state, key) = (locked(&self.state), (log, base));
         let is_busy = state.pins.values().any(|pinned| pinned.names(key, end))
             || state.unlinking.contains_key(&key)
             || state.released.contains_key(&key)
@@ -169,14 +165,14 @@ impl FileRetention {
 
     /// Forgets a group that has no checkpoints any more.
     pub(crate) fn forget(&self, group: GroupId) {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         state.named.remove(&group);
         state.writes_in_doubt.remove(&group);
     }
 
     /// Forgets the checkpoints of a group that are newer than `entry`.
     pub(crate) fn forget_newer(&self, group: GroupId, entry: EntryId) {
-        if let Some(known) = self.state().named.get_mut(&group) {
+        if let Some(known) = locked(&self.state).named.get_mut(&group) {
             known.retain(|named| named.entry <= entry);
         }
     }
@@ -184,23 +180,23 @@ impl FileRetention {
     /// Registers that a checkpoint of the group failed to be written but may exist. Nothing is
     /// unlinked until one succeeds.
     pub(crate) fn mark_write_in_doubt(&self, group: GroupId) {
-        self.state().writes_in_doubt.insert(group);
+        locked(&self.state).writes_in_doubt.insert(group);
     }
 
     /// Registers that a checkpoint could not be read. It may name logs that were not opened, so
     /// these are kept.
     pub(crate) fn mark_unreadable_checkpoint(&self) {
-        self.state().has_unreadable_checkpoint = true;
+        locked(&self.state).has_unreadable_checkpoint = true;
     }
 
     /// Sets whether all logs that were not opened are kept, whatever the checkpoints name.
     pub(crate) fn hold_unopened(&self, held: bool) {
-        self.state().unopened_held = held;
+        locked(&self.state).unopened_held = held;
     }
 
     /// The kept checkpoints that name `log`.
     pub(crate) fn naming(&self, log: LogId) -> Vec<(GroupId, EntryId)> {
-        let state = self.state();
+        let state = locked(&self.state);
         let groups = state.named.iter();
         groups
             .flat_map(|(group, known)| known.iter().map(|named| (*group, named)))
@@ -210,7 +206,7 @@ impl FileRetention {
     }
 
     pub(crate) fn found_on_disk(&self, logs: &[LogId]) {
-        self.state().unopened.extend(logs);
+        locked(&self.state).unopened.extend(logs);
     }
 
     /// Registers that a log is being opened. Its files are no longer released.
@@ -226,7 +222,7 @@ impl FileRetention {
     /// Releases files of a log, given by base and end offset. They are unlinked once nothing names
     /// them.
     pub(crate) fn release_files(&self, log: LogId, files: &[(Offset, Offset)]) {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         state.released.extend(files.iter().map(|(base, end)| ((log, *base), *end)));
     }
 
@@ -249,13 +245,13 @@ impl FileRetention {
     }
 
     pub(super) fn unpin(&self, number: u64) {
-        self.state().pins.remove(&number);
+        locked(&self.state).pins.remove(&number);
     }
 
     /// Logs on disk that were not opened and that no kept checkpoint and no pin names. Empty if
     /// this cannot be determined.
     pub(crate) fn orphans(&self) -> Vec<LogId> {
-        let state = self.state();
+        let state = locked(&self.state);
         state.unopened.iter().filter(|log| state.is_orphan(**log)).copied().collect()
     }
 
@@ -263,7 +259,7 @@ impl FileRetention {
     /// Skips files that another thread is unlinking, since a new file may get the same name before
     /// a second thread reaches it.
     pub(super) fn take_due(&self, keys: impl RangeBounds<SegmentKey>) -> Due<'_> {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         let due: Vec<(SegmentKey, Offset)> = state
             .released
             .range(keys)
@@ -280,7 +276,7 @@ impl FileRetention {
     /// Finishes the unlinking of a file. If it failed, `stays` is the end offset of the file, which
     /// is released again.
     pub(super) fn unlink_done(&self, key: SegmentKey, stays: Option<Offset>) {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         state.unlinking.remove(&key);
         if let Some(end) = stays {
             state.released.insert(key, end);
@@ -293,7 +289,7 @@ impl FileRetention {
     /// registers it first. It then finds a stable set of files: either all of them or those that
     /// remain.
     pub(crate) fn release_orphan(&self, log: LogId, files: &[(Offset, Offset)]) {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         if state.is_orphan(log) {
             state.released.extend(files.iter().map(|(base, end)| ((log, *base), *end)));
         }
@@ -402,6 +398,6 @@ mod tests {
         keep.release_files(log, &[(Offset(0), Offset(5))]);
         drop(keep.take_due(..));
         keep.opened(log);
-        assert!(keep.state().unlinking.is_empty());
+        assert!(locked(&keep.state).unlinking.is_empty());
     }
 }

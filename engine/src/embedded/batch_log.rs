@@ -11,7 +11,7 @@ use super::error::EmbeddedError;
 use super::group_commit::{Group, Pending, Queue};
 use super::{removal, starts};
 use crate::checkpoint::{LogCheckpoint, LogConfig};
-use crate::locks::{Arc, Mutex, MutexGuard, PoisonError};
+use crate::locks::{Arc, Mutex, MutexGuard, locked};
 use crate::log::compaction::Compacted;
 use crate::log::recovery::embedded::recover_embedded;
 use crate::log::shared::LogShared;
@@ -237,7 +237,7 @@ impl BatchLog {
 
     fn raise_start(&self, to: Offset) -> Result<(), EmbeddedError> {
         // One trim at a time, or a recorded start could be recorded lower again.
-        let trimming = self.inner.trimming.lock().unwrap_or_else(PoisonError::into_inner);
+        let trimming = locked(&self.inner.trimming);
         self.make_durable()?;
         // Other threads append while this writes and syncs the record.
         let known = self.known_with_start(to)?;
@@ -301,7 +301,7 @@ impl BatchLog {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.inner.state)
     }
 
     fn write(&self, state: &mut State, batch: &Batch, now: TimestampMs) -> Result<Appended, EmbeddedError> {

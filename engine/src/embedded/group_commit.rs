@@ -26,7 +26,7 @@ use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{LogId, TimestampMs};
 
 use super::error::EmbeddedError;
-use crate::locks::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use crate::locks::{Arc, Condvar, Mutex, PoisonError, locked};
 use crate::log::{AppendError, Appended, SyncError};
 
 /// Wakers kept for later threads.
@@ -124,7 +124,7 @@ impl Queue {
                 waker.sleep().unwrap_or(Err(AppendError::Fenced { log: self.log }.into()))
             }
         };
-        let mut waiting = self.waiting();
+        let mut waiting = locked(&self.waiting);
         if waiting.spare_wakers.len() < SPARE_WAKERS_MAX {
             waiting.spare_wakers.push(waker);
         }
@@ -133,7 +133,7 @@ impl Queue {
 
     /// Puts a request into the queue. Returns whether the calling thread leads.
     fn enter(&self, batch: Option<(&Batch, TimestampMs)>) -> (Arc<Waker>, bool) {
-        let mut waiting = self.waiting();
+        let mut waiting = locked(&self.waiting);
         let waker = waiting.spare_wakers.pop().unwrap_or_default();
         let batch = batch.map(|(batch, now)| (batch.clone(), now));
         waiting.pending.push(Pending { batch, outcome: None, waker: Arc::clone(&waker) });
@@ -152,14 +152,10 @@ impl Queue {
     }
 
     fn group(&self) -> Group<'_> {
-        let mut waiting = self.waiting();
+        let mut waiting = locked(&self.waiting);
         let next = std::mem::take(&mut waiting.spare_list);
         let pending = std::mem::replace(&mut waiting.pending, next);
         Group { queue: self, pending, was_panicking: std::thread::panicking() }
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -171,7 +167,7 @@ impl Drop for Group<'_> {
             let outcome = pending.outcome.filter(|outcome| !panicking || outcome.is_err());
             pending.waker.wake(Wake::Done(outcome.unwrap_or_else(|| Err(self.queue.unknown()))));
         }
-        let mut waiting = self.queue.waiting();
+        let mut waiting = locked(&self.queue.waiting);
         waiting.spare_list = std::mem::take(&mut self.pending);
         let next = waiting.pending.first().map(|pending| Arc::clone(&pending.waker));
         waiting.has_leader = next.is_some();
@@ -184,7 +180,7 @@ impl Drop for Group<'_> {
 
 impl Waker {
     fn wake(&self, wake: Wake) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = locked(&self.state);
         state.wake = Some(wake);
         let is_asleep = state.is_asleep;
         drop(state);
@@ -196,7 +192,7 @@ impl Waker {
 
     /// Sleeps until the thread is woken. `None`: it leads.
     fn sleep(&self) -> Option<Outcome> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = locked(&self.state);
         loop {
             state.is_asleep = state.wake.is_none();
             match state.wake.take() {

@@ -37,7 +37,7 @@ use crate::checkpoint::{
     Checkpoint, CheckpointError, CheckpointFault, EntryId, LogCheckpoint, LogConfig, LogState, Members,
 };
 use crate::core::Core;
-use crate::locks::{Arc, Mutex, MutexGuard, PoisonError};
+use crate::locks::{Arc, Mutex, locked};
 use crate::log::compaction::Compacted;
 use crate::log::{LogError, LogRecovery, LogWriter};
 use crate::producers::ProducerTable;
@@ -80,13 +80,9 @@ impl LogStarts {
         Self { core: Arc::clone(core), state: Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, Starts> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Registers that the removal of a log has begun or ended.
     pub(super) fn set_leaving(&self, log: LogId, leaving: bool) {
-        let mut starts = self.state();
+        let mut starts = locked(&self.state);
         if leaving {
             starts.leaving.insert(log)
         } else {
@@ -96,7 +92,7 @@ impl LogStarts {
 
     /// Whether the removal of a log is not finished.
     pub(super) fn is_leaving(&self, log: LogId) -> bool {
-        self.state().leaving.contains(&log)
+        locked(&self.state).leaving.contains(&log)
     }
 
     /// Loads the recorded starts when the engine opens. If that fails, opening a log tries again
@@ -109,13 +105,13 @@ impl LogStarts {
 
     /// Loads the recorded starts unless that was done.
     pub(super) fn are_known(&self) -> Result<(), CheckpointError> {
-        self.load(&mut self.state())
+        self.load(&mut locked(&self.state))
     }
 
     /// The state that the last trim recorded. The caller has reserved the log: until then its last
     /// writer may still trim.
     pub(super) fn known(&self, log: LogId) -> Result<LogState, LogError> {
-        let mut starts = self.state();
+        let mut starts = locked(&self.state);
         if !starts.unlisted.is_empty() && !starts.logs.contains_key(&log) {
             let failed = |source| LogError::Io { path: self.core.log_dir(log), action: "list", source };
             self.take_from_files(&mut starts, log).map_err(failed)?;
@@ -281,7 +277,7 @@ impl LogStarts {
             return Ok(());
         }
         let known = {
-            let starts = self.state();
+            let starts = locked(&self.state);
             starts.logs.get(&writer.log()).is_some_and(|known| known.damage == damage)
         };
         if known {
@@ -300,7 +296,7 @@ impl LogStarts {
 
     /// Records where a log starts, unless the log is being removed.
     pub(super) fn record(&self, mut log: LogCheckpoint) -> Result<(), EmbeddedError> {
-        let mut starts = self.state();
+        let mut starts = locked(&self.state);
         if self.core.sessions.latest(log.log).is_some_and(|latest| latest.is_removed()) {
             return Err(LogError::Removed { log: log.log }.into());
         }
@@ -333,7 +329,7 @@ impl LogStarts {
 
     /// Removes a log from every kept checkpoint.
     pub(crate) fn forget(&self, log: LogId) -> Result<(), CheckpointError> {
-        let mut starts = self.state();
+        let mut starts = locked(&self.state);
         self.load(&mut starts)?;
         let known = starts.logs.remove(&log).is_some() || !self.core.retention.naming(log).is_empty();
         (0..if known { KEPT } else { 0 }).try_for_each(|_| self.write(&mut starts))

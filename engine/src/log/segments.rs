@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use tidelog_wire::ids::{Offset, TimestampMs};
 
-use crate::locks::{Arc, Mutex, MutexGuard, PoisonError};
+use crate::locks::{Arc, Mutex, MutexGuard, locked};
 use crate::segment;
 use crate::segment::state::SegmentState;
 use crate::segment::summary::Summary;
@@ -74,7 +74,7 @@ impl Segment {
     }
 
     pub(crate) fn facts(&self) -> MutexGuard<'_, SegmentFacts> {
-        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.facts)
     }
 }
 

@@ -14,7 +14,7 @@ use tidelog_wire::ids::{LogId, Partition};
 
 use super::shared::LogShared;
 use crate::locks::atomic::{AtomicU64, Ordering};
-use crate::locks::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use crate::locks::{Arc, Mutex, Weak, locked};
 
 /// How the session of a log ended. All of its handles are invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,10 +53,6 @@ pub(crate) struct LogSessions {
 }
 
 impl LogSessions {
-    fn logs(&self) -> MutexGuard<'_, BTreeMap<LogId, SessionState>> {
-        self.logs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns a new session number.
     pub(crate) fn number(&self) -> u64 {
         self.openings.fetch_add(1, Ordering::SeqCst)
@@ -65,7 +61,7 @@ impl LogSessions {
     /// Reserves the log for a caller that is about to open it. Returns `None` if it is open or
     /// being opened.
     pub(crate) fn reserve(&self, log: LogId) -> Option<Reservation<'_>> {
-        let mut logs = self.logs();
+        let mut logs = locked(&self.logs);
         let known = logs.entry(log).or_default();
         if known.taken != Taken::No || known.removers > 0 {
             return None;
@@ -77,7 +73,7 @@ impl LogSessions {
     /// Prevents the log from being opened while the caller removes it. Returns `None` if it is just
     /// being opened, since its files are then in use.
     pub(crate) fn remove(&self, log: LogId) -> Option<Removal<'_>> {
-        let mut logs = self.logs();
+        let mut logs = locked(&self.logs);
         let known = logs.entry(log).or_default();
         if known.taken == Taken::Reserved {
             return None;
@@ -89,7 +85,7 @@ impl LogSessions {
     /// Registers the writer of a log that the caller has reserved. Ends the previous session.
     pub(crate) fn opened(&self, log: LogId, number: u64, session: &Arc<LogShared>) {
         let latest = Some((number, Arc::downgrade(session)));
-        let before = self.logs().insert(log, SessionState { taken: Taken::Open, removers: 0, latest });
+        let before = locked(&self.logs).insert(log, SessionState { taken: Taken::Open, removers: 0, latest });
         debug_assert!(
             before.as_ref().is_none_or(|known| known.removers == 0),
             "no removal begins while log {log} is reserved"
@@ -102,7 +98,7 @@ impl LogSessions {
 
     /// Registers that the writer of a session was dropped. The log may be opened again.
     pub(crate) fn closed(&self, log: LogId, number: u64) {
-        let mut logs = self.logs();
+        let mut logs = locked(&self.logs);
         let known = logs.get_mut(&log);
         if let Some(known) = known.filter(|known| known.latest.as_ref().is_some_and(|(of, _)| *of == number))
         {
@@ -112,18 +108,18 @@ impl LogSessions {
 
     /// Registers that the last handle of a session was dropped.
     pub(crate) fn left(&self, log: LogId) {
-        forget_unused(&mut self.logs(), log);
+        forget_unused(&mut locked(&self.logs), log);
     }
 
     /// The latest session of a log, if it has any handle.
     pub(crate) fn latest(&self, log: LogId) -> Option<Arc<LogShared>> {
-        self.logs().get(&log).and_then(SessionState::session)
+        locked(&self.logs).get(&log).and_then(SessionState::session)
     }
 
     /// Runs `work` if the session `number` has a writer, and prevents the log from being closed or removed
     /// meanwhile.
     pub(crate) fn while_open<T>(&self, log: LogId, number: u64, work: impl FnOnce() -> T) -> Option<T> {
-        let logs = self.logs();
+        let logs = locked(&self.logs);
         let is_open = logs.get(&log).is_some_and(|known| {
             let is_latest = known.latest.as_ref().is_some_and(|(of, _)| *of == number);
             known.taken == Taken::Open && known.removers == 0 && is_latest
@@ -136,7 +132,7 @@ impl LogSessions {
     /// Runs `work` if the log is not open, and prevents it from being opened meanwhile. `work` is
     /// told whether no other log of the generation is open either, since they share a directory.
     pub(crate) fn unless_taken(&self, log: LogId, work: impl FnOnce(bool)) {
-        let logs = self.logs();
+        let logs = locked(&self.logs);
         if logs.get(&log).is_none_or(|known| known.taken == Taken::No) {
             let from_first = logs.range(LogId { partition: Partition(0), ..log }..);
             let mut same_generation = from_first.take_while(|(other, _)| other.generation == log.generation);
@@ -162,7 +158,7 @@ pub(crate) struct Reservation<'a> {
 
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        let mut logs = self.sessions.logs();
+        let mut logs = locked(&self.sessions.logs);
         if let Some(known) = logs.get_mut(&self.log).filter(|known| known.taken == Taken::Reserved) {
             known.taken = Taken::No;
         }
@@ -183,7 +179,7 @@ impl Drop for Removal<'_> {
     fn drop(&mut self) {
         // Before the lock is taken: this may drop the last handle, which takes the lock.
         self.latest = None;
-        let mut logs = self.sessions.logs();
+        let mut logs = locked(&self.sessions.logs);
         if let Some(known) = logs.get_mut(&self.log) {
             known.removers -= 1;
         }

@@ -18,7 +18,7 @@ use crate::classifier::table::Mode;
 use crate::core::Core;
 use crate::invariants::{BrokenLog, Contradiction};
 use crate::locks::atomic::{AtomicBool, Ordering};
-use crate::locks::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use crate::locks::{Arc, Mutex, MutexGuard, OnceLock, locked};
 use crate::segment::LogTag;
 use crate::storage::{create_dir_below, create_dir_durably, sync_parents};
 use crate::transactions::LogTransactions;
@@ -134,7 +134,7 @@ impl LogShared {
     }
 
     pub(crate) fn view(&self) -> MutexGuard<'_, View> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.view)
     }
 
     /// Notifies waiting readers that more records are visible. Under consensus the callbacks run
@@ -215,13 +215,13 @@ impl LogShared {
     /// succeed, and must not be trusted before the first one has fenced the log. Take this lock
     /// before any other lock of this struct.
     pub(crate) fn syncing(&self) -> MutexGuard<'_, ()> {
-        self.syncing.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.syncing)
     }
 
     /// Lets only one thread repair segments below the durable mark. Take this lock before any other
     /// lock of this struct.
     pub(crate) fn mending(&self) -> MutexGuard<'_, ()> {
-        self.mending.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.mending)
     }
 
     /// Creates the directory of the log. Under consensus, the next [`LogShared::sync_dir`] syncs its parents: all groups of
@@ -231,7 +231,7 @@ impl LogShared {
         match self.core.mode {
             Mode::Embedded => create_dir_durably(storage, base, &self.path),
             Mode::Consensus => {
-                self.dir.lock().unwrap_or_else(PoisonError::into_inner).is_new = true;
+                locked(&self.dir).is_new = true;
                 create_dir_below(storage, base, &self.path)
             }
         }
@@ -239,19 +239,19 @@ impl LogShared {
 
     /// Registers a new file. Its name is durable only after a sync of the directory.
     pub(crate) fn file_created(&self) {
-        let mut dir = self.dir.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut dir = locked(&self.dir);
         dir.created = dir.created.wrapping_add(1);
     }
 
     /// Whether the directory has names that are not durable yet.
     pub(crate) fn dir_dirty(&self) -> bool {
-        let dir = self.dir.lock().unwrap_or_else(PoisonError::into_inner);
+        let dir = locked(&self.dir);
         dir.created != dir.durable
     }
 
     /// Syncs the directory if it has new names, and its parents if it is new itself.
     pub(crate) fn sync_dir(&self) -> io::Result<()> {
-        let DirSync { created, durable, is_new } = *self.dir.lock().unwrap_or_else(PoisonError::into_inner);
+        let DirSync { created, durable, is_new } = *locked(&self.dir);
         if created == durable {
             return Ok(());
         }
@@ -259,7 +259,7 @@ impl LogShared {
         if is_new {
             sync_parents(self.core.storage.as_ref(), &self.core.data_dir, &self.path)?;
         }
-        let mut dir = self.dir.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut dir = locked(&self.dir);
         // The directory is created once, before its first file.
         (dir.durable, dir.is_new) = (dir.durable.max(created), false);
         Ok(())
@@ -267,12 +267,12 @@ impl LogShared {
 
     /// How far this replica has compacted the log.
     pub(crate) fn compacted(&self) -> MutexGuard<'_, Compacted> {
-        self.compacted.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.compacted)
     }
 
     pub(crate) fn mark_damaged(&self, range: Range<Offset>) {
         self.refusals.end(&range);
-        let news = self.damage.lock().unwrap_or_else(PoisonError::into_inner).mark(range.clone());
+        let news = locked(&self.damage).mark(range.clone());
         if news {
             tracing::error!(log = %self.id, start = %range.start, end = %range.end, "offsets are damaged on this node");
         }
@@ -291,25 +291,25 @@ impl LogShared {
     }
 
     pub(crate) fn damage_at(&self, offset: Offset) -> Option<Range<Offset>> {
-        self.damage.lock().unwrap_or_else(PoisonError::into_inner).at(offset)
+        locked(&self.damage).at(offset)
     }
 
     /// The damaged ranges from the log start on.
     pub(crate) fn damage(&self) -> Vec<Range<Offset>> {
         let start = self.view().start;
-        let mut damage = self.damage.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut damage = locked(&self.damage).clone();
         damage.forget_below(start);
         damage.ranges()
     }
 
     /// The first offset of each segment whose header needs a copy (`super::headers`). Their records are readable.
     pub(super) fn bad_headers(&self) -> MutexGuard<'_, Damage> {
-        self.bad_headers.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.bad_headers)
     }
 
     /// The damaged ranges of all segments, also those before the log start, and [`LogShared::bad_headers`].
     pub(crate) fn file_damage(&self) -> Vec<Range<Offset>> {
-        let mut damage = self.damage.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut damage = locked(&self.damage).clone();
         let headers = self.bad_headers().ranges();
         for first in headers {
             damage.mark(first);
@@ -320,13 +320,13 @@ impl LogShared {
     /// Forgets the damage in offsets that have a new file, and returns it.
     pub(crate) fn forget_damage(&self, offsets: &Range<Offset>) -> Vec<Range<Offset>> {
         let headers = self.bad_headers().forget(offsets);
-        let records = self.damage.lock().unwrap_or_else(PoisonError::into_inner).forget(offsets);
+        let records = locked(&self.damage).forget(offsets);
         if records.is_empty() { headers } else { records }
     }
 
     pub(crate) fn forget_damage_of_removed_segments(&self) {
         let first = self.view().first_kept();
-        self.damage.lock().unwrap_or_else(PoisonError::into_inner).forget_below(first);
+        locked(&self.damage).forget_below(first);
         self.bad_headers().forget_below(first);
     }
 }

@@ -8,7 +8,7 @@ use tidelog_wire::ids::Offset;
 
 use super::wake::Wake;
 use crate::embedded::BatchLog;
-use crate::locks::{Arc, Mutex, PoisonError, RwLock, Weak};
+use crate::locks::{Arc, Mutex, PoisonError, RwLock, Weak, locked};
 use crate::log::{LogReader, Subscription, Visible};
 
 /// Gives readers access to a log until it is closed.
@@ -45,7 +45,7 @@ impl Readers {
 
     /// Lets [`Readers::close`] wake a follower.
     pub(super) fn register(&self, follower: &Arc<Wake>) {
-        let mut followers = self.followers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut followers = locked(&self.followers);
         followers.retain(|follower| follower.strong_count() > 0);
         followers.push(Arc::downgrade(follower));
     }
@@ -72,7 +72,7 @@ impl Readers {
             };
             *access = Access::Closed { end };
         }
-        let followers = std::mem::take(&mut *self.followers.lock().unwrap_or_else(PoisonError::into_inner));
+        let followers = std::mem::take(&mut *locked(&self.followers));
         followers.iter().filter_map(Weak::upgrade).for_each(|follower| follower.wake_now());
         true
     }

@@ -3,7 +3,7 @@
 use std::task::Waker;
 use std::time::Duration;
 
-use crate::locks::{Condvar, Mutex, MutexGuard, PoisonError};
+use crate::locks::{Condvar, Mutex, PoisonError, locked};
 
 /// Wakes one reader. A wake after [`Wake::arm`] is never lost, even if the reader does not sleep
 /// yet.
@@ -22,14 +22,10 @@ struct State {
 }
 
 impl Wake {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Begins a new wait and returns its number. `task` is woken at its end, if the reader is a
     /// task.
     pub(super) fn arm(&self, task: Option<Waker>) -> u64 {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         let wait = state.wait.wrapping_add(1);
         *state = State { wait, is_woken: false, task };
         wait
@@ -47,7 +43,7 @@ impl Wake {
 
     fn wake_if(&self, is_meant: impl FnOnce(u64) -> bool) {
         let task = {
-            let mut state = self.state();
+            let mut state = locked(&self.state);
             if !is_meant(state.wait) {
                 return;
             }
@@ -62,7 +58,7 @@ impl Wake {
 
     /// Sleeps until the reader is woken, for `limit` at most. Returns whether it was woken.
     pub(super) fn sleep(&self, limit: Option<Duration>) -> bool {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         match limit {
             None => {
                 while !state.is_woken {

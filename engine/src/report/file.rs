@@ -20,7 +20,7 @@ use tidelog_wire::lengths::wide;
 use super::{RecoveryCounts, RecoveryReport};
 use crate::classifier::table::Mode;
 use crate::directory::identity::Identity;
-use crate::locks::{Arc, Mutex, PoisonError};
+use crate::locks::{Arc, Mutex, locked};
 use crate::log::LogRecovery;
 use crate::log::recovery::report::Phase;
 use crate::storage::{File, OpenMode, Position, Storage, create_dir_durably};
@@ -83,7 +83,7 @@ impl ReportFile {
         durably: bool,
         report: impl FnOnce() -> RecoveryReport,
     ) -> bool {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = locked(&self.state);
         if !state.failed
             && let Err(error) = self.write(&mut state, lines, durably, report)
         {

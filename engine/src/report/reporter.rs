@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::file::ReportFile;
 use super::{DirectoryFinding, RecoveryCounts, RecoveryReport};
-use crate::locks::{Mutex, MutexGuard, PoisonError};
+use crate::locks::{Mutex, locked};
 use crate::log::LogRecovery;
 
 /// Limit of logs with their own entry. Later ones are only part of the sums.
@@ -22,29 +22,25 @@ impl Reporter {
         Self { report: Mutex::new(report), file }
     }
 
-    fn state(&self) -> MutexGuard<'_, RecoveryReport> {
-        self.report.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Everything found so far.
     pub(crate) fn report(&self) -> RecoveryReport {
-        self.state().clone()
+        locked(&self.report).clone()
     }
 
     pub(crate) fn counts(&self) -> RecoveryCounts {
-        self.state().counts
+        locked(&self.report).counts
     }
 
     /// Adds a finding about the data directory as a whole.
     pub(crate) fn note(&self, row: &'static str, path: PathBuf, said: impl Into<String>) {
         let finding = DirectoryFinding { row, path, said: said.into() };
         tracing::warn!(row, path = %finding.path.display(), said = finding.said, "found in the data directory");
-        self.state().found(finding);
+        locked(&self.report).found(finding);
     }
 
     /// Counts table rows that applied without a finding.
     pub(crate) fn decided(&self, rows: impl IntoIterator<Item = &'static str>) {
-        let mut report = self.state();
+        let mut report = locked(&self.report);
         for row in rows {
             *report.rows.entry(row).or_default() += 1;
         }
@@ -52,7 +48,7 @@ impl Reporter {
 
     /// Registers that the data directory is open. Writes its findings to the file, if there are any.
     pub(crate) fn opened(&self, took: Vec<(&'static str, u64)>) {
-        let mut report = self.state();
+        let mut report = locked(&self.report);
         report.took = took;
         let is_clean = report.findings.is_empty();
         drop(report);
@@ -63,7 +59,7 @@ impl Reporter {
 
     /// Registers an opened log.
     pub(crate) fn log_recovered(&self, recovery: &LogRecovery) {
-        let mut report = self.state();
+        let mut report = locked(&self.report);
         report.logs_opened += 1;
         report.counts.add(recovery);
         if !recovery.is_clean() {
@@ -79,7 +75,7 @@ impl Reporter {
         if !late.is_clean() {
             self.file.append_log(&late, || self.report());
         }
-        let mut report = self.state();
+        let mut report = locked(&self.report);
         report.counts.add(&late);
         // The latest entry of that log, which may have been opened several times.
         match report.logs.iter_mut().rev().find(|known| known.log == late.log) {

@@ -18,7 +18,7 @@ use tidelog_wire::ids::{LogId, Offset};
 
 use super::salvage::Salvage;
 use super::{OpenMode, Storage};
-use crate::locks::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use crate::locks::{Arc, Mutex, OnceLock, locked};
 use crate::segment::footer::IndexEntry;
 
 /// Log and base offset of a segment.
@@ -60,10 +60,6 @@ impl OpenFiles {
         Self(Mutex::new(State { files, changes: 0 }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the file at `path` and opens it if this session of the log has not opened it yet.
     pub(crate) fn open(
         &self,
@@ -75,10 +71,10 @@ impl OpenFiles {
         if let Some(open) = self.get((log, base), session) {
             return Ok(open);
         }
-        let changes = self.state().changes;
+        let changes = locked(&self.0).changes;
         let file = Arc::new(Salvage::new(storage.open(path, OpenMode::Read)?));
         let open = Arc::new(OpenSegment { file, index: OnceLock::new() });
-        let mut state = self.state();
+        let mut state = locked(&self.0);
         // Another file may have this name now.
         if state.changes != changes {
             return Ok(open);
@@ -92,7 +88,7 @@ impl OpenFiles {
 
     /// The file, if this session of the log has it open.
     pub(crate) fn get(&self, (log, base): SegmentKey, session: u64) -> Option<Arc<OpenSegment>> {
-        self.state().files.get(&(log, base, session)).cloned()
+        locked(&self.0).files.get(&(log, base, session)).cloned()
     }
 
     /// Closes one file. Called before its content or name changes.
@@ -106,7 +102,7 @@ impl OpenFiles {
     }
 
     fn close_where(&self, is_closed: impl Fn(&Key) -> bool) {
-        let mut state = self.state();
+        let mut state = locked(&self.0);
         state.changes = state.changes.wrapping_add(1);
         let keys: Vec<Key> = state.files.iter().map(|(key, _)| *key).filter(is_closed).collect();
         let closed: Vec<_> = keys.iter().filter_map(|key| state.files.pop(key)).collect();
@@ -117,7 +113,7 @@ impl OpenFiles {
 
     /// Closes the least recently used quarter of the files. Returns whether any was closed.
     pub(crate) fn close_oldest(&self) -> bool {
-        let mut state = self.state();
+        let mut state = locked(&self.0);
         let count = state.files.len().div_ceil(4);
         let closed: Vec<_> = (0..count).filter_map(|_| state.files.pop_lru()).collect();
         drop(state);
@@ -126,7 +122,7 @@ impl OpenFiles {
 
     /// Number of open files.
     pub(crate) fn len(&self) -> usize {
-        self.state().files.len()
+        locked(&self.0).files.len()
     }
 }
 

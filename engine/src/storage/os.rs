@@ -29,7 +29,7 @@ use rustix::process::{Resource, getrlimit};
 use super::{
     DirEntry, DirectoryLock, EntryKind, File, FileFacts, OpenMode, Position, Storage, is_gone, is_of_volume,
 };
-use crate::locks::{Arc, Mutex, MutexGuard, PoisonError};
+use crate::locks::{Arc, Mutex, locked};
 
 /// Mode of new directories.
 const DIRECTORY_MODE: u32 = 0o700;
@@ -159,12 +159,13 @@ impl Storage for OsStorage {
                 Err(rustix::io::Errno::WOULDBLOCK) => thread::sleep(LOCK_PAUSE),
                 done => {
                     done?;
-                    held_here().insert(id);
+                    locked(&HELD_HERE).insert(id);
                     return Ok(Box::new(OsLock { file, path: path.to_path_buf(), id }));
                 }
             }
         }
-        Err(if held_here().contains(&id) { ErrorKind::ResourceBusy } else { ErrorKind::WouldBlock }.into())
+        Err(if locked(&HELD_HERE).contains(&id) { ErrorKind::ResourceBusy } else { ErrorKind::WouldBlock }
+            .into())
     }
 }
 
@@ -266,10 +267,6 @@ fn behind(at: u64, moved: usize) -> io::Result<u64> {
 /// process holds an `flock`.
 static HELD_HERE: Mutex<BTreeSet<(u64, u64)>> = Mutex::new(BTreeSet::new());
 
-fn held_here() -> MutexGuard<'static, BTreeSet<(u64, u64)>> {
-    HELD_HERE.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// An `flock`. The kernel releases it when the descriptor is closed, also when the process is
 /// killed.
 #[derive(Debug)]
@@ -281,7 +278,7 @@ struct OsLock {
 
 impl Drop for OsLock {
     fn drop(&mut self) {
-        held_here().remove(&self.id);
+        locked(&HELD_HERE).remove(&self.id);
     }
 }
 

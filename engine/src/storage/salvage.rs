@@ -15,7 +15,7 @@ use tidelog_wire::lengths::wide;
 
 use super::io_errors::is_refusal;
 use super::{File, Position};
-use crate::locks::{Arc, Mutex, MutexGuard, PoisonError};
+use crate::locks::{Arc, Mutex, locked};
 
 /// Unit in which a failed read is repeated: the smallest block that a device reports as readable or
 /// not.
@@ -48,11 +48,7 @@ impl Salvage {
 
     /// All unreadable ranges, in rising order.
     pub(crate) fn all_refused(&self) -> Vec<Range<u64>> {
-        self.state().ranges.clone()
-    }
-
-    fn state(&self) -> MutexGuard<'_, Refused> {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.refused).ranges.clone()
     }
 
     fn read_in_blocks(&self, position: Position, buf: &mut [u8]) {
@@ -63,7 +59,7 @@ impl Salvage {
             let (block, behind) = rest.split_at_mut(tidelog_wire::lengths::narrow(step));
             if let Err(error) = self.file.read_at(Position(at), block) {
                 block.fill(PATTERN);
-                self.state().add(at..at + step, error.to_string());
+                locked(&self.refused).add(at..at + step, error.to_string());
             }
             rest = behind;
             at += step;
@@ -140,7 +136,7 @@ impl File for Salvage {
     }
 
     fn refused(&self, range: Range<u64>) -> Option<String> {
-        let refused = self.state();
+        let refused = locked(&self.refused);
         let hit = refused.ranges.iter().any(|known| known.start < range.end && range.start < known.end);
         if hit { refused.error.clone() } else { None }
     }

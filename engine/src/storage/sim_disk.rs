@@ -32,7 +32,7 @@ pub use chance::Decision;
 pub use fault::{Call, Failure, Fault, Lasting, Operation, Written};
 
 use super::{Position, Storage};
-use crate::locks::{Arc, Mutex, MutexGuard, PoisonError};
+use crate::locks::{Arc, Mutex, MutexGuard, locked};
 use chance::Chance;
 use contents::Style;
 use fault::{Faults, Struck};
@@ -101,7 +101,7 @@ impl SimDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     /// This disk as a shared [`Storage`].

@@ -27,7 +27,7 @@ use tidelog_wire::lengths::wide;
 use super::io_errors::not_opened;
 use super::{File, OpenMode, Position, Storage};
 use crate::locks::atomic::{AtomicBool, AtomicU64, Ordering};
-use crate::locks::{Arc, Mutex, MutexGuard, PoisonError, RwLock, TryLockError, Weak};
+use crate::locks::{Arc, Mutex, PoisonError, RwLock, TryLockError, Weak, locked};
 use crate::segment;
 use crate::storage::parallel::in_parallel;
 
@@ -67,13 +67,9 @@ impl WriterFiles {
         Self { budget: budget.max(1), threads, ring: Mutex::default(), sync_failed, written_bytes }
     }
 
-    fn ring(&self) -> MutexGuard<'_, Ring> {
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Number of open files.
     pub(crate) fn len(&self) -> usize {
-        self.ring().open.len()
+        locked(&self.ring).open.len()
     }
 
     /// Whether the sync of an idle file has failed. The kernel reports this once, so a sync through
@@ -91,12 +87,12 @@ impl WriterFiles {
 
     /// Closes some idle files. Returns whether any was closed.
     pub(crate) fn close_idle(&self) -> bool {
-        let idle = self.ring().idle();
+        let idle = locked(&self.ring).idle();
         in_parallel(self.threads, &idle, |file| file.close()).contains(&true)
     }
 
     fn opened(&self, file: &WriterFile) -> u64 {
-        let mut ring = self.ring();
+        let mut ring = locked(&self.ring);
         ring.last = ring.last.wrapping_add(1);
         let number = ring.last;
         ring.open.insert(number, Listed { file: Weak::clone(&file.this), used: Arc::clone(&file.used) });
@@ -104,7 +100,7 @@ impl WriterFiles {
     }
 
     fn closed(&self, number: u64) {
-        self.ring().open.remove(&number);
+        locked(&self.ring).open.remove(&number);
     }
 }
 
@@ -287,7 +283,7 @@ impl File for WriterFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = locked(&self.failed);
         if *failed {
             return Err(io::Error::other("an earlier sync of it failed"));
         }

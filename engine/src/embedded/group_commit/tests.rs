@@ -16,7 +16,7 @@ fn succeed(group: &mut Group<'_>) -> usize {
 
 /// Waits until `count` requests have joined behind the leader.
 fn wait_for(queue: &Queue, count: usize) {
-    while queue.waiting().pending.len() < count {
+    while locked(&queue.waiting).pending.len() < count {
         thread::yield_now();
     }
 }

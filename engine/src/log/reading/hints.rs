@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use tidelog_wire::ids::Offset;
 
-use crate::locks::{Mutex, PoisonError};
+use crate::locks::{Mutex, locked};
 use crate::storage::Position;
 
 /// Limit of remembered read positions.
@@ -26,13 +26,13 @@ pub(crate) struct Hints {
 
 impl Hints {
     pub(crate) fn take(&self, offset: Offset, base: Offset) -> Option<Position> {
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = locked(&self.recent);
         let at = recent.iter().position(|hint| hint.offset == offset && hint.base == base)?;
         recent.remove(at).map(|hint| hint.position)
     }
 
     pub(crate) fn put(&self, hint: Hint) {
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = locked(&self.recent);
         if recent.len() >= HINTS_MAX {
             recent.pop_front();
         }

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use tidelog_wire::ids::Offset;
 
-use crate::locks::{Mutex, MutexGuard, PoisonError};
+use crate::locks::{Mutex, locked};
 
 /// Most ranges of one log. The next read of a further one notes it again.
 const RANGES_MAX: usize = 16;
@@ -18,12 +18,8 @@ const RANGES_MAX: usize = 16;
 pub(crate) struct Refusals(Mutex<BTreeMap<Offset, Offset>>);
 
 impl Refusals {
-    fn known(&self) -> MutexGuard<'_, BTreeMap<Offset, Offset>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn note(&self, range: Range<Offset>) {
-        let mut known = self.known();
+        let mut known = locked(&self.0);
         if known.len() < RANGES_MAX {
             known.insert(range.start, range.end);
         }
@@ -31,12 +27,12 @@ impl Refusals {
 
     /// Ends the refusals that begin in `settled`.
     pub(crate) fn end(&self, settled: &Range<Offset>) {
-        self.known().retain(|start, _| !settled.contains(start));
+        locked(&self.0).retain(|start, _| !settled.contains(start));
     }
 
     /// The refusals in rising order. Forgets those that begin below `first`, which nobody can read again.
     pub(crate) fn since(&self, first: Offset) -> Vec<Range<Offset>> {
-        let mut known = self.known();
+        let mut known = locked(&self.0);
         known.retain(|start, _| *start >= first);
         known.iter().map(|(start, end)| *start..*end).collect()
     }

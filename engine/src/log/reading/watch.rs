@@ -16,7 +16,7 @@ use std::{fmt, mem};
 use tidelog_wire::ids::Offset;
 
 use crate::locks::atomic::{AtomicBool, Ordering};
-use crate::locks::{Arc, Mutex, MutexGuard, PoisonError};
+use crate::locks::{Arc, Mutex, locked};
 
 /// The end of the log as a reader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +82,7 @@ pub struct Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut waiting = self.watch.waiting();
+        let mut waiting = locked(&self.watch.waiting);
         let taken_back = waiting.who_see(self.visible).remove(&self.key);
         let deferred =
             waiting.deferred.extract_if(.., |(visible, key, _)| (*visible, *key) == (self.visible, self.key));
@@ -94,10 +94,6 @@ impl Drop for Subscription {
 }
 
 impl Watch {
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Registers `callback` to run when the visible end is above `offset`. Afterwards the caller
     /// must read the end again and call [`Watch::advanced`], so that no growth is missed.
     pub(crate) fn register(
@@ -106,7 +102,7 @@ impl Watch {
         offset: Offset,
         callback: Callback,
     ) -> Subscription {
-        let mut waiting = self.waiting();
+        let mut waiting = locked(&self.waiting);
         let key = (offset, waiting.next);
         waiting.next = waiting.next.wrapping_add(1);
         waiting.who_see(visible).insert(key, callback);
@@ -127,7 +123,7 @@ impl Watch {
     /// Like [`Watch::advanced`], but defers the callbacks to the next [`Watch::deliver`], because
     /// the caller holds locks that they may need.
     pub(crate) fn due(&self, visible: Visible, end: Offset) {
-        let mut waiting = self.waiting();
+        let mut waiting = locked(&self.waiting);
         let all = waiting.who_see(visible);
         if all.first_key_value().is_none_or(|((offset, _), _)| *offset >= end) {
             return;
@@ -142,7 +138,7 @@ impl Watch {
     /// commit.
     pub(crate) fn deliver(&self) {
         if self.any_deferred.load(Ordering::Acquire) {
-            let mut waiting = self.waiting();
+            let mut waiting = locked(&self.waiting);
             self.any_deferred.store(false, Ordering::Release);
             let due = mem::take(&mut waiting.deferred);
             drop(waiting);
@@ -154,7 +150,7 @@ impl Watch {
 
     /// Runs all callbacks. Later ones run immediately, because no more records will come.
     pub(crate) fn end(&self) {
-        let mut waiting = self.waiting();
+        let mut waiting = locked(&self.waiting);
         waiting.ended = true;
         let (appended, durable) = (mem::take(&mut waiting.appended), mem::take(&mut waiting.durable));
         let stable = mem::take(&mut waiting.stable);
