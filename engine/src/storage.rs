@@ -281,11 +281,7 @@ pub fn replace_file(storage: &dyn Storage, path: &Path, bytes: &[u8]) -> io::Res
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     let temporary = PathBuf::from(temporary);
-    match storage.remove(&temporary) {
-        Ok(()) => {}
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-    }
+    io_errors::if_there(storage.remove(&temporary))?;
     let file = storage.open(&temporary, OpenMode::CreateNew)?;
     let written = file.write_at(Position::ZERO, &[bytes]).and_then(|()| file.sync());
     drop(file);

@@ -100,10 +100,7 @@ impl Directory {
     /// Makes the names in `dir` and above durable.
     fn settle(&self, dir: &Path) -> io::Result<()> {
         for dir in dir.ancestors().take_while(|dir| dir.starts_with(&self.root)) {
-            match self.storage.sync_dir(dir) {
-                Err(error) if !is_gone(&error) => return Err(error),
-                Ok(()) | Err(_) => {}
-            }
+            unless_gone(self.storage.sync_dir(dir))?;
         }
         Ok(())
     }
@@ -146,10 +143,7 @@ impl Directory {
         self.check_root()?;
         let path = self.root.join(name);
         for path in [&path, &self.root.join(format!("{name}{UNFINISHED}"))] {
-            match self.storage.remove(path) {
-                Err(error) if !is_gone(&error) => return Err(error),
-                Ok(()) | Err(_) => {}
-            }
+            unless_gone(self.storage.remove(path))?;
         }
         // Removes directories that are empty now. One with files cannot be removed.
         let mut dir = parent(&path);
@@ -159,10 +153,7 @@ impl Directory {
                 Ok(()) | Err(_) => dir = parent(dir),
             }
         }
-        match self.storage.sync_dir(dir) {
-            Err(error) if !is_gone(&error) => Err(error),
-            Ok(()) | Err(_) => Ok(()),
-        }
+        unless_gone(self.storage.sync_dir(dir))
     }
 
     /// Runs an operation. Its result counts only if the archive is in place before and after it.
@@ -224,6 +215,11 @@ impl Directory {
         }
         ObjectError::Unavailable { object, said }
     }
+}
+
+/// A path that is gone is no error.
+fn unless_gone(done: io::Result<()>) -> io::Result<()> {
+    done.or_else(|error| if is_gone(&error) { Ok(()) } else { Err(error) })
 }
 
 impl Objects for Directory {

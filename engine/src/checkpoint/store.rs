@@ -14,6 +14,7 @@ use tidelog_wire::lengths::wide;
 use super::table::{self, CheckpointAction, Row, Seen};
 use super::{CHECKPOINT_BYTES_MAX, Checkpoint, CheckpointFault, EntryId};
 use crate::invariants::BrokenLog;
+use crate::storage::io_errors::if_there;
 use crate::storage::{EntryKind, OpenMode, Storage, create_dir_durably, read_whole, replace_file};
 
 /// Checkpoints kept per group.
@@ -139,13 +140,11 @@ fn parse_name(name: &str) -> Option<EntryId> {
 
 /// Lists the checkpoints of a group by name, newest first. Empty if the group has none.
 pub(crate) fn list(storage: &dyn Storage, dir: &Path) -> Result<Vec<EntryId>, CheckpointError> {
-    let entries = match storage.list(dir) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(source) => return Err(failed(dir, "list the checkpoints", source)),
-    };
+    let entries =
+        if_there(storage.list(dir)).map_err(|source| failed(dir, "list the checkpoints", source))?;
     let mut found: Vec<EntryId> = entries
         .iter()
+        .flatten()
         .filter(|entry| entry.kind == EntryKind::File)
         .filter_map(|entry| parse_name(&entry.name))
         .collect();
@@ -377,14 +376,9 @@ pub(crate) fn sync_names(storage: &dyn Storage, data: &Path, group: GroupId) -> 
 /// The groups that have a checkpoint directory.
 pub(crate) fn groups(storage: &dyn Storage, data: &Path) -> Result<Vec<GroupId>, CheckpointError> {
     let dir = data.join("checkpoints");
-    match storage.list(&dir) {
-        Ok(entries) => {
-            let group = |name: &str| name.parse().ok().filter(|number: &u64| number.to_string() == name);
-            Ok(entries.iter().filter_map(|entry| group(&entry.name).map(GroupId)).collect())
-        }
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        Err(source) => Err(failed(&dir, "list", source)),
-    }
+    let entries = if_there(storage.list(&dir)).map_err(|source| failed(&dir, "list", source))?;
+    let group = |name: &str| name.parse().ok().filter(|number: &u64| number.to_string() == name);
+    Ok(entries.iter().flatten().filter_map(|entry| group(&entry.name).map(GroupId)).collect())
 }
 
 fn failed(path: &Path, action: &'static str, source: io::Error) -> CheckpointError {

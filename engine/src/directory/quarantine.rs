@@ -24,6 +24,7 @@ use std::path::{Path, PathBuf};
 use tidelog_wire::ids::TimestampMs;
 
 use crate::locks::{Mutex, locked};
+use crate::storage::io_errors::if_there;
 use crate::storage::moving::{RefusedRange, Unreadable, copy_range, copy_to, kind_of, remove_tree, tree};
 use crate::storage::salvage::Salvage;
 use crate::storage::{
@@ -315,7 +316,7 @@ impl Quarantine {
                 break;
             }
             let removed = remove_tree(storage, &piece.path, piece.kind)
-                .and_then(|()| remove_if_there(storage, &note_of(&piece.path)));
+                .and_then(|()| if_there(storage.remove(&note_of(&piece.path))));
             if let Err(error) = removed {
                 tracing::warn!(path = %piece.path.display(), %error, "cannot remove a piece from quarantine");
                 continue;
@@ -334,13 +335,9 @@ impl Quarantine {
 
     /// The pieces, oldest first. Ignores files that are not named like a piece.
     fn pieces(&self, storage: &dyn Storage) -> Result<Vec<Piece>, QuarantineError> {
-        let entries = match storage.list(&self.dir) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(error) => return Err(failed(&self.dir, "list the directory")(error)),
-        };
+        let entries = if_there(storage.list(&self.dir)).map_err(failed(&self.dir, "list the directory"))?;
         let mut pieces = Vec::new();
-        for entry in entries {
+        for entry in entries.unwrap_or_default() {
             let mut parts = entry.name.splitn(3, '-');
             let number = parts.next().and_then(|number| number.parse().ok());
             let has_time = parts.next().is_some_and(|time| time.parse::<i64>().is_ok());
@@ -432,11 +429,4 @@ fn file_size(storage: &dyn Storage, path: &Path) -> u64 {
         tracing::warn!(path = %path.display(), %error, "cannot size a file in quarantine");
         0
     })
-}
-
-fn remove_if_there(storage: &dyn Storage, path: &Path) -> io::Result<()> {
-    match storage.remove(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
 }

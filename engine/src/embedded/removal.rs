@@ -28,6 +28,7 @@ use crate::core::Core;
 use crate::directory::error::OpenError;
 use crate::log::LogError;
 use crate::segment;
+use crate::storage::io_errors::if_there;
 use crate::storage::{DirEntry, EntryKind, create_dir_durably};
 
 const PREFIX: &str = "removed-";
@@ -116,14 +117,6 @@ fn let_go(core: &Core, dir: &Path, entries: &[DirEntry]) -> Result<(), LogError>
         }
     }
     Ok(())
-}
-
-/// Turns `NotFound` into `None`.
-fn if_there<T>(done: io::Result<T>) -> io::Result<Option<T>> {
-    match done {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        done => done.map(Some),
-    }
 }
 
 fn failed(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> LogError {

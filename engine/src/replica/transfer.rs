@@ -11,7 +11,7 @@
 //! Not here: the encoding of the manifest, fetching, and when to switch to the new files
 //! (`consensus`).
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 
 use tidelog_wire::fields::MalformedField;
@@ -22,12 +22,14 @@ use super::engine::Engine;
 use crate::checkpoint::LogState;
 use crate::locks::Arc;
 use crate::log::compaction::{CompactionError, ServedCopy};
+use crate::log::recovery::actions::failed;
 use crate::log::{LogError, ReadError};
 use crate::segment::digest::Digest;
 use crate::segment::sealed::load_sealed;
 use crate::segment::summary::Summary;
 use crate::segment::walk::{Expected, Step};
 use crate::segment::{self, LogTag};
+use crate::storage::io_errors::if_there;
 use crate::storage::{File, OpenMode, Position};
 
 /// One file of a log in a manifest.
@@ -78,13 +80,10 @@ impl Engine {
             })?;
         }
         let dir = self.core.log_dir(log);
-        let entries = match self.core.storage.list(&dir) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            Err(source) => return Err(failed(&dir, "list", source)),
-        };
+        let entries =
+            if_there(self.core.storage.list(&dir)).map_err(|source| failed(&dir, "list", source))?;
         let has_active = state.active_position > Position::ZERO;
-        let bases = entries.iter().filter_map(|entry| segment::parse_file_name(&entry.name));
+        let bases = entries.iter().flatten().filter_map(|entry| segment::parse_file_name(&entry.name));
         let mut files: Vec<SegmentFile> = Vec::new();
         for base in bases.filter(|base| *base < state.end) {
             let file = if has_active && base == state.active_base {
@@ -305,8 +304,4 @@ fn differs(path: &Path, what: &'static str, expected: u64, found: u64) -> Result
     } else {
         Err(LogError::Staged { path: path.to_path_buf(), what, expected, found })
     }
-}
-
-fn failed(path: &Path, action: &'static str, source: io::Error) -> LogError {
-    LogError::Io { path: path.to_path_buf(), action, source }
 }

@@ -19,6 +19,7 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use super::io_errors::if_there;
 use super::salvage::Salvage;
 use super::{EntryKind, File, OpenMode, Position, Storage, parent};
 
@@ -193,11 +194,7 @@ pub(crate) fn remove_tree(storage: &dyn Storage, root: &Path, kind: EntryKind) -
 }
 
 pub(crate) fn remove_if_there(storage: &dyn Storage, path: &Path) -> io::Result<()> {
-    match kind_of(storage, path) {
-        Ok(kind) => remove_tree(storage, path, kind),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
-    }
+    if_there(kind_of(storage, path))?.map_or(Ok(()), |kind| remove_tree(storage, path, kind))
 }
 
 /// The kind of the entry at `path`. Does not open it, since opening a pipe blocks until its other

@@ -4,7 +4,7 @@
 //! change creates it, and the next steps copy the frames before the change. So a segment whose records all stay
 //! is only read.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -22,6 +22,7 @@ use crate::segment::stored::StoredBatch;
 use crate::segment::summary::Summary;
 use crate::segment::walk::Walked;
 use crate::segment::{self, LogTag};
+use crate::storage::io_errors::if_there;
 use crate::storage::{File, OpenMode, Position, Storage};
 
 /// Bytes that are written and synced at once. The sync of a whole segment would delay all others of the disk.
@@ -221,10 +222,7 @@ impl Output {
 
 /// Creates an empty file, also if an earlier attempt has left one.
 pub(super) fn create_anew(storage: &dyn Storage, path: &Path) -> io::Result<Arc<dyn File>> {
-    match storage.remove(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
+    if_there(storage.remove(path))?;
     storage.open(path, OpenMode::CreateNew)
 }
 

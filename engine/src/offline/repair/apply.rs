@@ -14,6 +14,7 @@ use crate::directory::quarantine::{Limits, Quarantine};
 use crate::offline::error::{OfflineError, failed};
 use crate::offline::target::find;
 use crate::segment::header::SEGMENT_HEADER_BYTES;
+use crate::storage::io_errors::if_there;
 use crate::storage::moving::move_to;
 use crate::storage::salvage::Salvage;
 use crate::storage::{File, OpenMode, Position, Storage, create_dir_durably, is_zeros, parent};
@@ -132,10 +133,8 @@ impl Work<'_> {
     /// Renames a file. The new name must be free.
     fn rename(&self, path: &Path, to: &Path) -> Result<(), OfflineError> {
         let action = "rename a segment back to";
-        match self.storage.open(to, OpenMode::Read) {
-            Ok(_) => return Err(failed(to, action)(ErrorKind::AlreadyExists.into())),
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(failed(to, action)(error)),
+        if if_there(self.storage.open(to, OpenMode::Read)).map_err(failed(to, action))?.is_some() {
+            return Err(failed(to, action)(ErrorKind::AlreadyExists.into()));
         }
         let dir = parent(to);
         self.storage.rename(path, to).map_err(failed(to, action))?;
@@ -150,12 +149,7 @@ impl Work<'_> {
         let staged = staging.join("segment.part");
         create_dir_durably(storage, root, &staging).map_err(failed(&staging, "make the directory"))?;
         create_dir_durably(storage, root, dir).map_err(failed(dir, "make the directory"))?;
-        match storage.remove(&staged) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(failed(&staged, "remove")(error).into());
-            }
-            Ok(()) | Err(_) => {}
-        }
+        if_there(storage.remove(&staged)).map_err(failed(&staged, "remove"))?;
         let copy = storage.open(from, OpenMode::Read).map_err(failed(from, "open"))?;
         let file = storage.open(&staged, OpenMode::CreateNew).map_err(failed(&staged, "create"))?;
         copy_range(copy.as_ref(), file.as_ref(), &(0..len)).map_err(failed(&staged, "write"))?;
