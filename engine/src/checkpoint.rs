@@ -153,6 +153,13 @@ pub struct Checkpoint {
 }
 
 impl LogCheckpoint {
+    /// The checkpoint of an open log that has no producers and no damage, and was never compacted.
+    #[must_use]
+    pub fn new(log: LogId, config: LogConfig, state: LogState) -> Self {
+        let (producers, compacted) = (ProducerTable::new(), Compacted::default());
+        Self { log, config, state, producers, damage: Vec::new(), compacted, closed: false }
+    }
+
     /// Checks what a reader of the checkpoint checks. A writer must do it too: once two invalid
     /// checkpoints are written, the log cannot be opened any more.
     pub(crate) fn check(&self) -> Result<(), Contradiction> {

@@ -15,9 +15,7 @@ use tidelog_engine::directory::{NewIdentity, Options};
 use tidelog_engine::embedded;
 use tidelog_engine::log::LogWriter;
 use tidelog_engine::log::recovery::Mode;
-use tidelog_engine::replica::{
-    Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, Members, ProducerTable,
-};
+use tidelog_engine::replica::{Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, Members};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage};
 use tidelog_tools::measure::payload::Payload;
@@ -198,15 +196,7 @@ fn append(writer: &mut LogWriter, payload: &Payload, batches: u64) -> Result<()>
 
 fn of(writer: &LogWriter) -> Result<LogCheckpoint> {
     writer.sync_target().run().context("sync a log")?;
-    Ok(LogCheckpoint {
-        log: writer.log(),
-        config: writer.config(),
-        state: writer.state(),
-        producers: ProducerTable::new(),
-        damage: Vec::new(),
-        compacted: tidelog_engine::log::compaction::Compacted::default(),
-        closed: false,
-    })
+    Ok(LogCheckpoint::new(writer.log(), writer.config(), writer.state()))
 }
 
 /// Reads a file from start to end.

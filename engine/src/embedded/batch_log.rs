@@ -12,14 +12,12 @@ use super::group_commit::{Group, Pending, Queue};
 use super::{removal, starts};
 use crate::checkpoint::{LogCheckpoint, LogConfig};
 use crate::locks::{Arc, Mutex, MutexGuard, locked};
-use crate::log::compaction::Compacted;
 use crate::log::recovery::embedded::recover_embedded;
 use crate::log::shared::LogShared;
 use crate::log::{
     AppendError, AppendManyError, AppendStamp, Appended, LogError, LogReader, LogRecovery, LogWriter,
     SyncError,
 };
-use crate::producers::ProducerTable;
 use crate::storage::parallel::in_parallel;
 
 /// Bytes appended between two checks of the free disk space.
@@ -271,15 +269,8 @@ impl BatchLog {
             known = state.writer.state();
         }
         known.start = known.start.max(to);
-        Ok(LogCheckpoint {
-            log: state.writer.log(),
-            config: state.writer.config(),
-            state: known,
-            producers: ProducerTable::new(),
-            damage: state.writer.damage(),
-            compacted: Compacted::default(),
-            closed: false,
-        })
+        let known = LogCheckpoint::new(state.writer.log(), state.writer.config(), known);
+        Ok(LogCheckpoint { damage: state.writer.damage(), ..known })
     }
 
     /// A handle for reading what is durable.

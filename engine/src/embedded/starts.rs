@@ -38,9 +38,7 @@ use crate::checkpoint::{
 };
 use crate::core::Core;
 use crate::locks::{Arc, Mutex, locked};
-use crate::log::compaction::Compacted;
 use crate::log::{LogError, LogRecovery, LogWriter};
-use crate::producers::ProducerTable;
 use crate::segment;
 use crate::storage::{EntryKind, OpenMode, Position, is_zeros};
 
@@ -208,19 +206,7 @@ impl LogStarts {
         let row = table::decide(0, Seen::StartsLost).name;
         let said = format!("taken to start at {}, and to end at {} or above", state.start, state.end);
         self.core.reporter.note(row, self.core.log_dir(log), said);
-        let (config, producers, damage) = (LogConfig::default(), ProducerTable::new(), Vec::new());
-        starts.logs.insert(
-            log,
-            LogCheckpoint {
-                log,
-                config,
-                state,
-                producers,
-                damage,
-                compacted: Compacted::default(),
-                closed: false,
-            },
-        );
+        starts.logs.insert(log, LogCheckpoint::new(log, LogConfig::default(), state));
         Ok(())
     }
 
@@ -283,15 +269,8 @@ impl LogStarts {
         if known {
             return Ok(());
         }
-        self.record(LogCheckpoint {
-            log: writer.log(),
-            config: writer.config(),
-            state: writer.state(),
-            producers: ProducerTable::new(),
-            damage,
-            compacted: Compacted::default(),
-            closed: false,
-        })
+        let known = LogCheckpoint::new(writer.log(), writer.config(), writer.state());
+        self.record(LogCheckpoint { damage, ..known })
     }
 
     /// Records where a log starts, unless the log is being removed.

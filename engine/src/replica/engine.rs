@@ -22,7 +22,6 @@ use crate::directory::raft_volume;
 use crate::directory::retention::Pinned;
 use crate::directory::unlinking::Pin;
 use crate::locks::Arc;
-use crate::log::compaction::Compacted;
 use crate::log::error::{LogError, SyncError};
 use crate::log::opening::OpenedLog;
 use crate::log::recovery::consensus::recover_under_consensus;
@@ -429,15 +428,7 @@ impl Engine {
                 }
             })?;
         }
-        Ok(LogCheckpoint {
-            log,
-            config,
-            state,
-            producers,
-            damage: Vec::new(),
-            compacted: Compacted::default(),
-            closed: false,
-        })
+        Ok(LogCheckpoint { producers, ..LogCheckpoint::new(log, config, state) })
     }
 
     /// Moves `known`, a log in a checkpoint at entry `applied`, behind the frames of later entries that
