@@ -8,6 +8,7 @@ use super::writing::plan::Planned;
 use super::writing::writer::{Active, LogWriter};
 use crate::invariants::{BrokenLog, Contradiction, LogInvariant, at_most, check, equal};
 use crate::segment::state::{SegmentEvent, SegmentState};
+use crate::storage::Position;
 
 impl View {
     /// Checks `start <= durable_end <= end`.
@@ -49,10 +50,7 @@ impl LogWriter {
     /// knows its end independently of the log.
     pub(crate) fn check_next(&self, planned: &[Planned]) -> Result<(), BrokenLog> {
         let (Some(next), Some(active)) = (planned.first(), &self.active) else { return Ok(()) };
-        let (end, position) = {
-            let facts = active.segment.facts();
-            (facts.end.get(), facts.end_position.get())
-        };
+        let (Offset(end), Position(position)) = active.segment.end();
         let view = self.shared.view();
         let last = view.segments.base_before(Offset(u64::MAX)).unwrap_or_default();
         let checked = view

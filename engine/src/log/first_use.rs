@@ -268,8 +268,7 @@ impl LogShared {
     pub(crate) fn inspect_again(&self, base: Offset) -> Result<bool, ReadError> {
         let (segment, next) = {
             let mut view = self.view();
-            let end = view.end;
-            (view.segments.get(base, end), view.next_base(base))
+            (view.segment_at(base), view.next_base(base))
         };
         let Some(segment) = segment else { return Ok(false) };
         if self.file_damage().iter().any(|range| range.start < next && base < range.end) {

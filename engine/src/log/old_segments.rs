@@ -224,11 +224,7 @@ impl OldSegments {
 
 /// Whether a segment is sealed. Examines one that was not used since the start.
 fn is_sealed(reader: &LogReader, base: Offset) -> bool {
-    let segment = {
-        let mut view = reader.shared.view();
-        let end = view.end;
-        view.segments.get(base, end)
-    };
+    let segment = reader.shared.view().segment_at(base);
     let examined = segment.filter(|segment| reader.shared.inspect(segment).is_ok());
     examined.is_some_and(|segment| segment.facts().state == SegmentState::Sealed)
 }
@@ -236,11 +232,7 @@ fn is_sealed(reader: &LogReader, base: Offset) -> bool {
 /// The append time of the record before `end`, if the segment `base` has it and it can be read.
 fn last_append(reader: &LogReader, base: Offset, end: Offset) -> Option<TimestampMs> {
     let shared = &reader.shared;
-    let segment = {
-        let mut view = shared.view();
-        let log_end = view.end;
-        view.segments.get(base, log_end)?
-    };
+    let segment = shared.view().segment_at(base)?;
     shared.inspect(&segment).ok()?;
     if segment.facts().end < end {
         return None;

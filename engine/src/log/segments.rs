@@ -76,6 +76,12 @@ impl Segment {
     pub(crate) fn facts(&self) -> MutexGuard<'_, SegmentFacts> {
         locked(&self.facts)
     }
+
+    /// The offset and the position behind the last frame, read together.
+    pub(crate) fn end(&self) -> (Offset, Position) {
+        let facts = self.facts();
+        (facts.end, facts.end_position)
+    }
 }
 
 impl SegmentFacts {

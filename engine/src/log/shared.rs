@@ -43,6 +43,11 @@ pub(crate) struct View {
 }
 
 impl View {
+    /// The segment that begins at `base`.
+    pub(crate) fn segment_at(&mut self, base: Offset) -> Option<Arc<Segment>> {
+        self.segments.get(base, self.end)
+    }
+
     /// The first offset that a reader does not see.
     pub(crate) fn end_for(&self, visible: Visible) -> Offset {
         match visible {

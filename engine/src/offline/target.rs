@@ -102,6 +102,14 @@ pub struct SegmentPath {
 }
 
 impl LogFiles {
+    /// The state of the log in its checkpoint, if one names it.
+    pub(super) const fn state(&self) -> Option<&LogState> {
+        match &self.known {
+            Durability::Checkpoint { state, .. } => Some(state),
+            Durability::Nothing | Durability::Unnamed => None,
+        }
+    }
+
     /// End offset of a segment according to the next one.
     pub(super) fn next_base(&self, at: usize) -> Option<Offset> {
         let behind = self.segments.get(at + 1..)?;
@@ -409,7 +417,7 @@ fn unlisted(error: CheckpointError) -> Option<Finding> {
 }
 
 /// The header of the segment file at `path`, if it is valid and readable.
-fn header_at(storage: &dyn Storage, path: &Path) -> Option<SegmentHeader> {
+pub(super) fn header_at(storage: &dyn Storage, path: &Path) -> Option<SegmentHeader> {
     let file = storage.open(path, OpenMode::Read).ok()?;
     header_of(file.as_ref()).ok()?.ok()
 }

@@ -44,10 +44,7 @@ impl ServedCopy {
     pub(crate) fn open(shared: &LogShared, at: Offset) -> Result<Option<Self>, CompactionError> {
         let keys = shared.compacted().keys;
         let Some(Frames { segment, source, .. }) = Frames::begin(shared, at)? else { return Ok(None) };
-        let (end, file_bytes) = {
-            let facts = segment.facts();
-            (facts.end, facts.end_position.get())
-        };
+        let (end, Position(file_bytes)) = segment.end();
         // After the end of the session, a repair may have put a file here that is compacted less far.
         let is_open = shared.core.sessions.while_open(shared.id, shared.session, || ()).is_some();
         Ok((is_open && at < end).then(|| Self { source, file_bytes, trailer: trailer(keys, end) }))

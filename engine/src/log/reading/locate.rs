@@ -196,10 +196,7 @@ impl LogShared {
     ) -> Result<Located, ReadError> {
         let entry = self.entry_for(segment, open, Key::Offset(offset))?;
         let mut good = entry.map_or((segment.base, FIRST_FRAME), |entry| (entry.offset, entry.position));
-        let (segment_end, limit) = {
-            let facts = segment.facts();
-            (facts.end, facts.end_position)
-        };
+        let (segment_end, limit) = segment.end();
         let failed = |source| read_failed(segment, "find an offset in the segment", source);
         let file = open.file.as_ref();
         let verifies = |at: Position| {
@@ -276,10 +273,7 @@ impl LogShared {
         file: &dyn File,
         position: Position,
     ) -> Result<(Offset, Position), ReadError> {
-        let (segment_end, limit) = {
-            let facts = segment.facts();
-            (facts.end, facts.end_position)
-        };
+        let (segment_end, limit) = segment.end();
         let failed = |source| read_failed(segment, "look behind damage", source);
         // The record count of the damaged batch is unreliable, so it is not used.
         let mut walk = Walk::new(file, self.tag, Depth::Full, position, limit.get(), None);

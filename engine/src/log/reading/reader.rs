@@ -330,8 +330,7 @@ impl LogReader {
                 return Ok(Chain::ZERO);
             }
             let before = Offset(offset.get().saturating_sub(1));
-            let end = view.end;
-            (view.segment_for(before), view.segments.get(offset, end))
+            (view.segment_for(before), view.segment_at(offset))
         };
         if let Some(chain) = begins.map(|segment| self.chain_before(&segment)).transpose()?.flatten() {
             return Ok(chain);

@@ -17,9 +17,9 @@ use tidelog_wire::ids::Offset;
 use super::{Action, Step};
 use crate::classifier::Detail;
 use crate::classifier::label::Why;
-use crate::offline::target::{Durability, LogFiles, SegmentPath};
+use crate::offline::target::{LogFiles, SegmentPath, header_at};
 use crate::offline::verify::{LogVerdict, verify_log};
-use crate::segment::{self, header_of};
+use crate::segment;
 use crate::storage::{EntryKind, OpenMode, Storage};
 
 /// Limit of files that are tried one by one if not all of them can be renamed. Each try verifies
@@ -88,7 +88,7 @@ fn placed(
 }
 
 fn misnamed(storage: &dyn Storage, files: &LogFiles, verdict: &LogVerdict) -> Vec<Misnamed> {
-    let header = |path: &Path| header_of(storage.open(path, OpenMode::Read).ok()?.as_ref()).ok()?.ok();
+    let header = |path: &Path| header_at(storage, path);
     let named = verdict.maps.iter().filter_map(|(segment, _, map)| {
         let base = map.header.filter(|header| header.base != segment.base)?.base;
         Some(Misnamed { path: segment.path.clone(), len: segment.len, base })
@@ -105,21 +105,13 @@ fn misnamed(storage: &dyn Storage, files: &LogFiles, verdict: &LogVerdict) -> Ve
             .is_some_and(|header| files.log == Some(header.log) && files.cluster == Some(header.cluster))
     };
     let mut found: Vec<Misnamed> = named.chain(foreign).filter(ours).collect();
-    if let Some((start, end)) = known_start(files) {
+    if let Some((start, end)) = files.state().map(|state| (state.start, state.end)) {
         let in_place = files.segments.iter().filter(|known| !known.is_misplaced).map(|known| known.base);
         let bases: Vec<Offset> = in_place.chain(found.iter().map(|one| one.base)).collect();
         let ends_below = |base| start == end || bases.iter().any(|next| *next > base && *next <= start);
         found.retain(|one| one.base >= start || !ends_below(one.base));
     }
     found
-}
-
-/// Start and end of the log in the checkpoint.
-fn known_start(files: &LogFiles) -> Option<(Offset, Offset)> {
-    match &files.known {
-        Durability::Checkpoint { state, .. } => Some((state.start, state.end)),
-        Durability::Nothing | Durability::Unnamed => None,
-    }
 }
 
 /// The log with these files under their own names. `None` if a name is taken, or if the log has

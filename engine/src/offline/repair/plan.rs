@@ -18,7 +18,7 @@ use crate::classifier::label::{Label, Part, SegmentMap, Why};
 use crate::classifier::map::map;
 use crate::classifier::{Context, Detail, DurableMark};
 use crate::offline::finding::{Finding, finding};
-use crate::offline::target::{Durability, LogFiles, SegmentPath, Target, active_position};
+use crate::offline::target::{LogFiles, SegmentPath, Target, active_position};
 use crate::offline::verify::{LogVerdict, verify_log};
 use crate::segment::{self, LogTag};
 use crate::storage::salvage::Salvage;
@@ -315,7 +315,7 @@ impl Log<'_> {
     /// checkpoint.
     fn goal(&self, next: usize, context: &Context) -> Option<(Offset, Chain)> {
         let end = context.end?;
-        let state = state_of(self.files).filter(|state| state.end == end);
+        let state = self.files.state().filter(|state| state.end == end);
         self.begins(next).filter(|(base, _)| *base == end).or(state.map(|state| (state.end, state.chain)))
     }
 
@@ -362,7 +362,7 @@ impl Log<'_> {
 
     /// The segments of the other copy that fill a gap, if the chain at the end proves them.
     fn placements(&self, range: &Range<Offset>) -> Option<Vec<Step>> {
-        let state = state_of(self.files).filter(|state| state.end == range.end);
+        let state = self.files.state().filter(|state| state.end == range.end);
         let behind = (0..self.verdict.maps.len()).filter_map(|at| self.begins(at));
         let mut behind = behind.filter(|(base, _)| *base == range.end).map(|(_, chain)| chain);
         let goal = behind.next().or(state.map(|state| state.chain))?;
@@ -417,8 +417,7 @@ fn usable(other: &Other, until: Offset, state: Option<&LogState>) -> Option<Take
     let every = map(other.file.as_ref(), &context).ok()?;
     let last = |part: &&Part| part.label.frames().is_some_and(|(records, _)| records.end == until);
     let len = every.parts.iter().find(last)?.bytes.end;
-    let mut cut = Patched::new(Arc::clone(&other.file), len);
-    cut.cut(len);
+    let cut = Patched::new(Arc::clone(&other.file), len);
     let summary = map(&cut, &context).ok()?.whole?;
     let seal = match active_position(state) {
         Some((base, position)) => {
@@ -434,7 +433,7 @@ fn usable(other: &Other, until: Offset, state: Option<&LogState>) -> Option<Take
 
 /// Whether the segment is completely below the log start.
 fn is_below_start(files: &LogFiles, context: &Context) -> bool {
-    let start = state_of(files).map(|state| state.start);
+    let start = files.state().map(|state| state.start);
     start.is_some_and(|start| context.end.is_some_and(|end| end <= start))
         && context.mark == DurableMark::WholeFile
 }
@@ -447,11 +446,4 @@ fn map_alone(file: &dyn File) -> io::Result<SegmentMap> {
 /// Whether neither the header nor any frame is valid.
 fn is_worthless(map: &SegmentMap) -> bool {
     map.header.is_none() && !map.parts.iter().any(|part| matches!(part.label, Label::Frames { .. }))
-}
-
-fn state_of(files: &LogFiles) -> Option<&LogState> {
-    match &files.known {
-        Durability::Checkpoint { state, .. } => Some(state),
-        Durability::Nothing | Durability::Unnamed => None,
-    }
 }
