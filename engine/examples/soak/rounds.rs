@@ -62,22 +62,23 @@ pub(crate) fn run(arguments: &Arguments, length: Duration) -> Result<Outcome, Vi
         *slot.answered() = Answered { generation, ..Answered::default() };
     }
     let mut rng = Rng::new(arguments.seed);
-    let (mut samples, mut endings, mut torn) = (Vec::new(), Endings::default(), 0);
+    let (mut samples, mut outcome) = (Vec::new(), Outcome::default());
     while world.begun.elapsed() < length
         && world.violations.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     {
         let left = length.saturating_sub(world.begun.elapsed());
         let round = Duration::from_secs(arguments.round_seconds.max(1)).min(left);
-        let is_clean = one_round(&world, &storage, &data, round, &mut rng, &mut endings)?;
+        let is_clean = one_round(&world, &storage, &data, round, &mut rng, &mut outcome)?;
+        outcome.rounds += 1;
         let slot = world.slots.get(usize::try_from(rng.below(12)).unwrap_or(0)).filter(|_| !is_clean);
         if let Some(slot) = slot {
             let id = work::id(slot.answered().generation);
-            torn += u64::from(tear(&data, id, &mut rng));
+            outcome.torn_tails += u64::from(tear(&data, id, &mut rng));
         }
         let sample = Sample::take(&data);
         samples.push(sample);
         if !arguments.json {
-            println!("{}", progress(&world, sample, endings.rounds()));
+            println!("{}", progress(&world, sample, outcome.rounds));
         }
     }
     let last = open(&world, &storage, &data)?;
@@ -87,11 +88,6 @@ pub(crate) fn run(arguments: &Arguments, length: Duration) -> Result<Outcome, Vi
     let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
     let outcome = Outcome {
         seconds: world.begun.elapsed().as_secs(),
-        rounds: endings.rounds(),
-        clean_closes: endings.clean_closes,
-        drops: endings.drops,
-        kills: endings.kills,
-        torn_tails: torn,
         records_appended: count(&world.counts.appended),
         records_verified: count(&world.counts.verified),
         trims: count(&world.counts.trims),
@@ -102,6 +98,7 @@ pub(crate) fn run(arguments: &Arguments, length: Duration) -> Result<Outcome, Vi
         trends: trends(&samples),
         violations,
         samples,
+        ..outcome
     };
     if outcome.is_good() {
         fs::remove_dir_all(&data)
@@ -112,20 +109,6 @@ pub(crate) fn run(arguments: &Arguments, length: Duration) -> Result<Outcome, Vi
     Ok(outcome)
 }
 
-/// Number of rounds by how they ended.
-#[derive(Debug, Default)]
-struct Endings {
-    clean_closes: u64,
-    drops: u64,
-    kills: u64,
-}
-
-impl Endings {
-    const fn rounds(&self) -> u64 {
-        self.clean_closes + self.drops + self.kills
-    }
-}
-
 /// Runs one round and ends it: by a clean close, by dropping the engine, or by killing the working
 /// process. Returns whether it was a clean close.
 fn one_round(
@@ -134,17 +117,17 @@ fn one_round(
     data: &Path,
     length: Duration,
     rng: &mut Rng,
-    endings: &mut Endings,
+    outcome: &mut Outcome,
 ) -> Result<bool, Violation> {
     let seed = rng.below(u64::MAX);
-    let ending = endings.rounds() % 3;
+    let ending = outcome.rounds % 3;
     if ending == 1 {
         let most = u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
         let length = Duration::from_millis(rng.below(most));
         if let Err(what) = child::work_and_kill(world, data, length, seed) {
             world.violated(what);
         }
-        endings.kills += 1;
+        outcome.kills += 1;
         return Ok(false);
     }
     let engine = open(world, storage, data)?;
@@ -152,8 +135,8 @@ fn one_round(
     let is_clean = ending == 0;
     close(world, is_clean);
     drop(engine);
-    endings.clean_closes += u64::from(is_clean);
-    endings.drops += u64::from(!is_clean);
+    outcome.clean_closes += u64::from(is_clean);
+    outcome.drops += u64::from(!is_clean);
     Ok(is_clean)
 }
 
