@@ -19,12 +19,11 @@
 //! returned checkpoint.
 
 use std::io::ErrorKind;
-use std::path::Path;
 use std::sync::Arc;
 
 use tidelog_engine::replica::{AdoptError, Checkpoint, CheckpointError, Engine, EntryId};
-use tidelog_engine::storage::{OpenMode, Storage, parent};
-use tidelog_wire::ids::{GroupId, LogId, Offset};
+use tidelog_engine::storage::{OpenMode, parent};
+use tidelog_wire::ids::{GroupId, LogId};
 
 use super::error::SnapshotError;
 use super::fetch::StagedSnapshot;
@@ -33,33 +32,6 @@ use super::staging::{Kind, Staging};
 use super::verify::{Owner, is_same_sealed};
 use crate::core::InstallSnapshot;
 use crate::raft_log::{GroupWrite, RaftLog};
-
-/// Changes of the data directory during an installation. The engine implements them; a test can
-/// count them and make them fail.
-pub trait Adopter {
-    /// Moves the file `from` to its place in the log, durably. A different file in that place is
-    /// quarantined first.
-    ///
-    /// # Errors
-    /// [`AdoptError`].
-    fn adopt(&self, log: LogId, base: Offset, from: &Path) -> Result<(), AdoptError>;
-
-    /// Writes a checkpoint, durably, and removes newer ones of an earlier replica on this node.
-    ///
-    /// # Errors
-    /// [`CheckpointError`].
-    fn write_checkpoint(&self, checkpoint: &Checkpoint) -> Result<(), CheckpointError>;
-}
-
-impl Adopter for Engine {
-    fn adopt(&self, log: LogId, base: Offset, from: &Path) -> Result<(), AdoptError> {
-        self.adopt_segment(log, base, from)
-    }
-
-    fn write_checkpoint(&self, checkpoint: &Checkpoint) -> Result<(), CheckpointError> {
-        self.adopt_checkpoint(checkpoint)
-    }
-}
 
 /// Installs a snapshot, or continues an interrupted installation. Durable on return.
 ///
@@ -70,21 +42,19 @@ impl Adopter for Engine {
 /// The mark stays, and the installation must be retried, at the latest at the next start. Only
 /// [`SnapshotError::StagingLost`] is permanent.
 pub fn install(
-    storage: &Arc<dyn Storage>,
-    data_dir: &Path,
-    adopter: &dyn Adopter,
+    engine: &Engine,
     raft_log: &dyn RaftLog,
     request: &InstallSnapshot,
 ) -> Result<Checkpoint, SnapshotError> {
     let snapshot = EntryId { index: request.mark.index, term: request.mark.term };
-    let checkpoint = put_in_place(storage, data_dir, adopter, request.group, snapshot, request.mark.digest)?;
+    let checkpoint = put_in_place(engine, request.group, snapshot, request.mark.digest)?;
     let write = GroupWrite {
         clear: true,
         hard_state: Some(request.hard_state.clone()),
         ..GroupWrite::new(request.group)
     };
     raft_log.write(&[write], true)?;
-    discard(&Staging::new(Arc::clone(storage), data_dir, request.group));
+    discard(&staging_of(engine, request.group));
     Ok(checkpoint)
 }
 
@@ -101,16 +71,14 @@ pub fn install(
 /// # Errors
 /// As [`install`].
 pub fn repair(
-    storage: &Arc<dyn Storage>,
-    data_dir: &Path,
-    adopter: &dyn Adopter,
+    engine: &Engine,
     group: GroupId,
     snapshot: EntryId,
     digest: u64,
 ) -> Result<Checkpoint, SnapshotError> {
-    let staging = Staging::new(Arc::clone(storage), data_dir, group);
+    let staging = staging_of(engine, group);
     staging.begin_repair(snapshot, digest)?;
-    let checkpoint = put_in_place(storage, data_dir, adopter, group, snapshot, digest)?;
+    let checkpoint = put_in_place(engine, group, snapshot, digest)?;
     staging.end_repair()?;
     discard(&staging);
     Ok(checkpoint)
@@ -120,26 +88,17 @@ pub fn repair(
 ///
 /// # Errors
 /// As [`install`].
-pub fn finish_repair(
-    storage: &Arc<dyn Storage>,
-    data_dir: &Path,
-    adopter: &dyn Adopter,
-    group: GroupId,
-) -> Result<Option<Checkpoint>, SnapshotError> {
-    let begun = Staging::new(Arc::clone(storage), data_dir, group).repair()?;
-    begun.map(|(snapshot, digest)| repair(storage, data_dir, adopter, group, snapshot, digest)).transpose()
+pub fn finish_repair(engine: &Engine, group: GroupId) -> Result<Option<Checkpoint>, SnapshotError> {
+    let begun = staging_of(engine, group).repair()?;
+    begun.map(|(snapshot, digest)| repair(engine, group, snapshot, digest)).transpose()
 }
 
 /// Forgets an interrupted repair of an earlier replica, before a new one begins.
 ///
 /// # Errors
 /// [`SnapshotError::Io`].
-pub fn forget_repair(
-    storage: &Arc<dyn Storage>,
-    data_dir: &Path,
-    group: GroupId,
-) -> Result<(), SnapshotError> {
-    let staging = Staging::new(Arc::clone(storage), data_dir, group);
+pub fn forget_repair(engine: &Engine, group: GroupId) -> Result<(), SnapshotError> {
+    let staging = staging_of(engine, group);
     if staging.repair()?.is_some() { staging.end_repair() } else { Ok(()) }
 }
 
@@ -148,12 +107,8 @@ pub fn forget_repair(
 ///
 /// # Errors
 /// [`SnapshotError::Io`].
-pub fn are_in_place(
-    storage: &Arc<dyn Storage>,
-    data_dir: &Path,
-    staged: &StagedSnapshot,
-) -> Result<bool, SnapshotError> {
-    let staging = Staging::new(Arc::clone(storage), data_dir, staged.offer.group);
+pub fn are_in_place(engine: &Engine, staged: &StagedSnapshot) -> Result<bool, SnapshotError> {
+    let staging = staging_of(engine, staged.offer.group);
     let Some((manifest, _)) = staging.manifest(staged.offer.digest)? else { return Ok(false) };
     for (log, file) in manifest.files() {
         if staged.reused.contains(&(log, file.base)) && !lies_in_place(&staging, &manifest, log, &file)? {
@@ -161,6 +116,10 @@ pub fn are_in_place(
         }
     }
     Ok(true)
+}
+
+fn staging_of(engine: &Engine, group: GroupId) -> Staging {
+    Staging::new(Arc::clone(engine.storage()), engine.dir(), group)
 }
 
 /// Removes the staging directory after its use. If that fails, the next fetch removes the remaining
@@ -176,14 +135,12 @@ fn discard(staging: &Staging) {
 /// Moves the staged files of the snapshot with this digest to their places, and writes its
 /// checkpoint.
 fn put_in_place(
-    storage: &Arc<dyn Storage>,
-    data_dir: &Path,
-    adopter: &dyn Adopter,
+    engine: &Engine,
     group: GroupId,
     snapshot: EntryId,
     digest: u64,
 ) -> Result<Checkpoint, SnapshotError> {
-    let staging = Staging::new(Arc::clone(storage), data_dir, group);
+    let staging = staging_of(engine, group);
     let lost = |missing: String| SnapshotError::StagingLost { group, digest, missing };
     let Some((manifest, _)) = staging.manifest(digest)? else {
         return Err(lost("its manifest".to_owned()));
@@ -197,19 +154,19 @@ fn put_in_place(
     for (log, file) in manifest.files() {
         let staged = staging.path(log, file.base, Kind::Whole);
         if staging.open(&staged, OpenMode::Read)?.is_some() {
-            adopter.adopt(log, file.base, &staged).map_err(|error| match error {
+            engine.adopt_segment(log, file.base, &staged).map_err(|error| match error {
                 AdoptError::Unsynced { dir, source } => super::error::unsynced(dir)(source),
                 AdoptError::Io(error) => failed(format!("segment {} of log {log}: {error}", file.base)),
             })?;
         } else if lies_in_place(&staging, &manifest, log, &file)? {
             // A killed process may have renamed it without syncing the directory.
             let dir = parent(&staging.place(log, file.base)).to_path_buf();
-            storage.sync_dir(&dir).map_err(super::error::unsynced(&dir))?;
+            engine.storage().sync_dir(&dir).map_err(super::error::unsynced(&dir))?;
         } else {
             return Err(lost(format!("segment {} of log {log}", file.base)));
         }
     }
-    adopter.write_checkpoint(&checkpoint).map_err(|error| match (error.is_transient(), error) {
+    engine.adopt_checkpoint(&checkpoint).map_err(|error| match (error.is_transient(), error) {
         // The checkpointer ends the process for the same error.
         (false, CheckpointError::Io { path, source, .. }) => super::error::unsynced(path)(source),
         (_, error) => failed(error.to_string()),

@@ -111,7 +111,7 @@ impl Replicas {
             self.held(group, replica).await?.begin(group, replica, genesis);
         if let Some(named) = named {
             let engine = Arc::clone(&self.engine);
-            self.blocking(move || Ok(forget_repair(engine.storage(), engine.dir(), group)?)).await?;
+            self.blocking(move || Ok(forget_repair(&engine, group)?)).await?;
             self.note(named).await?;
         }
         if let Some(first) = first {

@@ -24,7 +24,6 @@ pub(super) mod transfers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -315,9 +314,8 @@ fn switch(
     request: &InstallSnapshot,
     before: &[LogId],
 ) -> Result<Checkpoint, SnapshotError> {
-    let data_dir: PathBuf = engine.dir().to_path_buf();
     let is_full = |error: &SnapshotError| matches!(error, SnapshotError::RaftLog(RaftLogError::Full { .. }));
-    let attempt = || install(engine.storage(), &data_dir, engine.as_ref(), raft_log, request);
+    let attempt = || install(engine, raft_log, request);
     let checkpoint = engine.with_reserve(attempt, is_full)?;
     remove_deleted(engine, &checkpoint, before);
     Ok(checkpoint)
@@ -371,7 +369,7 @@ fn finish_install(
     let log = raft_log.load(group).map_err(unread)?;
     let before = logs_named(engine, group);
     let Some(mark) = log.install else {
-        let repaired = finish_repair(engine.storage(), engine.dir(), engine.as_ref(), group)?;
+        let repaired = finish_repair(engine, group)?;
         if let Some(checkpoint) = &repaired {
             remove_deleted(engine, checkpoint, &before);
         }
@@ -580,7 +578,7 @@ impl SnapshotManager {
         while let Some(staged) = self.fetch_files(offer, damaged.clone()).await? {
             let Some(Open { engine, .. }) = self.files() else { break };
             if let Some(pin) = engine.pin_existing(staged.reused.clone())
-                && are_in_place(engine.storage(), engine.dir(), &staged)?
+                && are_in_place(&engine, &staged)?
             {
                 return Ok(Some((staged, pin)));
             }

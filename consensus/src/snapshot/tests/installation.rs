@@ -56,8 +56,7 @@ fn install_with(site: &mut Site, leader: &Leader, log: &SimLog) -> Result<Checkp
     };
     log.write(&[set], true)?;
     let switch = InstallSnapshot { group: GROUP, mark: mark(leader), hard_state: hard_state(leader) };
-    let storage = Arc::clone(&site.storage);
-    install(&storage, &site.dir, &*site.engine(), log, &switch)
+    install(&site.engine(), log, &switch)
 }
 
 /// Restarts, and finishes an interrupted installation. Returns whether the new state is there.
@@ -68,8 +67,7 @@ fn restart(site: &mut Site) -> bool {
     if let Some(mark) = held.install {
         site.writers.clear();
         let switch = InstallSnapshot { group: GROUP, mark, hard_state: held.hard_state };
-        let storage = Arc::clone(&site.storage);
-        let checkpoint = install(&storage, &site.dir, &*site.engine(), &log, &switch).unwrap();
+        let checkpoint = install(&site.engine(), &log, &switch).unwrap();
         site.open_logs(&checkpoint);
     }
     let held = log.load(GROUP).unwrap();
@@ -214,8 +212,7 @@ fn a_crash_while_finishing_an_installation_is_recovered_too() {
             site.writers.clear();
             site.disk.stop_at(site.disk.changes() + second);
             let switch = InstallSnapshot { group: GROUP, mark, hard_state: hard_state(&leader) };
-            let storage = Arc::clone(&site.storage);
-            drop(install(&storage, &site.dir, &*site.engine(), &log, &switch));
+            drop(install(&site.engine(), &log, &switch));
             drop(log);
             site.close();
             site.disk.crash(Crash::PowerCut { seed: second });

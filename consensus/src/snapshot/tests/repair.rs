@@ -2,7 +2,6 @@
 //! replica, with a crash at each step.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use tidelog_engine::replica::Checkpoint;
 use tidelog_engine::storage::sim_disk::Crash;
@@ -29,8 +28,7 @@ fn with_lost_segments(leader: &Leader) -> Site {
 
 fn repaired(site: &mut Site, leader: &Leader) -> Result<Checkpoint, SnapshotError> {
     site.writers.clear();
-    let storage = Arc::clone(&site.storage);
-    repair(&storage, &site.dir, &*site.engine(), GROUP, leader.metadata.snapshot, leader.metadata.digest)
+    repair(&site.engine(), GROUP, leader.metadata.snapshot, leader.metadata.digest)
 }
 
 /// Checks that all served records are those of the other replica. Returns the number of refused
@@ -89,7 +87,7 @@ fn a_crash_during_a_repair_serves_nothing_wrong_and_the_next_start_completes_it(
             site.open();
             refused(&site, &leader);
             site.writers.clear();
-            let finished = finish_repair(&site.storage, &site.dir, &*site.engine(), GROUP).unwrap();
+            let finished = finish_repair(&site.engine(), GROUP).unwrap();
             let mut checkpoint = site.engine().load_checkpoint(GROUP).unwrap().unwrap().newest;
             if checkpoint.applied == leader.metadata.snapshot {
                 new += 1;

@@ -167,8 +167,8 @@ impl SnapshotManager {
         let _guard = staging_lock.lock().await;
         let Open { engine, .. } = self.files().ok_or(ReplicaError::Stopping)?;
         let before = logs_named(&engine, *group);
-        let checkpoint = repair(engine.storage(), engine.dir(), engine.as_ref(), *group, *snapshot, *digest)
-            .map_err(|error| self.end_if_fatal(error))?;
+        let checkpoint =
+            repair(&engine, *group, *snapshot, *digest).map_err(|error| self.end_if_fatal(error))?;
         remove_deleted(&engine, &checkpoint, &before);
         locked(&self.fetches).entry(*group).or_default().failed_repairs = 0;
         self.metrics.snapshots_installed.inc();

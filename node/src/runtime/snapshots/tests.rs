@@ -2,7 +2,7 @@
 //! cleanup of staged files.
 
 use std::io::Error;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tidelog_consensus::core::EntryId;
 use tidelog_consensus::raft_log::{GroupWrite, InstallChange, InstallMark, SimLog, SimLogOptions};

@@ -101,14 +101,8 @@ fn fetch(
 
 /// Switches to the staged snapshot, or completes an interrupted switch. Removes logs that the
 /// snapshot does not contain.
-pub(super) fn switch(
-    storage: &Arc<dyn Storage>,
-    engine: &Arc<Engine>,
-    raft: &RecordedLog,
-    switch: &InstallSnapshot,
-) -> Result<()> {
-    let checkpoint = install(storage, data(), engine.as_ref(), raft.log.as_ref(), switch)
-        .map_err(Broken::by("install a snapshot"))?;
+pub(super) fn switch(engine: &Arc<Engine>, raft: &RecordedLog, switch: &InstallSnapshot) -> Result<()> {
+    let checkpoint = install(engine, raft.log.as_ref(), switch).map_err(Broken::by("install a snapshot"))?;
     for log in engine.logs_on_disk().map_err(Broken::by("list the logs"))? {
         if !checkpoint.logs.iter().any(|named| named.log == log) {
             engine.remove_log(log).map_err(Broken::by(&format!("remove log {log}")))?;

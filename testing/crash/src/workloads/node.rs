@@ -445,7 +445,7 @@ impl Scenario for Node {
             if let Some((_, to)) = self.installs.filter(|(after, _)| *after == round) {
                 let marked = install::fetch_and_mark(&running, storage, &mut guarantee, to, tell)?;
                 running.writers.clear();
-                install::switch(storage, &running.engine, &running.raft, &marked)?;
+                install::switch(&running.engine, &running.raft, &marked)?;
                 running = running.reopened()?;
             }
             if round == 8 {
@@ -466,7 +466,7 @@ impl Scenario for Node {
         let held = raft.log.load(GROUP).map_err(Broken::by("load the raft log"))?;
         if let Some(mark) = held.install {
             let marked = InstallSnapshot { group: GROUP, mark, hard_state: held.hard_state };
-            install::switch(storage, &engine, &raft, &marked)?;
+            install::switch(&engine, &raft, &marked)?;
         }
         let loaded = engine.load_checkpoint(GROUP).map_err(Broken::by("load the checkpoint"))?;
         let (newest, older) = loaded.map_or((None, None), |loaded| (Some(loaded.newest), loaded.older));
