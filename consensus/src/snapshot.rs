@@ -52,8 +52,8 @@ mod verify;
 mod tests;
 
 pub use error::SnapshotError;
-pub use export::{ExportLimits, Exports, build_manifest};
-pub use fetch::{Ended, FetchLimits, Fetcher, Next, StagedSnapshot};
+pub use export::{Exports, build_manifest};
+pub use fetch::{Ended, Fetcher, Next, StagedSnapshot};
 pub use install::{are_in_place, finish_repair, forget_repair, install, repair};
 pub use manifest::{LogFiles, Manifest, ManifestFault, SegmentFile, digest};
 pub use request::{SnapshotPart, SnapshotRequest};

@@ -35,22 +35,12 @@ use super::verify::{Owner, check_ends, header};
 use crate::core::{MANIFEST_BYTES_MAX, SnapshotMetadata};
 use crate::transport::{BulkObject, BulkSource, ServeError};
 
-/// Limits of exports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ExportLimits {
-    /// Maximum time in which no node fetches new bytes, in milliseconds.
-    pub idle_ms_max: u64,
-    /// Maximum age, in milliseconds.
-    pub age_ms_max: u64,
-    /// Maximum total length of the files in all exports.
-    pub bytes_max: u64,
-}
-
-impl Default for ExportLimits {
-    fn default() -> Self {
-        Self { idle_ms_max: 60_000, age_ms_max: 3_600_000, bytes_max: 1 << 42 }
-    }
-}
+/// Maximum time in which no node fetches new bytes of an export, in milliseconds.
+const IDLE_MS_MAX: u64 = 60_000;
+/// Maximum age of an export, in milliseconds.
+const AGE_MS_MAX: u64 = 3_600_000;
+/// Maximum total length of the files in all exports.
+const BYTES_MAX: u64 = 1 << 42;
 
 /// Lists the files that `checkpoint` needs. It must be the newest kept checkpoint, and its files
 /// must be pinned or kept.
@@ -140,7 +130,6 @@ fn open(storage: &dyn Storage, path: &Path) -> io::Result<Arc<dyn File>> {
 pub struct Exports {
     storage: Arc<dyn Storage>,
     data_dir: PathBuf,
-    limits: ExportLimits,
     /// The time of the last [`Exports::expire`], in milliseconds.
     now_ms: Arc<AtomicU64>,
     exports: Mutex<BTreeMap<GroupId, Export>>,
@@ -177,14 +166,8 @@ impl fmt::Debug for Exports {
 impl Exports {
     /// Starts without exports.
     #[must_use]
-    pub fn new(storage: Arc<dyn Storage>, data_dir: &Path, limits: ExportLimits) -> Self {
-        Self {
-            storage,
-            data_dir: data_dir.to_owned(),
-            limits,
-            now_ms: Arc::default(),
-            exports: Mutex::default(),
-        }
+    pub fn new(storage: Arc<dyn Storage>, data_dir: &Path) -> Self {
+        Self { storage, data_dir: data_dir.to_owned(), now_ms: Arc::default(), exports: Mutex::default() }
     }
 
     /// Exports `manifest` and replaces the previous export of its group. `pin` keeps the files.
@@ -199,7 +182,7 @@ impl Exports {
         let others = exports.iter().filter(|(group, _)| **group != manifest.group);
         let held = others.map(|(_, export)| export.manifest.file_bytes()).fold(0, u64::saturating_add);
         let held = held.saturating_add(manifest.file_bytes());
-        if held > self.limits.bytes_max || manifest_bytes > MANIFEST_BYTES_MAX {
+        if held > BYTES_MAX || manifest_bytes > MANIFEST_BYTES_MAX {
             return None;
         }
         let digest = digest(&bytes);
@@ -222,10 +205,9 @@ impl Exports {
     /// [`Input::SnapshotWithdrawn`](crate::core::Input).
     pub fn expire(&self, now_ms: u64) -> Vec<(GroupId, EntryId)> {
         self.now_ms.store(now_ms, Ordering::Relaxed);
-        let limits = self.limits;
         let over = |export: &Export| {
-            now_ms.saturating_sub(locked(&export.progress).at_ms) > limits.idle_ms_max
-                || now_ms.saturating_sub(export.since_ms) > limits.age_ms_max
+            now_ms.saturating_sub(locked(&export.progress).at_ms) > IDLE_MS_MAX
+                || now_ms.saturating_sub(export.since_ms) > AGE_MS_MAX
         };
         let mut exports = self.exports();
         let over = exports.extract_if(.., |_, export| over(export));

@@ -37,20 +37,10 @@ use super::staging::{Kind, Staging};
 use super::verify::{Owner, is_same_sealed};
 use crate::core::FetchSnapshot;
 
-/// Limits of one fetch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FetchLimits {
-    /// Maximum number of consecutive rounds over all nodes without a byte.
-    pub attempts_max: u32,
-    /// Disk space that must stay free, in bytes.
-    pub reserve_bytes: u64,
-}
-
-impl Default for FetchLimits {
-    fn default() -> Self {
-        Self { attempts_max: 5, reserve_bytes: 64 << 20 }
-    }
-}
+/// Maximum number of consecutive rounds over all nodes without a byte.
+const ATTEMPTS_MAX: u32 = 5;
+/// Disk space that must stay free, in bytes.
+const RESERVE_BYTES: u64 = 64 << 20;
 
 /// The next action of the caller.
 #[derive(Debug, PartialEq, Eq)]
@@ -93,7 +83,6 @@ pub struct Fetcher {
     data_dir: PathBuf,
     cluster: ClusterId,
     metadata: FetchSnapshot,
-    limits: FetchLimits,
     state: State,
     /// Damaged ranges on this disk. Segments that overlap them are fetched, even if the log has
     /// them.
@@ -141,7 +130,6 @@ impl Fetcher {
         data_dir: &Path,
         cluster: ClusterId,
         metadata: FetchSnapshot,
-        limits: FetchLimits,
     ) -> Result<Self, SnapshotError> {
         let staging = Staging::new(storage, data_dir, metadata.group);
         staging.make()?;
@@ -150,7 +138,6 @@ impl Fetcher {
             data_dir: data_dir.to_owned(),
             cluster,
             metadata,
-            limits,
             state: State::Manifest(Vec::new()),
             damage: Vec::new(),
             committed: BTreeMap::new(),
@@ -194,7 +181,7 @@ impl Fetcher {
     /// The fetch has failed. The fetched bytes stay in staging for the next one.
     pub fn next_step(&mut self) -> Result<Next, SnapshotError> {
         let attempts = self.sources.rounds();
-        if attempts >= self.limits.attempts_max {
+        if attempts >= ATTEMPTS_MAX {
             let group = self.metadata.group;
             return Err(SnapshotError::GaveUp { group, attempts, last: self.last_error.clone() });
         }
@@ -302,7 +289,7 @@ impl Fetcher {
             .filter(|(log, file)| !self.lies_somewhere(*log, file))
             .map(|(_, file)| file.length)
             .fold(0, u64::saturating_add);
-        let needed = missing.saturating_add(self.limits.reserve_bytes);
+        let needed = missing.saturating_add(RESERVE_BYTES);
         if needed > free {
             return Err(SnapshotError::DiskFull { group: self.metadata.group, needed, free });
         }

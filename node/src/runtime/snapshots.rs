@@ -31,8 +31,8 @@ use bytes::Bytes;
 use tidelog_consensus::core::{ExportRequest, FetchSnapshot, Input, InstallSnapshot, Staged};
 use tidelog_consensus::raft_log::{RaftLog, RaftLogError};
 use tidelog_consensus::snapshot::{
-    Ended, ExportLimits, Exports, FetchLimits, Fetcher, Next, SnapshotError, SnapshotPart, SnapshotRequest,
-    StagedSnapshot, are_in_place, build_manifest, discard_staged, finish_repair, install, staged_groups,
+    Ended, Exports, Fetcher, Next, SnapshotError, SnapshotPart, SnapshotRequest, StagedSnapshot,
+    are_in_place, build_manifest, discard_staged, finish_repair, install, staged_groups,
 };
 use tidelog_consensus::transport::{BulkObject, BulkSource, Network, ServeError};
 use tidelog_engine::directory::Clock;
@@ -120,7 +120,7 @@ pub(super) struct SnapshotWiring {
 impl SnapshotManager {
     pub(super) fn new(engine: Arc<Engine>, raft_log: Arc<dyn RaftLog>, wiring: SnapshotWiring) -> Arc<Self> {
         let SnapshotWiring { inbox, apply, metrics, executor, clock, fatal } = wiring;
-        let exports = Exports::new(Arc::clone(engine.storage()), engine.dir(), ExportLimits::default());
+        let exports = Exports::new(Arc::clone(engine.storage()), engine.dir());
         // The cleanup must know the files that an earlier run has staged.
         let staged = staged_groups(engine.storage().as_ref(), engine.dir());
         let fetches = staged.into_iter().map(|group| (group, Fetch::default())).collect();
@@ -596,8 +596,8 @@ impl SnapshotManager {
         };
         let cluster = engine.identity().cluster;
         let storage = Arc::clone(engine.storage());
-        let mut fetcher = Fetcher::new(storage, engine.dir(), cluster, offer, FetchLimits::default())
-            .map_err(|error| self.end_if_fatal(error))?;
+        let mut fetcher =
+            Fetcher::new(storage, engine.dir(), cluster, offer).map_err(|error| self.end_if_fatal(error))?;
         let _shown = self.transfers.begin(offer.group, damaged.first().map(|(log, _)| *log), offer.from);
         fetcher.distrust(damaged);
         if let Ok(Some(own)) = engine.load_checkpoint(offer.group) {

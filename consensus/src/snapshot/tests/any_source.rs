@@ -12,7 +12,7 @@ use super::site::{CLUSTER, Leader, Site, log, serve};
 
 /// The exports of a node that has not exported a snapshot.
 fn exports_of(site: &Site) -> Exports {
-    Exports::new(Arc::clone(&site.storage), &site.dir, ExportLimits::default())
+    Exports::new(Arc::clone(&site.storage), &site.dir)
 }
 
 /// Fetches from the requested nodes and returns them in order. A node that is not in `nodes` is

@@ -119,8 +119,7 @@ fn a_manifest_with_another_hash_or_group_is_refused() {
     metadata.digest = digest(&bytes);
     metadata.manifest_bytes = u64::try_from(bytes.len()).unwrap();
     let storage = std::sync::Arc::clone(&follower.storage);
-    let limits = FetchLimits::default();
-    let mut fetcher = Fetcher::new(storage, &follower.dir, super::site::CLUSTER, metadata, limits).unwrap();
+    let mut fetcher = Fetcher::new(storage, &follower.dir, super::site::CLUSTER, metadata).unwrap();
     fetcher.next_step().unwrap();
     fetcher.arrived(&bytes).unwrap();
     fetcher.ended(Ended::Complete).unwrap();

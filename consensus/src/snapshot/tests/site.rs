@@ -193,7 +193,7 @@ impl Leader {
         let checkpoint = site.checkpoint(entry(61, 3), entry(80, 3));
         let manifest = build_manifest(&*site.storage, &site.dir, CLUSTER, &checkpoint).unwrap();
         site.append(60, 80);
-        let exports = Exports::new(Arc::clone(&site.storage), &site.dir, ExportLimits::default());
+        let exports = Exports::new(Arc::clone(&site.storage), &site.dir);
         let pinned = site.engine().pin(manifest.files().map(|(log, file)| (log, file.base)).collect());
         let exported = exports.offer(manifest.clone(), Arc::new(pinned)).unwrap();
         let metadata = FetchSnapshot {
@@ -222,9 +222,7 @@ impl Leader {
     }
 
     pub(super) fn fetcher(&self, site: &Site) -> Fetcher {
-        let limits = FetchLimits::default();
-        let mut fetcher =
-            Fetcher::new(Arc::clone(&site.storage), &site.dir, CLUSTER, self.metadata, limits).unwrap();
+        let mut fetcher = Fetcher::new(Arc::clone(&site.storage), &site.dir, CLUSTER, self.metadata).unwrap();
         if let Some(Ok(Some(own))) = site.engine.as_ref().map(|engine| engine.load_checkpoint(GROUP)) {
             fetcher.continue_from(own.newest);
         }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use tidelog_consensus::core::EntryId;
 use tidelog_consensus::raft_log::{GroupWrite, InstallChange, InstallMark, SimLog, SimLogOptions};
-use tidelog_consensus::snapshot::{FetchLimits, Fetcher, Manifest, staged_groups};
+use tidelog_consensus::snapshot::{Fetcher, Manifest, staged_groups};
 use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_state::machine::Machines;
 
@@ -61,9 +61,8 @@ impl Fixture {
     /// With files in staging that were fetched before the node started.
     fn with_staged() -> Self {
         Self::new(|disk| {
-            let limits = FetchLimits::default();
             let dir = Path::new("/data");
-            drop(Fetcher::new(disk.storage(), dir, ClusterId(1), offered(), limits).unwrap());
+            drop(Fetcher::new(disk.storage(), dir, ClusterId(1), offered()).unwrap());
         })
     }
 

@@ -7,9 +7,7 @@ use std::sync::Arc;
 use raft::eraftpb::HardState;
 use tidelog_consensus::core::{FetchSnapshot, InstallSnapshot};
 use tidelog_consensus::raft_log::{GroupWrite, InstallChange, InstallMark, RaftLog};
-use tidelog_consensus::snapshot::{
-    Ended, ExportLimits, Exports, FetchLimits, Fetcher, Next, build_manifest, install,
-};
+use tidelog_consensus::snapshot::{Ended, Exports, Fetcher, Next, build_manifest, install};
 use tidelog_consensus::transport::BulkSource;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::Storage;
@@ -42,7 +40,7 @@ pub(super) fn fetch_and_mark(
     let checkpoint = source.checkpoint(&mut theirs, &|_| ())?;
     let manifest = build_manifest(disk.storage().as_ref(), data(), CLUSTER, &checkpoint)
         .map_err(Broken::by("create a manifest"))?;
-    let exports = Exports::new(disk.storage(), data(), ExportLimits::default());
+    let exports = Exports::new(disk.storage(), data());
     let offered = exports
         .offer(manifest, Arc::new(()))
         .ok_or_else(|| Broken("a snapshot exceeds the limits of its metadata".to_owned()))?;
@@ -53,8 +51,8 @@ pub(super) fn fetch_and_mark(
         digest: offered.digest,
         manifest_bytes: offered.manifest_bytes,
     };
-    let mut fetcher = Fetcher::new(Arc::clone(storage), data(), CLUSTER, offer, FetchLimits::default())
-        .map_err(Broken::by("begin a fetch"))?;
+    let mut fetcher =
+        Fetcher::new(Arc::clone(storage), data(), CLUSTER, offer).map_err(Broken::by("begin a fetch"))?;
     if let Some(own) = running.engine.load_checkpoint(GROUP).map_err(Broken::by("load a checkpoint"))? {
         fetcher.continue_from(own.newest);
     }
