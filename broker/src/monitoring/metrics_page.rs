@@ -207,7 +207,6 @@ mod tests {
             node: NodeId(8),
             matched: RaftIndex(matched),
             active: true,
-            in_snapshot: false,
             learner: false,
             caught_up: false,
         };

@@ -476,7 +476,6 @@ impl Replica {
                     node: *node,
                     matched: RaftIndex(progress.matched),
                     active: self.raft.heard_lately(*replica) || *replica == self.raft.id,
-                    in_snapshot: progress.state == ProgressState::Snapshot,
                     learner: !raft.prs().conf().voters().contains(replica.get()),
                     caught_up: self.is_caught_up(*replica),
                 })

@@ -116,8 +116,6 @@ pub struct PeerStatus {
     pub matched: RaftIndex,
     /// Whether it was heard from recently.
     pub active: bool,
-    /// Whether it is waiting for a snapshot.
-    pub in_snapshot: bool,
     /// Whether it has no vote.
     pub learner: bool,
     /// Whether all entries committed shortly before are durable there. Then it can be promoted, or

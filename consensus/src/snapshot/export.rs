@@ -14,7 +14,6 @@
 //! verifies the content. A request never contains a path.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -157,12 +156,6 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl fmt::Debug for Exports {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Exports").field("data_dir", &self.data_dir).finish_non_exhaustive()
-    }
-}
-
 impl Exports {
     /// Starts without exports.
     #[must_use]
@@ -225,12 +218,6 @@ impl Exports {
         let exports = self.exports();
         let newest = exports.get(&group).filter(|export| export.manifest.snapshot.index >= at_least)?;
         Some(newest.bytes.clone())
-    }
-
-    /// The last entry in the current export of the group.
-    #[must_use]
-    pub fn offered(&self, group: GroupId) -> Option<EntryId> {
-        self.exports().get(&group).map(|export| export.manifest.snapshot)
     }
 
     fn exports(&self) -> MutexGuard<'_, BTreeMap<GroupId, Export>> {

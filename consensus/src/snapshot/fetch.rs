@@ -19,7 +19,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -80,7 +80,6 @@ pub enum Ended {
 #[derive(Debug)]
 pub struct Fetcher {
     staging: Staging,
-    data_dir: PathBuf,
     cluster: ClusterId,
     metadata: FetchSnapshot,
     state: State,
@@ -135,7 +134,6 @@ impl Fetcher {
         staging.make()?;
         let mut fetcher = Self {
             staging,
-            data_dir: data_dir.to_owned(),
             cluster,
             metadata,
             state: State::Manifest(Vec::new()),
@@ -405,12 +403,6 @@ impl Fetcher {
             State::Files(files) => (files.reused.clone(), files.bytes),
         };
         StagedSnapshot { offer: self.metadata, reused, fetched_bytes: self.fetched_bytes, file_bytes }
-    }
-
-    /// The data directory of this node.
-    #[must_use]
-    pub fn data_dir(&self) -> &Path {
-        &self.data_dir
     }
 }
 

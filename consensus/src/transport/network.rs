@@ -42,12 +42,6 @@ pub struct Receivers {
     pub asks: Arc<dyn AskSource>,
 }
 
-impl fmt::Debug for Receivers {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("Receivers")
-    }
-}
-
 /// The connections of one node to all others.
 pub trait Network: fmt::Debug + Send + Sync + 'static {
     /// Queues a message. Never blocks, and does not report whether the message arrives.

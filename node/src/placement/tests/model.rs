@@ -357,7 +357,6 @@ impl Model {
             node: *node,
             matched: RaftIndex(0),
             active: self.runs(group, *id, *node),
-            in_snapshot: false,
             learner: members.learners.contains(id),
             caught_up: of.caught_up.contains(id) && self.runs(group, *id, *node),
         });

@@ -36,7 +36,6 @@ fn leader_of(voters: u64) -> (FullDisks, Arc<ManualClock>, GroupStatus) {
         node: *node,
         matched: RaftIndex(9),
         active: true,
-        in_snapshot: false,
         learner: false,
         caught_up: true,
     });
