@@ -403,7 +403,7 @@ impl Channels<'_> {
     /// Returns the cursors of `log`, or only the one called `name`. Includes every change that was
     /// acknowledged before the call.
     pub async fn cursors(self, log: LogId, name: Option<&str>) -> Result<Vec<CursorInfo>, BrokerError> {
-        self.read_cursors(log, name, |handle| handle.cursors(log)).await
+        self.read_cursors(log, name, |handle| handle.readers().cursors(log)).await
     }
 
     /// As [`Channels::cursors`], with the positions that `read` returns.

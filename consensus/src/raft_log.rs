@@ -309,14 +309,6 @@ pub trait RaftLog: fmt::Debug + Send + Sync + 'static {
 
     /// Disk space of the log in bytes, including files that are full or kept for reuse.
     fn disk_bytes(&self) -> u64;
-
-    /// Deletes everything of `group` except the replica id, durably.
-    ///
-    /// # Errors
-    /// As [`RaftLog::write`].
-    fn clear(&self, group: GroupId) -> Result<(), RaftLogError> {
-        self.write(&[GroupWrite { clear: true, ..GroupWrite::new(group) }], true)
-    }
 }
 
 /// Opens the raft log in a directory, or creates it. The policy runs its syncs.

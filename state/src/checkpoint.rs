@@ -199,7 +199,7 @@ impl Machines {
             Machine::Catalogue => (Vec::new(), Vec::new(), Taken::Catalogue(Arc::clone(&self.catalogue))),
             Machine::Logs(machine) => {
                 let (logs, syncs) = machine.checkpoint();
-                (logs, syncs, Taken::Logs { state: Box::new(machine.state()), cursors: machine.cursors() })
+                (logs, syncs, Taken::Logs { state: Box::new(machine.state()), cursors: machine.cursors })
             }
         };
         let checkpoint = Checkpoint {

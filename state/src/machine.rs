@@ -37,7 +37,7 @@ use std::sync::Arc;
 use tidelog_consensus::core::{ApplyTask, CheckpointFacts, Committed, Token, WriteAhead};
 use tidelog_consensus::invariants::{GroupInvariant, at_most, check, equal};
 use tidelog_consensus::raft_log::WrittenAhead;
-use tidelog_engine::log::{LogReader, SpaceAhead};
+use tidelog_engine::log::SpaceAhead;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, Members};
 use tidelog_engine::seeded;
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, RaftIndex};
@@ -417,12 +417,6 @@ impl Machines {
     #[must_use]
     pub fn catalogue(&self) -> Arc<Catalogue> {
         Arc::clone(&self.catalogue)
-    }
-
-    /// The reader of a log, if it is open here.
-    #[must_use]
-    pub fn reader(&self, log: LogId) -> Option<LogReader> {
-        self.readers.reader(log)
     }
 
     /// The readers of all open logs. Usable from any thread.

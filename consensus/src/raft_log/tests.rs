@@ -193,7 +193,7 @@ fn the_owner_survives_a_clear_and_a_newer_replica_starts_empty() {
         let log = open();
         let one = log.load(GroupId(1)).unwrap();
         assert_eq!((one.replica, one.span, one.hard_state.term), (Some(ReplicaId(7)), None, 3));
-        log.clear(GroupId(1)).unwrap();
+        log.write(&[GroupWrite { clear: true, ..GroupWrite::new(GroupId(1)) }], true).unwrap();
         drop(log);
         let log = open();
         let expected = GroupLog { replica: Some(ReplicaId(7)), ..GroupLog::default() };

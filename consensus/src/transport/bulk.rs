@@ -313,7 +313,7 @@ impl Shared {
     ) -> Result<BulkReader, TransportError> {
         let peer = self.peer(from).ok_or(TransportError::UnknownNode { node: from })?;
         let limit = self.tuning.bulk_stall;
-        let slot = timeout(limit, peer.fetches().acquire_owned()).await.map_err(|_| {
+        let slot = timeout(limit, Arc::clone(&peer.fetches).acquire_owned()).await.map_err(|_| {
             TransportError::Timeout { peer: Remote::Node(from), action: "finish other bulk transfers", limit }
         })?;
         // The semaphore is never closed.
@@ -401,7 +401,7 @@ impl Shared {
         let action = "answer a request";
         let asked = async {
             // The semaphore is never closed.
-            let _slot = peer.asks().acquire().await.map_err(|_| TransportError::Stopped)?;
+            let _slot = peer.asks.acquire().await.map_err(|_| TransportError::Stopped)?;
             let connection = peer.connection().ok_or(TransportError::NotConnected { node })?;
             answer(self, &connection, node, request).await
         };

@@ -46,7 +46,7 @@ pub(super) fn know(shared: &Arc<Shared>, directory: Directory) {
     }
     let peers: Vec<_> = shared.peers().values().cloned().collect();
     for peer in peers {
-        if !nodes.contains(&peer.node()) {
+        if !nodes.contains(&peer.node) {
             peer.set_route(Route::Wait);
             shared.forget_guest(&peer);
         }

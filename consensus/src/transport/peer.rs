@@ -46,9 +46,9 @@ pub(super) struct Peer {
     pub(super) turn: tokio::sync::Mutex<()>,
     pub(super) connected: watch::Sender<bool>,
     /// Limits concurrent bulk transfers from this peer.
-    fetches: Arc<Semaphore>,
+    pub(super) fetches: Arc<Semaphore>,
     /// Limits open RPCs to this peer.
-    asks: Semaphore,
+    pub(super) asks: Semaphore,
 }
 
 #[derive(Debug, Default)]
@@ -90,18 +90,6 @@ impl Peer {
             fetches: Arc::new(Semaphore::new(fetched_max)),
             asks: Semaphore::new(ASKS_MAX),
         }
-    }
-
-    pub(super) const fn node(&self) -> NodeId {
-        self.node
-    }
-
-    pub(super) fn fetches(&self) -> Arc<Semaphore> {
-        Arc::clone(&self.fetches)
-    }
-
-    pub(super) const fn asks(&self) -> &Semaphore {
-        &self.asks
     }
 
     /// Sets where the peer can be dialled.

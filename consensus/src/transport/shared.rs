@@ -102,7 +102,7 @@ impl Shared {
     /// Removes an unknown peer after its connection has ended.
     pub(super) fn forget_guest(&self, peer: &Arc<Peer>) {
         let mut peers = self.peers_mut();
-        let node = peer.node();
+        let node = peer.node;
         let known = self.seeds.contains_key(&node) || self.directory().nodes.contains_key(&node);
         if !known && !peer.is_connected() && peers.get(&node).is_some_and(|kept| Arc::ptr_eq(kept, peer)) {
             peers.remove(&node);

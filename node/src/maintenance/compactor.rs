@@ -61,7 +61,7 @@ pub(super) struct Compactor {
 impl Task for Compactor {
     async fn run_pass(&mut self) {
         // A log keeps its goal after its channel has got another policy. So the catalogue cannot tell these logs.
-        let logs = self.node.logs_with_goal();
+        let logs = self.node.readers().logs_with_goal();
         self.count_waiting(&logs);
         self.node.forget_healed_repairs();
         for log in logs {

@@ -409,17 +409,6 @@ impl NodeHandle {
         self.shared.readers.compaction_goal(log)
     }
 
-    /// The cursors of a log, as applied on this node; `None` if the log is not open here.
-    #[must_use]
-    pub fn cursors(&self, log: LogId) -> Option<BTreeMap<String, Offset>> {
-        self.shared.readers.cursors(log)
-    }
-
-    /// The logs that are open on this node and have a compaction goal.
-    pub(crate) fn logs_with_goal(&self) -> Vec<LogId> {
-        self.shared.readers.logs_with_goal()
-    }
-
     /// The latest published status of this node's replica of `group`.
     #[must_use]
     pub fn status(&self, group: GroupId) -> Option<Arc<GroupStatus>> {

@@ -169,7 +169,7 @@ impl Archived {
     async fn take_step(&self, step: BackupStep, keep_ms: Option<u64>) -> Result<BackupProgress, String> {
         let ended = async {
             loop {
-                match self.cluster.node(0).back_up_for(step.clone(), keep_ms, None).await.unwrap() {
+                match self.cluster.node(0).back_up(step.clone(), keep_ms, None).await.unwrap() {
                     BackupProgress::Working { .. } => {}
                     BackupProgress::Failed { reason } => return Err(reason),
                     done @ (BackupProgress::Saved { .. } | BackupProgress::Complete { .. }) => {
@@ -329,7 +329,7 @@ async fn a_backup_ends_after_its_tool_although_the_store_hangs() {
     let (name, group) = ("gone".to_owned(), cluster.group_of(archived.log));
     let step =
         BackupStep { name, token: 1, channels: Vec::new(), reads_back: true, group, saved: Vec::new() };
-    cluster.node(0).back_up(step, None).await.unwrap();
+    cluster.node(0).back_up(step, None, None).await.unwrap();
     cluster.until("the backup waits for the store", || store.is_awaited("/backups/gone/")).await;
     cluster.clock.jump(Duration::from_secs(60));
     cluster.until("the backup ends", || !store.is_awaited("/backups/gone/")).await;

@@ -315,11 +315,6 @@ impl DataMachine {
         ApplyError::CannotChange { group: self.group, log, action, source }
     }
 
-    /// The machine's count of the cursors in all logs.
-    pub(crate) const fn cursors(&self) -> usize {
-        self.cursors
-    }
-
     /// The part of the machine's state that the checkpoint does not store with its logs.
     pub(crate) fn state(&self) -> DataState {
         let marks = self.logs.iter().map(|(log, opened)| (*log, opened.marks.read(Marks::clone)));

@@ -91,7 +91,7 @@ fn a_closed_generation_stays_closed_while_the_next_one_is_open() {
     // The second generation starts at offset 0.
     assert_eq!(offsets(&world.apply(plain(2, 1, 3))), (0, 0, false));
     assert_eq!(world.machines.closed(DATA_GROUP, Generation(1)), Some(LeaderEpoch(1)));
-    assert!(world.machines.reader(log(1)).is_none());
+    assert!(world.machines.readers().reader(log(1)).is_none());
 }
 
 #[test]

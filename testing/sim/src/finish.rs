@@ -371,7 +371,7 @@ impl World {
                 let (end, chain) = reader.end_and_chain();
                 comparison.log(node, log, start, end)?;
                 self.record_log_start(node, log, start)?;
-                let cursors = handle.cursors(log).unwrap_or_default();
+                let cursors = handle.readers().cursors(log).unwrap_or_default();
                 self.oracles.cursors.found(node, log, start, &cursors, true)?;
                 self.oracles.chain_agreement.is(log, end, chain, || format!("node {node} at the end"))?;
                 let local = self.read_archived(&handle, log, start)?;

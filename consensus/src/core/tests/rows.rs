@@ -149,7 +149,7 @@ fn damaged_entries_in_the_checkpoint_are_dropped_even_at_the_end_of_the_log() {
 
 fn log_emptied() -> Cluster {
     let mut cluster = stopped();
-    cluster.machines[0].log.clear(GROUP).unwrap();
+    cluster.machines[0].log.write(&[GroupWrite { clear: true, ..GroupWrite::new(GROUP) }], true).unwrap();
     cluster.machines[0].checkpoint.last_durable = entry(2, 2);
     cluster
 }
@@ -226,7 +226,7 @@ fn state_term_behind() -> Cluster {
 /// loss.
 fn vote_later() -> Cluster {
     let cluster = stopped();
-    cluster.machines[0].log.clear(GROUP).unwrap();
+    cluster.machines[0].log.write(&[GroupWrite { clear: true, ..GroupWrite::new(GROUP) }], true).unwrap();
     cluster
 }
 
@@ -244,7 +244,7 @@ fn vote_other() -> Cluster {
 #[test]
 fn a_replica_that_applied_entries_and_knows_no_term_does_not_run() {
     let mut cluster = stopped();
-    cluster.machines[0].log.clear(GROUP).unwrap();
+    cluster.machines[0].log.write(&[GroupWrite { clear: true, ..GroupWrite::new(GROUP) }], true).unwrap();
     cluster.machines[0].votes.remove(&GROUP);
     cluster.machines[0].checkpoint.applied = entry(8, 2);
     cluster.machines[0].checkpoint.last_durable = entry(8, 2);

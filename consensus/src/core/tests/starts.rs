@@ -5,7 +5,7 @@ use tidelog_wire::ids::ReplicaId;
 
 use super::super::*;
 use super::cluster::{Cluster, GROUP, entry};
-use crate::raft_log::RaftLog;
+use crate::raft_log::{GroupWrite, RaftLog};
 
 /// A cluster with ten committed records, in which node 0 is stopped.
 pub(super) fn stopped() -> Cluster {
@@ -62,7 +62,7 @@ fn a_removed_replica_still_votes_after_a_restart_for_members_that_missed_the_rem
 #[test]
 fn a_halted_replica_neither_votes_nor_acknowledges_and_the_others_go_on() {
     let mut cluster = stopped();
-    cluster.machines[0].log.clear(GROUP).unwrap();
+    cluster.machines[0].log.write(&[GroupWrite { clear: true, ..GroupWrite::new(GROUP) }], true).unwrap();
     cluster.start(0);
     let leader = cluster.elect();
     cluster.propose(leader, 100, "without it");

@@ -122,13 +122,8 @@ impl NodeHandle {
 
     /// Begins or continues the part of one group in a backup, and returns how far it is. This node must lead
     /// the group. Repeat the call while the step is working. `None` if the node has no archive. `actor` is
-    /// for the event of the result.
-    pub async fn back_up(&self, step: BackupStep, actor: Option<String>) -> Option<BackupProgress> {
-        self.back_up_for(step, None, actor).await
-    }
-
-    /// As [`NodeHandle::back_up`]. If the step completes the backup, that expires at the age `keep_ms`.
-    pub async fn back_up_for(
+    /// for the event of the result. If the step completes the backup, that expires at the age `keep_ms`.
+    pub async fn back_up(
         &self,
         step: BackupStep,
         keep_ms: Option<u64>,

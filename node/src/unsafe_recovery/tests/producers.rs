@@ -99,6 +99,6 @@ fn a_rebuilt_checkpoint_takes_the_frames_only_if_a_replay_would_change_them() {
         assert_eq!(open(&storage, &data, NOW).unwrap().1.skipped.contains_key(&GROUP), is_skipped);
         accept_loss(&storage, &data, NOW).unwrap();
         let machines = Machines::open(open_engine(), &[GROUP]).unwrap();
-        assert!(!is_skipped || machines.reader(LOG).unwrap().end() == Offset(3));
+        assert!(!is_skipped || machines.readers().reader(LOG).unwrap().end() == Offset(3));
     }
 }

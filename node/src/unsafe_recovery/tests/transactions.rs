@@ -93,7 +93,7 @@ fn write_history(engine: &Arc<Engine>) -> Vec<Entry> {
 fn outcomes_after_start(storage: &Arc<dyn Storage>, data: &Path) -> Vec<Option<TransactionEnd>> {
     let engine = Engine::open(Arc::clone(storage), data, Options::new(NOW)).unwrap();
     let mut machines = Machines::open(engine, &[GROUP]).unwrap();
-    let reader = machines.reader(LOG).unwrap();
+    let reader = machines.readers().reader(LOG).unwrap();
     assert_eq!((reader.stable_end(), reader.end()), (Offset(2), Offset(7)));
     let next = ProducerStamp { id: ProducerId(1), epoch: 0, first_sequence: 2, count: 1 };
     let verdict = machines.readers().producers(LOG).unwrap().check(Some(Owner::NODES), &next);

@@ -32,6 +32,6 @@ fn an_old_channel_with_records_gets_a_new_log() {
     assert!(!world.machines.catalogue().channel("orders").unwrap().is_growing());
     world.crash_and_replay(Crash::LoseUnsynced);
     let added = LogId { generation: Generation(1), partition: Partition(1) };
-    assert_eq!(world.machines.reader(added).map(|reader| reader.end()), Some(Offset(0)));
+    assert_eq!(world.machines.readers().reader(added).map(|reader| reader.end()), Some(Offset(0)));
     assert_eq!(world.reader(1).end(), Offset(5));
 }

@@ -49,7 +49,7 @@ fn a_log_begins_where_the_one_of_the_previous_generation_ended() {
     assert_eq!(world.machines.catalogue().first_offset(next), Some(Offset(100)));
     for crash in [Crash::ProcessOnly, Crash::LoseUnsynced] {
         world.crash_and_replay(crash);
-        let reader = world.machines.reader(next).unwrap();
+        let reader = world.machines.readers().reader(next).unwrap();
         assert_eq!((reader.start(), reader.end()), (Offset(100), Offset(100)), "{crash:?}");
         assert_eq!(world.machines.readers().cursors(next).unwrap()["billing"], Offset(100));
         if crash == Crash::ProcessOnly {
@@ -58,7 +58,7 @@ fn a_log_begins_where_the_one_of_the_previous_generation_ended() {
     }
     assert_eq!(offsets(&world.apply(plain(next.generation.get(), 2, 3))), (100, 101, false));
     world.crash_and_replay(Crash::LoseUnsynced);
-    let reader = world.machines.reader(next).unwrap();
+    let reader = world.machines.readers().reader(next).unwrap();
     assert_eq!((reader.start(), reader.end()), (Offset(100), Offset(102)));
     assert_eq!(reader.read(Offset(100), 1 << 20).unwrap().next, Offset(102));
 }
@@ -78,7 +78,7 @@ fn a_start_offset_replaces_the_end_of_the_previous_generation() {
             channels,
         };
         before = create(&mut world, at, uuid);
-        assert_eq!(world.machines.reader(before).unwrap().start(), Offset(start));
+        assert_eq!(world.machines.readers().reader(before).unwrap().start(), Offset(start));
         assert!(world.machines.readers().cursors(before).unwrap().is_empty());
     }
 }

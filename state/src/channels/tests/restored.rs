@@ -73,14 +73,14 @@ fn a_restored_log_has_the_offsets_and_chains_of_its_source() {
     let target = restore(&mut world, &batches[0]);
     for crash in [Crash::ProcessOnly, Crash::LoseUnsynced] {
         world.crash_and_replay(crash);
-        let reader = world.machines.reader(target).unwrap();
+        let reader = world.machines.readers().reader(target).unwrap();
         assert_eq!((reader.start(), reader.end()), (Offset(5), Offset(5)), "{crash:?}");
     }
     for batch in &batches {
         world.apply(copy(target, batch));
         world.crash_and_replay(Crash::LoseUnsynced);
     }
-    let (from, to) = (world.reader(1), world.machines.reader(target).unwrap());
+    let (from, to) = (world.reader(1), world.machines.readers().reader(target).unwrap());
     assert_eq!(to.end(), Offset(14));
     for offset in [5, 8, 12, 14] {
         assert_eq!(to.chain_at(Offset(offset)).unwrap(), from.chain_at(Offset(offset)).unwrap());
@@ -109,5 +109,5 @@ fn a_repeated_or_misplaced_copy_changes_nothing() {
     world.apply(plain(target.generation.get(), 1, 1));
     let after = world.apply(copy(target, &batches[1]));
     assert!(matches!(after, Outcome::Refused(Refusal::OtherHistory { end: Offset(9), .. })), "{after:?}");
-    assert_eq!(world.machines.reader(target).unwrap().end(), Offset(9));
+    assert_eq!(world.machines.readers().reader(target).unwrap().end(), Offset(9));
 }

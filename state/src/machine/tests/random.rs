@@ -99,7 +99,7 @@ proptest! {
         };
         prop_assert_eq!(consumers(&straight), consumers(&troubled));
         for generation in 1..4 {
-            let read = |world: &World| world.machines.reader(log(generation)).map(|reader| {
+            let read = |world: &World| world.machines.readers().reader(log(generation)).map(|reader| {
                 let all = reader.read(reader.start(), 1 << 20).unwrap().batches;
                 let cursors = world.machines.readers().cursors(log(generation));
                 (reader.start(), reader.end(), all, cursors)

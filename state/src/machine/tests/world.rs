@@ -185,7 +185,7 @@ impl World {
     }
 
     pub(crate) fn reader(&self, generation: u64) -> LogReader {
-        self.machines.reader(log(generation)).unwrap()
+        self.machines.readers().reader(log(generation)).unwrap()
     }
 }
 

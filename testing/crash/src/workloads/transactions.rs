@@ -127,7 +127,7 @@ fn advance(machines: &mut Machines, last: u64, tell: &dyn Fn(u64)) -> Result<()>
 
 fn contents(machines: &Machines) -> Result<Contents> {
     let mut logs = Vec::new();
-    for reader in LOGS.into_iter().filter_map(|log| machines.reader(log)) {
+    for reader in LOGS.into_iter().filter_map(|log| machines.readers().reader(log)) {
         let (mut at, mut batches) = (Offset::ZERO, Vec::new());
         while at < reader.end() {
             let read = reader.read(at, 1 << 20).map_err(Broken::by("read a log"))?;

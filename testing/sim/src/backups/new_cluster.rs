@@ -245,7 +245,7 @@ async fn read_log(tool: &Tool, nodes: &[NodeHandle], channel: &str, log: LogId) 
         records: fetch_all(&broker, log, &offsets, Isolation::Uncommitted).await?,
         committed: fetch_all(&broker, log, &offsets, Isolation::Committed).await?.into_keys().collect(),
         offsets,
-        cursors: node.cursors(log)?,
+        cursors: node.readers().cursors(log)?,
         commits: BTreeMap::new(),
         queues,
     })

@@ -149,7 +149,7 @@ fn a_group_continues_by_itself_once_a_full_disk_has_free_space() {
     assert_eq!(world.applied(), RaftIndex(5));
     world.apply(6);
     assert_eq!(world.applied(), RaftIndex(6));
-    assert_eq!(world.thread.machines.reader(LOG).unwrap().end(), Offset(4));
+    assert_eq!(world.thread.machines.readers().reader(LOG).unwrap().end(), Offset(4));
 }
 
 /// Only a full disk is temporary.
