@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tidelog_wire::fields::{FieldReader, FieldWriter};
+use tidelog_wire::fields::{Field, FieldReader};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{ENTRY_BYTES_MAX, KIB, TEXT_BYTES_MAX};
@@ -223,10 +223,8 @@ async fn read_head(
     FieldReader::new(&head).get(what).map_err(|_| TransportError::Malformed { node, what })
 }
 
-fn head(kind: [u8; 4], length: u32, position: u64) -> Vec<u8> {
-    let mut head = FieldWriter::new();
-    head.put(&(kind, (length, position)));
-    head.into_bytes()
+fn head(kind: [u8; 4], length: u32, position: u64) -> Bytes {
+    (kind, (length, position)).to_bytes()
 }
 
 fn checked_len(length: u32, max: usize, node: NodeId, what: &'static str) -> Result<usize, TransportError> {
@@ -365,7 +363,7 @@ async fn open_request(
     if request.len() > BULK_REQUEST_BYTES_MAX {
         return Err(too_large());
     }
-    let head = Bytes::from(head(kind.head(), length, position));
+    let head = head(kind.head(), length, position);
     let lost = |source| TransportError::from_closed(Remote::Node(node), source);
     let (mut send, receive) = connection.open_bi().await.map_err(lost)?;
     let asked = async {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use std::{fmt, io};
 
+use quinn::VarInt;
 use tidelog_tls::{Refusal, TlsError, refusal};
 use tidelog_wire::address::Address;
 use tidelog_wire::ids::{BootEpoch, ClusterId, Incarnation, NodeId};
@@ -196,31 +197,16 @@ impl fmt::Display for Remote {
     }
 }
 
-/// Close code of a connection, which tells the peer the kind of reason.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CloseCode {
-    Stopping,
-    Refused,
-    Protocol,
-    Duplicate,
-    Replaced,
-}
-
-impl CloseCode {
-    pub(super) fn number(self) -> quinn::VarInt {
-        quinn::VarInt::from_u32(match self {
-            Self::Stopping => 1,
-            Self::Refused => 2,
-            Self::Protocol => 3,
-            Self::Duplicate => 4,
-            Self::Replaced => 5,
-        })
-    }
-}
+// The close codes of a connection. They tell the peer the kind of reason.
+pub(super) const STOPPING: VarInt = VarInt::from_u32(1);
+const REFUSED: VarInt = VarInt::from_u32(2);
+const PROTOCOL: VarInt = VarInt::from_u32(3);
+const DUPLICATE: VarInt = VarInt::from_u32(4);
+const REPLACED: VarInt = VarInt::from_u32(5);
 
 impl TransportError {
     /// The close code for this error.
-    pub(super) const fn close_code(&self) -> CloseCode {
+    pub(super) const fn close_code(&self) -> VarInt {
         match self {
             Self::ForeignCluster { .. }
             | Self::WrongNode { .. }
@@ -233,9 +219,9 @@ impl TransportError {
             | Self::Removed { .. }
             | Self::OtherOrigin { .. }
             | Self::OurOwnNode { .. }
-            | Self::Tls(_) => CloseCode::Refused,
-            Self::Duplicate { .. } => CloseCode::Duplicate,
-            Self::Replaced { .. } | Self::Introduced { .. } => CloseCode::Replaced,
+            | Self::Tls(_) => REFUSED,
+            Self::Duplicate { .. } => DUPLICATE,
+            Self::Replaced { .. } | Self::Introduced { .. } => REPLACED,
             Self::TooLarge { .. }
             | Self::Malformed { .. }
             | Self::Timeout { .. }
@@ -249,8 +235,8 @@ impl TransportError {
             | Self::Certificate { .. }
             | Self::Lookup { .. }
             | Self::Family { .. }
-            | Self::Nowhere { .. } => CloseCode::Protocol,
-            Self::Listen { .. } | Self::Stopped => CloseCode::Stopping,
+            | Self::Nowhere { .. } => PROTOCOL,
+            Self::Listen { .. } | Self::Stopped => STOPPING,
         }
     }
 
@@ -268,11 +254,11 @@ impl TransportError {
     pub(super) fn from_closed(peer: Remote, source: quinn::ConnectionError) -> Self {
         if let quinn::ConnectionError::ApplicationClosed(close) = &source {
             let reason = || String::from_utf8_lossy(&close.reason).into_owned();
-            let told = |code: CloseCode| close.error_code == code.number();
-            if told(CloseCode::Refused) || told(CloseCode::Protocol) {
+            let told = |code: VarInt| close.error_code == code;
+            if told(REFUSED) || told(PROTOCOL) {
                 return Self::Refused { peer, reason: reason() };
             }
-            if told(CloseCode::Duplicate) {
+            if told(DUPLICATE) {
                 return Self::Duplicate { peer };
             }
         }

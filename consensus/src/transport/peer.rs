@@ -174,5 +174,5 @@ impl Peer {
 
 /// Closes a connection, and tells the peer why.
 pub(super) fn close(connection: &quinn::Connection, cause: &TransportError) {
-    connection.close(cause.close_code().number(), cause.to_string().as_bytes());
+    connection.close(cause.close_code(), cause.to_string().as_bytes());
 }

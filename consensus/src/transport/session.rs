@@ -57,7 +57,7 @@ pub(super) async fn run(
         shared.metrics.violations.inc();
         tracing::warn!(%node, error = %cause, "closing the connection to a peer that broke the protocol");
     }
-    connection.close(cause.close_code().number(), cause.to_string().as_bytes());
+    connection.close(cause.close_code(), cause.to_string().as_bytes());
     cause
 }
 

@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::Instant;
 
 use super::directory::{Directory, KnownIncarnation};
-use super::error::CloseCode;
+use super::error::STOPPING;
 use super::frames::{Kind, encode_head};
 use super::hello::HelloFrame;
 use super::network::{AskSource, BulkSource, Dropped};
@@ -152,7 +152,7 @@ impl Shared {
 
     pub(super) fn close(&self) {
         self.stopping.send_replace(true);
-        self.endpoint.close(CloseCode::Stopping.number(), b"this node is stopping");
+        self.endpoint.close(STOPPING, b"this node is stopping");
     }
 
     /// Queues a message for a peer. Counts dropped messages.
@@ -166,19 +166,14 @@ impl Shared {
         let message = message.into();
         let head = encode_head(kind, message.bytes()).ok_or(Dropped::TooLarge)?;
         let pushed = self.peers().get(&to).ok_or(Dropped::Unknown)?.push(lane, head, message);
-        match pushed {
-            Ok(()) => {}
-            Err(Dropped::Full) => {
-                self.metrics.dropped_full().inc();
-            }
-            Err(Dropped::Guest) => {
-                self.metrics.dropped_guest().inc();
-            }
-            Err(Dropped::NotConnected | Dropped::Unknown | Dropped::TooLarge) => {
-                self.metrics.dropped_down().inc();
-            }
-        }
-        pushed
+        pushed.inspect_err(|dropped| {
+            let counter = match dropped {
+                Dropped::Full => self.metrics.dropped_full(),
+                Dropped::Guest => self.metrics.dropped_guest(),
+                Dropped::NotConnected | Dropped::Unknown | Dropped::TooLarge => self.metrics.dropped_down(),
+            };
+            counter.inc();
+        })
     }
 
     /// Returns when the transport stops.
