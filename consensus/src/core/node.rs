@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, ReplicaId};
+use tidelog_wire::ids::{GroupId, ReplicaId};
 
 use super::check::Denied;
-use super::config::{CoreConfig, CoreLimits, ReplicaStart, RoutedLog, Ticks};
+use super::config::{CoreConfig, CoreLimits, ReplicaStart, Ticks};
 use super::error::{CoreError, HaltReason, MessageRefusal};
 use super::io::{Effects, Halt, Input, LogRead, Persist, Refusal, Reply, Token};
 use super::memory::Memory;
@@ -24,8 +24,9 @@ use crate::raft_log::RaftLog;
 /// [`NodeCore::collect`]. Entries and votes of all groups that became due in between share one
 /// [`Persist`]. [`NodeCore::step`] does both for one input.
 pub struct NodeCore {
-    node: NodeId,
-    settings: Settings,
+    /// What all replicas share. Its list of groups is empty: they have moved to `slots`.
+    config: CoreConfig,
+    log: Arc<dyn RaftLog>,
     slots: BTreeMap<GroupId, Slot>,
     /// Groups that the next collection must visit.
     dirty: BTreeSet<GroupId>,
@@ -42,16 +43,6 @@ pub struct NodeCore {
     unreported: Vec<Halt>,
 }
 
-/// Settings that all replicas of the node share.
-struct Settings {
-    log: Arc<dyn RaftLog>,
-    boot: BootEpoch,
-    ticks: Ticks,
-    limits: CoreLimits,
-    seed: u64,
-    routed_log: RoutedLog,
-}
-
 enum Slot {
     Active(Box<Replica>),
     Halted { replica: ReplicaId, reason: HaltReason },
@@ -59,7 +50,10 @@ enum Slot {
 
 impl std::fmt::Debug for NodeCore {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("NodeCore").field("node", &self.node).field("groups", &self.slots.len()).finish()
+        out.debug_struct("NodeCore")
+            .field("node", &self.config.node)
+            .field("groups", &self.slots.len())
+            .finish()
     }
 }
 
@@ -70,18 +64,12 @@ impl NodeCore {
     ///
     /// # Errors
     /// [`CoreError`] if a setting is out of range or a group is named twice.
-    pub fn new(config: CoreConfig, raft_log: &Arc<dyn RaftLog>) -> Result<Self, CoreError> {
+    pub fn new(mut config: CoreConfig, raft_log: &Arc<dyn RaftLog>) -> Result<Self, CoreError> {
         check_settings(&config.ticks, &config.limits)?;
+        let groups = std::mem::take(&mut config.groups);
         let mut core = Self {
-            node: config.node,
-            settings: Settings {
-                log: Arc::clone(raft_log),
-                boot: config.boot,
-                ticks: config.ticks,
-                limits: config.limits,
-                seed: config.seed,
-                routed_log: config.routed_log,
-            },
+            config,
+            log: Arc::clone(raft_log),
             slots: BTreeMap::new(),
             dirty: BTreeSet::new(),
             awake: BTreeSet::new(),
@@ -92,7 +80,7 @@ impl NodeCore {
             begun: 0,
             unreported: Vec::new(),
         };
-        for replica in config.groups {
+        for replica in groups {
             let group = replica.group;
             if core.slots.contains_key(&group) {
                 return Err(CoreError::DuplicateGroup { group });
@@ -106,9 +94,9 @@ impl NodeCore {
     fn begin(&mut self, replica: &ReplicaStart) {
         let group = replica.group;
         self.begun = self.begun.wrapping_add(1);
-        let Settings { log, boot, ticks, limits, seed, routed_log } = &self.settings;
+        let CoreConfig { boot, ticks, limits, seed, routed_log, .. } = &self.config;
         let reads = Reads::new(replica.replica, *boot, self.begun, limits.reads_max);
-        let slot = match start(replica, Arc::clone(log), ticks, limits) {
+        let slot = match start(replica, Arc::clone(&self.log), ticks, limits) {
             Ok(started) => {
                 let active = Replica::new(replica, started, *seed, reads, *ticks, *limits, *routed_log);
                 Slot::Active(Box::new(active))
