@@ -6,7 +6,7 @@ use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId, Term};
 use super::error::HaltReason;
 
 /// Current status of one replica.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupStatus {
     /// The group.
     pub group: GroupId,
@@ -52,33 +52,15 @@ impl GroupStatus {
     /// Status of a halted replica. Only the reason is known.
     #[must_use]
     pub fn halted(group: GroupId, replica: ReplicaId, reason: HaltReason) -> Self {
-        Self {
-            group,
-            replica,
-            role: Role::Halted,
-            term: Term::ZERO,
-            leader: None,
-            first: RaftIndex::ZERO,
-            last: RaftIndex::ZERO,
-            durable: EntryId::default(),
-            committed: RaftIndex::ZERO,
-            applied: RaftIndex::ZERO,
-            serves: false,
-            tail_bytes: 0,
-            snapshot: SnapshotPhase::None,
-            members: Members::default(),
-            members_kept: false,
-            peers: Vec::new(),
-            hibernated: false,
-            halted: Some(reason),
-        }
+        Self { group, replica, role: Role::Halted, halted: Some(reason), ..Self::default() }
     }
 }
 
 /// Role of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     /// Follows a leader, or waits for one.
+    #[default]
     Follower,
     /// Requests pre-votes.
     PreCandidate,
@@ -95,9 +77,10 @@ pub enum Role {
 }
 
 /// State of a snapshot installation on a follower.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SnapshotPhase {
     /// No snapshot.
+    #[default]
     None,
     /// The files are being staged.
     Fetching,

@@ -102,7 +102,7 @@ enum State {
     Files(Files),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Files {
     wanted: Vec<(LogId, SegmentFile)>,
     /// The length of all files, and of those before the current one.
@@ -291,16 +291,8 @@ impl Fetcher {
         if needed > free {
             return Err(SnapshotError::DiskFull { group: self.metadata.group, needed, free });
         }
-        self.state = State::Files(Files {
-            bytes: wanted.iter().map(|(_, file)| file.length).fold(0, u64::saturating_add),
-            done_bytes: 0,
-            wanted,
-            at: 0,
-            current: None,
-            reused: Vec::new(),
-            valid_bytes: 0,
-            distrusted: false,
-        });
+        let bytes = wanted.iter().map(|(_, file)| file.length).fold(0, u64::saturating_add);
+        self.state = State::Files(Files { wanted, bytes, ..Files::default() });
         Ok(())
     }
 

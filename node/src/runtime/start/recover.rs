@@ -171,7 +171,7 @@ fn begin_cluster(
         Start::Bootstrap { voters } => write_genesis(engine, raft_log, votes, voters, config)?,
         Start::Resume | Start::Join | Start::Rejoin { .. } => {}
     }
-    Ok(Founding::of_member())
+    Ok(Founding::default())
 }
 
 fn core(

@@ -72,6 +72,7 @@ pub(in crate::runtime) struct ApplyThread {
 }
 
 /// What apply remembers between two inputs.
+#[derive(Default)]
 pub(in crate::runtime) struct ApplyState {
     leading: BTreeSet<GroupId>,
     pacer: Pacer,
@@ -106,20 +107,10 @@ struct Stalled {
 impl ApplyState {
     pub(in crate::runtime) fn new(tuning: &NodeTuning, groups: &[GroupId], now: Duration) -> Self {
         Self {
-            leading: BTreeSet::new(),
             pacer: Pacer::new(tuning.checkpoints, groups, now),
             worth_a_checkpoint: (tuning.checkpoints.bytes / 2).max(1),
-            stalled: BTreeMap::new(),
-            reconcile_due: false,
-            reconciling: BTreeSet::new(),
-            reconciled_at: Duration::ZERO,
-            reported: false,
             expiries: Expiries::after(tuning.producer_expiry_delay),
-            removals: Removals::default(),
-            installs: BTreeMap::new(),
-            renewals: BTreeSet::new(),
-            switching: BTreeMap::new(),
-            finish: None,
+            ..Self::default()
         }
     }
 }

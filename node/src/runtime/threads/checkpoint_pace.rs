@@ -41,7 +41,7 @@ struct Progress {
 }
 
 /// The progress of all groups towards their next checkpoints.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Pacer {
     pace: CheckpointPace,
     groups: BTreeMap<GroupId, Progress>,
