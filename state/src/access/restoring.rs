@@ -53,9 +53,7 @@ impl Field for Tombstones {
 }
 
 fn hash(kind: u64, value: &impl Field) -> u64 {
-    let mut out = FieldWriter::new();
-    out.put(value);
-    xxh3_64_with_seed(&out.into_bytes(), kind)
+    xxh3_64_with_seed(&value.to_bytes(), kind)
 }
 
 fn of_user(name: &str) -> u64 {

@@ -5,6 +5,7 @@
 //!
 //! Not here: the limits that the queues of a raft group share (`super`).
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::{Add, Sub};
 
@@ -304,17 +305,12 @@ fn update<T>(known: &mut BTreeMap<Offset, T>, changes: BTreeMap<Offset, Option<T
 impl Field for Queue {
     fn write(&self, out: &mut FieldWriter) {
         out.put(&self.revision).put(&self.progress).map(&self.spans, SPANS_MAX).put(&self.outbox);
+        let mut records = Cow::Borrowed(&self.records);
         if seeded!(CheckpointWithoutWaiting) {
-            let mut records = self.records.clone();
-            records.retain(|_, record| !matches!(record.state, RecordState::Waiting(_)));
-            out.map(&records, UNFINISHED_MAX)
-                .map(&self.dead_letters, DEAD_LETTERS_MAX)
-                .map(&self.reports, REPORTS_MAX);
-            return;
+            records.to_mut().retain(|_, record| !matches!(record.state, RecordState::Waiting(_)));
         }
-        out.map(&self.records, UNFINISHED_MAX)
-            .map(&self.dead_letters, DEAD_LETTERS_MAX)
-            .map(&self.reports, REPORTS_MAX);
+        out.map(&*records, UNFINISHED_MAX).map(&self.dead_letters, DEAD_LETTERS_MAX);
+        out.map(&self.reports, REPORTS_MAX);
     }
 
     fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
