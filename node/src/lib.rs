@@ -24,6 +24,7 @@
 pub mod downgrade;
 mod maintenance;
 pub mod metrics;
+mod mutex;
 mod node;
 pub mod placement;
 pub mod runtime;

@@ -3,14 +3,16 @@
 //! Not here: the metrics of the transport and the way to declare metrics ([`mod@tidelog_consensus::metrics`]), values
 //! that are read when the page is requested, such as raft's, and the page (the broker).
 
+use std::sync::Mutex;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tidelog_consensus::metrics;
 use tidelog_consensus::metrics::{Counter, Counters, Gauge, Histogram, OptionalGauge, Registry};
 use tidelog_engine::directory::{OpenProgress, Progress, RecoveryCounts};
 use tidelog_state::channels::settings::{RETENTION, Setting};
+
+use crate::mutex::locked;
 
 metrics! {
     /// The metrics of consensus and of the engine.
@@ -152,13 +154,13 @@ impl NodeMetrics {
 
     /// Stores the counts of recovery.
     pub fn set_recovered(&self, counts: RecoveryCounts) {
-        *self.recovered.lock().unwrap_or_else(PoisonError::into_inner) = counts;
+        *locked(&self.recovered) = counts;
     }
 
     /// The counts of recovery, as last stored.
     #[must_use]
     pub fn recovered(&self) -> RecoveryCounts {
-        *self.recovered.lock().unwrap_or_else(PoisonError::into_inner)
+        *locked(&self.recovered)
     }
 }
 

@@ -9,7 +9,7 @@
 //! The tasks never wait for each other, except while one of them reads the segments of the same log.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tidelog_consensus::core::Role;
@@ -21,6 +21,7 @@ use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId, Term};
 
+use crate::mutex::locked;
 use crate::runtime::{NodeHandle, Pace};
 
 /// How long a task waits for the newest settings, and for the outcome of a proposal.
@@ -108,10 +109,6 @@ impl Scheduler {
         Self { node, cache: Arc::default() }
     }
 
-    fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Runs the passes of `task` with a `pause` between them, until the node stops.
     pub(super) fn repeat(&self, name: &'static str, pause: Duration, mut task: impl Task) {
         let executor = self.node.executor();
@@ -128,13 +125,13 @@ impl Scheduler {
         let statuses = self.node.group_status();
         let led = statuses.iter().filter(|status| status.role == Role::Leader && status.serves);
         let groups = led.map(|status| (status.group, status.term)).collect();
-        self.cache().led_logs(self.node.catalogue(), groups)
+        locked(&self.cache).led_logs(self.node.catalogue(), groups)
     }
 
     /// Calls `read` with what is known about the segment files of a led log.
     pub(super) fn with_segments<T>(&self, log: LogId, read: impl FnOnce(&mut OldSegments) -> T) -> T {
-        let segments = self.cache().segments(log);
-        read(&mut segments.lock().unwrap_or_else(PoisonError::into_inner))
+        let segments = locked(&self.cache).segments(log);
+        read(&mut locked(&segments))
     }
 
     /// The catalogue with all settings that were committed before the call. `None` if that takes too long,

@@ -22,14 +22,16 @@ mod record;
 mod rule;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tidelog_consensus::raft_log::RaftLog;
 use tidelog_engine::replica::Engine;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::UserKeys;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId};
+
+use crate::mutex::locked;
 
 pub use record::FoundingError;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -118,22 +120,18 @@ impl Founding {
         Ok(Self { plan: plan.clone(), data_groups, phase: Mutex::new(phase), refusals: AtomicU32::new(0) })
     }
 
-    fn locked(&self) -> MutexGuard<'_, Phase> {
-        self.phase.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn phase(&self) -> Phase {
-        self.locked().clone()
+        locked(&self.phase).clone()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        matches!(*self.locked(), Phase::Empty(_) | Phase::Duplicate)
+        matches!(*locked(&self.phase), Phase::Empty(_) | Phase::Duplicate)
     }
 
     /// The answer to another node. `confirms`: the decider asks for the second time. `None` while a crash
     /// could make the node empty again.
     pub(super) fn answer(&self, incarnation: Incarnation, confirms: bool) -> Option<Standing> {
-        match &mut *self.locked() {
+        match &mut *locked(&self.phase) {
             Phase::Empty(round) => {
                 round.0 = round.0.wrapping_add(u64::from(confirms));
                 Some(Standing::Empty {
@@ -153,7 +151,7 @@ impl Founding {
     /// # Errors
     /// The answers may be outdated. The node is still empty.
     pub(super) fn leave(&self, round: Round, next: Phase) -> Result<(), Waiting> {
-        let mut phase = self.locked();
+        let mut phase = locked(&self.phase);
         if *phase != Phase::Empty(round) {
             return Err(Waiting::Changed);
         }
@@ -171,7 +169,7 @@ impl Founding {
 
     /// The disk has what the last [`Founding::leave`] began.
     pub(super) fn arrive(&self, next: Phase) {
-        *self.locked() = next;
+        *locked(&self.phase) = next;
     }
 
     /// The genesis of a cluster of these directories.

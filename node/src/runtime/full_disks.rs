@@ -20,7 +20,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tidelog_consensus::core::{GroupStatus, Members};
@@ -33,6 +33,8 @@ use tidelog_state::queues::QueueCommand;
 use tidelog_state::transactions::TransactionCommand;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 use tidelog_wire::lengths::wide;
+
+use crate::mutex::locked;
 
 /// Interval between two notices.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
@@ -88,7 +90,7 @@ impl FullDisks {
     /// Locks the state, without expired notices.
     fn known(&self) -> MutexGuard<'_, DiskStates> {
         let now = self.clock.now();
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = locked(&self.known);
         known.others.retain(|_, (_, notified_at)| now.saturating_sub(*notified_at) < NOTICE_VALID);
         let any_full = known.this_node.is_some() || !known.others.is_empty();
         self.any_full.store(any_full, Ordering::Relaxed);
@@ -108,7 +110,7 @@ impl FullDisks {
     /// Whether a group that refuses appends takes `bytes` of dead letters for which retention waits. Counts them.
     pub(super) fn admits_letters(&self, status: Option<&GroupStatus>, bytes: usize) -> bool {
         let now = self.clock.now();
-        let mut recent = self.recent_letters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = locked(&self.recent_letters);
         let before = if now < recent.1 { recent.0 } else { 0 };
         let after = before.saturating_add(wide(bytes.saturating_add(ENTRY_BYTES)));
         // One batch may take all the space. Several leave most of it to the other leaders, which write to the same disks.

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
@@ -54,6 +54,7 @@ use super::threads::inbox::Inbox;
 use super::threads::published::Published;
 use super::threads::waiters::{Reply, Reservation, Waiters};
 use crate::metrics::NodeMetrics;
+use crate::mutex::locked;
 
 /// First and longest wait for the answer to a read-index round. Then the round is repeated.
 const READ_ROUND: (Duration, Duration) = (Duration::from_millis(150), Duration::from_millis(1_200));
@@ -302,12 +303,12 @@ impl NodeHandle {
     /// Notes that a client uses a channel, so that it is not deleted as unused. Appends are noted
     /// already.
     pub fn note_use(&self, generation: Generation) {
-        self.shared.uses.lock().unwrap_or_else(PoisonError::into_inner).insert(generation);
+        locked(&self.shared.uses).insert(generation);
     }
 
     /// The channels that clients have used since the last call.
     pub(crate) fn take_uses(&self) -> BTreeSet<Generation> {
-        std::mem::take(&mut *self.shared.uses.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *locked(&self.shared.uses))
     }
 
     /// Watches the progress of the node's threads and background tasks.
@@ -324,7 +325,7 @@ impl NodeHandle {
         task: impl Future<Output = ()> + Send + 'static,
     ) {
         let (mut stopping, task) = (self.watch_stopping(), self.watchdog().watch(name, pace, task));
-        let mut running = self.shared.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = locked(&self.shared.running);
         let Some(Running { tasks, .. }) = running.as_mut() else { return };
         tasks.push(self.shared.executor.start(async move {
             tokio::select! {

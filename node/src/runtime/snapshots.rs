@@ -24,7 +24,7 @@ pub(super) mod transfers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -48,6 +48,8 @@ use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::inbox::Inbox;
 use crate::metrics::NodeMetrics;
 use transfers::Transfers;
+
+use crate::mutex::locked;
 
 /// How long an export waits for a new checkpoint.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -101,10 +103,6 @@ struct Fetch {
     idle_since: Option<Duration>,
     /// Number of failed repairs since the last successful one.
     failed_repairs: usize,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The connections of a [`SnapshotManager`] to the rest of the node.

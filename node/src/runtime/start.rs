@@ -16,7 +16,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use tidelog_consensus::core::{GroupStatus, LogRead, NodeCore};
@@ -71,6 +71,8 @@ mod recover;
 mod tests;
 
 use recover::{Recovered, recover};
+
+use crate::mutex::locked;
 
 /// Limit of reports of the apply thread that wait for the leader of the meta group.
 const REPORTS_MAX: usize = 256;
@@ -188,7 +190,7 @@ pub(crate) fn start(
     assert!(this.set(node.downgrade()).is_ok(), "the handle is set only once");
     let tasks = start_membership(&node, config, replicas, loss, reported);
     let running = Running { threads, ending: wiring.ending.0, tasks };
-    *node.shared.running.lock().unwrap_or_else(PoisonError::into_inner) = Some(running);
+    *locked(&node.shared.running) = Some(running);
     start_tasks(&node, memory);
     Ok(node)
 }

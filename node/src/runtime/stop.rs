@@ -12,7 +12,7 @@
 //! Not here: what a handle does while the node runs (`super::handle`).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::core::{GroupStatus, Input, ProposeError, Role};
@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 use super::handle::{NodeHandle, Running};
 use super::threads::apply_queue::ApplyInput;
 use super::threads::published::Statuses;
+use crate::mutex::locked;
 
 /// How long a stop waits for other nodes to take over leadership.
 const HAND_OVER: Duration = Duration::from_secs(2);
@@ -166,7 +167,7 @@ impl NodeHandle {
         if let Some(transport) = self.transport() {
             transport.stop().await;
         }
-        let running = self.shared.running.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let running = locked(&self.shared.running).take();
         let Some(Running { threads, ending, tasks }) = running else { return };
         for task in tasks {
             if task.await.is_err() {

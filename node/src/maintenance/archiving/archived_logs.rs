@@ -8,7 +8,7 @@
 //! the term in which this node leads it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tidelog_archive::{ArchivedSegment, PieceBytes, StoredLog};
@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 
 use super::kept_backups::KeptBackups;
 use crate::maintenance::limits::{Limits, Removal};
+use crate::mutex::locked;
 use crate::runtime::{ArchiveContents, InBackup};
 
 /// The archived segments of each log. Shared by the task that archives and the one that removes old
@@ -62,10 +63,6 @@ struct LogCopies {
 }
 
 impl ArchivedLogs {
-    fn logs(&self) -> MutexGuard<'_, BTreeMap<LogId, LogCopies>> {
-        self.logs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes the next pass begin now.
     pub(super) fn ask(&self) {
         self.asked.notify_one();
@@ -78,18 +75,18 @@ impl ArchivedLogs {
 
     /// Has records removed from the nodes soon, after their copies were read back.
     pub(in crate::maintenance) fn ask_removal(&self, log: LogId, limits: Limits, removal: Removal) {
-        if self.logs().entry(log).or_default().removal.replace((limits, removal)).is_none() {
+        if locked(&self.logs).entry(log).or_default().removal.replace((limits, removal)).is_none() {
             self.ask();
         }
     }
 
     pub(super) fn take_removal(&self, log: LogId) -> Option<(Limits, Removal)> {
-        self.logs().get_mut(&log)?.removal.take()
+        locked(&self.logs).get_mut(&log)?.removal.take()
     }
 
     /// Whether the archive was asked for this log in this term.
     pub(super) fn knows(&self, log: LogId, term: Term) -> bool {
-        self.logs().get(&log).and_then(|known| known.listed).is_some_and(|(listed, _)| listed == term)
+        locked(&self.logs).get(&log).and_then(|known| known.listed).is_some_and(|(listed, _)| listed == term)
     }
 
     /// Records what the archive lists for a log in a term and at a time, and forgets everything older.
@@ -100,12 +97,13 @@ impl ArchivedLogs {
         StoredLog { segments, starts }: StoredLog,
     ) {
         let found = segments.into_iter().collect();
-        self.logs().insert(log, LogCopies { listed: Some(listed), found, starts, ..LogCopies::default() });
+        locked(&self.logs)
+            .insert(log, LogCopies { listed: Some(listed), found, starts, ..LogCopies::default() });
     }
 
     /// Up to `count` logs whose listings are the oldest, and at least `age` old. They count as listed `now`.
     pub(super) fn next_to_list(&self, now: Duration, age: Duration, count: usize) -> Vec<LogId> {
-        let mut logs = self.logs();
+        let mut logs = locked(&self.logs);
         let listed = logs.iter_mut().filter_map(|(log, known)| Some((&mut known.listed.as_mut()?.1, *log)));
         let mut due: Vec<_> = listed.filter(|(at, _)| now.saturating_sub(**at) >= age).collect();
         due.sort_unstable();
@@ -118,7 +116,7 @@ impl ArchivedLogs {
 
     /// Takes a new listing. A copy that it does not show with all its bytes no longer counts as verified.
     pub(super) fn compare(&self, log: LogId, StoredLog { segments, starts }: StoredLog, pieces: &PieceBytes) {
-        let mut logs = self.logs();
+        let mut logs = locked(&self.logs);
         let Some(known) = logs.get_mut(&log) else { return };
         (known.found, known.starts) = (segments.into_iter().collect(), starts);
         known.copied.retain(|base, Copied { segment, bytes, .. }| {
@@ -128,11 +126,11 @@ impl ArchivedLogs {
 
     /// Forgets the logs that this node no longer leads.
     pub(super) fn retain(&self, is_led: impl Fn(LogId) -> bool) {
-        self.logs().retain(|log, _| is_led(*log));
+        locked(&self.logs).retain(|log, _| is_led(*log));
     }
 
     pub(super) fn add(&self, copied: Copied) {
-        let mut logs = self.logs();
+        let mut logs = locked(&self.logs);
         let known = logs.entry(copied.segment.log).or_default();
         known.found.remove(&copied.segment);
         known.copied.insert(copied.segment.base, copied);
@@ -140,7 +138,7 @@ impl ArchivedLogs {
 
     /// Forgets a segment. Returns whether it was known.
     pub(super) fn discard(&self, segment: &ArchivedSegment) -> bool {
-        let mut logs = self.logs();
+        let mut logs = locked(&self.logs);
         let Some(known) = logs.get_mut(&segment.log) else { return false };
         let is_copied = known.copied.get(&segment.base).is_some_and(|copied| copied.segment == *segment);
         known.found.remove(segment) || is_copied && known.copied.remove(&segment.base).is_some()
@@ -148,7 +146,7 @@ impl ArchivedLogs {
 
     /// The verified copy of the segment `base`.
     pub(super) fn copy(&self, log: LogId, base: Offset) -> Option<Copied> {
-        self.logs().get(&log)?.copied.get(&base).copied()
+        locked(&self.logs).get(&log)?.copied.get(&base).copied()
     }
 
     /// Whether the archive has a verified copy of the segment `base`.
@@ -158,31 +156,31 @@ impl ArchivedLogs {
 
     /// Whether the archive lists a segment `base` that is not compared yet.
     pub(super) fn lists(&self, log: LogId, base: Offset) -> bool {
-        self.logs().get(&log).is_some_and(|known| known.found.iter().any(|found| found.base == base))
+        locked(&self.logs).get(&log).is_some_and(|known| known.found.iter().any(|found| found.base == base))
     }
 
     /// The recorded starts, unless they are just `start`.
     pub(super) fn other_starts(&self, log: LogId, start: Offset) -> Option<Vec<Offset>> {
-        let starts = self.logs().get(&log)?.starts.clone();
+        let starts = locked(&self.logs).get(&log)?.starts.clone();
         (!starts.iter().copied().eq(Some(start).filter(|start| *start > Offset::ZERO))).then_some(starts)
     }
 
     pub(super) fn set_start(&self, log: LogId, start: Offset) {
-        if let Some(known) = self.logs().get_mut(&log) {
+        if let Some(known) = locked(&self.logs).get_mut(&log) {
             known.starts = Some(start).filter(|start| *start > Offset::ZERO).into_iter().collect();
         }
     }
 
     /// The verified copies of the segments that have records at or above `start`.
     pub(super) fn above(&self, log: LogId, start: Offset) -> Vec<ArchivedSegment> {
-        let logs = self.logs();
+        let logs = locked(&self.logs);
         let copied = logs.get(&log).into_iter().flat_map(|known| known.copied.values());
         copied.map(|copied| copied.segment).filter(|segment| segment.end > start).collect()
     }
 
     /// The archived segments that have no record at or above `start`, in order.
     pub(super) fn below(&self, log: LogId, start: Offset) -> Vec<ArchivedSegment> {
-        let logs = self.logs();
+        let logs = locked(&self.logs);
         let Some(known) = logs.get(&log) else { return Vec::new() };
         let all = known.copied.values().map(|copied| &copied.segment).chain(&known.found);
         let mut below: Vec<_> = all.filter(|segment| segment.end <= start).copied().collect();
@@ -193,7 +191,7 @@ impl ArchivedLogs {
 
     /// Whether this node has asked the archive for the segments of a log.
     pub(in crate::maintenance) fn has_listed(&self, log: LogId) -> bool {
-        self.logs().get(&log).is_some_and(|known| known.listed.is_some())
+        locked(&self.logs).get(&log).is_some_and(|known| known.listed.is_some())
     }
 
     /// The append time of the oldest record of a log that only the nodes have. May block on a file.
@@ -206,11 +204,11 @@ impl ArchivedLogs {
     }
 
     pub(super) fn backups(&self) -> Option<Arc<KeptBackups>> {
-        self.backups.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.backups).clone()
     }
 
     pub(super) fn set_backups(&self, backups: Arc<KeptBackups>) {
-        *self.backups.lock().unwrap_or_else(PoisonError::into_inner) = Some(backups);
+        *locked(&self.backups) = Some(backups);
     }
 }
 
@@ -220,7 +218,7 @@ impl ArchiveContents for ArchivedLogs {
     }
 
     fn safe_until(&self, log: LogId, start: Offset) -> Offset {
-        let logs = self.logs();
+        let logs = locked(&self.logs);
         let Some(known) = logs.get(&log) else { return start };
         let first = known.copied.range(..=start).next_back().map_or(start, |(base, _)| *base);
         let reach = |until: Offset, (base, copied): (&Offset, &Copied)| {

@@ -21,7 +21,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tidelog_archive::{Archive, ArchiveError, Backup, BackupLog, BackupName, Check, ObjectError};
@@ -37,6 +37,7 @@ use tokio::sync::watch;
 
 use super::uploading::Uploader;
 use crate::maintenance::scheduler::{ANSWER_MAX, PROPOSALS_MAX};
+use crate::mutex::locked;
 use crate::runtime::ReplicaError;
 
 /// Pause before the second attempt. It doubles up to [`PAUSE_MAX`].
@@ -238,8 +239,7 @@ impl Saving {
         let mut state = ArchivedState::default();
         state.add_decoded(self.step.group, checkpoint.clone())?;
         let left = Mutex::new(logs.iter());
-        let next =
-            || left.lock().unwrap_or_else(PoisonError::into_inner).next().map(|log| (log.log, log.state.end));
+        let next = || locked(&left).next().map(|log| (log.log, log.state.end));
         let work = || async {
             while let Some((log, end)) = next() {
                 let at = watch::Sender::new(Offset::ZERO);

@@ -21,7 +21,7 @@ pub(in crate::runtime) mod rule;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use raft::eraftpb::{EntryType, Message};
 use tidelog_engine::directory::Clock;
@@ -30,6 +30,8 @@ use tidelog_wire::ids::TimestampMs;
 
 use memory::Memory;
 use rule::{Moment, TimeState};
+
+use crate::mutex::locked;
 
 /// What one node knows about the time, with its clock.
 #[derive(Debug)]
@@ -46,7 +48,7 @@ impl ClusterTime {
     /// The state, and the clocks of this node now.
     pub(super) fn lock(&self) -> (MutexGuard<'_, TimeState>, Moment) {
         let now = moment(self.clock.as_ref());
-        (self.state.lock().unwrap_or_else(PoisonError::into_inner), now)
+        (locked(&self.state), now)
     }
 
     /// Checks the stamps of the records that the leader has taken in its term, and has not acknowledged yet. Other ones

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use tidelog_consensus::transport::Later;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId};
 
+use crate::mutex::locked;
 use crate::placement::ReplicaReadiness;
 
 /// A confirmation is recent for this time.
@@ -67,7 +68,7 @@ pub(super) struct LastViews {
 
 impl PeerViews {
     pub(super) fn known(&self) -> MutexGuard<'_, LastViews> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 
     /// Whether `node` has told that it serves. `None` if it did not answer the last question.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::member_state::{BrokerService, LISTED_MAX};
+use crate::mutex::locked;
 use crate::runtime::handle::NodeHandle;
 
 /// Why this node refuses a request of another node. The other node gets the text.
@@ -97,7 +98,7 @@ impl NodeHandle {
     /// Lets `service` answer what other members send with [`NodeHandle::ask_broker`]. It must not hold a handle,
     /// because the node would never be dropped.
     pub fn serve_brokers(&self, service: Arc<BrokerService>) {
-        *self.shared.broker.lock().unwrap_or_else(PoisonError::into_inner) = Some(service);
+        *locked(&self.shared.broker) = Some(service);
     }
 
     /// Sends `request` to the broker of another member, and returns its answer: empty if that node has no broker
@@ -112,7 +113,7 @@ impl NodeHandle {
 
     /// The answer to [`Question::Broker`].
     pub(super) async fn answer_broker(&self, request: Bytes) -> Bytes {
-        let service = self.shared.broker.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let service = locked(&self.shared.broker).clone();
         match service {
             Some(service) => service(request).await,
             None => Bytes::new(),

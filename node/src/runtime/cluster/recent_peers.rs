@@ -11,11 +11,13 @@
 //! Not here: how a connection proves the id of a peer (`tidelog_consensus::transport`).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::NodeId;
+
+use crate::mutex::locked;
 
 /// A node must be disconnected for this time before another directory may take over its id.
 const AWAY: Duration = Duration::from_secs(5);
@@ -34,17 +36,17 @@ impl RecentPeers {
     }
 
     pub(super) fn came(&self, node: NodeId) {
-        self.left.lock().unwrap_or_else(PoisonError::into_inner).insert(node, None);
+        locked(&self.left).insert(node, None);
     }
 
     pub(super) fn left(&self, node: NodeId) {
         let now = self.clock.now();
-        self.left.lock().unwrap_or_else(PoisonError::into_inner).insert(node, Some(now));
+        locked(&self.left).insert(node, Some(now));
     }
 
     /// Whether `node` may have lost its data directory: it has been disconnected for long enough.
     pub(super) fn may_be_lost(&self, node: NodeId) -> bool {
-        let left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
+        let left = locked(&self.left);
         let away_since = left.get(&node).copied().unwrap_or(Some(self.begun));
         away_since.is_some_and(|since| self.clock.now().saturating_sub(since) >= AWAY)
     }

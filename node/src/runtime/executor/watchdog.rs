@@ -26,10 +26,12 @@ mod tests;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tidelog_engine::directory::Clock;
+
+use crate::mutex::locked;
 
 /// Time limit of one file operation. Linux gives a request to a disk the same time.
 const DISK_MAX: Duration = Duration::from_secs(30);
@@ -255,8 +257,4 @@ pub(crate) fn note_progress() {
     if let Some(current) = Watched::current() {
         current.sign(State::Runs);
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

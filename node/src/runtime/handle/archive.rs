@@ -2,7 +2,7 @@
 //!
 //! Not here: the work on the archive (`crate::maintenance`).
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_archive::{ArchiveId, ArchiveReader};
@@ -13,6 +13,7 @@ use tidelog_wire::protocol::{ArchiveReport, BackupProgress, BackupStep, Drill, H
 use tokio::sync::oneshot;
 
 use super::NodeHandle;
+use crate::mutex::locked;
 use crate::runtime::archive_link::{ArchiveContents, ArchiveState, BackupRequest, Leases, Moment, Noted};
 use crate::runtime::threads::apply_queue::ApplyInput;
 
@@ -73,7 +74,7 @@ impl NodeHandle {
 
     /// Reads or changes the state of the archive. `None` without an archive.
     pub(crate) fn archive_state<T>(&self, visit: impl FnOnce(&mut ArchiveState) -> T) -> Option<T> {
-        Some(visit(&mut self.shared.archive.as_ref()?.state.lock().unwrap_or_else(PoisonError::into_inner)))
+        Some(visit(&mut locked(&self.shared.archive.as_ref()?.state)))
     }
 
     /// The failed drills of the logs that this node leads, unless a trim or retention has removed their records.
@@ -95,7 +96,7 @@ impl NodeHandle {
 
     /// Reads or changes the leases of running backups, at the time of the monotonic clock. `None` without an archive.
     pub(crate) fn leases<T>(&self, visit: impl FnOnce(&mut Leases, Duration) -> T) -> Option<T> {
-        let mut leases = self.shared.archive.as_ref()?.leases.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leases = locked(&self.shared.archive.as_ref()?.leases);
         Some(visit(&mut leases, self.clock().now()))
     }
 
@@ -117,7 +118,7 @@ impl NodeHandle {
 
     /// Reads or changes the copies for backups. `None` without an archive.
     pub(crate) fn noted<T>(&self, visit: impl FnOnce(&mut Noted) -> T) -> Option<T> {
-        Some(visit(&mut self.shared.archive.as_ref()?.noted.lock().unwrap_or_else(PoisonError::into_inner)))
+        Some(visit(&mut locked(&self.shared.archive.as_ref()?.noted)))
     }
 
     /// Begins or continues the part of one group in a backup, and returns how far it is. This node must lead

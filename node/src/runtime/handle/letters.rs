@@ -9,7 +9,7 @@
 //! Not here: asking these leaders, and counting the jobs that have lost both copies (`tidelog-broker`).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::{Queue, QueueKey};
@@ -17,6 +17,7 @@ use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::LetterGaps;
 
 use super::NodeHandle;
+use crate::mutex::locked;
 
 /// The answers about one log.
 #[derive(Debug)]
@@ -49,7 +50,7 @@ impl NodeHandle {
     /// What the leader of a log with letters has shown under the settings in `catalogue`.
     #[must_use]
     pub fn checked_letters(&self, catalogue: &Catalogue, log: LogId) -> Option<Arc<CheckedLetters>> {
-        let checked = self.all_checked_letters().get(&log).cloned();
+        let checked = locked(&self.shared.checked_letters).get(&log).cloned();
         checked.filter(|checked| catalogue.shares_settings_of(&checked.asked_with, log.generation))
     }
 
@@ -69,12 +70,12 @@ impl NodeHandle {
             read.append(&mut earlier.read.clone());
         }
         let checked = CheckedLetters { gaps, read, is_compacted, asked_with };
-        self.all_checked_letters().insert(log, Arc::new(checked));
+        locked(&self.shared.checked_letters).insert(log, Arc::new(checked));
     }
 
     /// Forgets the answers about the logs that are no longer needed.
     pub fn retain_checked_letters(&self, is_needed: impl Fn(&LogId) -> bool) {
-        self.all_checked_letters().retain(|log, _| is_needed(log));
+        locked(&self.shared.checked_letters).retain(|log, _| is_needed(log));
     }
 
     /// The first dead letter of a queue from `log_start` on whose record `retention.finished` must keep.
@@ -96,9 +97,5 @@ impl NodeHandle {
             !checked.as_ref().is_some_and(|checked| checked.frees_record(offset))
         });
         holding.map(|(offset, _)| *offset)
-    }
-
-    fn all_checked_letters(&self) -> MutexGuard<'_, BTreeMap<LogId, Arc<CheckedLetters>>> {
-        self.shared.checked_letters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,10 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 use tidelog_wire::protocol::Transfer;
+
+use crate::mutex::locked;
 
 /// Most ended transfers that wait for their events.
 const FINISHED_MAX: usize = 4096;
@@ -41,34 +43,30 @@ struct TransferTable {
 pub(super) struct Shown<'a>(&'a Transfers, GroupId);
 
 impl Transfers {
-    fn known(&self) -> MutexGuard<'_, TransferTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(in crate::runtime) fn running(&self) -> Vec<Transfer> {
-        self.known().running.values().cloned().collect()
+        locked(&self.0).running.values().cloned().collect()
     }
 
     pub(in crate::runtime) fn take_finished(&self) -> Vec<Finished> {
-        std::mem::take(&mut self.known().finished)
+        std::mem::take(&mut locked(&self.0).finished)
     }
 
     /// A group has one fetch at a time.
     pub(super) fn begin(&self, group: GroupId, repaired: Option<LogId>, source: NodeId) -> Shown<'_> {
         let transfer = Transfer { group, repaired, source: Some(source), bytes_done: 0, bytes: None };
-        self.known().running.insert(group, transfer);
+        locked(&self.0).running.insert(group, transfer);
         Shown(self, group)
     }
 
     /// Sets the bytes that are done, and all bytes.
     pub(super) fn advance(&self, group: GroupId, progress: (u64, Option<u64>)) {
-        if let Some(transfer) = self.known().running.get_mut(&group) {
+        if let Some(transfer) = locked(&self.0).running.get_mut(&group) {
             (transfer.bytes_done, transfer.bytes) = progress;
         }
     }
 
     pub(super) fn arrived(&self, group: GroupId, from: NodeId, bytes: u64) {
-        let mut known = self.known();
+        let mut known = locked(&self.0);
         if let Some(transfer) = known.running.get_mut(&group) {
             transfer.source = Some(from);
         }
@@ -79,7 +77,7 @@ impl Transfers {
 
     /// The files of a copy are installed, or those of a repair whose manifest came from a node.
     pub(super) fn finish(&self, group: GroupId, repair: Option<(Ranges, NodeId)>) {
-        let (mut known, (repaired, from)) = (self.known(), repair.unzip());
+        let (mut known, (repaired, from)) = (locked(&self.0), repair.unzip());
         // After a restart, all files may have been in staging already.
         let (sources, bytes) =
             known.received.remove(&group).unwrap_or_else(|| (from.into_iter().collect(), 0));
@@ -91,13 +89,13 @@ impl Transfers {
     /// A merge has repaired records with the segment of a node.
     pub(in crate::runtime) fn merged(&self, group: GroupId, repaired: Ranges, from: NodeId) {
         // The failed repairs before it have received nothing of use.
-        self.known().received.remove(&group);
+        locked(&self.0).received.remove(&group);
         self.finish(group, Some((repaired, from)));
     }
 }
 
 impl Drop for Shown<'_> {
     fn drop(&mut self) {
-        self.0.known().running.remove(&self.1);
+        locked(&self.0.0).running.remove(&self.1);
     }
 }

@@ -8,13 +8,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tidelog_consensus::core::GroupStatus;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex};
 use tokio::sync::watch;
+
+use crate::mutex::locked;
 
 /// The replicas of a node, by group.
 pub(in crate::runtime) type Statuses = Arc<Vec<Arc<GroupStatus>>>;
@@ -99,13 +101,9 @@ impl Published {
         });
     }
 
-    fn applied(&self) -> MutexGuard<'_, BTreeMap<GroupId, watch::Sender<RaftIndex>>> {
-        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Publishes the index up to which the group is applied here. Adds the group if it is new.
     pub(in crate::runtime) fn set_applied(&self, group: GroupId, index: RaftIndex) {
-        self.applied().entry(group).or_default().send_replace(index);
+        locked(&self.applied).entry(group).or_default().send_replace(index);
     }
 
     /// Publishes that apply begins an input `now`. Without work, it gets one for each of its rounds.
@@ -120,11 +118,11 @@ impl Published {
 
     /// Removes the group. This ends all watches of its applied index.
     pub(super) fn forget(&self, group: GroupId) {
-        self.applied().remove(&group);
+        locked(&self.applied).remove(&group);
     }
 
     pub(in crate::runtime) fn watch_applied(&self, group: GroupId) -> Option<watch::Receiver<RaftIndex>> {
-        self.applied().get(&group).map(watch::Sender::subscribe)
+        locked(&self.applied).get(&group).map(watch::Sender::subscribe)
     }
 
     pub(in crate::runtime) fn status(&self, group: GroupId) -> Option<Arc<GroupStatus>> {

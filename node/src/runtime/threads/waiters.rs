@@ -11,8 +11,8 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidelog_consensus::core::{Committed, ProposeError, RETRY_MS, Token};
@@ -20,6 +20,8 @@ use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, RaftIndex};
 use tidelog_wire::lengths::wide;
 use tokio::sync::oneshot;
+
+use crate::mutex::locked;
 
 /// The answer to a waiter.
 #[derive(Debug, PartialEq, Eq)]
@@ -103,26 +105,22 @@ impl State {
 }
 
 impl Waiters {
-    fn locked(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Checks whether one more append may wait.
     ///
     /// # Errors
     /// [`ProposeError::Busy`]: too many are waiting. The error has the delay before a retry.
     pub(in crate::runtime) fn admit(&self, group: GroupId, now: Duration) -> Result<(), ProposeError> {
-        self.locked().admit(group, now)
+        locked(&self.state).admit(group, now)
     }
 
     /// The error for an append that finds no space.
     pub(in crate::runtime) fn busy(&self, group: GroupId) -> ProposeError {
-        self.locked().busy(group)
+        locked(&self.state).busy(group)
     }
 
     /// How many callers may wait at `now`.
     pub(in crate::runtime) fn capacity(&self, now: Duration) -> u64 {
-        self.locked().capacity(now)
+        locked(&self.state).capacity(now)
     }
 
     /// A new token. No other waiter of this process has had it.
@@ -137,13 +135,13 @@ impl Waiters {
     ) -> (Token, oneshot::Receiver<Reply>) {
         let token = self.token();
         let (sender, reply) = oneshot::channel();
-        self.locked().waiting.insert(token, (sender, reservation));
+        locked(&self.state).waiting.insert(token, (sender, reservation));
         (token, reply)
     }
 
     /// Answers the waiter of `token`, if there is still one.
     pub(super) fn complete(&self, token: Token, reply: Reply) {
-        let waiter = self.locked().waiting.remove(&token);
+        let waiter = locked(&self.state).waiting.remove(&token);
         if let Some((waiter, _)) = waiter {
             // An error means that the caller no longer waits.
             drop(waiter.send(reply));
@@ -153,7 +151,7 @@ impl Waiters {
     /// Answers the waiters of these outcomes. Takes the lock only once and releases it before the
     /// first answer, because a caller may send its next proposal at once.
     pub(super) fn complete_outcomes(&self, outcomes: Vec<(Token, Outcome)>) {
-        let mut state = self.locked();
+        let mut state = locked(&self.state);
         state.outcomes += u64::try_from(outcomes.len()).unwrap_or(u64::MAX);
         let waiting = outcomes
             .into_iter()
@@ -176,17 +174,17 @@ impl Waiters {
 
     /// Number of waiters.
     pub(in crate::runtime) fn len(&self) -> usize {
-        self.locked().waiting.len()
+        locked(&self.state).waiting.len()
     }
 
     /// Removes a waiter. Returns whether it was still registered.
     pub(in crate::runtime) fn leave(&self, token: Token) -> bool {
-        self.locked().waiting.remove(&token).is_some()
+        locked(&self.state).waiting.remove(&token).is_some()
     }
 
     /// Removes all waiters. Each caller gets [`ProposeError::MayHaveCommitted`] for its group.
     pub(in crate::runtime) fn give_up(&self) {
-        self.locked().waiting.clear();
+        locked(&self.state).waiting.clear();
     }
 }
 
@@ -210,7 +208,7 @@ mod tests {
 
     fn serve(waiters: &Waiters, count: usize) {
         for _ in 0..count {
-            let next = waiters.locked().waiting.keys().next().copied().unwrap();
+            let next = locked(&waiters.state).waiting.keys().next().copied().unwrap();
             waiters.complete_outcomes(vec![(next, Outcome::ProducersExpired)]);
         }
     }
@@ -226,9 +224,9 @@ mod tests {
         for step in 1..50 {
             serve(&waiters, 200);
             kept.extend(flood(&waiters, Duration::from_millis(100 * step), 2_000));
-            assert!(waiters.locked().waiting.len() <= 1_000, "at step {step}");
+            assert!(locked(&waiters.state).waiting.len() <= 1_000, "at step {step}");
         }
-        assert_eq!(waiters.locked().waiting.len(), 1_000);
+        assert_eq!(locked(&waiters.state).waiting.len(), 1_000);
         let refused = waiters.admit(GROUP, Duration::from_millis(4_950)).unwrap_err();
         assert_eq!(refused, ProposeError::Busy { group: GROUP, retry_after_ms: 250 });
         serve(&waiters, 900);

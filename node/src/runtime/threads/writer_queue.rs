@@ -9,12 +9,14 @@
 //!
 //! Not here: what it writes (`super::writer`).
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use tidelog_consensus::core::Persist;
 use tidelog_consensus::raft_log::GroupWrite;
 use tokio::sync::oneshot;
+
+use crate::mutex::locked;
 
 /// Sends inputs to the log writer. The core limits the bytes of entries that are not durable.
 #[derive(Clone, Debug)]
@@ -55,7 +57,7 @@ pub(in crate::runtime) struct WriterInputs {
 
 impl WriterInputs {
     pub(super) fn wakes(&self) -> MutexGuard<'_, mpsc::Receiver<()>> {
-        self.wakes.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.wakes)
     }
 
     /// Takes the wake-up that waits for the log writer, if there is one.
