@@ -3,7 +3,7 @@
 //! Not here: reading the data. The runtime reads checkpoints, raft log and votes.
 
 use tidelog_engine::replica::{Checkpoint, EntryId, Members};
-use tidelog_wire::ids::{BootEpoch, GroupId, LogId, NodeId, ReplicaId};
+use tidelog_wire::ids::{BootEpoch, GroupId, LogId, ReplicaId};
 
 use crate::raft_log::GroupLog;
 use crate::votes::Vote;
@@ -11,8 +11,6 @@ use crate::votes::Vote;
 /// Everything that a [`NodeCore`](super::NodeCore) needs.
 #[derive(Clone, Debug)]
 pub struct CoreConfig {
-    /// This node.
-    pub node: NodeId,
     /// The node's boot epoch. It distinguishes read-index rounds of different starts.
     pub boot: BootEpoch,
     /// The node's replicas, one per group.

@@ -48,15 +48,6 @@ enum Slot {
     Halted { replica: ReplicaId, reason: HaltReason },
 }
 
-impl std::fmt::Debug for NodeCore {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("NodeCore")
-            .field("node", &self.config.node)
-            .field("groups", &self.slots.len())
-            .finish()
-    }
-}
-
 impl NodeCore {
     /// Builds all replicas. A replica whose log fails the start checks is halted; the others run.
     ///

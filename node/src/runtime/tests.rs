@@ -265,7 +265,6 @@ fn core(number: u64, raft_log: &Arc<dyn RaftLog>) -> NodeCore {
     let replica = ReplicaId(number + 1);
     let start = ReplicaStart { group: GROUP, replica, checkpoint, log: GroupLog::default(), vote: None };
     let config = CoreConfig {
-        node: NodeId(number),
         boot: BootEpoch(1),
         groups: vec![start],
         // The tests watch what a leader does all the time, so no group may hibernate.

@@ -165,7 +165,6 @@ impl Cluster {
         machine.before_change = Members::default();
         let start = machine.found(node);
         let config = CoreConfig {
-            node: NodeId(u64::try_from(node).unwrap()),
             boot: BootEpoch(machine.boot),
             groups: start.into_iter().collect(),
             ticks: Ticks::default(),

@@ -43,7 +43,6 @@ impl Alone {
             vote: None,
         };
         let config = CoreConfig {
-            node: NodeId(0),
             boot: BootEpoch(1),
             groups: (0..groups).map(start).collect(),
             ticks: Ticks::default(),

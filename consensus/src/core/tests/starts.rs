@@ -88,7 +88,6 @@ fn a_log_compacted_below_the_checkpoint_starts_with_its_first_entry_as_base() {
 fn settings_out_of_range_are_named() {
     let log: std::sync::Arc<dyn RaftLog> = std::sync::Arc::new(super::mem_log::MemLog::default());
     let config = CoreConfig {
-        node: tidelog_wire::ids::NodeId(0),
         boot: tidelog_wire::ids::BootEpoch(1),
         groups: Vec::new(),
         ticks: Ticks { election_min: 1, ..Ticks::default() },

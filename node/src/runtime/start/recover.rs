@@ -181,8 +181,8 @@ fn core(
     raft_log: &Arc<dyn RaftLog>,
 ) -> Result<NodeCore, StartError> {
     let (ticks, limits) = (config.tuning.ticks, config.tuning.limits);
-    let (node, boot, seed) = (config.node, identity.boot_epoch, config.seed);
-    Ok(NodeCore::new(CoreConfig { node, boot, groups, ticks, limits, seed, routed_log }, raft_log)?)
+    let (boot, seed) = (identity.boot_epoch, config.seed);
+    Ok(NodeCore::new(CoreConfig { boot, groups, ticks, limits, seed, routed_log }, raft_log)?)
 }
 
 /// Opens the engine and the raft log. If the directory was started before and has lost everything,
