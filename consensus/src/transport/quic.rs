@@ -27,21 +27,14 @@ const ANSWERED_MAX: usize = 64;
 /// How long a stopping node waits for its peers to notice.
 const GOODBYE: Duration = Duration::from_millis(300);
 
-/// The connections of one node to all others. Clones share the same connections. They are closed
-/// when the last clone is dropped, or by [`Network::stop`].
-#[derive(Clone, Debug)]
+/// The connections of one node to all others. They are closed when it is dropped, or by [`Network::stop`].
+#[derive(Debug)]
 pub struct Transport {
     pub(super) shared: Arc<Shared>,
-    _owner: Arc<Owner>,
 }
 
-/// Stops the tasks when the last handle is dropped. The tasks themselves keep `Shared` alive.
-#[derive(Debug)]
-struct Owner {
-    shared: Arc<Shared>,
-}
-
-impl Drop for Owner {
+/// Stops the tasks, which keep `Shared` alive.
+impl Drop for Transport {
     fn drop(&mut self) {
         self.shared.close();
     }
@@ -108,8 +101,7 @@ impl Transport {
         });
         pairing::know(&shared, directory);
         runtime.spawn(pairing::accept(Arc::clone(&shared)));
-        let owner = Arc::new(Owner { shared: Arc::clone(&shared) });
-        Ok(Self { shared, _owner: owner })
+        Ok(Self { shared })
     }
 }
 
