@@ -171,7 +171,7 @@ impl Exports {
         let checkpoint = manifest.checkpoint().ok()?;
         let bytes = manifest.encode();
         let manifest_bytes = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-        let mut exports = self.exports();
+        let mut exports = locked(&self.exports);
         let others = exports.iter().filter(|(group, _)| **group != manifest.group);
         let held = others.map(|(_, export)| export.manifest.file_bytes()).fold(0, u64::saturating_add);
         let held = held.saturating_add(manifest.file_bytes());
@@ -202,26 +202,22 @@ impl Exports {
             now_ms.saturating_sub(locked(&export.progress).at_ms) > IDLE_MS_MAX
                 || now_ms.saturating_sub(export.since_ms) > AGE_MS_MAX
         };
-        let mut exports = self.exports();
+        let mut exports = locked(&self.exports);
         let over = exports.extract_if(.., |_, export| over(export));
         over.map(|(group, export)| (group, export.manifest.snapshot)).collect()
     }
 
     /// Ends the export of the group now. Returns its last entry, as [`Exports::expire`] does.
     pub fn withdraw(&self, group: GroupId) -> Option<EntryId> {
-        let export = self.exports().remove(&group)?;
+        let export = locked(&self.exports).remove(&group)?;
         Some(export.manifest.snapshot)
     }
 
     /// The exported manifest, if it contains at least this entry.
     fn newest(&self, group: GroupId, at_least: RaftIndex) -> Option<Bytes> {
-        let exports = self.exports();
+        let exports = locked(&self.exports);
         let newest = exports.get(&group).filter(|export| export.manifest.snapshot.index >= at_least)?;
         Some(newest.bytes.clone())
-    }
-
-    fn exports(&self) -> MutexGuard<'_, BTreeMap<GroupId, Export>> {
-        locked(&self.exports)
     }
 
     /// A segment that no exported manifest lists, if it matches the request.
@@ -243,14 +239,15 @@ impl BulkSource for Exports {
     fn open(&self, peer: NodeId, request: Bytes) -> Result<Box<dyn BulkObject>, ServeError> {
         let request = SnapshotRequest::decode(&request)?;
         let unavailable = |reason| SnapshotError::Unavailable { group: request.group, reason };
-        let kept = self.exports().get(&request.group).filter(|export| export.digest == request.digest).map(
-            |export| {
+        let kept = locked(&self.exports)
+            .get(&request.group)
+            .filter(|export| export.digest == request.digest)
+            .map(|export| {
                 let (progress, now_ms) = (Arc::clone(&export.progress), Arc::clone(&self.now_ms));
                 let kept = Kept { progress, now_ms, peer, _pin: Arc::clone(&export.pin) };
                 kept.reach((0, 0));
                 (Arc::clone(&export.manifest), export.bytes.clone(), kept)
-            },
-        );
+            });
         let (log, asked) = match (request.part, &kept) {
             (SnapshotPart::Manifest, Some((_, bytes, _))) => return Ok(Box::new(Whole(bytes.clone()))),
             (SnapshotPart::Manifest, None) => {

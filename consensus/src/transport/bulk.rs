@@ -146,8 +146,7 @@ async fn serve_one(
 }
 
 async fn send_answer(send: &mut quinn::SendStream, answer: Bytes) -> Result<(), quinn::WriteError> {
-    let total = u64::try_from(answer.len()).unwrap_or(u64::MAX);
-    send.write_all(&head(SERVED, 0, total)).await?;
+    send.write_all(&head(SERVED, 0, wide(answer.len()))).await?;
     send.write_chunk(answer).await?;
     send.finish().or(Ok(()))
 }
@@ -196,7 +195,7 @@ async fn transfer(
             Ok(Err(_)) | Err(_) => return Ok(()),
         }
         shared.metrics.bulk_bytes_sent.inc_by(wide(len));
-        at = at.saturating_add(u64::try_from(len).unwrap_or(u64::MAX));
+        at = at.saturating_add(wide(len));
     }
     // If the peer stopped reading, it needs no more data.
     send.finish().or(Ok(()))
@@ -230,10 +229,7 @@ fn head(kind: [u8; 4], length: u32, position: u64) -> Bytes {
 fn checked_len(length: u32, max: usize, node: NodeId, what: &'static str) -> Result<usize, TransportError> {
     match usize::try_from(length) {
         Ok(length) if length <= max => Ok(length),
-        Ok(_) | Err(_) => {
-            let max = u64::try_from(max).unwrap_or(u64::MAX);
-            Err(TransportError::TooLarge { node, what, bytes: u64::from(length), max })
-        }
+        Ok(_) | Err(_) => Err(TransportError::TooLarge { node, what, bytes: length.into(), max: wide(max) }),
     }
 }
 
@@ -289,8 +285,7 @@ impl BulkReader {
         match read {
             Ok(Some(chunk)) => {
                 self.metrics.bulk_bytes_received.inc_by(wide(chunk.bytes.len()));
-                let len = u64::try_from(chunk.bytes.len()).unwrap_or(u64::MAX);
-                self.position = self.position.saturating_add(len);
+                self.position = self.position.saturating_add(wide(chunk.bytes.len()));
                 Ok(Some(chunk.bytes))
             }
             Err(quinn::ReadError::ConnectionLost(source)) => Err(TransportError::from_closed(peer, source)),
@@ -353,12 +348,8 @@ async fn open_request(
     request: Bytes,
     position: u64,
 ) -> Result<quinn::RecvStream, TransportError> {
-    let too_large = || TransportError::TooLarge {
-        node,
-        what: "bulk request",
-        bytes: u64::try_from(request.len()).unwrap_or(u64::MAX),
-        max: u64::try_from(BULK_REQUEST_BYTES_MAX).unwrap_or(u64::MAX),
-    };
+    let (bytes, max) = (wide(request.len()), wide(BULK_REQUEST_BYTES_MAX));
+    let too_large = || TransportError::TooLarge { node, what: "bulk request", bytes, max };
     let length = u32::try_from(request.len()).map_err(|_| too_large())?;
     if request.len() > BULK_REQUEST_BYTES_MAX {
         return Err(too_large());
@@ -417,7 +408,7 @@ async fn answer(
 ) -> Result<Bytes, TransportError> {
     let mut receive = open_request(connection, node, Kind::Rpc, request, 0).await?;
     let total = read_answer(&mut receive, node).await?;
-    let max = u64::try_from(ANSWER_BYTES_MAX).unwrap_or(u64::MAX);
+    let max = wide(ANSWER_BYTES_MAX);
     if total > max {
         return Err(TransportError::TooLarge { node, what: "answer", bytes: total, max });
     }

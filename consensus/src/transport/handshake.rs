@@ -124,12 +124,13 @@ async fn exchange(
         let (address, claimed) = (connection.remote_address(), theirs.hello.node);
         return Err(TransportError::WrongNode { address, expected: node, claimed });
     }
-    common_version(VERSIONS, theirs.versions).ok_or(TransportError::Version {
-        node,
-        ours: VERSIONS,
-        theirs: theirs.versions,
-    })?;
+    agree_on_version(&theirs)?;
     Ok(theirs)
+}
+
+fn agree_on_version(frame: &HelloFrame) -> Result<u16, TransportError> {
+    let (node, theirs) = (frame.hello.node, frame.versions);
+    common_version(VERSIONS, theirs).ok_or(TransportError::Version { node, ours: VERSIONS, theirs })
 }
 
 fn check_cluster(
@@ -215,10 +216,6 @@ async fn read_hello(shared: &Shared, connection: &quinn::Connection) -> Result<G
         let (address, expected) = (connection.remote_address(), node);
         return Err(TransportError::OurOwnNode { address, node: expected });
     }
-    let version = common_version(VERSIONS, theirs.versions).ok_or(TransportError::Version {
-        node,
-        ours: VERSIONS,
-        theirs: theirs.versions,
-    })?;
+    let version = agree_on_version(&theirs)?;
     Ok(Greeted { connection: connection.clone(), facts: LinkFacts::of(&theirs, node), version, send })
 }
