@@ -148,11 +148,8 @@ impl Staging {
 
     pub(super) fn remove(&self, path: &Path) -> Result<(), SnapshotError> {
         match self.storage.remove(path) {
-            Ok(()) => Ok(()),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            Err(source) => {
-                Err(SnapshotError::Io { path: path.to_owned(), action: "remove the file", source })
-            }
+            removed => removed.map_err(io(path, "remove the file")),
         }
     }
 

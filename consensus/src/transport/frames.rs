@@ -152,17 +152,13 @@ pub(super) fn encode_head(kind: Kind, length: usize) -> Option<Bytes> {
 pub(super) fn decode_head(head: [u8; FRAME_HEAD], node: NodeId) -> Result<(usize, Kind), TransportError> {
     let [l0, l1, l2, l3, kind, group @ ..] = head;
     let (length, group) = (u32::from_le_bytes([l0, l1, l2, l3]), GroupId(u64::from_le_bytes(group)));
+    let (bytes, max) = (u64::from(length), wide(MESSAGE_BYTES_MAX));
     match usize::try_from(length) {
         Ok(length) if length <= MESSAGE_BYTES_MAX => match Kind::decode(kind, group) {
             Some(kind) => Ok((length, kind)),
             None => Err(TransportError::Malformed { node, what: "frame: unknown kind" }),
         },
-        Ok(_) | Err(_) => Err(TransportError::TooLarge {
-            node,
-            what: "message",
-            bytes: u64::from(length),
-            max: u64::try_from(MESSAGE_BYTES_MAX).unwrap_or(u64::MAX),
-        }),
+        Ok(_) | Err(_) => Err(TransportError::TooLarge { node, what: "message", bytes, max }),
     }
 }
 

@@ -74,9 +74,8 @@ pub fn refuse_removal(
         Some(NodeState::Draining | NodeState::Removed) => return None,
         Some(NodeState::Joining | NodeState::Active) => {}
     }
-    let stays = |(id, state): (NodeId, NodeState)| (id != node && state == NodeState::Active).then_some(id);
-    let left: BTreeSet<NodeId> =
-        catalogue.members().filter_map(|(id, known)| stays((id, known.state))).collect();
+    let staying = catalogue.members().filter(|(id, known)| *id != node && known.takes_part());
+    let left: BTreeSet<NodeId> = staying.map(|(id, _)| id).collect();
     if left.is_empty() {
         return Some(RemovalRefusal::LastNode { node });
     }

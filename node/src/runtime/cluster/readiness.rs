@@ -108,10 +108,8 @@ impl NodeHandle {
             tracing::debug!("replicas on this node are behind their leaders");
         }
         let (replicas, registered) = (compared(), self.is_registered(&self.catalogue()));
-        let halted = |(group, why): (GroupId, Option<String>)| Some((group, why?));
         let statuses = self.group_status();
-        let stopped =
-            statuses.iter().map(|status| (status.group, status.halted.as_ref().map(ToString::to_string)));
+        let halted = statuses.iter().filter_map(|one| Some((one.group, one.halted.as_ref()?.to_string())));
         let complete = !replicas.is_empty() && replicas.iter().all(|replica| replica.missing.is_none());
         // A client that connects after this answer must not find a node that is cut off.
         let serves = async {
@@ -122,7 +120,7 @@ impl NodeHandle {
         Readiness {
             ready: complete && registered && serves.await && !self.shared.published.is_stopping(),
             registered,
-            halted: stopped.filter_map(halted).collect(),
+            halted: halted.collect(),
             replicas,
         }
     }

@@ -186,13 +186,8 @@ impl World {
         let session = self.nodes.get(&node).map_or(0, |state| state.sessions);
         self.oracles.monotonic_reads.readable(node, session, log, end)?;
         self.record_log_start(node, log, start)?;
-        self.oracles.cursors.found(
-            node,
-            log,
-            start,
-            &handle.readers().cursors(log).unwrap_or_default(),
-            false,
-        )?;
+        let cursors = handle.readers().cursors(log).unwrap_or_default();
+        self.oracles.cursors.found(node, log, start, &cursors, false)?;
         self.oracles.chain_agreement.is(log, end, chain, || format!("a reader on node {node}"))
     }
 
