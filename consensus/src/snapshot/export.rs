@@ -14,7 +14,6 @@
 //! verifies the content. A request never contains a path.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,22 +34,12 @@ use super::verify::{Owner, check_ends, header};
 use crate::core::{MANIFEST_BYTES_MAX, SnapshotMetadata};
 use crate::transport::{BulkObject, BulkSource, ServeError};
 
-/// Limits of exports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ExportLimits {
-    /// Maximum time in which no node fetches new bytes, in milliseconds.
-    pub idle_ms_max: u64,
-    /// Maximum age, in milliseconds.
-    pub age_ms_max: u64,
-    /// Maximum total length of the files in all exports.
-    pub bytes_max: u64,
-}
-
-impl Default for ExportLimits {
-    fn default() -> Self {
-        Self { idle_ms_max: 60_000, age_ms_max: 3_600_000, bytes_max: 1 << 42 }
-    }
-}
+/// Maximum time in which no node fetches new bytes of an export, in milliseconds.
+const IDLE_MS_MAX: u64 = 60_000;
+/// Maximum age of an export, in milliseconds.
+const AGE_MS_MAX: u64 = 3_600_000;
+/// Maximum total length of the files in all exports.
+const BYTES_MAX: u64 = 1 << 42;
 
 /// Lists the files that `checkpoint` needs. It must be the newest kept checkpoint, and its files
 /// must be pinned or kept.
@@ -140,7 +129,6 @@ fn open(storage: &dyn Storage, path: &Path) -> io::Result<Arc<dyn File>> {
 pub struct Exports {
     storage: Arc<dyn Storage>,
     data_dir: PathBuf,
-    limits: ExportLimits,
     /// The time of the last [`Exports::expire`], in milliseconds.
     now_ms: Arc<AtomicU64>,
     exports: Mutex<BTreeMap<GroupId, Export>>,
@@ -168,23 +156,11 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl fmt::Debug for Exports {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Exports").field("data_dir", &self.data_dir).finish_non_exhaustive()
-    }
-}
-
 impl Exports {
     /// Starts without exports.
     #[must_use]
-    pub fn new(storage: Arc<dyn Storage>, data_dir: &Path, limits: ExportLimits) -> Self {
-        Self {
-            storage,
-            data_dir: data_dir.to_owned(),
-            limits,
-            now_ms: Arc::default(),
-            exports: Mutex::default(),
-        }
+    pub fn new(storage: Arc<dyn Storage>, data_dir: &Path) -> Self {
+        Self { storage, data_dir: data_dir.to_owned(), now_ms: Arc::default(), exports: Mutex::default() }
     }
 
     /// Exports `manifest` and replaces the previous export of its group. `pin` keeps the files.
@@ -195,11 +171,11 @@ impl Exports {
         let checkpoint = manifest.checkpoint().ok()?;
         let bytes = manifest.encode();
         let manifest_bytes = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-        let mut exports = self.exports();
+        let mut exports = locked(&self.exports);
         let others = exports.iter().filter(|(group, _)| **group != manifest.group);
         let held = others.map(|(_, export)| export.manifest.file_bytes()).fold(0, u64::saturating_add);
         let held = held.saturating_add(manifest.file_bytes());
-        if held > self.limits.bytes_max || manifest_bytes > MANIFEST_BYTES_MAX {
+        if held > BYTES_MAX || manifest_bytes > MANIFEST_BYTES_MAX {
             return None;
         }
         let digest = digest(&bytes);
@@ -222,37 +198,26 @@ impl Exports {
     /// [`Input::SnapshotWithdrawn`](crate::core::Input).
     pub fn expire(&self, now_ms: u64) -> Vec<(GroupId, EntryId)> {
         self.now_ms.store(now_ms, Ordering::Relaxed);
-        let limits = self.limits;
         let over = |export: &Export| {
-            now_ms.saturating_sub(locked(&export.progress).at_ms) > limits.idle_ms_max
-                || now_ms.saturating_sub(export.since_ms) > limits.age_ms_max
+            now_ms.saturating_sub(locked(&export.progress).at_ms) > IDLE_MS_MAX
+                || now_ms.saturating_sub(export.since_ms) > AGE_MS_MAX
         };
-        let mut exports = self.exports();
+        let mut exports = locked(&self.exports);
         let over = exports.extract_if(.., |_, export| over(export));
         over.map(|(group, export)| (group, export.manifest.snapshot)).collect()
     }
 
     /// Ends the export of the group now. Returns its last entry, as [`Exports::expire`] does.
     pub fn withdraw(&self, group: GroupId) -> Option<EntryId> {
-        let export = self.exports().remove(&group)?;
+        let export = locked(&self.exports).remove(&group)?;
         Some(export.manifest.snapshot)
     }
 
     /// The exported manifest, if it contains at least this entry.
     fn newest(&self, group: GroupId, at_least: RaftIndex) -> Option<Bytes> {
-        let exports = self.exports();
+        let exports = locked(&self.exports);
         let newest = exports.get(&group).filter(|export| export.manifest.snapshot.index >= at_least)?;
         Some(newest.bytes.clone())
-    }
-
-    /// The last entry in the current export of the group.
-    #[must_use]
-    pub fn offered(&self, group: GroupId) -> Option<EntryId> {
-        self.exports().get(&group).map(|export| export.manifest.snapshot)
-    }
-
-    fn exports(&self) -> MutexGuard<'_, BTreeMap<GroupId, Export>> {
-        locked(&self.exports)
     }
 
     /// A segment that no exported manifest lists, if it matches the request.
@@ -274,14 +239,15 @@ impl BulkSource for Exports {
     fn open(&self, peer: NodeId, request: Bytes) -> Result<Box<dyn BulkObject>, ServeError> {
         let request = SnapshotRequest::decode(&request)?;
         let unavailable = |reason| SnapshotError::Unavailable { group: request.group, reason };
-        let kept = self.exports().get(&request.group).filter(|export| export.digest == request.digest).map(
-            |export| {
+        let kept = locked(&self.exports)
+            .get(&request.group)
+            .filter(|export| export.digest == request.digest)
+            .map(|export| {
                 let (progress, now_ms) = (Arc::clone(&export.progress), Arc::clone(&self.now_ms));
                 let kept = Kept { progress, now_ms, peer, _pin: Arc::clone(&export.pin) };
                 kept.reach((0, 0));
                 (Arc::clone(&export.manifest), export.bytes.clone(), kept)
-            },
-        );
+            });
         let (log, asked) = match (request.part, &kept) {
             (SnapshotPart::Manifest, Some((_, bytes, _))) => return Ok(Box::new(Whole(bytes.clone()))),
             (SnapshotPart::Manifest, None) => {

@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tidelog_wire::fields::{FieldReader, FieldWriter};
+use tidelog_wire::fields::{Field, FieldReader};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{ENTRY_BYTES_MAX, KIB, TEXT_BYTES_MAX};
@@ -146,8 +146,7 @@ async fn serve_one(
 }
 
 async fn send_answer(send: &mut quinn::SendStream, answer: Bytes) -> Result<(), quinn::WriteError> {
-    let total = u64::try_from(answer.len()).unwrap_or(u64::MAX);
-    send.write_all(&head(SERVED, 0, total)).await?;
+    send.write_all(&head(SERVED, 0, wide(answer.len()))).await?;
     send.write_chunk(answer).await?;
     send.finish().or(Ok(()))
 }
@@ -196,7 +195,7 @@ async fn transfer(
             Ok(Err(_)) | Err(_) => return Ok(()),
         }
         shared.metrics.bulk_bytes_sent.inc_by(wide(len));
-        at = at.saturating_add(u64::try_from(len).unwrap_or(u64::MAX));
+        at = at.saturating_add(wide(len));
     }
     // If the peer stopped reading, it needs no more data.
     send.finish().or(Ok(()))
@@ -223,19 +222,14 @@ async fn read_head(
     FieldReader::new(&head).get(what).map_err(|_| TransportError::Malformed { node, what })
 }
 
-fn head(kind: [u8; 4], length: u32, position: u64) -> Vec<u8> {
-    let mut head = FieldWriter::new();
-    head.put(&(kind, (length, position)));
-    head.into_bytes()
+fn head(kind: [u8; 4], length: u32, position: u64) -> Bytes {
+    (kind, (length, position)).to_bytes()
 }
 
 fn checked_len(length: u32, max: usize, node: NodeId, what: &'static str) -> Result<usize, TransportError> {
     match usize::try_from(length) {
         Ok(length) if length <= max => Ok(length),
-        Ok(_) | Err(_) => {
-            let max = u64::try_from(max).unwrap_or(u64::MAX);
-            Err(TransportError::TooLarge { node, what, bytes: u64::from(length), max })
-        }
+        Ok(_) | Err(_) => Err(TransportError::TooLarge { node, what, bytes: length.into(), max: wide(max) }),
     }
 }
 
@@ -291,8 +285,7 @@ impl BulkReader {
         match read {
             Ok(Some(chunk)) => {
                 self.metrics.bulk_bytes_received.inc_by(wide(chunk.bytes.len()));
-                let len = u64::try_from(chunk.bytes.len()).unwrap_or(u64::MAX);
-                self.position = self.position.saturating_add(len);
+                self.position = self.position.saturating_add(wide(chunk.bytes.len()));
                 Ok(Some(chunk.bytes))
             }
             Err(quinn::ReadError::ConnectionLost(source)) => Err(TransportError::from_closed(peer, source)),
@@ -313,7 +306,7 @@ impl Shared {
     ) -> Result<BulkReader, TransportError> {
         let peer = self.peer(from).ok_or(TransportError::UnknownNode { node: from })?;
         let limit = self.tuning.bulk_stall;
-        let slot = timeout(limit, peer.fetches().acquire_owned()).await.map_err(|_| {
+        let slot = timeout(limit, Arc::clone(&peer.fetches).acquire_owned()).await.map_err(|_| {
             TransportError::Timeout { peer: Remote::Node(from), action: "finish other bulk transfers", limit }
         })?;
         // The semaphore is never closed.
@@ -355,17 +348,13 @@ async fn open_request(
     request: Bytes,
     position: u64,
 ) -> Result<quinn::RecvStream, TransportError> {
-    let too_large = || TransportError::TooLarge {
-        node,
-        what: "bulk request",
-        bytes: u64::try_from(request.len()).unwrap_or(u64::MAX),
-        max: u64::try_from(BULK_REQUEST_BYTES_MAX).unwrap_or(u64::MAX),
-    };
+    let (bytes, max) = (wide(request.len()), wide(BULK_REQUEST_BYTES_MAX));
+    let too_large = || TransportError::TooLarge { node, what: "bulk request", bytes, max };
     let length = u32::try_from(request.len()).map_err(|_| too_large())?;
     if request.len() > BULK_REQUEST_BYTES_MAX {
         return Err(too_large());
     }
-    let head = Bytes::from(head(kind.head(), length, position));
+    let head = head(kind.head(), length, position);
     let lost = |source| TransportError::from_closed(Remote::Node(node), source);
     let (mut send, receive) = connection.open_bi().await.map_err(lost)?;
     let asked = async {
@@ -401,7 +390,7 @@ impl Shared {
         let action = "answer a request";
         let asked = async {
             // The semaphore is never closed.
-            let _slot = peer.asks().acquire().await.map_err(|_| TransportError::Stopped)?;
+            let _slot = peer.asks.acquire().await.map_err(|_| TransportError::Stopped)?;
             let connection = peer.connection().ok_or(TransportError::NotConnected { node })?;
             answer(self, &connection, node, request).await
         };
@@ -419,7 +408,7 @@ async fn answer(
 ) -> Result<Bytes, TransportError> {
     let mut receive = open_request(connection, node, Kind::Rpc, request, 0).await?;
     let total = read_answer(&mut receive, node).await?;
-    let max = u64::try_from(ANSWER_BYTES_MAX).unwrap_or(u64::MAX);
+    let max = wide(ANSWER_BYTES_MAX);
     if total > max {
         return Err(TransportError::TooLarge { node, what: "answer", bytes: total, max });
     }

@@ -22,14 +22,16 @@ mod record;
 mod rule;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tidelog_consensus::raft_log::RaftLog;
 use tidelog_engine::replica::Engine;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::UserKeys;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId};
+
+use crate::mutex::locked;
 
 pub use record::FoundingError;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -63,7 +65,7 @@ pub(super) struct Round(u64);
 ///   |-----> Joining --> Member
 ///   '-----> Duplicate
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
     /// It has never had a replica.
     Empty(Round),
@@ -74,13 +76,16 @@ pub(super) enum Phase {
     /// It has begun with this genesis.
     Founder(Genesis),
     /// It has joined, was bootstrapped, or has remains of data.
+    #[default]
     Member,
     /// It has never had a replica, and asks for none, because another machine runs its node.
     Duplicate,
 }
 
 /// The state of one process.
-#[derive(Debug)]
+///
+/// The default is for a node that does not follow the rule.
+#[derive(Debug, Default)]
 pub(super) struct Founding {
     pub(super) plan: FoundingPlan,
     data_groups: u32,
@@ -90,16 +95,6 @@ pub(super) struct Founding {
 }
 
 impl Founding {
-    /// For a node that does not follow the rule.
-    pub(super) fn of_member() -> Self {
-        Self {
-            plan: FoundingPlan::default(),
-            data_groups: 0,
-            phase: Mutex::new(Phase::Member),
-            refusals: AtomicU32::new(0),
-        }
-    }
-
     /// Reads the phase from the directory, and finishes an interrupted [`take`]. If the raft log has no
     /// replica and no record says otherwise, the incarnation must be one that has never had any.
     pub(super) fn open(
@@ -125,22 +120,18 @@ impl Founding {
         Ok(Self { plan: plan.clone(), data_groups, phase: Mutex::new(phase), refusals: AtomicU32::new(0) })
     }
 
-    fn locked(&self) -> MutexGuard<'_, Phase> {
-        self.phase.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn phase(&self) -> Phase {
-        self.locked().clone()
+        locked(&self.phase).clone()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        matches!(*self.locked(), Phase::Empty(_) | Phase::Duplicate)
+        matches!(*locked(&self.phase), Phase::Empty(_) | Phase::Duplicate)
     }
 
     /// The answer to another node. `confirms`: the decider asks for the second time. `None` while a crash
     /// could make the node empty again.
     pub(super) fn answer(&self, incarnation: Incarnation, confirms: bool) -> Option<Standing> {
-        match &mut *self.locked() {
+        match &mut *locked(&self.phase) {
             Phase::Empty(round) => {
                 round.0 = round.0.wrapping_add(u64::from(confirms));
                 Some(Standing::Empty {
@@ -160,7 +151,7 @@ impl Founding {
     /// # Errors
     /// The answers may be outdated. The node is still empty.
     pub(super) fn leave(&self, round: Round, next: Phase) -> Result<(), Waiting> {
-        let mut phase = self.locked();
+        let mut phase = locked(&self.phase);
         if *phase != Phase::Empty(round) {
             return Err(Waiting::Changed);
         }
@@ -178,7 +169,7 @@ impl Founding {
 
     /// The disk has what the last [`Founding::leave`] began.
     pub(super) fn arrive(&self, next: Phase) {
-        *self.locked() = next;
+        *locked(&self.phase) = next;
     }
 
     /// The genesis of a cluster of these directories.
@@ -198,7 +189,7 @@ mod tests {
     /// hosts empty, and founds a cluster with this node. So this node must not take the old genesis.
     #[test]
     fn a_node_that_has_confirmed_a_founding_discards_the_answers_that_it_was_waiting_for() {
-        let founding = Founding { phase: Mutex::new(Phase::Empty(Round(0))), ..Founding::of_member() };
+        let founding = Founding { phase: Mutex::new(Phase::Empty(Round(0))), ..Founding::default() };
         let old = founding.genesis(&[(NodeId(1), Incarnation(7))].into()).unwrap();
         let Phase::Empty(asked) = founding.phase() else { panic!("it is empty") };
         assert!(matches!(founding.answer(Incarnation(7), true), Some(Standing::Empty { .. })));

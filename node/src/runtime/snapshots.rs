@@ -24,16 +24,15 @@ pub(super) mod transfers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::ops::Range;
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_consensus::core::{ExportRequest, FetchSnapshot, Input, InstallSnapshot, Staged};
 use tidelog_consensus::raft_log::{RaftLog, RaftLogError};
 use tidelog_consensus::snapshot::{
-    Ended, ExportLimits, Exports, FetchLimits, Fetcher, Next, SnapshotError, SnapshotPart, SnapshotRequest,
-    StagedSnapshot, are_in_place, build_manifest, discard_staged, finish_repair, install, staged_groups,
+    Ended, Exports, Fetcher, Next, SnapshotError, SnapshotPart, SnapshotRequest, StagedSnapshot,
+    are_in_place, build_manifest, discard_staged, finish_repair, install, staged_groups,
 };
 use tidelog_consensus::transport::{BulkObject, BulkSource, Network, ServeError};
 use tidelog_engine::directory::Clock;
@@ -49,6 +48,8 @@ use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::inbox::Inbox;
 use crate::metrics::NodeMetrics;
 use transfers::Transfers;
+
+use crate::mutex::locked;
 
 /// How long an export waits for a new checkpoint.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -104,10 +105,6 @@ struct Fetch {
     failed_repairs: usize,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The connections of a [`SnapshotManager`] to the rest of the node.
 pub(super) struct SnapshotWiring {
     pub(super) inbox: Arc<Inbox>,
@@ -121,7 +118,7 @@ pub(super) struct SnapshotWiring {
 impl SnapshotManager {
     pub(super) fn new(engine: Arc<Engine>, raft_log: Arc<dyn RaftLog>, wiring: SnapshotWiring) -> Arc<Self> {
         let SnapshotWiring { inbox, apply, metrics, executor, clock, fatal } = wiring;
-        let exports = Exports::new(Arc::clone(engine.storage()), engine.dir(), ExportLimits::default());
+        let exports = Exports::new(Arc::clone(engine.storage()), engine.dir());
         // The cleanup must know the files that an earlier run has staged.
         let staged = staged_groups(engine.storage().as_ref(), engine.dir());
         let fetches = staged.into_iter().map(|group| (group, Fetch::default())).collect();
@@ -315,9 +312,8 @@ fn switch(
     request: &InstallSnapshot,
     before: &[LogId],
 ) -> Result<Checkpoint, SnapshotError> {
-    let data_dir: PathBuf = engine.dir().to_path_buf();
     let is_full = |error: &SnapshotError| matches!(error, SnapshotError::RaftLog(RaftLogError::Full { .. }));
-    let attempt = || install(engine.storage(), &data_dir, engine.as_ref(), raft_log, request);
+    let attempt = || install(engine, raft_log, request);
     let checkpoint = engine.with_reserve(attempt, is_full)?;
     remove_deleted(engine, &checkpoint, before);
     Ok(checkpoint)
@@ -371,7 +367,7 @@ fn finish_install(
     let log = raft_log.load(group).map_err(unread)?;
     let before = logs_named(engine, group);
     let Some(mark) = log.install else {
-        let repaired = finish_repair(engine.storage(), engine.dir(), engine.as_ref(), group)?;
+        let repaired = finish_repair(engine, group)?;
         if let Some(checkpoint) = &repaired {
             remove_deleted(engine, checkpoint, &before);
         }
@@ -580,7 +576,7 @@ impl SnapshotManager {
         while let Some(staged) = self.fetch_files(offer, damaged.clone()).await? {
             let Some(Open { engine, .. }) = self.files() else { break };
             if let Some(pin) = engine.pin_existing(staged.reused.clone())
-                && are_in_place(engine.storage(), engine.dir(), &staged)?
+                && are_in_place(&engine, &staged)?
             {
                 return Ok(Some((staged, pin)));
             }
@@ -598,8 +594,8 @@ impl SnapshotManager {
         };
         let cluster = engine.identity().cluster;
         let storage = Arc::clone(engine.storage());
-        let mut fetcher = Fetcher::new(storage, engine.dir(), cluster, offer, FetchLimits::default())
-            .map_err(|error| self.end_if_fatal(error))?;
+        let mut fetcher =
+            Fetcher::new(storage, engine.dir(), cluster, offer).map_err(|error| self.end_if_fatal(error))?;
         let _shown = self.transfers.begin(offer.group, damaged.first().map(|(log, _)| *log), offer.from);
         fetcher.distrust(damaged);
         if let Ok(Some(own)) = engine.load_checkpoint(offer.group) {

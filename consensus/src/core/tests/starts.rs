@@ -5,7 +5,7 @@ use tidelog_wire::ids::ReplicaId;
 
 use super::super::*;
 use super::cluster::{Cluster, GROUP, entry};
-use crate::raft_log::RaftLog;
+use crate::raft_log::{GroupWrite, RaftLog};
 
 /// A cluster with ten committed records, in which node 0 is stopped.
 pub(super) fn stopped() -> Cluster {
@@ -62,7 +62,7 @@ fn a_removed_replica_still_votes_after_a_restart_for_members_that_missed_the_rem
 #[test]
 fn a_halted_replica_neither_votes_nor_acknowledges_and_the_others_go_on() {
     let mut cluster = stopped();
-    cluster.machines[0].log.clear(GROUP).unwrap();
+    cluster.machines[0].log.write(&[GroupWrite { clear: true, ..GroupWrite::new(GROUP) }], true).unwrap();
     cluster.start(0);
     let leader = cluster.elect();
     cluster.propose(leader, 100, "without it");
@@ -88,7 +88,6 @@ fn a_log_compacted_below_the_checkpoint_starts_with_its_first_entry_as_base() {
 fn settings_out_of_range_are_named() {
     let log: std::sync::Arc<dyn RaftLog> = std::sync::Arc::new(super::mem_log::MemLog::default());
     let config = CoreConfig {
-        node: tidelog_wire::ids::NodeId(0),
         boot: tidelog_wire::ids::BootEpoch(1),
         groups: Vec::new(),
         ticks: Ticks { election_min: 1, ..Ticks::default() },

@@ -7,9 +7,7 @@ use std::sync::Arc;
 use raft::eraftpb::HardState;
 use tidelog_consensus::core::{FetchSnapshot, InstallSnapshot};
 use tidelog_consensus::raft_log::{GroupWrite, InstallChange, InstallMark, RaftLog};
-use tidelog_consensus::snapshot::{
-    Ended, ExportLimits, Exports, FetchLimits, Fetcher, Next, build_manifest, install,
-};
+use tidelog_consensus::snapshot::{Ended, Exports, Fetcher, Next, build_manifest, install};
 use tidelog_consensus::transport::BulkSource;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::Storage;
@@ -42,7 +40,7 @@ pub(super) fn fetch_and_mark(
     let checkpoint = source.checkpoint(&mut theirs, &|_| ())?;
     let manifest = build_manifest(disk.storage().as_ref(), data(), CLUSTER, &checkpoint)
         .map_err(Broken::by("create a manifest"))?;
-    let exports = Exports::new(disk.storage(), data(), ExportLimits::default());
+    let exports = Exports::new(disk.storage(), data());
     let offered = exports
         .offer(manifest, Arc::new(()))
         .ok_or_else(|| Broken("a snapshot exceeds the limits of its metadata".to_owned()))?;
@@ -53,8 +51,8 @@ pub(super) fn fetch_and_mark(
         digest: offered.digest,
         manifest_bytes: offered.manifest_bytes,
     };
-    let mut fetcher = Fetcher::new(Arc::clone(storage), data(), CLUSTER, offer, FetchLimits::default())
-        .map_err(Broken::by("begin a fetch"))?;
+    let mut fetcher =
+        Fetcher::new(Arc::clone(storage), data(), CLUSTER, offer).map_err(Broken::by("begin a fetch"))?;
     if let Some(own) = running.engine.load_checkpoint(GROUP).map_err(Broken::by("load a checkpoint"))? {
         fetcher.continue_from(own.newest);
     }
@@ -101,14 +99,8 @@ fn fetch(
 
 /// Switches to the staged snapshot, or completes an interrupted switch. Removes logs that the
 /// snapshot does not contain.
-pub(super) fn switch(
-    storage: &Arc<dyn Storage>,
-    engine: &Arc<Engine>,
-    raft: &RecordedLog,
-    switch: &InstallSnapshot,
-) -> Result<()> {
-    let checkpoint = install(storage, data(), engine.as_ref(), raft.log.as_ref(), switch)
-        .map_err(Broken::by("install a snapshot"))?;
+pub(super) fn switch(engine: &Arc<Engine>, raft: &RecordedLog, switch: &InstallSnapshot) -> Result<()> {
+    let checkpoint = install(engine, raft.log.as_ref(), switch).map_err(Broken::by("install a snapshot"))?;
     for log in engine.logs_on_disk().map_err(Broken::by("list the logs"))? {
         if !checkpoint.logs.iter().any(|named| named.log == log) {
             engine.remove_log(log).map_err(Broken::by(&format!("remove log {log}")))?;
