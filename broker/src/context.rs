@@ -243,7 +243,7 @@ impl Context {
         read: impl Fn() -> Option<InUse> + Send + Sync + 'static,
         task: &'static str,
     ) {
-        self.shared.budgets.limits().push(Limit { what, read: Box::new(read), task });
+        self.shared.budgets.limits.lock().push(Limit { what, read: Box::new(read), task });
     }
 
     /// Creates a budget of `total` with a share for each principal. The verdict names a principal whose share is too small.

@@ -14,9 +14,11 @@
 mod budget;
 mod semaphore;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tidelog_node::runtime::Clock;
+
+use crate::mutex::Mutex;
 
 pub(crate) use budget::Stored;
 pub use budget::{Budget, InUse, Share};
@@ -35,7 +37,7 @@ pub(crate) struct Limit {
 /// The limits of a node, in the order in which its report lists them.
 pub(crate) struct Budgets {
     clock: Arc<dyn Clock>,
-    limits: Mutex<Vec<Limit>>,
+    pub(crate) limits: Mutex<Vec<Limit>>,
 }
 
 impl Budgets {
@@ -47,11 +49,7 @@ impl Budgets {
     pub(crate) fn budget(&self, what: &'static str, total: u64, task: &'static str) -> Arc<Budget> {
         let budget = Budget::new(total, Arc::clone(&self.clock));
         let watched = Arc::clone(&budget);
-        self.limits().push(Limit { what, read: Box::new(move || watched.recently_refused()), task });
+        self.limits.lock().push(Limit { what, read: Box::new(move || watched.recently_refused()), task });
         budget
-    }
-
-    pub(crate) fn limits(&self) -> MutexGuard<'_, Vec<Limit>> {
-        self.limits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

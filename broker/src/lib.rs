@@ -33,7 +33,7 @@
 //! | `fairness` | the part of a common budget that one principal may use |
 //! | `place` | which group carries a log; the read barrier of a group |
 //! | `counts`, `limits`, `error` | counters; [`Limits`]; [`BrokerError`] |
-//! | `effects` | time, threads and random numbers |
+//! | `effects`, `mutex` | time, threads and random numbers; a mutex without poisoning |
 //!
 //! Not here: protocols (`tidelog-frontends`).
 #![expect(
@@ -57,6 +57,7 @@ mod forwarding;
 mod groups;
 mod limits;
 mod monitoring;
+mod mutex;
 mod place;
 mod queues;
 mod records;

@@ -12,11 +12,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tidelog_wire::quotas::{CLIENT_ID_BYTES_MAX, Direction, Entity, Name, Quotas};
 use tokio::sync::Notify;
+
+use crate::mutex::Mutex;
 
 /// A bucket saves its rate for so long. That covers late timers, and the round trip of a client that pauses by itself.
 const BURST: Duration = Duration::from_millis(100);
@@ -60,7 +62,7 @@ impl Buckets {
             client_id: quota.client_id.and(client_id.map(named)),
         };
         let mut key = (direction, own);
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.0.lock();
         if !table.buckets.contains_key(&key) && !table.make_space(now) && is_default {
             key.1.client_id = Some(Name::Default);
         }
@@ -119,13 +121,13 @@ impl Waiter<'_> {
     }
 
     fn is_first(&self) -> bool {
-        self.bucket.queue().keys().next() == Some(&self.rank)
+        self.bucket.queue.lock().keys().next() == Some(&self.rank)
     }
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        self.bucket.queue().remove(&self.rank);
+        self.bucket.queue.lock().remove(&self.rank);
         self.bucket.queued.fetch_sub(self.bytes, Ordering::Relaxed);
         self.bucket.wake_first();
     }
@@ -166,13 +168,13 @@ impl Bucket {
     pub(super) fn enter(&self, since: Duration, bytes: u64) -> Waiter<'_> {
         let rank = (since, self.entered.fetch_add(1, Ordering::Relaxed));
         let woken = Arc::new(Notify::new());
-        self.queue().insert(rank, Arc::clone(&woken));
+        self.queue.lock().insert(rank, Arc::clone(&woken));
         self.queued.fetch_add(bytes, Ordering::Relaxed);
         Waiter { bucket: self, rank, bytes, woken }
     }
 
     fn wake_first(&self) {
-        if let Some(first) = self.queue().values().next() {
+        if let Some(first) = self.queue.lock().values().next() {
             first.notify_one();
         }
     }
@@ -184,13 +186,9 @@ impl Bucket {
         )
     }
 
-    fn queue(&self) -> MutexGuard<'_, BTreeMap<Rank, Arc<Notify>>> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The balance, with everything that it has gained until `now`.
     fn balance(&self, now: Duration) -> MutexGuard<'_, Balance> {
-        let mut balance = self.balance.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut balance = self.balance.lock();
         let earned = balance.earned_in(now.saturating_sub(balance.at));
         balance.add(earned);
         balance.at = now.max(balance.at);
@@ -207,7 +205,7 @@ impl Bucket {
 
     /// Returns `bytes` that an earlier call has taken.
     pub(super) fn refund(&self, bytes: u64) {
-        self.balance.lock().unwrap_or_else(PoisonError::into_inner).add(i128::from(bytes) * TOKENS_PER_BYTE);
+        self.balance.lock().add(i128::from(bytes) * TOKENS_PER_BYTE);
         self.wake_first();
     }
 
@@ -266,7 +264,7 @@ mod tests {
         let of = |user: &str, client_id: &str, now| {
             buckets.of(&quotas, user, Some(client_id), Direction::Produce, now).unwrap()
         };
-        let count = || buckets.0.lock().unwrap().buckets.len();
+        let count = || buckets.0.lock().buckets.len();
         of("eve", "first", SECOND).take(100_100, 0, SECOND);
         for number in 0..BUCKETS_MAX + 10 {
             of("eve", &number.to_string(), SECOND).take(1000, 0, SECOND);

@@ -11,7 +11,6 @@
 //! Not here: connections between nodes (`tidelog_consensus::transport`), and authorities (`tidelog_tls`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidelog_node::runtime::Confirmation;
@@ -28,6 +27,7 @@ use tidelog_wire::protocol::{AccessRequest, Answer, CertificatePurpose, Request}
 
 use super::Access;
 use crate::error::BrokerError;
+use crate::mutex::Mutex;
 
 /// How long the leader waits for the certificates of the other nodes.
 const REPORTS_MAX: Duration = Duration::from_secs(2);
@@ -43,25 +43,19 @@ pub(super) struct Certificates {
     revoking: tokio::sync::Mutex<()>,
 }
 
-impl Certificates {
-    fn connected(&self) -> MutexGuard<'_, BTreeMap<PeerCertificate, usize>> {
-        self.connected.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// Counts one connection until it is dropped.
 struct Counted<'a>(&'a Certificates, &'a PeerCertificate);
 
 impl<'a> Counted<'a> {
     fn new(all: &'a Certificates, peer: &'a PeerCertificate) -> Self {
-        *all.connected().entry(peer.clone()).or_default() += 1;
+        *all.connected.lock().entry(peer.clone()).or_default() += 1;
         Self(all, peer)
     }
 }
 
 impl Drop for Counted<'_> {
     fn drop(&mut self) {
-        let mut connected = self.0.connected();
+        let mut connected = self.0.connected.lock();
         if let Some((peer, count @ 2..)) = connected.remove_entry(self.1) {
             connected.insert(peer, count - 1);
         }
@@ -118,7 +112,7 @@ impl<'a> Access<'a> {
             kafka.map(|kafka| kafka.own(CertificatePurpose::Kafka)),
             self.shared.admin_certificate.get().map(|admin| admin.own(CertificatePurpose::Admin)),
         ];
-        let connected = self.shared.certificates.connected();
+        let connected = self.shared.certificates.connected.lock();
         Ok(CertificateStatus {
             node: self.context.node(),
             own: own.into_iter().flatten().collect(),

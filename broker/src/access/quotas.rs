@@ -14,7 +14,7 @@
 //! Not here: listing and changing quotas (`super::users`).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -28,6 +28,7 @@ use super::buckets::Bucket;
 use super::{Access, Shared};
 use crate::context::Context;
 use crate::error::BrokerError;
+use crate::mutex::Mutex;
 
 /// Longest sleep before the first waiting request looks at its quota again.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
@@ -272,7 +273,7 @@ impl Meter {
 
     /// Changes what the connection remembers of the fetches of `log`. An entry that says nothing is removed.
     fn remember<T>(&self, log: Option<LogId>, change: impl FnOnce(&mut Fetches) -> T) -> T {
-        let mut fetches = self.fetches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut fetches = self.fetches.lock();
         let mut last = fetches.remove(&log).unwrap_or_default();
         let result = change(&mut last);
         if last.bytes > 0 || last.waiting_since.is_some() {

@@ -26,7 +26,7 @@
 //! | `describe` | the cluster | see nodes, users, rules and certificates |
 //! | `alter` | the cluster | change them, and everything inside of consumer groups |
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::seeded;
@@ -169,7 +169,7 @@ impl Context {
         };
         self.check_certificate()?;
         let catalogue = self.access_catalogue()?;
-        let mut own = own.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut own = own.lock();
         own.follow(catalogue.acls(), principal);
         Ok(own.allow(operation, kind, name))
     }

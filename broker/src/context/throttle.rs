@@ -4,10 +4,11 @@
 //! and only a few subjects of one client. The next report counts the ones that were left out.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tidelog_wire::access::Principal;
+
+use crate::mutex::Mutex;
 
 const PERIOD: Duration = Duration::from_secs(10);
 /// Most subjects of one client in a period.
@@ -29,7 +30,7 @@ struct Period {
 impl Throttle {
     /// `Some` if `subject` may be reported `now`, with the number of those that were left out before.
     pub(crate) fn admit(&self, now: Duration, client: &Option<Principal>, subject: &str) -> Option<u64> {
-        let mut period = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut period = self.0.lock();
         if now >= period.end {
             period.end = now.saturating_add(PERIOD);
             period.admitted.clear();

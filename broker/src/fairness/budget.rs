@@ -4,11 +4,13 @@
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_node::runtime::Clock;
 use tidelog_wire::access::Principal;
+
+use crate::mutex::Mutex;
 
 /// A refusal is reported for this long.
 const REPORTED: Duration = Duration::from_secs(60);
@@ -114,7 +116,7 @@ impl Budget {
     /// The sum of all shares.
     #[must_use]
     pub fn used(&self) -> u64 {
-        self.state().used
+        self.state.lock().used
     }
 
     /// Takes `amount` for something that `owner` is about to store. Keep the share until it is stored. `at_most` is not
@@ -152,7 +154,7 @@ impl Budget {
 
     /// What `owner` has in a queue with `space`, and its share of that.
     pub(crate) fn queued(&self, owner: &Principal, space: u64) -> (u64, u64) {
-        let state = self.state();
+        let state = self.state.lock();
         let own = state.used_by.get(&Some(owner.clone())).copied().unwrap_or(0);
         (own, share_of(space.min(self.total).saturating_sub(state.used - own)))
     }
@@ -172,7 +174,7 @@ impl Budget {
 
     /// The largest part that a principal has of a queue with `space`, if it had `amount` more.
     fn largest(&self, amount: u64, space: u64) -> Option<InUse> {
-        let state = self.state();
+        let state = self.state.lock();
         let (owner, held) =
             state.used_by.iter().filter(|(owner, _)| owner.is_some()).max_by_key(|(_, held)| **held)?;
         let left = space.min(self.total).saturating_sub(state.used - held);
@@ -185,7 +187,7 @@ impl Budget {
         owner: impl Into<Option<&'a Principal>>,
         amount: u64,
     ) -> Share {
-        let (owner, mut state) = (owner.into().cloned(), self.state());
+        let (owner, mut state) = (owner.into().cloned(), self.state.lock());
         state.used += amount;
         *state.used_by.entry(owner.clone()).or_default() += amount;
         Share { budget: Arc::clone(self), owner, amount }
@@ -193,12 +195,12 @@ impl Budget {
 
     /// The sum of the shares of `owner`, or of the administrators.
     pub(crate) fn used_by<'a>(&self, owner: impl Into<Option<&'a Principal>>) -> u64 {
-        self.state().used_by.get(&owner.into().cloned()).copied().unwrap_or(0)
+        self.state.lock().used_by.get(&owner.into().cloned()).copied().unwrap_or(0)
     }
 
     /// Counting takes long, and a client may repeat a refused request at once.
     fn check_recent_count(&self, owner: &Option<Principal>, amount: u64) -> Result<(), InUse> {
-        let (now, state) = (self.clock.now(), self.state());
+        let (now, state) = (self.clock.now(), self.state.lock());
         let Some(last) = state.refused.get(owner).filter(|last| now.saturating_sub(last.time) < COUNTED)
         else {
             return Ok(());
@@ -210,7 +212,7 @@ impl Budget {
 
     /// The largest share that was too small recently.
     pub(crate) fn recently_refused(&self) -> Option<InUse> {
-        let (now, state) = (self.clock.now(), self.state());
+        let (now, state) = (self.clock.now(), self.state.lock());
         state
             .refused
             .values()
@@ -222,7 +224,7 @@ impl Budget {
 
     /// `need` gives the need if it begins with this refusal.
     fn note(&self, in_use: &InUse, asked: u64, need: fn(Duration) -> Need) {
-        let (time, mut state) = (self.clock.now(), self.state());
+        let (time, mut state) = (self.clock.now(), self.state.lock());
         state.refused.retain(|_, refusal| time.saturating_sub(refusal.time) < REPORTED);
         let held = state.used_by.get(&in_use.owner).copied().unwrap_or(0);
         let last = state.refused.get(&in_use.owner).map(|last| {
@@ -242,10 +244,6 @@ impl Budget {
                 Refusal { time, unstored: held.saturating_add(asked), in_use: in_use.clone(), need };
             state.refused.insert(in_use.owner.clone(), refusal);
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -274,7 +272,7 @@ impl Share {
         if amount == self.amount {
             return Ok(());
         }
-        let mut state = self.budget.state();
+        let mut state = self.budget.state.lock();
         let own = state.used_by.get(&self.owner).copied().unwrap_or(0);
         let others = (state.used - own).saturating_add(stored.all.saturating_sub(stored.own));
         let (own, left) =

@@ -1,10 +1,12 @@
 //! Turns for expensive work, which the principals get one after the other.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use tidelog_wire::access::Principal;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::mutex::Mutex;
 
 /// A number of turns for work on threads. A principal has at most that many requests that run or are in the queue. Its others
 /// wait before the queue. So a request waits for one turn of each other principal.
@@ -39,7 +41,7 @@ impl FairSemaphore {
     }
 
     fn gate(&self, client: &Option<Principal>) -> Arc<Semaphore> {
-        let mut gates = self.gates.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gates = self.gates.lock();
         gates.get(client).and_then(Weak::upgrade).unwrap_or_else(|| {
             let gate = Arc::new(Semaphore::new(self.own_max));
             gates.retain(|_, gate| gate.strong_count() > 0);

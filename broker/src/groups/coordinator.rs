@@ -10,7 +10,7 @@
 pub(crate) mod budget;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tidelog_consensus::core::{ProposeError, Role};
@@ -33,6 +33,7 @@ use super::patterns::Patterns;
 use super::shard::{HOUR, Output, Shard};
 use crate::effects::{Deadline, Effects};
 use crate::limits::GroupSettings;
+use crate::mutex::Mutex;
 use budget::NODE_MEMBER_BYTES_MAX;
 
 /// The coordinator checks this often which raft groups the node leads.
@@ -102,10 +103,6 @@ impl Coordinator {
         let (watchdog, timers) = (coordinator.node.watchdog(), run(Arc::downgrade(&coordinator)));
         coordinator.effects.executor.spawn(watchdog.watch("group timers", Pace::Regular, timers));
         coordinator
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Led>> {
-        self.led.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Finds a group that this node coordinates. If its raft group does not store it, this node's catalogue may be
@@ -191,7 +188,7 @@ impl Coordinator {
         group: GroupId,
         change: impl FnOnce(&mut Led, Duration, &mut Output) -> Result<T, ErrorCode>,
     ) -> Result<T, ErrorCode> {
-        let mut all = self.lock();
+        let mut all = self.led.lock();
         let (term, mut out) = (self.term(group)?, Output::default());
         if all.get(&group).is_none_or(|led| led.term != term) {
             let shard = self.read_applied(group, |state| {
@@ -213,7 +210,7 @@ impl Coordinator {
         term: Term,
         change: impl FnOnce(&mut Shard, Duration, &mut Output),
     ) {
-        if let Some(led) = self.lock().get_mut(&group).filter(|led| led.term == term) {
+        if let Some(led) = self.led.lock().get_mut(&group).filter(|led| led.term == term) {
             self.carry_out(group, led, Output::default(), |led, now, out| change(&mut led.shard, now, out));
         }
     }
@@ -284,7 +281,7 @@ impl Coordinator {
         let is_current = |group: GroupId, term: Term| {
             self.node.status(group).is_some_and(|status| status.role == Role::Leader && status.term == term)
         };
-        self.lock().retain(|group, led| is_current(*group, led.term));
+        self.led.lock().retain(|group, led| is_current(*group, led.term));
         let deadlines = self.led_groups().into_iter().filter_map(|group| {
             let advanced = self.change(group, |led, now, out| {
                 led.shard.advance(now, out);
@@ -419,6 +416,7 @@ impl Located<'_> {
     /// What `count` finds in the group, or the default if it has no members here.
     pub(super) fn held<T: Default>(self, count: impl FnOnce(&Group) -> T) -> T {
         self.coordinator
+            .led
             .lock()
             .get(&self.group)
             .and_then(|led| led.shard.group(self.name))
@@ -435,7 +433,7 @@ impl Located<'_> {
     ) -> Result<Reply, ErrorCode> {
         let Self { coordinator, group, name, client } = self;
         let (held, share) = {
-            let all = coordinator.lock();
+            let all = coordinator.led.lock();
             let shards = all.values().map(|led| &led.shard);
             (shards.clone().map(Shard::bytes).sum::<usize>(), client.admit_members_of_node(shards, bytes)?)
         };

@@ -9,7 +9,7 @@
 //! - Results are kept until topics or permissions change, up to a limit.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use regex_lite::{Regex, RegexBuilder};
@@ -20,6 +20,7 @@ use tidelog_wire::kafka::ErrorCode;
 
 use crate::context::rules::OwnRules;
 use crate::effects::Effects;
+use crate::mutex::Mutex;
 
 /// Longest pattern.
 const PATTERN_BYTES_MAX: usize = 1024;
@@ -77,26 +78,22 @@ impl Patterns {
     }
 
     async fn find(&self, pattern: &Pattern, catalogue: &Arc<Catalogue>) -> Result<Names, ErrorCode> {
-        if let Some(names) = lock(&self.known).find(pattern, catalogue) {
+        if let Some(names) = self.known.lock().find(pattern, catalogue) {
             return Ok(names);
         }
         let turn = Arc::clone(&self.turn).lock_owned().await;
-        if let Some(names) = lock(&self.known).find(pattern, catalogue) {
+        if let Some(names) = self.known.lock().find(pattern, catalogue) {
             return Ok(names);
         }
         let (known, pattern, catalogue) = (Arc::clone(&self.known), pattern.clone(), Arc::clone(catalogue));
         let found = self.effects.blocking(async move {
             let names = Arc::new(search(&pattern, &catalogue)?);
-            lock(&known).keep(pattern, catalogue, &names);
+            known.lock().keep(pattern, catalogue, &names);
             drop(turn);
             Ok(names)
         });
         found.await.map_err(|_| ErrorCode::NOT_COORDINATOR)?
     }
-}
-
-fn lock(known: &Mutex<MatchCache>) -> MutexGuard<'_, MatchCache> {
-    known.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl MatchCache {
@@ -177,7 +174,7 @@ mod tests {
             drop(release);
             assert!(busy.await.unwrap().is_err());
             drop(patterns.turn.lock().await);
-            assert!(lock(&patterns.known).find(&pattern("a"), &topics).is_some());
+            assert!(patterns.known.lock().find(&pattern("a"), &topics).is_some());
         });
     }
 

@@ -65,7 +65,7 @@ const CACHED_MIN: usize = 4;
 impl WorkQueues<'_> {
     /// Passes a job to the task of a queue, which is started if necessary. The caller has checked the permission.
     pub(super) fn send_job(self, key: QueueKey, group: GroupId, job: Job) {
-        let mut running = self.shared.table.running();
+        let mut running = self.shared.table.running.lock();
         let task = running.entry(key).or_insert_with(|| {
             let (inbox, jobs) = mpsc::channel(JOBS_MAX);
             let task = Task { shared: Arc::clone(self.shared), key, group, inbox: inbox.clone() };
@@ -190,14 +190,14 @@ impl Task {
                 .fold(effects.after(if result.is_ok() { TICK } else { PAUSE }), Deadline::min);
             if !is_needed {
                 // Under the lock, so that no job arrives in between.
-                let mut running = self.shared.table.running();
+                let mut running = self.shared.table.running.lock();
                 if inbox.is_empty() {
                     running.remove(&self.key);
                     return;
                 }
             }
         }
-        self.shared.table.running().remove(&self.key);
+        self.shared.table.running.lock().remove(&self.key);
     }
 
     fn not_ready(&self) -> BrokerError {
@@ -265,7 +265,7 @@ impl Task {
         }
         let mut queue = queue.unwrap_or_else(|| Queue::at(first, now.wall));
         queue.progress.tenant = tenant_of(&handle.catalogue(), *key);
-        let sessions = self.shared.table.sessions();
+        let sessions = self.shared.table.sessions.lock();
         let exists = |holder| matches!(holder, Holder::Worker(_)) || sessions.contains(&holder);
         Ok(QueueLeader {
             task: self.clone(),
@@ -378,7 +378,7 @@ impl QueueLeader {
         self.begin_copies(now);
         let of_letters = self.letter_error.clone().map(|text| (StuckCause::DeadLetters, text));
         let last_error = of_letters.or_else(|| Some((StuckCause::Unreadable, self.read_error.clone()?)));
-        table.running().entry(self.task.key).and_modify(|running| running.last_error = last_error);
+        table.running.lock().entry(self.task.key).and_modify(|running| running.last_error = last_error);
         Ok(())
     }
 

@@ -6,7 +6,7 @@
 //! time for that, the coordinator does not claim to know them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_node::runtime::NodeHandle;
@@ -29,6 +29,7 @@ use crate::channels::Channels;
 use crate::error::BrokerError;
 use crate::fairness::{Budget, Budgets, Share};
 use crate::groups::ClientInfo;
+use crate::mutex::Mutex;
 
 /// Members send a heartbeat this often.
 const HEARTBEAT_MS: i32 = 1_000;
@@ -74,10 +75,6 @@ impl Members {
         Self { groups: Mutex::default(), leading: Mutex::default(), budget }
     }
 
-    fn groups(&self) -> MutexGuard<'_, BTreeMap<String, BTreeMap<String, Member>>> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Notes the raft groups that this node leads. Removes silent members, and the groups of other coordinators.
     pub(super) fn advance(
         &self,
@@ -86,13 +83,13 @@ impl Members {
         now: Duration,
         session: Duration,
     ) {
-        let mut leading = self.leading.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leading = self.leading.lock();
         let since = |group, term| {
             leading.get(group).filter(|(known, _)| known == term).map_or(now, |(_, since)| *since)
         };
         *leading = led.iter().map(|(group, term)| (*group, (*term, since(group, term)))).collect();
         let catalogue = handle.catalogue();
-        self.groups().retain(|name, members| {
+        self.groups.lock().retain(|name, members| {
             members.retain(|_, member| now < member.heard.saturating_add(session));
             !members.is_empty()
                 && catalogue.coordinator_group(name).is_some_and(|group| leading.contains_key(&group))
@@ -101,7 +98,7 @@ impl Members {
 
     /// The number of members that this node has heard of.
     pub(crate) fn count(&self, group: &str) -> usize {
-        self.groups().get(group).map_or(0, BTreeMap::len)
+        self.groups.lock().get(group).map_or(0, BTreeMap::len)
     }
 }
 
@@ -119,7 +116,7 @@ impl WorkQueues<'_> {
     pub(super) fn members(self, name: &str) -> Result<Vec<ListedMember>, BrokerError> {
         let (group, term) = self.coordinate(Operation::Describe, name)?;
         let (all, now) = (&self.shared.members, self.context.effects().now());
-        let since = all.leading.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied();
+        let since = all.leading.lock().get(&group).copied();
         if self.context.is_cut_off()
             || !since.is_some_and(|(known, since)| known == term && now >= since.saturating_add(KNOWN_AFTER))
         {
@@ -138,7 +135,7 @@ impl WorkQueues<'_> {
             };
             (described, Arc::clone(&member.names))
         };
-        Ok(all.groups().get(name).into_iter().flatten().map(describe).collect())
+        Ok(all.groups.lock().get(name).into_iter().flatten().map(describe).collect())
     }
 
     /// As [`WorkQueues::members`], but a new coordinator waits until it knows them.
@@ -220,7 +217,7 @@ impl WorkQueues<'_> {
             ..Default::default()
         };
         if epoch == LEAVES {
-            all.groups().get_mut(&name).map(|members| members.remove(&id));
+            all.groups.lock().get_mut(&name).map(|members| members.remove(&id));
             return Ok(Some(response));
         }
         if !(1..=TEXT_BYTES_MAX).contains(&id.len())
@@ -236,7 +233,7 @@ impl WorkQueues<'_> {
         let named = named.map(|names| {
             Arc::new(names.into_iter().filter(|name| Channels::is_channel_name(name)).collect())
         });
-        let known = || all.groups().get(&name)?.get(&id).map(|member| Arc::clone(&member.names));
+        let known = || all.groups.lock().get(&name)?.get(&id).map(|member| Arc::clone(&member.names));
         let Some(names): Option<Arc<BTreeSet<String>>> = named.or_else(known) else { return Ok(None) };
         for channel in names.iter() {
             self.context.check_channel(Operation::Read, channel)?;
@@ -269,7 +266,7 @@ impl WorkQueues<'_> {
 
     /// Adds or replaces a member. Returns its epoch, which rises with each change of its partitions.
     fn store(self, group: String, id: String, mut member: Member) -> Result<i32, BrokerError> {
-        let mut groups = self.shared.members.groups();
+        let mut groups = self.shared.members.groups.lock();
         let members = groups.entry(group.clone()).or_default();
         let (epoch, is_same, rack) = match members.remove(&id) {
             Some(known) => (known.epoch.max(member.epoch), known.assigned == member.assigned, known.rack),

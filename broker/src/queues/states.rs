@@ -44,7 +44,8 @@ impl WorkQueues<'_> {
         let reader = handle.reader(key.log)?;
         let (visible_end, end) = (reader.seeing(settings.isolation.visible()).end(), reader.end());
         let log_start = handle.log_start(key.log)?;
-        let last_error = self.shared.table.running().get(&key).and_then(|running| running.last_error.clone());
+        let last_error =
+            self.shared.table.running.lock().get(&key).and_then(|running| running.last_error.clone());
         let alone = self.context.limits().unfinished_records;
         let info = |queue: &Queue, all: &Queues| {
             let (counts, progress) = (queue.counts(), queue.progress);

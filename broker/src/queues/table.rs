@@ -1,7 +1,7 @@
 //! What the queues of one node share in memory: their tasks, the sessions that hold locks, and the budgets.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_state::command::Owner;
@@ -16,6 +16,7 @@ use super::jobs::Job;
 use super::pages::KEPT_BYTES_MAX;
 use super::workers::reservations::Member;
 use crate::fairness::{Budget, Budgets};
+use crate::mutex::Mutex;
 
 /// Searches for delayed records that run at once on the node's disk, and as many in the archive.
 const SEARCHES_MAX: usize = 2;
@@ -40,8 +41,8 @@ pub(super) struct Running {
 
 #[derive(Debug)]
 pub(crate) struct QueueTable {
-    running: Mutex<BTreeMap<QueueKey, Running>>,
-    sessions: Mutex<BTreeSet<Holder>>,
+    pub(super) running: Mutex<BTreeMap<QueueKey, Running>>,
+    pub(super) sessions: Mutex<BTreeSet<Holder>>,
     /// Those with a session here, or with a reservation of another node. By group and id.
     members: Mutex<BTreeMap<(String, String), Arc<Member>>>,
     /// Wakes the waiting requests of a share group, by its name.
@@ -89,31 +90,19 @@ impl QueueTable {
         }
     }
 
-    pub(super) fn running(&self) -> MutexGuard<'_, BTreeMap<QueueKey, Running>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn sessions(&self) -> MutexGuard<'_, BTreeSet<Holder>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn member(&self, group: &str, id: &str) -> Arc<Member> {
-        let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut members = self.members.lock();
         let new = || Arc::new(Member::new(group, id));
         Arc::clone(members.entry((group.to_owned(), id.to_owned())).or_insert_with(new))
     }
 
     pub(super) fn members(&self) -> Vec<Arc<Member>> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
-    }
-
-    fn watchers(&self) -> MutexGuard<'_, BTreeMap<String, watch::Sender<()>>> {
-        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.members.lock().values().cloned().collect()
     }
 
     /// Changes when a queue of `group` may have work without a new record in its log.
     pub(super) fn watch(&self, group: &str) -> watch::Receiver<()> {
-        let mut watchers = self.watchers();
+        let mut watchers = self.watchers.lock();
         watchers
             .get(group)
             .map(watch::Sender::subscribe)
@@ -121,23 +110,20 @@ impl QueueTable {
     }
 
     pub(super) fn wake(&self, group: &str) {
-        self.watchers().get(group).into_iter().for_each(|watched| watched.send_replace(()));
+        self.watchers.lock().get(group).into_iter().for_each(|watched| watched.send_replace(()));
     }
 
     /// Forgets the groups without waiting requests, the members that have left, and the channels without waiting letters.
     pub(super) fn prune(&self, now: Duration) {
         let is_known = |member: &Arc<Member>| Arc::strong_count(member) > 1 || member.is_reserved(now);
-        self.members.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, member| is_known(member));
-        self.watchers().retain(|_, watched| watched.receiver_count() > 0);
-        self.targets
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .retain(|_, gate| Arc::strong_count(gate) > 1);
+        self.members.lock().retain(|_, member| is_known(member));
+        self.watchers.lock().retain(|_, watched| watched.receiver_count() > 0);
+        self.targets.lock().retain(|_, gate| Arc::strong_count(gate) > 1);
     }
 
     /// Takes memory for records from letters. `None` if the tenant or the node has too little left.
     pub(super) fn memory_for_copies(&self, tenant: Owner, bytes: usize) -> Option<[OwnedSemaphorePermit; 2]> {
-        let mut tenants = self.tenant_copies.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tenants = self.tenant_copies.lock();
         tenants.retain(|_, own| Arc::strong_count(own) > 1);
         let own = tenants.entry(tenant).or_insert_with(|| Arc::new(Semaphore::new(TENANT_COPIES_BYTES_MAX)));
         let take =
@@ -147,7 +133,7 @@ impl QueueTable {
 
     /// Whether an event may say `now` that a subscription has lost records. Notes it.
     pub(super) fn is_removal_event_due(&self, queue: QueueId, now: Duration) -> bool {
-        let mut events = self.removal_events.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut events = self.removal_events.lock();
         events.retain(|_, time| now.saturating_sub(*time) < EVENT_PAUSE);
         !events.contains_key(&queue) && events.insert(queue, now).is_none()
     }
@@ -158,16 +144,14 @@ impl QueueTable {
         target: Generation,
     ) -> Option<(OwnedSemaphorePermit, SemaphorePermit<'_>)> {
         let new = || Arc::new(Semaphore::new(1));
-        let gate = Arc::clone(
-            self.targets.lock().unwrap_or_else(PoisonError::into_inner).entry(target).or_insert_with(new),
-        );
+        let gate = Arc::clone(self.targets.lock().entry(target).or_insert_with(new));
         gate.acquire_owned().await.ok().zip(self.letters.acquire().await.ok())
     }
 
     /// Notes that a task has `now` so many delayed records instead of those `before`. Returns its part of a cache for `total`
     /// records. One half is divided evenly, and the other by need.
     pub(super) fn share_cache(&self, total: usize, before: u64, now: u64) -> usize {
-        let mut delayed = self.delayed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut delayed = self.delayed.lock();
         let (tasks, records) = (delayed.0 - u64::from(before > 0), delayed.1 - before);
         *delayed = (tasks + u64::from(now > 0), records + now);
         let (half, own) = (wide(total / 2), now.max(1));

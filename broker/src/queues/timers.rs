@@ -70,7 +70,7 @@ fn look_after(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogue
     for (key, needs_timer) in all {
         if catalogue.has_deleted(key.queue) {
             keys.push(key);
-        } else if needs_timer && !queues.shared.table.running().contains_key(&key) {
+        } else if needs_timer && !queues.shared.table.running.lock().contains_key(&key) {
             queues.send_job(key, group, Job::Look { passes_delayed: false });
         }
     }
@@ -118,7 +118,7 @@ fn follow_logs(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogu
                 Some(queue) => look(queue),
                 None => look(&Queue::at(channel.first_offset(log.partition), TimestampMs::ZERO)),
             });
-            if passes_delayed || has_lost && !queues.shared.table.running().contains_key(&key) {
+            if passes_delayed || has_lost && !queues.shared.table.running.lock().contains_key(&key) {
                 queues.send_job(key, group, Job::Look { passes_delayed });
             }
         }

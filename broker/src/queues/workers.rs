@@ -39,7 +39,7 @@ impl Worker {
 
     pub(super) fn session(queues: WorkQueues<'_>, group: &str, member: &str) -> Result<Self, BrokerError> {
         let holder = Holder::Session(queues.random_token()?);
-        queues.shared.table.sessions().insert(holder);
+        queues.shared.table.sessions.lock().insert(holder);
         // Another principal must not stand in the way of a member by using its id.
         let member = queues.shared.table.member(group, &format!("{:x} {member}", queues.context.owner.0));
         Ok(Self { holder, session: Some(Session { shared: Arc::clone(queues.shared), member }) })
@@ -72,7 +72,7 @@ impl Worker {
         let queues = shared.own();
         for (key, group) in member.forget(self.holder).into_iter().filter(|_| !queues.context.is_stopping()) {
             // A queue with locks has a task, unless this node has just become its leader again.
-            if queues.shared.table.running().contains_key(&key) {
+            if queues.shared.table.running.lock().contains_key(&key) {
                 queues.send_job(key, group, Job::EndSession(self.holder, end));
             }
         }
@@ -83,7 +83,7 @@ impl Drop for Worker {
     fn drop(&mut self) {
         self.end();
         if let Some(session) = &self.session {
-            session.shared.table.sessions().remove(&self.holder);
+            session.shared.table.sessions.lock().remove(&self.holder);
         }
     }
 }

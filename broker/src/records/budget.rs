@@ -10,7 +10,7 @@
 //! A client that takes no answers cannot retry. Its batches wait for space and for bytes, however long that takes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::core::{CoreLimits, ProposeError};
@@ -23,6 +23,7 @@ use tidelog_wire::lengths::wide;
 use super::Records;
 use crate::effects::Deadline;
 use crate::fairness::{Budget, Budgets, FairSemaphore};
+use crate::mutex::Mutex;
 
 /// How often a waiting request looks for space. The share also grows without any outcome, with the speed of the node.
 const SPACE_INTERVAL: Duration = Duration::from_millis(1);
@@ -64,7 +65,7 @@ impl AppendBudgets {
 
     /// Counts an interval in which `client` waits for a queue with `space`.
     fn count_wait(&self, client: &Principal, space: u64) {
-        let mut waited = self.waited.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waited = self.waited.lock();
         match waited.remove(client).unwrap_or(0) + 1 {
             INTERVALS_NOTED => {
                 let (own, share) = self.appends.queued(client, space);

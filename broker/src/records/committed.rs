@@ -6,7 +6,6 @@
 //! fetch goes on in the next.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use tidelog_engine::log::{LogReader, Visible};
@@ -19,6 +18,7 @@ use tidelog_wire::records::{TransactionEnd, instead_of_aborted};
 use super::Records;
 use crate::effects::Deadline;
 use crate::error::BrokerError;
+use crate::mutex::Mutex;
 
 /// Bytes that one step of a search reads.
 const STEP_BYTES: usize = 4 << 20;
@@ -52,7 +52,7 @@ pub(crate) struct Searches(Mutex<VecDeque<(LogId, Outcomes)>>);
 impl Searches {
     /// The kept search that has come furthest and can prove the outcome at `base`, or a new one.
     fn find(&self, log: LogId, base: Offset) -> Outcomes {
-        let kept = self.lock();
+        let kept = self.0.lock();
         let useful = kept.iter().filter(|(of, search)| *of == log && search.reaches(base));
         useful
             .map(|(_, search)| search)
@@ -63,17 +63,13 @@ impl Searches {
 
     /// Keeps a search instead of the one that it continues, which had come up to `from`.
     fn keep(&self, log: LogId, base: Offset, from: Offset, search: Outcomes) {
-        let mut kept = self.lock();
+        let mut kept = self.0.lock();
         let continued =
             kept.iter().position(|(of, old)| *of == log && old.next() == from && old.reaches(base));
         if let Some(place) = continued.or((kept.len() >= SEARCHES_KEPT).then_some(0)) {
             kept.remove(place);
         }
         kept.push_back((log, search));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(LogId, Outcomes)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

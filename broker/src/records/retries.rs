@@ -9,7 +9,6 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::num::NonZeroUsize;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use lru::LruCache;
 use tidelog_wire::batch::BatchHeader;
@@ -17,6 +16,7 @@ use tidelog_wire::ids::ProducerId;
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use crate::channels::lookup::ChannelRef;
+use crate::mutex::Mutex;
 
 /// Most refused batches that a connection remembers. It forgets the oldest refusal first.
 const REFUSED_MAX: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
@@ -82,7 +82,7 @@ impl Retries {
     /// Records that a batch was not acknowledged, for any reason. Only a client that `may_write` to some
     /// channel can add an entry.
     pub(super) fn refused(&self, attempt: Attempt, may_write: bool) -> Order {
-        let mut refused = self.lock();
+        let mut refused = self.0.lock();
         let last = refused.pop(&attempt.key);
         if may_write || last.is_some() {
             refused.put(attempt.key, attempt);
@@ -97,11 +97,7 @@ impl Retries {
     }
 
     pub(super) fn acknowledged(&self, attempt: Attempt) {
-        self.lock().pop(&attempt.key);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, LruCache<u64, Attempt>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().pop(&attempt.key);
     }
 }
 
@@ -130,14 +126,14 @@ mod tests {
     fn a_denied_batch_counts_but_takes_no_memory() {
         let retries = Retries::default();
         retries.refused(attempt(1, 40), false);
-        assert!(retries.lock().is_empty());
+        assert!(retries.0.lock().is_empty());
         retries.refused(attempt(1, 45), true);
         retries.refused(attempt(1, 40), false);
         assert_eq!(retries.refused(attempt(1, 45), true), Behind);
         for key in 0..20_000 {
             retries.refused(attempt(key, 0), true);
         }
-        assert_eq!(retries.lock().len(), REFUSED_MAX.get());
+        assert_eq!(retries.0.lock().len(), REFUSED_MAX.get());
     }
 
     /// Story: a full connection forgot the entry with the lowest hash. So new entries replaced each other,
@@ -149,6 +145,6 @@ mod tests {
             retries.refused(attempt(key, 0), true);
         }
         assert_eq!([1, 2, 100].map(|key| retries.refused(attempt(key, 0), true)), [Oldest, Oldest, Unknown]);
-        assert_eq!(retries.lock().len(), REFUSED_MAX.get());
+        assert_eq!(retries.0.lock().len(), REFUSED_MAX.get());
     }
 }

@@ -4,11 +4,12 @@
 //! Rates are differences to copies from the last samples.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidelog_wire::ids::Generation;
 use tidelog_wire::protocol::Traffic;
+
+use crate::mutex::Mutex;
 
 /// Copies that are kept. The oldest is 10 to 15 s old.
 const COPIES_MAX: usize = 3;
@@ -32,7 +33,7 @@ impl Meters {
     }
 
     pub(crate) fn count(&self, generation: Generation, more: Traffic) {
-        let mut totals = lock(&self.totals);
+        let mut totals = self.totals.lock();
         let total = totals.entry(generation).or_default();
         *total = total.combined(more, u64::saturating_add);
     }
@@ -40,11 +41,11 @@ impl Meters {
     /// Keeps a copy for the rates, and forgets the channels that are gone.
     pub(crate) fn sample(&self, now: Duration, exists: impl Fn(Generation) -> bool) {
         // Appends wait for this lock, so the lookups happen without it.
-        let totals = lock(&self.totals).clone();
+        let totals = self.totals.lock().clone();
         for gone in totals.keys().filter(|generation| !exists(**generation)) {
-            lock(&self.totals).remove(gone);
+            self.totals.lock().remove(gone);
         }
-        let mut copies = lock(&self.copies);
+        let mut copies = self.copies.lock();
         copies.push_back((now, totals));
         if copies.len() > COPIES_MAX {
             copies.pop_front();
@@ -53,9 +54,9 @@ impl Meters {
 
     /// The traffic per second since the oldest copy, of the channels that have had any.
     pub(crate) fn rates(&self, now: Duration) -> Vec<(Generation, Traffic)> {
-        let copies = lock(&self.copies);
+        let copies = self.copies.lock();
         let Some((since, earlier)) = copies.front() else { return Vec::new() };
-        let totals = lock(&self.totals).clone();
+        let totals = self.totals.lock().clone();
         let rates = totals.into_iter().map(|(generation, total)| {
             let earlier = earlier.get(&generation).copied().unwrap_or_default();
             (generation, per_second(total, earlier, now.saturating_sub(*since)))
@@ -66,8 +67,8 @@ impl Meters {
     /// The totals of each of `named`, and the sum for `folded`. That sum never falls, also if a channel leaves
     /// it. Prometheus would take that for a restart, and count the whole sum again.
     pub(crate) fn totals(&self, named: &[Generation], folded: &[Generation]) -> (Vec<Traffic>, Traffic) {
-        let (sum, counted) = &mut *lock(&self.folded);
-        let totals = lock(&self.totals).clone();
+        let (sum, counted) = &mut *self.folded.lock();
+        let totals = self.totals.lock().clone();
         let folded = folded.iter().filter_map(|generation| Some((*generation, *totals.get(generation)?)));
         let before = std::mem::replace(counted, folded.collect());
         for (generation, total) in &*counted {
@@ -83,10 +84,6 @@ impl Meters {
 pub(crate) fn per_second(total: Traffic, earlier: Traffic, between: Duration) -> Traffic {
     let ms = u64::try_from(between.as_millis()).unwrap_or(u64::MAX).max(1);
     total.combined(earlier, |total, earlier| total.saturating_sub(earlier).saturating_mul(1_000).div_ceil(ms))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

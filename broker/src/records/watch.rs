@@ -9,7 +9,7 @@
 //! The watch reads no record. So each read still checks the permission and the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_engine::log::Subscription;
@@ -22,6 +22,7 @@ use super::Records;
 use super::committed::Isolation;
 use crate::context::Context;
 use crate::effects::Deadline;
+use crate::mutex::Mutex;
 
 /// Longest time for which a log is not read.
 const IDLE_MAX: Duration = Duration::from_secs(5);
@@ -45,12 +46,6 @@ pub struct LogWatch<K> {
 struct Ready<K> {
     keys: Mutex<BTreeSet<K>>,
     added: Notify,
-}
-
-impl<K> Ready<K> {
-    fn keys(&self) -> MutexGuard<'_, BTreeSet<K>> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl<K> std::fmt::Debug for LogWatch<K> {
@@ -80,7 +75,7 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
         };
         let (ready, woken) = (Arc::clone(&self.ready), key.clone());
         let wake = move || {
-            ready.keys().insert(woken);
+            ready.keys.lock().insert(woken);
             ready.added.notify_one();
         };
         self.idle.insert(key, reader.seeing(isolation.visible()).on_advance(end, Box::new(wake)));
@@ -94,7 +89,7 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
 
     /// Hands back the logs that must be read again. Call it before each round of reads.
     pub fn take_due(&mut self) -> Vec<K> {
-        let ready = std::mem::take(&mut *self.ready.keys());
+        let ready = std::mem::take(&mut *self.ready.keys.lock());
         if self.has_changed() {
             return std::mem::take(&mut self.idle).into_keys().collect();
         }
@@ -145,7 +140,7 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
     /// probably waits for the archive, and should begin again with this log.
     pub async fn overtaken(&self) {
         self.context.effects().sleep(READ_TIMEOUT).await;
-        while !self.ready.keys().iter().any(|key| self.idle.contains_key(key)) {
+        while !self.ready.keys.lock().iter().any(|key| self.idle.contains_key(key)) {
             self.ready.added.notified().await;
         }
     }

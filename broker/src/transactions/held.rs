@@ -5,7 +5,6 @@
 //! That is harmless: apply refuses to end such a transaction as a copied one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::command::Command;
@@ -19,17 +18,11 @@ use tidelog_wire::records::TransactionEnd;
 
 use super::Transactions;
 use crate::error::BrokerError;
+use crate::mutex::Mutex;
 use crate::place::{self, read_barrier};
 
 /// When this node first saw a copied transaction hold a log back. No replicated state has the time of its copy.
-#[derive(Debug, Default)]
-pub(crate) struct FirstSeen(Mutex<BTreeMap<(LogId, Offset), TimestampMs>>);
-
-impl FirstSeen {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(LogId, Offset), TimestampMs>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+pub(super) type FirstSeen = Mutex<BTreeMap<(LogId, Offset), TimestampMs>>;
 
 impl Transactions<'_> {
     /// The oldest open transaction of each log that this node leads, the oldest first. Reads only memory.

@@ -12,7 +12,6 @@
 //! numbers before it again. So a connection must also repeat a batch after any that was not acknowledged.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tidelog_engine::replica::{self, SequenceCheck};
 use tidelog_engine::seeded;
@@ -23,6 +22,8 @@ use tidelog_state::transactions::{Permit, TransactionRefusal};
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{GroupId, LogId, ProducerId};
 use tokio::sync::Notify;
+
+use crate::mutex::Mutex;
 
 /// Most logs that a connection remembers. Forgetting one costs another retry.
 const KNOWN_MAX: usize = 16_384;
@@ -111,7 +112,7 @@ impl LateBatches {
             return Ok(());
         }
         let (producer, number) = (permit.transaction.producer, permit.transaction.number);
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         let last = known.remove(&key).filter(|last| last.epoch == producer.epoch);
         let last = last.filter(|last| last.proof != Proof::Doubtful(sequence));
         let refused = Proof::Refused(sequence, sequence);
@@ -142,12 +143,12 @@ impl LateBatches {
     pub(crate) fn unchecked(&self, key: Key, epoch: i16, sequence: i32) {
         // Without a number, so that the next transaction is a new one for this connection.
         let known = StreamProof { epoch, number: u64::MAX, proof: Proof::Doubtful(sequence) };
-        insert(&mut self.lock(), key, known);
+        insert(&mut self.known.lock(), key, known);
     }
 
     /// Notes the outcome of a batch that has passed the check.
     pub(crate) fn settle(&self, key: Key, sequence: i32, fate: Fate) {
-        let mut all = self.lock();
+        let mut all = self.known.lock();
         let Some(known) = all.get_mut(&key) else { return };
         if known.proof == Proof::Exempt(sequence) {
             known.proof = if fate == Fate::Appended { Proof::Trusted } else { Proof::Doubtful(sequence) };
@@ -159,13 +160,9 @@ impl LateBatches {
 
     /// Completes once the connection knows the outcome of its exempt batch, if it has one.
     pub(crate) async fn settled(&self, key: Key) {
-        while self.lock().get(&key).is_some_and(|known| matches!(known.proof, Proof::Exempt(_))) {
+        while self.known.lock().get(&key).is_some_and(|known| matches!(known.proof, Proof::Exempt(_))) {
             self.settled.notified().await;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, StreamProof>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -202,7 +199,7 @@ impl Exemptions {
     /// knows that only once it has applied the entries of the last one.
     pub(crate) fn claim(&self, node: &NodeHandle, group: GroupId, log: LogId, permit: &Permit) -> bool {
         let (id, number) = (permit.transaction.producer.id, permit.transaction.number);
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         if known.len() >= KNOWN_MAX {
             known.pop_first();
         }

@@ -9,11 +9,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tidelog_engine::seeded;
 use tidelog_state::transactions::Transaction;
 use tidelog_wire::ids::{GroupId, ProducerId};
+
+use crate::mutex::Mutex;
 
 /// Most producers, and most refused requests, that a connection remembers. Forgetting one costs another retry.
 const KNOWN_MAX: usize = 1024;
@@ -51,7 +52,7 @@ impl LateOffsets {
         if seeded!(AcceptLateOffsets) {
             return true;
         }
-        let mut known = self.lock();
+        let mut known = self.0.lock();
         let staged = known.staged.get(&(open.producer.id, group)).copied();
         let has_staged = |number| finished == LastFinished::Number(number) || number == open.number;
         if finished == LastFinished::Never || staged.is_some_and(has_staged) {
@@ -71,14 +72,10 @@ impl LateOffsets {
 
     /// The connection has staged offsets of the `open` transaction in `group`.
     pub(crate) fn staged(&self, group: GroupId, open: &Transaction) {
-        let (key, staged) = ((open.producer.id, group), &mut self.lock().staged);
+        let (key, staged) = ((open.producer.id, group), &mut self.0.lock().staged);
         if staged.len() >= KNOWN_MAX && !staged.contains_key(&key) {
             staged.pop_first();
         }
         staged.insert(key, open.number);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SeenRequests> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

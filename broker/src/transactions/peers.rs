@@ -4,7 +4,7 @@
 //! wait. An idle node sends a call at once.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_node::runtime::NodeHandle;
@@ -14,6 +14,7 @@ use tidelog_wire::ids::{GroupId, NodeId};
 use tokio::sync::oneshot;
 
 use super::calls::{Call, Reply};
+use crate::mutex::Mutex;
 
 /// The first byte of these RPCs. That of a forwarded request is 0 or 1.
 pub(crate) const FIRST_BYTE: u8 = 2;
@@ -43,7 +44,7 @@ impl Peers {
         let mut bytes = FieldWriter::new();
         bytes.put(&group).put(call);
         let needs_task = {
-            let mut queues = self.lock();
+            let mut queues = self.0.lock();
             let queue = queues.entry(to).or_default();
             if queue.waiting.len() >= WAITING_MAX {
                 return Reply::Retry(None);
@@ -75,7 +76,7 @@ impl Peers {
 
     /// The calls of the next RPC. Without any, the task ends.
     fn take(&self, to: NodeId) -> Option<(Vec<Opaque>, Vec<oneshot::Sender<Reply>>)> {
-        let mut queues = self.lock();
+        let mut queues = self.0.lock();
         let queue = queues.entry(to).or_default();
         let (mut calls, mut senders, mut bytes) = (Vec::new(), Vec::new(), 0);
         while calls.len() < CALLS_MAX
@@ -90,10 +91,6 @@ impl Peers {
         }
         queue.open -= usize::from(calls.is_empty());
         (!calls.is_empty()).then_some((calls, senders))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Queue>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

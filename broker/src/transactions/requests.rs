@@ -5,7 +5,6 @@
 //! connection has a [`TransactionSession`] with the number that it has seen, and the coordinator ends only that transaction.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tidelog_state::command::MetaCommand;
 use tidelog_state::groups::coordinator_name;
@@ -24,6 +23,7 @@ use super::ends::Cause;
 use super::late_offsets::LateOffsets;
 use crate::effects::Deadline;
 use crate::error::BrokerError;
+use crate::mutex::Mutex;
 use crate::place;
 
 /// Most transactional ids that a connection remembers.
@@ -38,15 +38,11 @@ pub struct TransactionSession {
 
 impl TransactionSession {
     fn note(&self, id: &str, number: u64) {
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock();
         if seen.len() >= SEEN_MAX && !seen.contains_key(id) {
             seen.pop_first();
         }
         seen.insert(id.to_owned(), number);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -147,7 +143,7 @@ impl<'a> Transactions<'a> {
         let deadline = self.context.deadline();
         let (coordinator, group) = self.locate(Operation::Write, id, deadline).await?;
         let rule = match protocol {
-            Protocol::Old => EndRule::ByNumber(session.lock().get(id).copied()),
+            Protocol::Old => EndRule::ByNumber(session.seen.lock().get(id).copied()),
             Protocol::New => EndRule::ByEpoch,
         };
         let time = coordinator.node.stamp(group)?;

@@ -14,7 +14,8 @@ use crate::tree::Tree;
 
 const SOURCE: &str = "broker/src/";
 /// The modules below `lib.rs`, from the lowest to the highest.
-const ORDER: [&str; 16] = [
+const ORDER: [&str; 17] = [
+    "mutex",
     "effects",
     "error",
     "limits",

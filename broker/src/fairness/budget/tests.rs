@@ -24,7 +24,7 @@ async fn each_principal_leaves_a_quarter_and_is_named_while_it_holds_its_share()
     assert_eq!(budget.recently_refused(), Some(InUse { owner: Some(user("eve")), used: 769, max: 588 }));
     drop((eve, bob, carol));
     assert_eq!(budget.recently_refused(), None);
-    let state = budget.state();
+    let state = budget.state.lock();
     assert_eq!((state.used, state.used_by.len()), (0, 0));
 }
 

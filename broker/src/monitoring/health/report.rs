@@ -85,7 +85,7 @@ impl Monitoring<'_> {
 
     /// The limits of the front-ends, and of the groups that this node has `led`.
     fn limits_in_use(self, handle: &NodeHandle, led: &[GroupId]) -> Vec<LimitUse> {
-        let own = self.context.budgets().limits();
+        let own = self.context.budgets().limits.lock();
         let of_node = |Limit { what, read, task }: &Limit| {
             let InUse { owner, used, max } = read()?;
             let what = owner.map_or_else(|| (*what).to_owned(), |owner| share(what, &owner));

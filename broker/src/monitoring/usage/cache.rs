@@ -4,7 +4,7 @@
 //! current values, and a large one spends a bounded share of its time on them. Callers that arrive while a result
 //! is computed get that result.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Mutex;
@@ -47,11 +47,6 @@ impl<T> Cache<T> {
         let until = effects.after(KEPT_PER_ITEM.saturating_mul(items).min(KEPT_MAX));
         Arc::clone(&kept.insert((until, Arc::new(value))).1)
     }
-}
-
-/// Locks statistics. They stay usable after a panic.
-pub(super) fn lock<T>(mutex: &std::sync::Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

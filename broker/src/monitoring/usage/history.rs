@@ -5,7 +5,7 @@
 //! samples of that node.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::metrics::Buckets;
@@ -13,10 +13,11 @@ use tidelog_node::metrics::NodeMetrics;
 use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::protocol::{Answer, Request, SAMPLE_SECONDS, Sample, Traffic, UsageAnswer, UsageRequest};
 
-use super::cache::{ANSWER_WITHIN, Cache, lock};
+use super::cache::{ANSWER_WITHIN, Cache};
 use crate::counts::FrontEndCounts;
 use crate::effects::Effects;
 use crate::monitoring::Monitoring;
+use crate::mutex::Mutex;
 use crate::records::traffic::per_second;
 
 const INTERVAL_MS: i64 = SAMPLE_SECONDS.cast_signed() * 1_000;
@@ -45,7 +46,7 @@ impl History {
     }
 
     pub(super) fn samples(&self) -> Vec<Sample> {
-        lock(&self.own).1.iter().copied().collect()
+        self.own.lock().1.iter().copied().collect()
     }
 
     /// Ends an interval.
@@ -58,7 +59,7 @@ impl History {
         };
         let (appends, syncs) = (counts.append_latency.buckets(), metrics.raft_log_sync_time.buckets());
         let now = Reading { at: effects.now(), traffic, appends, syncs };
-        let (last, samples) = &mut *lock(&self.own);
+        let (last, samples) = &mut *self.own.lock();
         let before = std::mem::replace(last, now);
         let rate = per_second(traffic, before.traffic, now.at.saturating_sub(before.at));
         let (appends, syncs) = (appends.since(&before.appends), syncs.since(&before.syncs));

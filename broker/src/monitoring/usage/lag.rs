@@ -7,7 +7,7 @@
 //!    anew with a new coordinator.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tidelog_node::runtime::NodeHandle;
@@ -18,9 +18,10 @@ use tidelog_wire::protocol::{
     Unread, UsageAnswer, UsageRequest,
 };
 
-use super::cache::{ANSWER_WITHIN, Cache, lock};
+use super::cache::{ANSWER_WITHIN, Cache};
 use crate::error::BrokerError;
 use crate::monitoring::Monitoring;
+use crate::mutex::Mutex;
 
 /// Values of a trend.
 const TREND_MAX: usize = 60;
@@ -83,7 +84,7 @@ impl Monitoring<'_> {
     /// The lag of one consumer group in each partition.
     pub(super) async fn group_lag(self, handle: &NodeHandle, name: String) -> Detail {
         let cache = {
-            let mut details = lock(&self.shared.usage.lags.details);
+            let mut details = self.shared.usage.lags.details.lock();
             if details.len() >= DETAILS_MAX {
                 details.clear();
             }
@@ -106,7 +107,7 @@ impl Monitoring<'_> {
             shared.own().consumer_groups().read_positions(is_wanted)
         });
         let mut listed = listed.await.unwrap_or_default();
-        let trends = lock(&self.shared.usage.lags.trends);
+        let trends = self.shared.usage.lags.trends.lock();
         for (lag, _) in &mut listed.groups {
             lag.trend = trends.get(&lag.name).into_iter().flatten().copied().collect();
         }
@@ -117,7 +118,7 @@ impl Monitoring<'_> {
     pub(crate) async fn extend_trends(self) {
         let Ok(handle) = self.context.attached() else { return };
         let lags = self.own_lags(handle).await;
-        let mut trends = lock(&self.shared.usage.lags.trends);
+        let mut trends = self.shared.usage.lags.trends.lock();
         let mut before = std::mem::take(&mut *trends);
         for lag in &lags.groups {
             let mut trend = before.remove(&lag.name).unwrap_or_default();

@@ -10,7 +10,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::queues::QueueKey;
@@ -21,9 +21,10 @@ use tidelog_wire::protocol::{
     UsageAnswer, UsageRequest,
 };
 
-use super::cache::{ANSWER_WITHIN, Cache, lock};
+use super::cache::{ANSWER_WITHIN, Cache};
 use super::lag::LIST_BYTES_MAX;
 use crate::monitoring::Monitoring;
+use crate::mutex::Mutex;
 use crate::queues::QueueState;
 
 /// A queue that is stalled for so long may be stuck. The alert rules have the same number.
@@ -243,7 +244,7 @@ impl Monitoring<'_> {
         let measure = async {
             let (shared, node, mut all) = (Arc::clone(self.shared), handle.clone(), NodeQueues::new());
             if handle.catalogue().share_groups().subscriptions() == 0 {
-                lock(&measures.bounds).clear();
+                measures.bounds.lock().clear();
                 return (Some(all), 0);
             }
             // There may be 100,000 queues, which is too much work for a network thread.
@@ -293,7 +294,7 @@ impl Monitoring<'_> {
     async fn add_ages(self, handle: &NodeHandle, queues: &mut [Measured], now: TimestampMs) {
         let known = &self.shared.usage.queues.bounds;
         let mut bounds: Vec<(Bound, &mut Measured)> = {
-            let known = lock(known);
+            let known = known.lock();
             let bound = |one: &Measured| {
                 Bound::after(known.get(&one.key).copied(), one.state.info.start, one.end, now)
             };
@@ -321,7 +322,7 @@ impl Monitoring<'_> {
             queue.oldest = if queue.state.info.unfinished() > 0 { bound.seconds(now) } else { Some(0) };
             queue.first_ready = ages.get(&at(queue, queue.state.next)).copied();
         }
-        *lock(known) = bounds.into_iter().map(|(bound, queue)| (queue.key, bound)).collect();
+        *known.lock() = bounds.into_iter().map(|(bound, queue)| (queue.key, bound)).collect();
     }
 }
 

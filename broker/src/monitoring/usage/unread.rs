@@ -12,7 +12,7 @@
 //! An age is unknown while its read takes too long. The read goes on, and the next request finds its result.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -27,9 +27,10 @@ use tidelog_wire::protocol::{
 use tidelog_wire::records::TransactionEnd;
 use tokio::sync::Semaphore;
 
-use super::cache::{ANSWER_WITHIN, lock};
+use super::cache::ANSWER_WITHIN;
 use crate::error::BrokerError;
 use crate::monitoring::Monitoring;
+use crate::mutex::Mutex;
 use crate::place;
 
 /// Longest wait for the reads of one request.
@@ -237,7 +238,7 @@ impl Monitoring<'_> {
         let (AppendTimes { known, turns: [disk, archive] }, now) =
             (&self.shared.usage.append_times, self.context.effects().now());
         let (mut archived, mut local): (Vec<_>, Vec<_>) = {
-            let mut known = lock(known);
+            let mut known = known.lock();
             let due = backlogs.iter().flatten().filter(|backlog| known.is_due(backlog, now));
             due.cloned().partition(Backlog::is_archived)
         };
@@ -245,7 +246,7 @@ impl Monitoring<'_> {
         local.truncate(reads_max);
         let reads = async { tokio::join!(self.read_times(disk, local), self.read_times(archive, archived)) };
         self.context.effects().by(self.context.effects().after(READS_WITHIN), reads).await;
-        let (mut known, time) = (lock(known), handle.append_time());
+        let (mut known, time) = (known.lock(), handle.append_time());
         known.sweep(now);
         backlogs.iter().map(|backlog| Some(known.unread(backlog.as_ref()?, time))).collect()
     }
@@ -261,9 +262,9 @@ impl Monitoring<'_> {
         let read = self.context.effects().blocking(async move {
             for backlog in backlogs {
                 // The request before this one may have read it.
-                if lock(&known).is_due(&backlog, now) {
+                if known.lock().is_due(&backlog, now) {
                     let found = backlog.read(archive.as_ref()).await.unwrap_or(FirstRecord::Unreadable);
-                    lock(&known).times.insert(backlog.key(), Remembered { found, read: now, asked: now });
+                    known.lock().times.insert(backlog.key(), Remembered { found, read: now, asked: now });
                 }
             }
             drop(turn);

@@ -12,7 +12,7 @@
 //! All of this is in memory, and lapses after [`LEASE`]. A silent node counts as clear. So a fault stops no worker.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -24,6 +24,7 @@ use tidelog_wire::protocol::{Answer, QueueAnswer, QueueRequest, Request, Reserva
 use tokio::sync::watch;
 
 use crate::error::BrokerError;
+use crate::mutex::Mutex;
 use crate::queues::{Shared, WorkQueues};
 
 /// How long a reservation of another node holds. The timers of queues renew it well before.
@@ -79,7 +80,7 @@ pub(in crate::queues) struct Turn<'a>(&'a Member);
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.0.state().turns -= 1;
+        self.0.state.lock().turns -= 1;
     }
 }
 
@@ -118,32 +119,28 @@ impl Member {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Notes that a session may get locks in a queue.
     pub(in crate::queues) fn note(&self, holder: Holder, key: QueueKey, group: GroupId) {
-        self.state().asked.entry(holder).or_default().insert(key, group);
+        self.state.lock().asked.entry(holder).or_default().insert(key, group);
     }
 
     /// Forgets a session. Returns the queues in which it may hold locks.
     pub(in crate::queues) fn forget(&self, holder: Holder) -> BTreeMap<QueueKey, GroupId> {
-        self.state().asked.remove(&holder).unwrap_or_default()
+        self.state.lock().asked.remove(&holder).unwrap_or_default()
     }
 
     /// Whether another node has reserved the member. Only for one without a session here.
     pub(in crate::queues) fn is_reserved(&self, now: Duration) -> bool {
-        self.state().first_other(now).is_some()
+        self.state.lock().first_other(now).is_some()
     }
 
     /// A turn for records that need not be alone. `None` while another node has reserved the member.
     pub(in crate::queues) fn share(&self, queues: WorkQueues<'_>) -> Option<Turn<'_>> {
-        let own = std::mem::take(&mut self.state().own);
+        let own = std::mem::take(&mut self.state.lock().own);
         if let Own::Waiting(ticket) | Own::Used(ticket) = own {
             self.announce(queues, ticket, true);
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.first_other(queues.context.effects().now()).is_none().then(|| {
             state.turns += 1;
             Turn(self)
@@ -158,7 +155,7 @@ impl Member {
     ) -> Option<Turn<'_>> {
         let (here, ticket) = (queues.context.node(), self.draw_ticket());
         let is_clear_elsewhere = tell(queues.shared, self.request(here, ticket, false)).await;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let is_first =
             state.first_other(queues.context.effects().now()).is_none_or(|other| (ticket, here) < other);
         (is_clear_here && is_clear_elsewhere && is_first).then(|| {
@@ -169,7 +166,7 @@ impl Member {
 
     /// Ends the reservation under which the member has got a record.
     pub(in crate::queues) fn has_acknowledged(&self, queues: WorkQueues<'_>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Own::Used(ticket) = state.own {
             state.own = Own::None;
             drop(state);
@@ -179,7 +176,7 @@ impl Member {
 
     /// Renews the reservation under which the member has got a record, or ends it if its lock is gone.
     pub(in crate::queues) fn renew(&self, queues: WorkQueues<'_>, handle: &NodeHandle) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let Own::Used(ticket) = state.own else { return };
         let is_over = state.is_clear(handle);
         if is_over {
@@ -191,18 +188,18 @@ impl Member {
 
     /// Notes that a log has failed under a reservation.
     pub(in crate::queues) fn pause(&self, log: LogId, now: Duration) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.paused.retain(|_, until| now < *until);
         state.paused.insert(log, now + FAILURE_PAUSE);
     }
 
     pub(in crate::queues) fn is_paused(&self, log: LogId, now: Duration) -> bool {
-        self.state().paused.get(&log).is_some_and(|until| now < *until)
+        self.state.lock().paused.get(&log).is_some_and(|until| now < *until)
     }
 
     /// A ticket serves for one delivery, so the nodes take turns.
     fn draw_ticket(&self) -> u64 {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Own::Waiting(ticket) = state.own {
             return ticket;
         }
@@ -249,7 +246,7 @@ impl WorkQueues<'_> {
             return Ok(true);
         }
         let (handle, member) = (self.context.attached()?, self.shared.table.member(group, id));
-        let mut state = member.state();
+        let mut state = member.state.lock();
         let (is_known, is_clear) =
             (state.others.get(&node).is_some_and(|lease| lease.ticket == ticket), state.is_clear(handle));
         if !is_over {
