@@ -31,7 +31,7 @@ use tidelog_wire::protocol::{
 
 use crate::context::Context;
 use crate::effects::Random;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::fairness::{Budget, Budgets};
 use crate::place::read_barrier;
 use settings::NewSettings;
@@ -82,11 +82,10 @@ impl Channels<'_> {
         settings: &NewSettings,
     ) -> Result<Vec<Result<CreatedChannel, BrokerError>>, BrokerError> {
         if channels.is_empty() || channels.len() > CHANNELS_PER_REQUEST_MAX {
-            let reason = format!(
+            return Err(invalid_request!(
                 "{} channels in one request; allowed are 1 to {CHANNELS_PER_REQUEST_MAX}",
                 channels.len()
-            );
-            return Err(BrokerError::InvalidRequest { reason });
+            ));
         }
         let denied: Vec<_> =
             channels.iter().map(|channel| self.check_creation(&channel.name).err()).collect();
@@ -171,8 +170,7 @@ impl Channels<'_> {
         let NewChannel { name, partitions, replicas, segment_bytes } = channel;
         // A raft entry cannot hold a longer text. The exact rules for names are checked by apply.
         if name.len() > TEXT_BYTES_MAX {
-            let reason = "channel name: at most 249 characters are allowed".to_owned();
-            return Err(BrokerError::InvalidRequest { reason });
+            return Err(invalid_request!("channel name: at most 249 characters are allowed"));
         }
         let segment_bytes = segment_bytes.unwrap_or(self.context.limits().segment_bytes);
         let uuid = random_uuid(self.context.effects().random.as_ref())?;
@@ -343,7 +341,7 @@ fn not_created(name: String, refusal: &Refusal) -> BrokerError {
     match refusal {
         Refusal::ChannelExists { .. } => BrokerError::ChannelExists { name },
         Refusal::ChannelBeingDeleted { .. } => {
-            BrokerError::NotReady { what: format!("the name `{name}`, whose channel is being deleted,") }
+            not_ready!("the name `{name}`, whose channel is being deleted,")
         }
         refusal => refusal.into(),
     }
@@ -362,9 +360,9 @@ fn epoch_base_at(now: TimestampMs) -> i32 {
 fn random_uuid(random: &dyn Random) -> Result<ChannelUuid, BrokerError> {
     const VERSION: u128 = 0xf << 76;
     const VARIANT: u128 = 0b11 << 62;
-    let number = random.number().map_err(|error| BrokerError::NotReady {
-        what: format!("the random number generator of the operating system ({error})"),
-    })?;
+    let number = random
+        .number()
+        .map_err(|error| not_ready!("the random number generator of the operating system ({error})"))?;
     Ok(ChannelUuid((number & !VERSION & !VARIANT) | (4 << 76) | (0b10 << 62)))
 }
 
@@ -386,9 +384,7 @@ impl Channels<'_> {
         let group = self.context.led_group(handle, log)?;
         // A raft entry cannot hold a longer text.
         if name.is_empty() || name.len() > TEXT_BYTES_MAX {
-            return Err(BrokerError::InvalidRequest {
-                reason: "cursor name: 1 to 255 bytes are allowed".to_owned(),
-            });
+            return Err(invalid_request!("cursor name: 1 to 255 bytes are allowed"));
         }
         let command = match offset {
             Some(offset) => LogCommand::SetCursor { name, offset },
@@ -417,7 +413,7 @@ impl Channels<'_> {
         let handle = self.context.open()?;
         let group = self.context.led_group(handle, log)?;
         read_barrier(handle, group, self.context.limits().request).await?;
-        let cursors = read(handle).ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?;
+        let cursors = read(handle).ok_or_else(|| not_ready!("log {log}"))?;
         let wanted = cursors.into_iter().filter(|(found, _)| name.is_none_or(|name| name == found));
         Ok(wanted.map(|(name, offset)| CursorInfo { name, offset }).collect())
     }

@@ -32,7 +32,7 @@ use tokio::sync::watch;
 
 use crate::counts::FrontEndCounts;
 use crate::effects::{Deadline, Effects, Later};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::fairness::{Budget, Budgets, FairPermit, FairSemaphore, InUse, Limit};
 use crate::limits::Limits;
 pub(crate) use catalogue::CURRENT_MAX;
@@ -135,7 +135,7 @@ impl Context {
 
     /// The running node, also while it stops.
     pub(crate) fn attached(&self) -> Result<&NodeHandle, BrokerError> {
-        self.handle().ok_or_else(|| BrokerError::NotReady { what: format!("node {}", self.shared.node) })
+        self.handle().ok_or_else(|| not_ready!("node {}", self.shared.node))
     }
 
     /// Refuses new work from now on. Waiting fetches return what they have read so far.

@@ -249,6 +249,18 @@ pub enum BrokerError {
     Unexpected { outcome: String },
 }
 
+/// A [`BrokerError::NotReady`]. The arguments say what is not ready, as for `format!`.
+macro_rules! not_ready {
+    ($($what:tt)+) => { $crate::error::BrokerError::NotReady { what: format!($($what)+) } };
+}
+
+/// A [`BrokerError::InvalidRequest`]. The arguments give the reason, as for `format!`.
+macro_rules! invalid_request {
+    ($($reason:tt)+) => { $crate::error::BrokerError::InvalidRequest { reason: format!($($reason)+) } };
+}
+
+pub(crate) use {invalid_request, not_ready};
+
 impl BrokerError {
     /// The error for programs: what is wrong, and whether and where to retry.
     #[must_use]
@@ -337,7 +349,7 @@ impl BrokerError {
         match refusal {
             Refusal::TooManyProducers { active, .. } => Self::TooManyProducers { log, active: *active },
             Refusal::LogUnknown { .. } | Refusal::OwnerMissing { .. } => {
-                Self::NotReady { what: format!("log {log}") }
+                not_ready!("log {log}")
             }
             Refusal::LogClosed { .. } => {
                 Self::UnknownLog { log, reason: "its channel was deleted".to_owned() }
@@ -373,15 +385,15 @@ impl BrokerError {
                 Self::UnreadableRange { log, start: range.start, end: range.end, said }
             }
             ReadError::Reopened { .. } => {
-                Self::NotReady { what: format!("log {log}, which was just opened again,") }
+                not_ready!("log {log}, which was just opened again,")
             }
-            ReadError::InsideBatch { batch, .. } => Self::InvalidRequest {
-                reason: format!("the offset lies inside a batch: use {} or {}", batch.start, batch.end),
-            },
+            ReadError::InsideBatch { batch, .. } => {
+                invalid_request!("the offset lies inside a batch: use {} or {}", batch.start, batch.end)
+            }
             // The channel was deleted, or the replica has moved to another node. The catalogue tells
             // which when the client retries.
             ReadError::Removed { .. } => {
-                Self::NotReady { what: format!("log {log}, which was just removed from this node,") }
+                not_ready!("log {log}, which was just removed from this node,")
             }
             // The engine may add more kinds of errors. Each has its own text.
             error @ (ReadError::Io { .. } | _) => Self::ReadFailed { log, reason: error.to_string() },
@@ -390,8 +402,7 @@ impl BrokerError {
 
     /// The refusal of a backup on a node without an archive.
     pub(crate) fn no_archive() -> Self {
-        let reason = "this node has no archive: set `archive.url` in the configuration of every node";
-        Self::InvalidRequest { reason: reason.to_owned() }
+        invalid_request!("this node has no archive: set `archive.url` in the configuration of every node")
     }
 }
 
@@ -399,7 +410,7 @@ impl BrokerError {
 impl From<&Refusal> for BrokerError {
     fn from(refusal: &Refusal) -> Self {
         if let Refusal::ApplyVersionTooLow { group, .. } = refusal {
-            return Self::NotReady { what: format!("group {group}") };
+            return not_ready!("group {group}");
         }
         if let Refusal::Transaction { reason: refusal } = refusal {
             return Self::Transaction(*refusal);

@@ -27,7 +27,7 @@ use tokio::sync::Semaphore;
 
 use crate::context::Context;
 use crate::effects::Later;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 
 /// Most forwarded requests that are open to one node.
 const OPEN_MAX: usize = 4;
@@ -207,5 +207,5 @@ pub(crate) const fn has_letters(request: &Request) -> bool {
 }
 
 fn not_reached(node: NodeId) -> ErrorReply {
-    BrokerError::NotReady { what: format!("the connection to node {node}") }.reply()
+    not_ready!("the connection to node {node}").reply()
 }

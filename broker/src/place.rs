@@ -14,7 +14,7 @@ use tidelog_state::channels::ChannelState;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
 
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 
 /// The group that carries `log`.
 ///
@@ -46,7 +46,7 @@ pub(crate) fn expected_leaders(handle: &NodeHandle) -> BTreeMap<GroupId, NodeId>
 /// The error for a log whose channel the catalogue does not have.
 pub(crate) fn unknown(catalogue: &Catalogue, log: LogId) -> BrokerError {
     if log.generation.get() > 0 && !catalogue.was_minted(log.generation) {
-        return BrokerError::NotReady { what: format!("log {log}, which this node does not know yet,") };
+        return not_ready!("log {log}, which this node does not know yet,");
     }
     match catalogue.successor(log.generation) {
         Some(current) => BrokerError::GenerationMismatch { asked: log.generation, current },

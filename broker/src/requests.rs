@@ -19,6 +19,7 @@ use tidelog_wire::protocol::{
     PendingAnswer, Request, RequestError, SettingInfo,
 };
 
+use crate::error::invalid_request;
 use crate::forwarding::{ANSWER_BYTES_MAX, Local, has_letters};
 use crate::transactions::peers;
 use crate::{
@@ -191,9 +192,7 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         | Request::Import { .. }
         | Request::Fetch(_)
         | Request::FetchCommitted(_)
-        | Request::Echo { .. } => {
-            Err(BrokerError::InvalidRequest { reason: format!("{} needs a payload", request.name()) })
-        }
+        | Request::Echo { .. } => Err(invalid_request!("{} needs a payload", request.name())),
     }
 }
 

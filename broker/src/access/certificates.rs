@@ -26,7 +26,7 @@ use tidelog_wire::ids::{CertificateId, GroupId, NodeId, ReplicaId, TimestampMs};
 use tidelog_wire::protocol::{AccessRequest, Answer, CertificatePurpose, Request};
 
 use super::Access;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::mutex::Mutex;
 
 /// How long the leader waits for the certificates of the other nodes.
@@ -64,8 +64,7 @@ impl Drop for Counted<'_> {
 
 pub(super) fn check_note(revocation: &Revocation) -> Result<(), BrokerError> {
     if !revocation.is_valid() {
-        let reason = format!("the note must be one line of at most {NOTE_BYTES_MAX} bytes");
-        return Err(BrokerError::InvalidRequest { reason });
+        return Err(invalid_request!("the note must be one line of at most {NOTE_BYTES_MAX} bytes"));
     }
     Ok(())
 }
@@ -142,7 +141,7 @@ impl<'a> Access<'a> {
         self.context.check_leads(self.context.open()?, GroupId::META)?;
         let revoking = &self.shared.certificates.revoking;
         let turn = self.context.effects().by(self.context.deadline(), revoking.lock()).await;
-        let turn = turn.ok_or_else(|| BrokerError::NotReady { what: "another revocation".to_owned() })?;
+        let turn = turn.ok_or_else(|| not_ready!("another revocation"))?;
         self.context.confirmed_catalogue(Operation::Alter).await?;
         self.context.check_certificate().map(|()| turn)
     }
@@ -228,9 +227,7 @@ pub(crate) fn judge(
     let mut lost = groups
         .filter(|group| has_majority(catalogue, *group, &before) && !has_majority(catalogue, *group, &after));
     match (lost.next(), silent.first(), holder) {
-        (Some(_), Some(node), _) => {
-            Err(BrokerError::NotReady { what: format!("the certificate of node {node}") })
-        }
+        (Some(_), Some(node), _) => Err(not_ready!("the certificate of node {node}")),
         (Some(group), None, Some(node)) => {
             Err(BrokerError::TakesMajority { id, node, group, others: lost.count() })
         }

@@ -9,7 +9,7 @@ use tidelog_state::channels::Channel;
 use tidelog_wire::access::{Operation, ResourceKind};
 
 use super::Channels;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request};
 use crate::fairness::{Budget, InUse, Share, Stored};
 
 impl Channels<'_> {
@@ -31,11 +31,10 @@ impl Channels<'_> {
             let all = catalogue.channels().map(size).sum();
             let count = || Stored { own: catalogue.channels().filter(is_own).map(size).sum(), all };
             budget.admit(client, amount, all, count).map_err(|InUse { used, max, .. }| {
-                let reason = format!(
+                invalid_request!(
                     "{client} would have {used} {what}, but its share of the cluster is {max}: delete channels that it \
                      may create or alter"
-                );
-                BrokerError::InvalidRequest { reason }
+                )
             })
         };
         Ok(vec![

@@ -18,7 +18,7 @@ use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{Generation, LogId};
 
 use super::Channels;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request, not_ready};
 
 /// At the end of a name: all channels with the rest as their prefix.
 const ANY: char = '*';
@@ -158,7 +158,7 @@ impl Channels<'_> {
         let is_relative =
             |change: &SettingChange| matches!(change, SettingChange::Append(_) | SettingChange::Subtract(_));
         if !is_current && changes.values().any(is_relative) {
-            return Err(BrokerError::NotReady { what: format!("the newest value of a list of `{name}`") });
+            return Err(not_ready!("the newest value of a list of `{name}`"));
         }
         let catalogue = self.context.open()?.catalogue();
         if generation.is_some() {
@@ -329,9 +329,7 @@ const fn majority(replicas: u32) -> u32 {
 }
 
 fn named(name: &str) -> Result<Setting, BrokerError> {
-    Setting::named(name).ok_or_else(|| BrokerError::InvalidRequest {
-        reason: format!("there is no setting `{name}` that users can change"),
-    })
+    Setting::named(name).ok_or_else(|| invalid_request!("there is no setting `{name}` that users can change"))
 }
 
 fn parsed(setting: Setting, text: &str) -> Result<Value, BrokerError> {
@@ -339,7 +337,5 @@ fn parsed(setting: Setting, text: &str) -> Result<Value, BrokerError> {
 }
 
 fn refused(setting: Setting, value: &str, allowed: &str) -> BrokerError {
-    BrokerError::InvalidRequest {
-        reason: format!("the setting `{}` cannot be `{value}`; allowed is {allowed}", setting.name()),
-    }
+    invalid_request!("the setting `{}` cannot be `{value}`; allowed is {allowed}", setting.name())
 }

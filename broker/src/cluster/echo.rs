@@ -7,7 +7,7 @@ use tidelog_consensus::transport::ECHO_BYTES_MAX;
 use tidelog_wire::ids::NodeId;
 
 use super::ClusterAdmin;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 
 /// Longest round trip to another node.
 const PEER_MAX: Duration = Duration::from_secs(1);
@@ -26,8 +26,7 @@ impl ClusterAdmin<'_> {
         }
         let Some(peer) = through else { return Ok(None) };
         let took = self.context.open()?.echo(peer, payload, PEER_MAX).await;
-        let took = took
-            .map_err(|error| BrokerError::NotReady { what: format!("the way to node {peer} ({error})") })?;
+        let took = took.map_err(|error| not_ready!("the way to node {peer} ({error})"))?;
         Ok(Some(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX)))
     }
 }

@@ -18,7 +18,7 @@ use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::Request;
 
 use super::ClusterAdmin;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request};
 
 /// Hand-overs at a time. Each takes one of the few turns for requests to other nodes.
 const HAND_OVERS_MAX: usize = 2;
@@ -102,7 +102,7 @@ impl ClusterAdmin<'_> {
         // A node without a replica of the group knows no leader either, so the catalogue decides
         // whether there is such a group.
         if handle.catalogue().group(group).is_none() {
-            return Err(BrokerError::InvalidRequest { reason: format!("there is no group {group}") });
+            return Err(invalid_request!("there is no group {group}"));
         }
         // An election may have moved the leadership there already.
         if to == self.context.node() {

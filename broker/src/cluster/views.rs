@@ -35,7 +35,7 @@ use tidelog_wire::protocol::{
 
 use super::ClusterAdmin;
 use crate::context::CURRENT_MAX;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::place::{self, read_barrier};
 
 /// How long a status waits for the sizes of logs. Without an answer, they are unknown.
@@ -68,7 +68,7 @@ impl ClusterAdmin<'_> {
         let nodes: Vec<_> = catalogue.nodes().map(node_info).collect();
         // A catalogue without nodes has not arrived yet. To answer "no channels" would be a guess.
         if nodes.is_empty() {
-            return Err(BrokerError::NotReady { what: "the catalogue".to_owned() });
+            return Err(not_ready!("the catalogue"));
         }
         let channels = self.channels(handle, &catalogue, wanted);
         Ok(MetadataInfo { cluster: handle.identity().cluster, nodes, channels })

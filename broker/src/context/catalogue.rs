@@ -16,7 +16,7 @@ use tidelog_wire::protocol::EventKind;
 
 use super::Context;
 use crate::effects::Deadline;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 
 /// Longest wait of [`ClusterAdmin::members`](crate::ClusterAdmin::members) for a majority of the meta group.
 pub(crate) const CURRENT_MAX: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ impl Context {
     ) -> Result<Arc<Catalogue>, BrokerError> {
         self.check_cluster(operation)?;
         if !self.catch_up_catalogue().await {
-            return Err(BrokerError::NotReady { what: "the meta group".to_owned() });
+            return Err(not_ready!("the meta group"));
         }
         Ok(self.open()?.catalogue())
     }

@@ -9,7 +9,7 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId};
 use tokio::sync::watch;
 
 use super::Context;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::place;
 
 /// The replicas of this node, to be watched.
@@ -53,7 +53,7 @@ impl Context {
         }
         let reader = handle.reader(log);
         let may_lag = current.is_err();
-        Ok((reader.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?, may_lag))
+        Ok((reader.ok_or_else(|| not_ready!("log {log}"))?, may_lag))
     }
 }
 
@@ -84,9 +84,7 @@ async fn check_settled(
 fn check_current(here: NodeId, group: GroupId, status: Option<&GroupStatus>) -> Result<(), BrokerError> {
     match status.and_then(|status| status.leader) {
         Some(leader) if leader == here && status.is_some_and(|status| status.serves) => Ok(()),
-        Some(leader) if leader == here => {
-            Err(BrokerError::NotReady { what: format!("group {group}, whose leader is new,") })
-        }
+        Some(leader) if leader == here => Err(not_ready!("group {group}, whose leader is new,")),
         leader => Err(ProposeError::not_leader(group, leader).into()),
     }
 }

@@ -37,7 +37,7 @@ use tidelog_wire::ids::{CertificateId, GroupId, LogId};
 
 use super::Context;
 use super::rules::Caller;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::fairness::{Budget, InUse, Share, Stored};
 
 impl Context {
@@ -243,6 +243,5 @@ impl Context {
 }
 
 fn unconfirmed() -> BrokerError {
-    let what = "the list of users and permissions, which this node cannot confirm with a majority,";
-    BrokerError::NotReady { what: what.to_owned() }
+    not_ready!("the list of users and permissions, which this node cannot confirm with a majority,")
 }

@@ -24,7 +24,7 @@ use super::coordinator::Missing;
 use super::group::Group;
 use super::state::GroupState;
 use super::{ConsumerGroups, offsets, positions, subscriptions};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::place;
 
 impl ConsumerGroups<'_> {
@@ -147,7 +147,7 @@ impl ConsumerGroups<'_> {
             self.context.check_log(Operation::Read, log)?;
             place::group_of(&catalogue, log)?;
         }
-        let lost = || BrokerError::NotReady { what: format!("a raft group for consumer group `{name}`") };
+        let lost = || not_ready!("a raft group for consumer group `{name}`");
         Ok((catalogue.coordinator_group(name).ok_or_else(lost)?, name.clone()))
     }
 
@@ -271,20 +271,17 @@ fn of_group(error: ErrorCode, group: GroupId, name: String) -> BrokerError {
         ErrorCode::NOT_COORDINATOR => ProposeError::NoLeader { group }.into(),
         // A permission has ended since its check. The retry gets the denial.
         ErrorCode::COORDINATOR_LOAD_IN_PROGRESS | ErrorCode::GROUP_AUTHORIZATION_FAILED => {
-            BrokerError::NotReady { what: format!("the coordinator of consumer group `{name}`") }
+            not_ready!("the coordinator of consumer group `{name}`")
         }
         ErrorCode::COORDINATOR_NOT_AVAILABLE => ProposeError::MayHaveCommitted { group }.into(),
         ErrorCode::INCONSISTENT_GROUP_PROTOCOL => {
-            BrokerError::InvalidRequest { reason: format!("`{name}` is a share group: choose another name") }
+            invalid_request!("`{name}` is a share group: choose another name")
         }
-        ErrorCode::INVALID_GROUP_ID => BrokerError::InvalidRequest {
-            reason: format!("the name of a consumer group has 1 to {TEXT_BYTES_MAX} bytes"),
-        },
+        ErrorCode::INVALID_GROUP_ID => {
+            invalid_request!("the name of a consumer group has 1 to {TEXT_BYTES_MAX} bytes")
+        }
         ErrorCode::INVALID_COMMIT_OFFSET_SIZE | ErrorCode::GROUP_MAX_SIZE_REACHED => {
-            BrokerError::InvalidRequest {
-                reason: "the cluster stores no more offsets of consumer groups: delete unused groups"
-                    .to_owned(),
-            }
+            invalid_request!("the cluster stores no more offsets of consumer groups: delete unused groups")
         }
         _ => BrokerError::Unexpected { outcome: error.to_string() },
     }

@@ -11,7 +11,7 @@ use tidelog_wire::access::Operation;
 use tidelog_wire::protocol::{EVENTS_PER_ANSWER_MAX, EventPage, EventsRequest};
 
 use super::Monitoring;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 
 impl Monitoring<'_> {
     /// Returns a part of the list of events, as this node knows it. Works without a majority. If there is no such
@@ -55,7 +55,7 @@ impl Monitoring<'_> {
             Some(loss) if loss.acknowledged => return Ok(()),
             Some(_) => {}
             None if !is_current => {
-                return Err(BrokerError::NotReady { what: "the list of losses".to_owned() });
+                return Err(not_ready!("the list of losses"));
             }
             None => {
                 let reason =

@@ -36,7 +36,7 @@ use tidelog_wire::protocol::{
 
 use super::Monitoring;
 use crate::effects::Effects;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::monitoring::usage::queues::{self, NodeQueues};
 use survey::Survey;
 
@@ -116,7 +116,7 @@ impl Monitoring<'_> {
     pub async fn confirm_time(self, time: TimestampMs) -> Result<(), BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
         if !self.context.catch_up_catalogue().await {
-            return Err(BrokerError::NotReady { what: "the list of nodes".to_owned() });
+            return Err(not_ready!("the list of nodes"));
         }
         let confirmed = self.context.open()?.confirm_time(time).await;
         if confirmed.map_err(|error| BrokerError::InvalidRequest { reason: error.to_string() })? {
@@ -141,13 +141,11 @@ impl Monitoring<'_> {
             HealthRequest::Report => Ok(Answer::Report(Box::new(self.report(self.context.open()?)))),
             // It takes no turn, so clients could use up the RPCs of the node with it.
             HealthRequest::ReportOf { .. } if self.context.principal.is_some() => {
-                Err(BrokerError::InvalidRequest {
-                    reason: "only nodes ask for the report of another one".to_owned(),
-                })
+                Err(invalid_request!("only nodes ask for the report of another one"))
             }
             HealthRequest::ReportOf { node } => {
                 let report = self.ask_report(node, HealthRequest::Report).await;
-                let missing = || BrokerError::NotReady { what: format!("the report of node {node}") };
+                let missing = || not_ready!("the report of node {node}");
                 report.map(|report| Answer::Report(Box::new(report))).ok_or_else(missing)
             }
             HealthRequest::ConfirmTime { time } => self.confirm_time(time).await.map(|()| Answer::Done),

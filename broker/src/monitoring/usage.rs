@@ -36,7 +36,7 @@ use tidelog_wire::protocol::{SAMPLE_SECONDS, TREND_SECONDS, UsageAnswer, UsageRe
 
 use super::{Monitoring, Shared};
 use crate::effects::Effects;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 
 /// Most channels, and most consumer groups, with series of their own, unless the server says otherwise.
 const NAMES_DEFAULT: usize = 1_000;
@@ -125,7 +125,7 @@ impl Monitoring<'_> {
             }
             UsageRequest::NodeQueues { with_ages } => {
                 let all = Box::pin(own.own_queues(handle, with_ages)).await;
-                let missing = || BrokerError::NotReady { what: "the state of the queues".to_owned() };
+                let missing = || not_ready!("the state of the queues");
                 UsageAnswer::NodeQueues(queues::node_part(all.as_ref().as_ref().ok_or_else(missing)?))
             }
         })

@@ -24,7 +24,7 @@ use super::requests::{active, queue_of, settings_of};
 use super::settings::{self, COPIES, DEAD_LETTERS, PRINCIPAL, ShareSettings};
 use super::subscriptions::check_channel;
 use super::workers::Worker;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::place;
 
 /// The new starts of queues by channel, each with the raft group of its log.
@@ -98,9 +98,7 @@ impl<'a> WorkQueues<'a> {
             QueueRequest::Reserve(reservation) => {
                 return Ok(Answer::Queues(QueueAnswer::Reserved(self.note_reservation(&reservation)?)));
             }
-            QueueRequest::Take(_) => {
-                Err(BrokerError::InvalidRequest { reason: "Take cannot be forwarded".to_owned() })
-            }
+            QueueRequest::Take(_) => Err(invalid_request!("Take cannot be forwarded")),
         };
         done.map(|()| Answer::Done)
     }
@@ -185,14 +183,12 @@ impl<'a> WorkQueues<'a> {
         if unknown.is_empty() && !queues.iter().any(may_need_letters) {
             return Ok(());
         }
-        Err(BrokerError::InvalidRequest {
-            reason: format!(
-                "channel `{}` may have the only copies of jobs, and `retention.finished` could remove them after this change: \
+        Err(invalid_request!(
+            "channel `{}` may have the only copies of jobs, and `retention.finished` could remove them after this change: \
                  set `retention.finished=false` on that channel, or repeat this when the group has no dead letters and no \
                  locked, waiting or dead records",
-                old.name
-            ),
-        })
+            old.name
+        ))
     }
 
     /// Sets settings of a group, or with `None` resets them. With `only_new`, an existing group stays as it is, and then the
@@ -347,9 +343,7 @@ impl<'a> WorkQueues<'a> {
         unknown.retain(|log| {
             place::group_of(catalogue, *log).is_ok_and(|stored_by| !catalogue.is_group_lost(stored_by))
         });
-        unknown
-            .first()
-            .map_or(Ok(queues), |log| Err(BrokerError::NotReady { what: format!("the queue of log {log}") }))
+        unknown.first().map_or(Ok(queues), |log| Err(not_ready!("the queue of log {log}")))
     }
 
     /// Whether a reset to `start` would forget a dead letter.

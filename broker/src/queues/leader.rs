@@ -46,7 +46,7 @@ use super::space::Space;
 use super::table::Running;
 use super::{Shared, WorkQueues};
 use crate::effects::{Deadline, Effects};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::place;
 
 /// Most jobs that wait for one queue, and most jobs of one round.
@@ -73,9 +73,7 @@ impl WorkQueues<'_> {
             Running { inbox, last_error: None }
         });
         if let Err(refused) = task.inbox.try_send(job) {
-            refused
-                .into_inner()
-                .fail(&BrokerError::NotReady { what: format!("the busy queue of log {}", key.log) });
+            refused.into_inner().fail(&not_ready!("the busy queue of log {}", key.log));
         }
     }
 
@@ -201,7 +199,7 @@ impl Task {
     }
 
     fn not_ready(&self) -> BrokerError {
-        BrokerError::NotReady { what: format!("the queue of log {}", self.key.log) }
+        not_ready!("the queue of log {}", self.key.log)
     }
 
     fn stored(&self, handle: &NodeHandle) -> Result<SharedQueues, BrokerError> {
@@ -464,10 +462,9 @@ impl QueueLeader {
         &mut self,
         Settling { offsets, action, starts, compacted }: Settling,
     ) -> Result<Settled, BrokerError> {
-        let not_ready = |what: &str| BrokerError::NotReady { what: what.to_owned() };
         let awaits_letters = self.state.awaits_letters(&offsets);
         if awaits_letters && self.letter_error.is_none() {
-            return Err(not_ready("a record whose dead letter is being written"));
+            return Err(not_ready!("a record whose dead letter is being written"));
         }
         let settled = self.state.settle(offsets, &compacted, action, |(log, offset)| {
             starts.get(&log).is_none_or(|start| offset >= *start)
@@ -475,7 +472,7 @@ impl QueueLeader {
         if awaits_letters && settled.is_some() {
             self.letters_round = None;
         }
-        settled.ok_or_else(|| not_ready("space for so many unfinished records"))
+        settled.ok_or_else(|| not_ready!("space for so many unfinished records"))
     }
 
     /// Proposes the decisions of this round. Returns the queue's time to wake before them.
@@ -740,7 +737,7 @@ async fn read_spans(
         while from < end {
             let page = queues.read_page(log, settings.isolation, from, Access::Sequential).await?;
             if page.next <= from {
-                return Err(BrokerError::NotReady { what: format!("offset {from} of log {log}") });
+                return Err(not_ready!("offset {from} of log {log}"));
             }
             let records = page.records.iter().map(|(record, _)| record).filter(|record| record.offset < end);
             records

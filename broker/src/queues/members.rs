@@ -26,7 +26,7 @@ use super::WorkQueues;
 use super::leader::serving_term;
 use super::requests::active;
 use crate::channels::Channels;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::fairness::{Budget, Budgets, Share};
 use crate::groups::ClientInfo;
 use crate::mutex::Mutex;
@@ -107,7 +107,7 @@ impl WorkQueues<'_> {
     pub(super) fn coordinate(self, operation: Operation, name: &str) -> Result<(GroupId, Term), BrokerError> {
         self.check_group(operation, name)?;
         let handle = self.context.open()?;
-        let lost = || BrokerError::NotReady { what: "a raft group for share groups".to_owned() };
+        let lost = || not_ready!("a raft group for share groups");
         let group = handle.catalogue().coordinator_group(name).ok_or_else(lost)?;
         Ok((group, serving_term(handle, group)?))
     }
@@ -120,9 +120,7 @@ impl WorkQueues<'_> {
         if self.context.is_cut_off()
             || !since.is_some_and(|(known, since)| known == term && now >= since.saturating_add(KNOWN_AFTER))
         {
-            return Err(BrokerError::NotReady {
-                what: "the list of members, which a new coordinator collects,".to_owned(),
-            });
+            return Err(not_ready!("the list of members, which a new coordinator collects,"));
         }
         let describe = |(id, member): (&String, &Member)| {
             let described = DescribedShareMember {
@@ -224,10 +222,9 @@ impl WorkQueues<'_> {
             || epoch < 0
             || named.as_ref().is_some_and(|names| names.len() > GROUP_SUBSCRIPTIONS_MAX)
         {
-            let reason = format!(
+            return Err(invalid_request!(
                 "a member has an id of 1 to {TEXT_BYTES_MAX} bytes, and at most {GROUP_SUBSCRIPTIONS_MAX} topics"
-            );
-            return Err(BrokerError::InvalidRequest { reason });
+            ));
         }
         let is_full = named.is_some();
         let named = named.map(|names| {

@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::WorkQueues;
 use crate::effects::Deadline;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::records::committed::Isolation;
 use crate::records::fetch::{FetchLimits, LogFetch, ResponseBudget};
 
@@ -143,7 +143,7 @@ impl Pages {
             RecordLookup::Record(record, batch) => with_records(batch, &[&record.bytes]),
             RecordLookup::Nothing(_) => return Ok(None),
             RecordLookup::Later | RecordLookup::Spent => {
-                return Err(BrokerError::NotReady { what: format!("offset {offset} of log {log}") });
+                return Err(not_ready!("offset {offset} of log {log}"));
             }
         };
         let record = Records::of(batch).and_then(|mut records| records.next().transpose());

@@ -25,7 +25,7 @@ use super::settings::ShareSettings;
 use super::workers::Worker;
 use super::{QueueLocation, WorkQueues};
 use crate::effects::Later;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::place;
 
 /// Acknowledgements that wait for a take, to share its entries. Dropping this sends those that are left.
@@ -160,7 +160,7 @@ impl<'a> WorkQueues<'a> {
         {
             return error;
         }
-        BrokerError::NotReady { what: format!("the subscription of share group {}", quoted(group)) }
+        not_ready!("the subscription of share group {}", quoted(group))
     }
 }
 
@@ -205,8 +205,7 @@ fn check_ranges(ranges: &[Acknowledgement]) -> Result<(), BrokerError> {
     {
         return Ok(());
     }
-    let reason = format!(
+    Err(invalid_request!(
         "acknowledged ranges must not be empty or overlap, and have at most {QUEUE_RECORDS_PER_REQUEST_MAX} offsets"
-    );
-    Err(BrokerError::InvalidRequest { reason })
+    ))
 }

@@ -12,7 +12,7 @@ use tidelog_wire::access::Principal;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::protocol::SettingInfo;
 
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request};
 use crate::records::committed::Isolation;
 
 /// The setting that names the principal for whom the nodes write the letters.
@@ -163,9 +163,9 @@ pub(super) fn check(name: &str, value: Option<&str>) -> Result<(), BrokerError> 
         text.len() <= TEXT_BYTES_MAX && (row.take)(&mut ShareSettings::of(&BTreeMap::new()), text).is_some()
     };
     match value.filter(|text| !is_allowed(text)) {
-        Some(text) => Err(BrokerError::InvalidRequest {
-            reason: format!("setting `{name}` cannot be `{}`; allowed: {}", short(text), row.allowed),
-        }),
+        Some(text) => {
+            Err(invalid_request!("setting `{name}` cannot be `{}`; allowed: {}", short(text), row.allowed))
+        }
         None => Ok(()),
     }
 }

@@ -29,7 +29,7 @@ use tidelog_wire::protocol::{
 use super::requests::{active, settings_of, tenant_of};
 use super::settings::{ShareSettings, Start};
 use super::{QueueLocation, WorkQueues};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::fairness::Share;
 use crate::place::{self, read_barrier};
 use crate::records::committed::Isolation;
@@ -79,9 +79,7 @@ impl WorkQueues<'_> {
         let catalogue =
             self.change(group, ShareChange::Subscribe { channel: channel.to_owned(), tenant }).await?;
         drop(shares);
-        let deleted = || BrokerError::NotReady {
-            what: format!("share group {}, which was just deleted,", quoted(group)),
-        };
+        let deleted = || not_ready!("share group {}, which was just deleted,", quoted(group));
         let queue = catalogue
             .share_groups()
             .get(group)
@@ -126,9 +124,7 @@ impl WorkQueues<'_> {
         match self.shared.own().consumer_groups().describe(group).await {
             Ok(None) => Ok(()),
             Ok(Some(_)) => Err(BrokerError::ConsumerGroupExists { name: group.to_owned() }),
-            Err(_) => {
-                Err(BrokerError::NotReady { what: format!("the coordinator of group {}", quoted(group)) })
-            }
+            Err(_) => Err(not_ready!("the coordinator of group {}", quoted(group))),
         }
     }
 
@@ -170,9 +166,7 @@ impl WorkQueues<'_> {
     /// The catalogue with all changes from before the call.
     pub(super) async fn current_catalogue(self) -> Result<Arc<Catalogue>, BrokerError> {
         if !self.context.catch_up_catalogue().await {
-            return Err(BrokerError::NotReady {
-                what: "the list of share groups, which needs a majority,".to_owned(),
-            });
+            return Err(not_ready!("the list of share groups, which needs a majority,"));
         }
         Ok(self.context.open()?.catalogue())
     }
@@ -241,18 +235,14 @@ impl WorkQueues<'_> {
             }
         };
         if wanted.len() > LOGS_PER_ENTRY_MAX {
-            return Err(BrokerError::InvalidRequest {
-                reason: format!("more than {LOGS_PER_ENTRY_MAX} logs"),
-            });
+            return Err(invalid_request!("more than {LOGS_PER_ENTRY_MAX} logs"));
         }
         let mut starts = Vec::with_capacity(wanted.len());
         for (log, start) in wanted {
             if place::group_of(&catalogue, log)? != stored_by {
-                return Err(BrokerError::InvalidRequest {
-                    reason: format!("group {stored_by} does not have log {log}"),
-                });
+                return Err(invalid_request!("group {stored_by} does not have log {log}"));
             }
-            let not_open = || BrokerError::NotReady { what: format!("log {log}") };
+            let not_open = || not_ready!("log {log}");
             let first = handle.log_start(log).ok_or_else(not_open)?;
             let unseen = match start {
                 QueueStart::Position(at) => first..self.records().offset_at(log, at, true).await?,
@@ -286,15 +276,12 @@ impl WorkQueues<'_> {
         self.context.check_cluster(Operation::Alter)?;
         let (handle, catalogue) = (self.context.open()?, self.current_catalogue().await?);
         let QueueLocation { key, group: stored_by } = self.locate(group, log)?;
-        let invalid =
-            |error| BrokerError::InvalidRequest { reason: format!("the queue cannot be decoded: {error}") };
+        let invalid = |error| invalid_request!("the queue cannot be decoded: {error}");
         let mut change = Box::new(QueueChange::from_bytes(encoded).map_err(invalid)?);
         let Progress { next, accepted, discarded, removed, skipped, given_up, .. } = change.progress;
         if accepted.max(discarded).max(removed).max(skipped) > next.get() || i64::try_from(given_up).is_err()
         {
-            return Err(BrokerError::InvalidRequest {
-                reason: "the queue counts more records than it has reached".to_owned(),
-            });
+            return Err(invalid_request!("the queue counts more records than it has reached"));
         }
         change.progress.tenant = tenant_of(&catalogue, key);
         let command = Command::Queues(QueueCommand::Restore { key, change });
@@ -311,9 +298,7 @@ impl WorkQueues<'_> {
 }
 
 fn over_share(what: &str) -> BrokerError {
-    BrokerError::InvalidRequest {
-        reason: format!("the client has its share of the {what} of the cluster: delete unused groups"),
-    }
+    invalid_request!("the client has its share of the {what} of the cluster: delete unused groups")
 }
 
 /// The part of `goal` that this replica has carried out. The rest may still remove records that a new queue could deliver.
@@ -360,7 +345,5 @@ pub(super) fn check_channel(
     } else {
         return Ok(());
     };
-    Err(BrokerError::InvalidRequest {
-        reason: format!("the share group cannot work on channel `{channel}`, because {reason}"),
-    })
+    Err(invalid_request!("the share group cannot work on channel `{channel}`, because {reason}"))
 }

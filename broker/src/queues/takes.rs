@@ -41,7 +41,7 @@ use super::workers::Worker;
 use super::workers::reservations::Turn;
 use super::{QueueLocation, WorkQueues};
 use crate::effects::Deadline;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::place;
 use crate::records::fetch::{RESPONSE_BYTES_OWN, ResponseBudget};
 
@@ -310,7 +310,7 @@ impl WorkQueues<'_> {
                 let look = queue.clone().and_then(|queue| {
                     let stored_by = place::group_of(&survey.catalogue, log)?;
                     self.context.check_leads(survey.handle, stored_by)?;
-                    let not_ready = || BrokerError::NotReady { what: format!("log {log}") };
+                    let not_ready = || not_ready!("log {log}");
                     survey.look(QueueKey { log, queue }, stored_by).ok_or_else(not_ready)
                 });
                 match look {
@@ -332,7 +332,7 @@ impl WorkQueues<'_> {
         let mut growing = std::pin::pin!(budget.grow(bytes));
         if growing.as_mut().now_or_never().is_none() {
             pending.send();
-            let no_memory = || BrokerError::NotReady { what: "memory for the response".to_owned() };
+            let no_memory = || not_ready!("memory for the response");
             self.context.effects().by(self.context.deadline(), growing).await.ok_or_else(no_memory)?;
         }
         Ok(())

@@ -15,7 +15,7 @@ use self::reservations::Member;
 use super::jobs::Job;
 use super::pending_state::SessionEnd;
 use super::{Shared, WorkQueues};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 
 /// A holder of locks. If it is a session, dropping it ends them.
 #[derive(Debug)]
@@ -91,8 +91,7 @@ impl Drop for Worker {
 impl WorkQueues<'_> {
     pub(super) fn random_token(self) -> Result<u64, BrokerError> {
         let number = self.context.effects().random.number();
-        let number =
-            number.map_err(|error| BrokerError::NotReady { what: format!("a random number ({error})") })?;
+        let number = number.map_err(|error| not_ready!("a random number ({error})"))?;
         Ok(u64::try_from(number >> 64).unwrap_or_default())
     }
 }

@@ -16,7 +16,7 @@ use tidelog_wire::protocol::{ArchiveInfo, BackupProgress, BackupStep};
 use super::Records;
 use super::fetch::{CACHE_WAIT, Gathering, Part};
 use crate::effects::Deadline;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::place::read_barrier;
 
 impl Records<'_> {
@@ -25,7 +25,7 @@ impl Records<'_> {
         self.context.check_cluster(Operation::Describe)?;
         let handle = self.context.open()?;
         read_barrier(handle, GroupId::META, self.context.limits().request).await?;
-        let not_ready = || BrokerError::NotReady { what: "the catalogue".to_owned() };
+        let not_ready = || not_ready!("the catalogue");
         let ArchiveId { cluster, origin } = handle.archive_id().ok_or_else(not_ready)?;
         let (url, catalogue) = (handle.archive_url().map(str::to_owned), handle.catalogue());
         let groups = catalogue
@@ -62,7 +62,7 @@ impl Records<'_> {
     pub(crate) fn start_of(self, reader: &LogReader) -> Result<Offset, BrokerError> {
         let log = reader.log();
         let start = self.context.attached()?.log_start(log);
-        Ok(start.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?.min(reader.start()))
+        Ok(start.ok_or_else(|| not_ready!("log {log}"))?.min(reader.start()))
     }
 
     /// The offsets of a log that only the archive has.

@@ -9,7 +9,7 @@ use tidelog_wire::ids::{LogId, Offset};
 
 use super::Records;
 use crate::effects::Deadline;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 
 impl Records<'_> {
     /// Reads archived batches from offset `from` on. A missing or damaged object causes a restore drill, so that the health
@@ -50,8 +50,7 @@ impl Records<'_> {
         F: Future<Output = Result<T, ArchiveError>> + Send,
     {
         let (log, start, effects) = (reader.log(), self.start_of(reader)?, self.context.effects());
-        let not_ready =
-            |what: &str| BrokerError::NotReady { what: format!("the archive of log {log}{what}") };
+        let not_ready = |what: &str| not_ready!("the archive of log {log}{what}");
         let archive = self.context.attached()?.archive_reader().cloned().ok_or_else(|| not_ready(""))?;
         let local = reader.clone();
         let ask = move |archive: ArchiveReader| async move {
@@ -102,7 +101,7 @@ impl Records<'_> {
 
 /// The start of the records on this node has moved, or is damaged until it is repaired.
 fn moved(log: LogId, error: &ReadError) -> BrokerError {
-    BrokerError::NotReady { what: format!("the start of log {log} on this node ({error})") }
+    not_ready!("the start of log {log} on this node ({error})")
 }
 
 const fn is_absent(error: &ArchiveError) -> bool {
@@ -116,7 +115,7 @@ const fn is_absent(error: &ArchiveError) -> bool {
 
 fn unread(log: LogId, error: &ArchiveError) -> BrokerError {
     if error.is_worth_a_retry() {
-        BrokerError::NotReady { what: format!("the archive of log {log} ({error})") }
+        not_ready!("the archive of log {log} ({error})")
     } else if is_absent(error) {
         BrokerError::NotArchived { reason: error.to_string() }
     } else {

@@ -24,7 +24,7 @@ use tidelog_wire::limits::{DECOMPRESSED_BYTES_MAX, MIB};
 use tidelog_wire::records::{ControlRecord, Summary, verify};
 
 use super::Records;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 
 /// A network thread verifies uncompressed batches up to this size together. It has just received
 /// these bytes, which took about as long.
@@ -86,7 +86,7 @@ impl Checked {
     /// A batch that nobody has verified. Its client may send it again.
     #[must_use]
     pub fn skipped() -> Self {
-        Self(Err(BrokerError::NotReady { what: "the verification of batches".to_owned() }))
+        Self(Err(not_ready!("the verification of batches")))
     }
 
     /// The producer and the number of records of a valid batch that belongs to a transaction.

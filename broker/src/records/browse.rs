@@ -25,7 +25,7 @@ use tidelog_wire::records::Record;
 use super::Records;
 use super::committed::Isolation;
 use super::fetch::{Fetched, ResponseBudget};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::fairness::FairPermit;
 
 /// Requests that run at once. Each holds one fetch, and one decompressed batch.
@@ -63,17 +63,16 @@ impl Records<'_> {
         if !(1..=BROWSED_RECORDS_MAX).contains(&count)
             || search.as_ref().is_some_and(|bytes| bytes.len() > SEARCH_BYTES_MAX)
         {
-            let reason = format!(
+            return Err(invalid_request!(
                 "a page has 1 to {BROWSED_RECORDS_MAX} records, and a search at most {SEARCH_BYTES_MAX} bytes"
-            );
-            return Err(BrokerError::InvalidRequest { reason });
+            ));
         }
         let found = self.first_page(log, from, count, isolation).await?;
         if found.next >= found.high_watermark {
             return Ok(found);
         }
         let Some(turn) = self.context.turn(&self.shared.browsing, self.context.deadline()).await else {
-            return Err(BrokerError::NotReady { what: "a thread for browsing".to_owned() });
+            return Err(not_ready!("a thread for browsing"));
         };
         let search = search.map(|bytes| Box::new(Finder::new(&bytes).into_owned()));
         let count = narrow(count.into());

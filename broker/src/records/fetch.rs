@@ -42,7 +42,7 @@ use tokio::sync::Notify;
 use super::Records;
 use super::committed::{Hidden, Isolation};
 use crate::effects::{Deadline, Later};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::place;
 
 /// Memory for responses that each connection has for itself: one batch of Kafka's largest default size.
@@ -213,7 +213,7 @@ impl Records<'_> {
         let may_lag = self.check_fetch(request, checks).await?;
         let open = || {
             let open = checks.handle.readers().reader_with_marks(log);
-            open.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })
+            open.ok_or_else(|| not_ready!("log {log}"))
         };
         let (mut reader, mut marks) = open()?;
         if asked > reader.end() && !may_lag {
@@ -422,7 +422,7 @@ impl Records<'_> {
             () = budget.grow(bytes) => None,
             () = self.context.stopped() => Some(BrokerError::from(ProposeError::Stopping)),
             () = self.context.effects().sleep_until(give_up_at) => {
-                Some(BrokerError::NotReady { what: "memory for the response".to_owned() })
+                Some(not_ready!("memory for the response"))
             }
         };
         if let Some(error) = error {
@@ -453,7 +453,7 @@ impl Records<'_> {
             gathering
         };
         self.context.effects().blocking(reading).await.unwrap_or_else(|error| {
-            let lost = || Err(BrokerError::NotReady { what: format!("a thread for reading ({error})") });
+            let lost = || Err(not_ready!("a thread for reading ({error})"));
             let parts = std::iter::repeat_with(lost).take(count).collect();
             Gathering { parts, bytes: 0, bytes_max, full: true }
         })

@@ -5,7 +5,7 @@ use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, TimestampMs};
 
 use super::Records;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 
 /// Attempts of a search by time while records leave this node.
 const SEARCHES_MAX: usize = 4;
@@ -59,7 +59,7 @@ impl Records<'_> {
                 return Ok(if is_here { here.or(archived) } else { archived });
             }
         }
-        Err(BrokerError::NotReady { what: format!("the start of log {log}, which moves,") })
+        Err(not_ready!("the start of log {log}, which moves,"))
     }
 
     /// Below this offset, records may be missing.
@@ -106,7 +106,7 @@ impl Records<'_> {
         self.context.check_log(Operation::Describe, log)?;
         let (reader, _) = self.context.reader(log, any_replica).await?;
         let Some(turn) = self.context.turn(&self.shared.time_lookups, self.context.deadline()).await else {
-            return Err(BrokerError::NotReady { what: "a lookup in the log".to_owned() });
+            return Err(not_ready!("a lookup in the log"));
         };
         self.read_log(log, move || {
             let found = look_up(&reader);

@@ -33,7 +33,7 @@ use super::retries::{Attempt, Order, Retries};
 use super::{Records, RecordsHandle, unanswered};
 use crate::channels::lookup::ChannelRef;
 use crate::effects::{Deadline, Later};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request};
 use crate::fairness::Share;
 use crate::transactions::Protocol;
 use crate::transactions::coordinator::Writer;
@@ -289,8 +289,7 @@ impl ProducePipeline {
         match (log, &batch.refusal) {
             (Err(error), _) => Route::Refuse(None, error),
             (Ok(log), _) if !seen.insert(log) => {
-                let reason = "a partition appears twice in the request".to_owned();
-                Route::Refuse(Some(log), BrokerError::InvalidRequest { reason })
+                Route::Refuse(Some(log), invalid_request!("a partition appears twice in the request"))
             }
             (Ok(log), Some(refusal)) => Route::Refuse(Some(log), refusal.clone()),
             (Ok(log), None) if self.records().takes_batches(log) => Route::Verify(log),

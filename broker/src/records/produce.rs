@@ -23,7 +23,7 @@ use super::budget::Progress;
 use super::checks::{BatchSource, Permitted};
 use crate::context::Statuses;
 use crate::effects::{Deadline, Effects, Later};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request};
 
 /// Longest time for which a rejected batch waits for the name of the next leader.
 const NEXT_LEADER_WAIT: Duration = Duration::from_millis(100);
@@ -90,10 +90,7 @@ impl Records<'_> {
                 };
                 self.acknowledge(log, self.submit_copy(log, base, chain, after, batch, source))
             }
-            _ => {
-                let reason = format!("{} has no batch", request.name());
-                Box::pin(std::future::ready(Err(BrokerError::InvalidRequest { reason })))
-            }
+            _ => Box::pin(std::future::ready(Err(invalid_request!("{} has no batch", request.name())))),
         }
     }
 

@@ -5,7 +5,7 @@ use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, Partition};
 
 use super::Records;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 
 /// The size of a log of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Records<'_> {
             readers.extend(here.map(|(partition, reader)| (channel.name.clone(), partition, reader)));
         }
         readers.sort_unstable_by(|left, right| (&left.0, left.1).cmp(&(&right.0, right.1)));
-        let busy = || BrokerError::NotReady { what: "the sizes of logs".to_owned() };
+        let busy = || not_ready!("the sizes of logs");
         let Some(turn) = self.context.turn(&self.shared.verifying, self.context.deadline()).await else {
             return Err(busy());
         };

@@ -9,7 +9,7 @@ use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::{BadRange, VerifiedPart};
 
 use super::Records;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 
 /// Bytes of one piece.
 const PIECE_BYTES: u64 = 8 << 20;
@@ -19,12 +19,12 @@ impl Records<'_> {
     pub async fn verify(self, log: LogId, from: Offset) -> Result<VerifiedPart, BrokerError> {
         self.context.check_log(Operation::Read, log)?;
         let Some(turn) = self.context.turn(&self.shared.verifying, self.context.deadline()).await else {
-            return Err(BrokerError::NotReady { what: "a verification of a log".to_owned() });
+            return Err(not_ready!("a verification of a log"));
         };
         let (reader, may_lag) = self.context.reader(log, true).await?;
         if may_lag && from > reader.end() {
             // After a restart a replica applies its last entries again.
-            return Err(BrokerError::NotReady { what: format!("offset {from} of log {log}") });
+            return Err(not_ready!("offset {from} of log {log}"));
         }
         let verify = move || {
             let verified = reader.verify(from, PIECE_BYTES);

@@ -23,7 +23,7 @@ use tidelog_wire::records::TransactionEnd;
 use super::Transactions;
 use super::coordinator::TransactionCoordinator;
 use crate::effects::Deadline;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::place::read_barrier;
 
 impl Transactions<'_> {
@@ -39,7 +39,7 @@ impl Transactions<'_> {
         let (handle, deadline) = (self.context.open()?, self.context.deadline());
         handle.archive_url().ok_or_else(BrokerError::no_archive)?;
         self.context.check_leads(handle, group)?;
-        let not_ready = || BrokerError::NotReady { what: format!("the state of group {group}") };
+        let not_ready = || not_ready!("the state of group {group}");
         let coordinator = self.shared.coordinator.get().ok_or_else(not_ready)?;
         match step {
             BarrierStep::Probe => read_barrier(handle, group, self.context.limits().request).await?,

@@ -30,7 +30,7 @@ use super::late_batches::Exemptions;
 use super::late_offsets::LastFinished;
 use super::peers::{self, Peers};
 use crate::effects::{Deadline, Effects};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::place::{self, read_barrier};
 
 /// Longest time for one call. A slow one delays the others in its RPC.
@@ -104,7 +104,7 @@ impl TransactionCoordinator {
         let name = coordinator_name(id);
         let claimed = || self.node.catalogue().claim(&name).map(|claim| claim.group);
         if claimed().is_none() && !self.node.confirm_catalogue(self.left(deadline)).await {
-            return Err(BrokerError::NotReady { what: "the catalogue".to_owned() });
+            return Err(not_ready!("the catalogue"));
         }
         Ok(claimed())
     }
@@ -173,7 +173,7 @@ impl TransactionCoordinator {
         let is_alive =
             |group: &GroupId| self.node.status(*group).is_some_and(|status| status.leader.is_some());
         if !others.iter().all(is_alive) && !self.node.confirm_catalogue(self.left(deadline)).await {
-            return Err(BrokerError::NotReady { what: "the catalogue".to_owned() });
+            return Err(not_ready!("the catalogue"));
         }
         let Some(lost) = others.into_iter().find(|group| self.is_lost(*group)) else { return Ok(()) };
         let (spare, time) = (Some(self.mint(deadline).await?), self.node.stamp(coordinator_group)?);
@@ -225,7 +225,7 @@ impl TransactionCoordinator {
             Ok(Outcome::ProducerMinted(producer)) => Ok(producer),
             Ok(Outcome::Refused(refusal)) => Err((&refusal).into()),
             // The error would name the leader of the meta group, which is not where the client has to go.
-            Ok(_) | Err(_) => Err(BrokerError::NotReady { what: "a new producer id".to_owned() }),
+            Ok(_) | Err(_) => Err(not_ready!("a new producer id")),
         }
     }
 
@@ -479,9 +479,7 @@ impl TransactionCoordinator {
                 Some(Reply::Refused(refusal)) => return Err(refusal.into()),
                 Some(Reply::Past) => return Err(TransactionRefusal::UnknownProducer.into()),
                 _ => {
-                    return Err(BrokerError::NotReady {
-                        what: format!("group {coordinator_group}, the home of the transaction,"),
-                    });
+                    return Err(not_ready!("group {coordinator_group}, the home of the transaction,"));
                 }
             };
             let may_have_forgotten = |group: &GroupId| {

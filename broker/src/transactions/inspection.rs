@@ -26,7 +26,7 @@ use tidelog_wire::records::TransactionEnd;
 use super::Transactions;
 use super::coordinator::TransactionCoordinator;
 use super::ends::Cause;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::place::{self, read_barrier};
 
 /// A producer that a log knows.
@@ -74,7 +74,7 @@ impl<'a> Transactions<'a> {
         let is_follower = node.reader(log).is_some() && self.context.led_group(node, log).is_err();
         let (reader, _) = self.context.reader(log, is_follower).await?;
         let table = node.readers().producers(log);
-        let table = table.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?;
+        let table = table.ok_or_else(|| not_ready!("log {log}"))?;
         let mut open = reader.transactions(|known| known.open().clone());
         let known = table.last_batches().map(|(id, epoch, last)| ProducerInfo {
             producer: ProducerEpoch { id, epoch },

@@ -22,7 +22,7 @@ use super::coordinator::TransactionCoordinator;
 use super::ends::Cause;
 use super::late_offsets::LateOffsets;
 use crate::effects::Deadline;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::mutex::Mutex;
 use crate::place;
 
@@ -119,7 +119,7 @@ impl<'a> Transactions<'a> {
                 format!("the consumer group has {} bytes, allowed are 1 to {TEXT_BYTES_MAX}", name.len());
             return Err(BrokerError::InvalidRequest { reason });
         }
-        let not_ready = || BrokerError::NotReady { what: "the coordinator of the consumer group".to_owned() };
+        let not_ready = || not_ready!("the coordinator of the consumer group");
         // With an old catalogue, the transaction could name another raft group than the one that gets the offsets.
         let is_current = node.catalogue().claim(name).is_some()
             || node.confirm_catalogue(self.context.limits().request).await;
@@ -204,8 +204,8 @@ impl<'a> Transactions<'a> {
         }
         let coordinator =
             self.context.open()?.catalogue().has_transactions().then(|| self.shared.coordinator.get());
-        let what = || "the support for transactions, which needs all nodes upgraded,".to_owned();
-        coordinator.flatten().ok_or_else(|| BrokerError::NotReady { what: what() })
+        let not_ready = || not_ready!("the support for transactions, which needs all nodes upgraded,");
+        coordinator.flatten().ok_or_else(not_ready)
     }
 }
 
@@ -227,5 +227,5 @@ async fn claim_coordinator(
 }
 
 fn no_coordinator() -> BrokerError {
-    BrokerError::NotReady { what: "the coordinator of the transactional id".to_owned() }
+    not_ready!("the coordinator of the transactional id")
 }

@@ -16,7 +16,7 @@ use tidelog_wire::records::{EncodedRecord, EncodedRecords};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::notices::{alone, original};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::queues::WorkQueues;
 use crate::queues::pages::RecordLookup;
 
@@ -102,6 +102,6 @@ pub(in crate::queues) async fn read(
     }
     let (memory, kept_until) =
         (table.memory_for_copies(tenant, bytes), queues.context.effects().now().saturating_add(KEPT));
-    let no_memory = || BrokerError::NotReady { what: "memory for the records of dead letters".to_owned() };
+    let no_memory = || not_ready!("memory for the records of dead letters");
     Ok(CopiedRecords { records, kept_until, _memory: Some(memory.ok_or_else(no_memory)?) })
 }

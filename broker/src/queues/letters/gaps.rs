@@ -28,7 +28,7 @@ use tokio::sync::Mutex;
 
 use super::lost::{read_exposed, with_dead_letters};
 use crate::effects::Deadline;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::place::read_barrier;
 use crate::queues::WorkQueues;
 use crate::queues::pages::Pages;
@@ -115,8 +115,7 @@ impl WorkQueues<'_> {
         if known.is_none() || known != gaps_of(handle, log) {
             read_barrier(handle, group, self.context.limits().request).await?;
         }
-        let gaps =
-            gaps_of(handle, log).ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?;
+        let gaps = gaps_of(handle, log).ok_or_else(|| not_ready!("log {log}"))?;
         let (mut pages, mut exist, deadline) =
             (Pages::new(log, Isolation::Uncommitted), Vec::new(), effects.after(READ_TIME));
         for offset in offsets {

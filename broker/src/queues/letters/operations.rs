@@ -24,7 +24,7 @@ use tidelog_wire::records::{Record, Records};
 
 use super::notices::{alone, names, only_notice, reason, report};
 use super::writing::bytes_of;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::forwarding::PAYLOAD_BYTES_MAX;
 use crate::place::read_barrier;
 use crate::queues::jobs::{Job, Settling};
@@ -64,7 +64,7 @@ impl WorkQueues<'_> {
         let (own, deadline) = (self.shared.own(), self.context.deadline());
         while !unread.is_empty() {
             let places: Vec<Letter> = unread.iter().map(|(letter, _)| *letter).collect();
-            let late = || BrokerError::NotReady { what: "the dead-letter channel".to_owned() };
+            let late = || not_ready!("the dead-letter channel");
             let letters = own
                 .context
                 .effects()
@@ -170,7 +170,7 @@ impl WorkQueues<'_> {
         QueueLocation { key, group }: QueueLocation,
         read: impl FnOnce(&Queue) -> T,
     ) -> Result<T, BrokerError> {
-        let not_open = || BrokerError::NotReady { what: format!("log {}", key.log) };
+        let not_open = || not_ready!("log {}", key.log);
         let stored = self.context.open()?.readers().queues(group).ok_or_else(not_open)?;
         Ok(stored.read(|queues| queues.all().get(&key).map(read).unwrap_or_default()))
     }
@@ -186,8 +186,7 @@ impl WorkQueues<'_> {
         self.context.check_cluster(Operation::Alter)?;
         let handle = self.context.open()?;
         read_barrier(handle, self.context.led_group(handle, log)?, self.context.limits().request).await?;
-        let end =
-            handle.reader(log).ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?.end();
+        let end = handle.reader(log).ok_or_else(|| not_ready!("log {log}"))?.end();
         let mut pages = Pages::new(log, Isolation::Uncommitted);
         for offset in offsets.into_iter().take(DEAD_LETTERS_PER_REQUEST_MAX) {
             let letter = if offset < end { pages.decoded(self, offset).await? } else { None };
