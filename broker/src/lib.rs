@@ -92,7 +92,6 @@ pub use channels::lookup::{ChannelRef, FoundChannel};
 pub use channels::settings::{DescribedSetting, NewSettings, SettingChange, SettingSource};
 pub use cluster::ClusterAdmin;
 pub use cluster::leaders::Election;
-pub use cluster::members::Balance;
 pub use cluster::readiness::{Readiness, Recovery, Stage};
 pub use cluster::views::ClusterView;
 pub use context::Context;

@@ -15,16 +15,16 @@ use futures_util::future::BoxFuture;
 use tidelog_node::runtime::BrokerService;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{
-    Answer, BackupStep, ChannelOptions, ChannelStart, Cluster, ErrorReply, Forwarded, NewChannel,
-    PendingAnswer, Request, RequestError, SettingInfo,
+    Answer, ChannelOptions, ChannelStart, Cluster, ErrorReply, Forwarded, NewChannel, PendingAnswer, Request,
+    RequestError, SettingInfo,
 };
 
 use crate::error::invalid_request;
 use crate::forwarding::{ANSWER_BYTES_MAX, Local, has_letters};
 use crate::transactions::peers;
 use crate::{
-    Balance, Broker, BrokerError, Context, DescribedSetting, Features, Isolation, Later, NewSettings,
-    SettingChange, SettingSource,
+    Broker, BrokerError, Context, DescribedSetting, Features, Isolation, Later, NewSettings, SettingChange,
+    SettingSource,
 };
 
 /// Longest wait for a quota.
@@ -135,8 +135,10 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::Metadata { channels: wanted } => cluster.metadata(wanted.as_deref()).map(Answer::Metadata),
         Request::CreateChannels { channels, options } => create(broker, channels, options).await,
         Request::Archive => records.archive().await.map(Answer::Archive),
-        Request::Backup(step) => records.back_up(step).await.map(Answer::Backup),
-        Request::ExpiringBackup { step, keep_ms } => expiring_backup(broker, step, keep_ms).await,
+        Request::Backup(step) => records.back_up(step, None).await.map(Answer::Backup),
+        Request::ExpiringBackup { step, keep_ms } => {
+            records.back_up(step, Some(keep_ms)).await.map(Answer::Backup)
+        }
         Request::Barrier { token, group, step } => {
             Ok(Answer::Barrier { noted: broker.transactions().backup_barrier(token, group, step).await? })
         }
@@ -172,18 +174,17 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::KeepNode { node } => cluster.keep_node(node).await.map(done),
         Request::MoveVotes { node } => cluster.move_votes(node).await.map(done),
         Request::ForgetNode { node } => cluster.forget_node(node).await.map(done),
-        Request::Rebalance { dry_run } => {
-            let balanced = cluster.rebalance(dry_run).await;
-            balanced.map(|Balance { replicas, leaders }| Answer::Balance { replicas, leaders })
-        }
+        Request::Rebalance { dry_run } => cluster.rebalance(dry_run).await,
         Request::Consumers(request) => broker.consumer_groups().answer(request).await,
         Request::Access(request) => broker.access().answer(request).await,
         Request::Health(request) => broker.monitoring().answer_health(request).await,
         Request::Events(request) => broker.monitoring().events(request).await.map(Answer::Events),
         Request::Usage(request) => broker.monitoring().usage(request).await.map(Answer::Usage),
-        Request::Browse(request) => records.browse(request).await.map(Answer::Browsed),
+        Request::Browse(request) => {
+            records.browse(request, Isolation::Uncommitted).await.map(Answer::Browsed)
+        }
         Request::BrowseCommitted(request) => {
-            records.browse_with(request, Isolation::Committed).await.map(Answer::Browsed)
+            records.browse(request, Isolation::Committed).await.map(Answer::Browsed)
         }
         Request::Transactions(request) => broker.transactions().answer(request).await,
         Request::Queues(request) => broker.queues().answer(request, Bytes::new()).await,
@@ -194,10 +195,6 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         | Request::FetchCommitted(_)
         | Request::Echo { .. } => Err(invalid_request!("{} needs a payload", request.name())),
     }
-}
-
-async fn expiring_backup(broker: &Broker, step: BackupStep, keep_ms: u64) -> Result<Answer, BrokerError> {
-    broker.records().back_up_for(step, Some(keep_ms)).await.map(Answer::Backup)
 }
 
 async fn create(

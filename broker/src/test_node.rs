@@ -283,7 +283,7 @@ pub async fn begin_transaction(broker: &Arc<Broker>, id: &str, channel: &str, va
     let batch = crate::PartitionBatch { channel, partition: 0, records, refusal: None };
     let pipeline = broker.records().pipeline();
     let produced = pipeline
-        .produce_in(Some(crate::InTransaction { id, protocol: crate::Protocol::New }), vec![batch], TIMEOUT)
+        .produce(Some(crate::InTransaction { id, protocol: crate::Protocol::New }), vec![batch], TIMEOUT)
         .await;
     produced.await.remove(0).result.unwrap().unwrap();
     producer

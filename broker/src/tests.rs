@@ -95,7 +95,7 @@ impl ResponseBudget for Counted {
 }
 
 async fn fetched(broker: &Broker, request: FetchRequest) -> Result<Fetched, BrokerError> {
-    broker.records().fetch(&request, &mut Counted::default()).await
+    broker.records().fetch(&request, Isolation::Uncommitted, &mut Counted::default()).await
 }
 
 /// Longest time for an answer that does not wait for a deadline.
@@ -271,7 +271,10 @@ async fn a_fetch_keeps_to_its_bytes_but_always_gives_one_batch() {
     let tiny = FetchRequest { max_bytes: 1, ..fetch(log, 0) };
     // The fetch reserves memory for what it may read, and keeps what it has read.
     let mut budget = Counted::default();
-    assert_eq!(broker.records().fetch(&tiny, &mut budget).await.unwrap().batches.len(), 1);
+    assert_eq!(
+        broker.records().fetch(&tiny, Isolation::Uncommitted, &mut budget).await.unwrap().batches.len(),
+        1
+    );
     assert_eq!((budget.most, budget.bytes), (LIMITS.batch_bytes, one));
     let two = FetchRequest { max_bytes: u32::try_from(2 * one).unwrap(), ..fetch(log, 0) };
     let found = fetched(&broker, two).await.unwrap();
@@ -288,12 +291,13 @@ async fn a_fetch_without_free_budget_is_told_to_retry() {
     node.broker(LIMITS).records().produce(log, batch_of(&["x"])).await.unwrap();
     let hasty = node.broker(Limits { request: Duration::from_millis(20), ..LIMITS });
     let mut full = Counted { full: true, ..Counted::default() };
-    let error = hasty.records().fetch(&fetch(log, 0), &mut full).await.unwrap_err();
+    let error = hasty.records().fetch(&fetch(log, 0), Isolation::Uncommitted, &mut full).await.unwrap_err();
     assert!(matches!(error, BrokerError::NotReady { .. }), "{error}");
     let broker = node.broker(LIMITS);
     let stopping = async { broker.begin_stop() };
     let request = fetch(log, 0);
-    let (error, ()) = tokio::join!(broker.records().fetch(&request, &mut full), stopping);
+    let (error, ()) =
+        tokio::join!(broker.records().fetch(&request, Isolation::Uncommitted, &mut full), stopping);
     assert_eq!(error, Err(ProposeError::Stopping.into()));
 }
 
@@ -497,12 +501,14 @@ async fn an_idle_node_takes_a_request_for_many_partitions() {
         refusal: None,
     };
     let batches = (0..PARTITIONS.cast_signed()).map(batch).collect();
-    let produced = broker.records().pipeline().produce(batches, Duration::MAX).await.await;
+    let produced = broker.records().pipeline().produce(None, batches, Duration::MAX).await.await;
     assert_eq!(produced.iter().find(|produced| !matches!(produced.result, Some(Ok(_)))), None);
 
     let logs = (0..=PARTITIONS).map(|partition| LogId { generation, partition: Partition(partition) });
-    let mut ends =
-        broker.records().list_offsets(&logs.map(|log| (log, OffsetQuery::Latest)).collect::<Vec<_>>()).await;
+    let mut ends = broker
+        .records()
+        .list_offsets(&logs.map(|log| (log, OffsetQuery::Latest)).collect::<Vec<_>>(), Isolation::Uncommitted)
+        .await;
     assert!(matches!(ends.pop(), Some(Err(BrokerError::UnknownLog { .. }))));
     assert_eq!(ends, vec![Ok(Some((Offset(1), None))); produced.len()]);
 }

@@ -10,19 +10,11 @@ use tidelog_state::command::MetaCommand;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
+use tidelog_wire::protocol::Answer;
 use tidelog_wire::zones::is_zone_name;
 
 use super::ClusterAdmin;
 use crate::error::BrokerError;
-
-/// What distributes replicas and leaders evenly, one text for each step.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Balance {
-    /// Replicas that the cluster moves without a request.
-    pub replicas: Vec<String>,
-    /// Leaders that should move to another node.
-    pub leaders: Vec<String>,
-}
 
 impl ClusterAdmin<'_> {
     /// Begins to remove `node`. `only_copy` finds a log of which it may have the only intact copy.
@@ -105,25 +97,25 @@ impl ClusterAdmin<'_> {
     ///
     /// # Errors
     /// [`BrokerError`] of the first hand-over that failed. The ones before it are done.
-    pub async fn rebalance(self, dry_run: bool) -> Result<Balance, BrokerError> {
+    pub async fn rebalance(self, dry_run: bool) -> Result<Answer, BrokerError> {
         self.context.check_cluster(if dry_run { Operation::Describe } else { Operation::Alter })?;
         let handle = self.context.open()?;
         self.context.check_leads(handle, GroupId::META)?;
         let (catalogue, alive) = (handle.catalogue(), handle.connected());
         let preferred = placement::preferred_leaders(&catalogue);
-        let mut balance = Balance { replicas: placement::rebalance(&catalogue, &alive), leaders: Vec::new() };
+        let (replicas, mut leaders) = (placement::rebalance(&catalogue, &alive), Vec::new());
         for status in handle.group_status().iter() {
             let (group, leader, preferred) = (status.group, status.leader, preferred.get(&status.group));
             let (Some(from), Some(to)) = (leader, preferred.copied()) else { continue };
             if from == to || !alive.contains(&to) {
                 continue;
             }
-            balance.leaders.push(format!("group {group}: leader from node {from} to node {to}"));
+            leaders.push(format!("group {group}: leader from node {from} to node {to}"));
             if !dry_run && from == self.context.node() {
                 handle.transfer(group, Some(to), self.context.limits().request).await?;
             }
         }
-        Ok(balance)
+        Ok(Answer::Balance { replicas, leaders })
     }
 
     async fn change_member(self, node: NodeId, command: MetaCommand) -> Result<(), BrokerError> {

@@ -37,12 +37,8 @@ impl Records<'_> {
     }
 
     /// Begins or continues the part of a group that this node leads in a backup.
-    pub async fn back_up(self, step: BackupStep) -> Result<BackupProgress, BrokerError> {
-        self.back_up_for(step, None).await
-    }
-
-    /// As [`Records::back_up`]. If the step completes the backup, that expires at the age `keep_ms`.
-    pub(crate) async fn back_up_for(
+    /// If the step completes the backup, that expires at the age `keep_ms`.
+    pub async fn back_up(
         self,
         step: BackupStep,
         keep_ms: Option<u64>,

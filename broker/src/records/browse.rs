@@ -48,16 +48,8 @@ impl Records<'_> {
     ///
     /// The page may end early, also without a record. Then [`Browsed::next`] is below the high watermark. It also
     /// ends before a range that cannot be read, and the request for the next page fails.
-    pub async fn browse(self, request: BrowseRequest) -> Result<Browsed, BrokerError> {
-        self.browse_with(request, Isolation::Uncommitted).await
-    }
-
-    /// As [`Records::browse`]. A page of committed records has the last stable offset as its high watermark.
-    pub(crate) async fn browse_with(
-        self,
-        request: BrowseRequest,
-        isolation: Isolation,
-    ) -> Result<Browsed, BrokerError> {
+    /// A page of committed records has the last stable offset as its high watermark.
+    pub async fn browse(self, request: BrowseRequest, isolation: Isolation) -> Result<Browsed, BrokerError> {
         let BrowseRequest { log, from, count, search } = request;
         self.context.check_log(Operation::Read, log)?;
         if !(1..=BROWSED_RECORDS_MAX).contains(&count)
@@ -113,7 +105,7 @@ impl Records<'_> {
                 max_wait_ms: 0,
                 any_replica: false,
             };
-            let fetched = match Box::pin(self.fetch_with(&request, page.isolation, &mut WithinTurn)).await {
+            let fetched = match Box::pin(self.fetch(&request, page.isolation, &mut WithinTurn)).await {
                 Ok(fetched) => fetched,
                 // Retention or a trim has just removed the first records.
                 Err(BrokerError::OffsetOutOfRange { start, .. }) if is_first && start > offset => {

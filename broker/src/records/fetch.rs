@@ -113,15 +113,6 @@ impl Records<'_> {
     pub async fn fetch(
         self,
         request: &FetchRequest,
-        budget: &mut impl ResponseBudget,
-    ) -> Result<Fetched, BrokerError> {
-        self.fetch_with(request, Isolation::Uncommitted, budget).await
-    }
-
-    /// As [`Records::fetch`], which returns the batches of all transactions.
-    pub async fn fetch_with(
-        self,
-        request: &FetchRequest,
         isolation: Isolation,
         budget: &mut impl ResponseBudget,
     ) -> Result<Fetched, BrokerError> {

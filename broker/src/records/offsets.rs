@@ -35,15 +35,8 @@ pub type FoundOffset = Option<(Offset, Option<TimestampMs>)>;
 impl Records<'_> {
     /// Finds offsets in many logs, on any node with a replica. Returns one result for each, in order. They include
     /// everything that was acknowledged before the call. That takes one quorum round for each raft group.
+    /// For a reader of committed records, a log ends at its last stable offset.
     pub async fn list_offsets(
-        self,
-        queries: &[(LogId, OffsetQuery)],
-    ) -> Vec<Result<FoundOffset, BrokerError>> {
-        self.list_offsets_with(queries, Isolation::Uncommitted).await
-    }
-
-    /// As [`Records::list_offsets`]. For a reader of committed records, a log ends at its last stable offset.
-    pub async fn list_offsets_with(
         self,
         queries: &[(LogId, OffsetQuery)],
         isolation: Isolation,

@@ -159,17 +159,9 @@ impl ProducePipeline {
     ///
     /// With more than 16 batches, the call itself waits for space in the client's share of the node's queue.
     /// Complete each call before the next one, and the returned futures in the same order.
+    /// Before the first batch of a transaction in a log, it waits for the transaction coordinator. So later batches
+    /// of the connection wait, too.
     pub async fn produce(
-        self: &Arc<Self>,
-        batches: Vec<PartitionBatch<'_>>,
-        within: Duration,
-    ) -> Later<Vec<Produced>> {
-        self.produce_in(None, batches, within).await
-    }
-
-    /// As [`ProducePipeline::produce`], for a request that may have a transactional id. Before the first batch of a
-    /// transaction in a log, it waits for the transaction coordinator. So later batches of the connection wait, too.
-    pub async fn produce_in(
         self: &Arc<Self>,
         transaction: Option<InTransaction<'_>>,
         batches: Vec<PartitionBatch<'_>>,

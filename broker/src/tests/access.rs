@@ -132,18 +132,16 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
     let fetched = records.fetch_many(&fetches, limits, &mut Counted::default()).await.remove(0);
     let earliest = records.offset_at(log, OffsetSpec::Earliest, true).await;
     vec![
-        denied("fetch", READ, &records.fetch(&fetch(log, 0), &mut Counted::default()).await),
         denied("fetch_many", READ, &fetched),
         denied(
-            "fetch_with",
+            "fetch",
             READ,
-            &records.fetch_with(&fetch(log, 0), Isolation::Committed, &mut Counted::default()).await,
+            &records.fetch(&fetch(log, 0), Isolation::Committed, &mut Counted::default()).await,
         ),
-        denied("list_offsets", SEE, &records.list_offsets(&[(log, OffsetQuery::Latest)]).await.remove(0)),
         denied(
-            "list_offsets_with",
+            "list_offsets",
             SEE,
-            &records.list_offsets_with(&[(log, OffsetQuery::Latest)], Isolation::Committed).await.remove(0),
+            &records.list_offsets(&[(log, OffsetQuery::Latest)], Isolation::Committed).await.remove(0),
         ),
         denied("offset_at", SEE, &earliest),
         denied("keeps_every_key", SEE, &channels.keeps_every_key(log)),
@@ -154,7 +152,7 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         denied("divergence", SEE, &records.divergence(log, Offset(0), LeaderEpoch(1)).await),
         denied("epoch_end", SEE, &records.epoch_end(log, LeaderEpoch(1)).await),
         denied("verify", READ, &records.verify(log, Offset(0)).await),
-        denied("browse", READ, &records.browse(browse_request(log)).await),
+        denied("browse", READ, &records.browse(browse_request(log), Isolation::Uncommitted).await),
         denied("cursors", SEE, &channels.cursors(log, None).await),
         denied("settings", (Operation::DescribeConfigs, CHANNEL), &channels.settings("orders")),
         denied("find_log", READ, &channels.find_log(ChannelRef::Name("orders"), 0, Operation::Read)),
@@ -261,7 +259,7 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
             CHANGE_CLUSTER,
             &broker.access().answer(AccessRequest::RemoveUser { name: "nobody".to_owned() }).await,
         ),
-        denied("back_up", CHANGE_CLUSTER, &broker.records().back_up(backup_step()).await),
+        denied("back_up", CHANGE_CLUSTER, &broker.records().back_up(backup_step(), None).await),
         denied("trim", DELETE, &channels.trim(log, Offset(0)).await),
         denied(
             "delete_channels",

@@ -9,7 +9,7 @@ use super::*;
 
 async fn page(broker: &Broker, log: LogId, from: BrowseFrom, count: u32, search: Option<&str>) -> Browsed {
     let search = search.map(|text| text.as_bytes().to_vec());
-    broker.records().browse(BrowseRequest { log, from, count, search }).await.unwrap()
+    broker.records().browse(BrowseRequest { log, from, count, search }, Isolation::Uncommitted).await.unwrap()
 }
 
 fn offsets(page: &Browsed) -> Vec<u64> {
@@ -47,7 +47,10 @@ async fn pages_begin_and_end_inside_of_batches_and_skip_no_record() {
     broker.channels().trim(log, Offset(4)).await.unwrap();
     assert_eq!(offsets(&page(&broker, log, from(0), 10, None).await), [4, 5], "the nearest end");
     assert_eq!(page(&broker, log, from(99), 10, None).await.next, Offset(6));
-    let none = broker.records().browse(BrowseRequest { log, from: from(0), count: 0, search: None }).await;
+    let none = broker
+        .records()
+        .browse(BrowseRequest { log, from: from(0), count: 0, search: None }, Isolation::Uncommitted)
+        .await;
     assert!(matches!(none, Err(BrokerError::InvalidRequest { .. })), "{none:?}");
 }
 

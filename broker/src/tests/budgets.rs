@@ -267,8 +267,8 @@ async fn a_wide_request_passes_as_a_whole_and_stops_no_other_user_or_administrat
     let (_node, own) = TestNode::start_with_broker().await;
     own.channels().create_channel(NewChannel { partitions: 400, ..new("orders") }).await.unwrap();
     let [eve, bob] = tenants(&own).await.map(|client| client.records().pipeline());
-    let wide = eve.produce(request_for(0..400, &batch_of(&["eve"])), LIMITS.request).await;
-    let single = bob.produce(request_for(0..1, &batch_of(&["bob"])), LIMITS.request).await;
+    let wide = eve.produce(None, request_for(0..400, &batch_of(&["eve"])), LIMITS.request).await;
+    let single = bob.produce(None, request_for(0..1, &batch_of(&["bob"])), LIMITS.request).await;
     let log = own.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Write).unwrap();
     own.records().produce(log, batch_of(&["administrator"])).await.unwrap();
     for produced in [single.await, wide.await].concat() {
@@ -296,7 +296,7 @@ async fn the_batches_of_a_wide_request_wait_for_space_and_its_producer_can_retry
     let send = async |partitions, within| {
         let request = request_for(partitions, &transactional_batch_of(producer, "eve"));
         pipeline
-            .produce_in(Some(InTransaction { id: "eve-0", protocol: Protocol::New }), request, within)
+            .produce(Some(InTransaction { id: "eve-0", protocol: Protocol::New }), request, within)
             .await
             .await
     };
@@ -307,7 +307,7 @@ async fn the_batches_of_a_wide_request_wait_for_space_and_its_producer_can_retry
     // One place is left for wide requests.
     let _stalled = stalled(&own, &eve, 193);
     let plain = eve.records().pipeline();
-    let late = plain.produce(request_for(0..100, &batch_of(&["late"])), Duration::ZERO).await.await;
+    let late = plain.produce(None, request_for(0..100, &batch_of(&["late"])), Duration::ZERO).await.await;
     assert_eq!(late.last().unwrap().result, None);
     own.records().produce(log(0), batch_of(&["behind all proposals"])).await.unwrap();
     assert_eq!([0, 99].map(end), [2, 0]);
@@ -325,7 +325,8 @@ async fn a_client_that_cannot_retry_waits_for_space_where_another_one_is_refused
     let (_node, own) = TestNode::start_with_broker().await;
     let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
     let (pipeline, full) = (eve.records().pipeline(), stalled(&own, &eve, 258));
-    let send = async || pipeline.produce(request_for(0..1, &batch_of(&["x"])), LIMITS.request).await.await;
+    let send =
+        async || pipeline.produce(None, request_for(0..1, &batch_of(&["x"])), LIMITS.request).await.await;
     assert!(matches!(send().await[0].result, Some(Err(BrokerError::Propose(ProposeError::Busy { .. })))));
     pipeline.client_cannot_retry();
     let (produced, ()) = tokio::join!(send(), async { drop(full) });
@@ -343,7 +344,7 @@ async fn a_client_that_cannot_retry_waits_for_bytes_beyond_its_deadline() {
         .unwrap();
     let pipeline = eve.records().pipeline();
     pipeline.client_cannot_retry();
-    let mut proposed = Box::pin(pipeline.produce(request_for(0..1, &batch_of(&["x"])), Duration::ZERO));
+    let mut proposed = Box::pin(pipeline.produce(None, request_for(0..1, &batch_of(&["x"])), Duration::ZERO));
     assert!(futures_util::FutureExt::now_or_never(&mut proposed).is_none());
     drop(full);
     proposed.await.await[0].result.clone().unwrap().unwrap();
@@ -354,8 +355,8 @@ async fn a_wide_request_of_an_administrator_waits_for_space_too() {
     let (_node, own) = TestNode::start_with_broker().await;
     own.channels().create_channel(NewChannel { partitions: 1_000, ..new("orders") }).await.unwrap();
     let (pipeline, request) = (own.records().pipeline(), || request_for(0..1_000, &batch_of(&["x"])));
-    drop(pipeline.produce(request(), Duration::ZERO).await);
-    let produced = pipeline.produce(request(), LIMITS.request).await.await;
+    drop(pipeline.produce(None, request(), Duration::ZERO).await);
+    let produced = pipeline.produce(None, request(), LIMITS.request).await.await;
     assert_eq!(produced.last().unwrap().result.clone().unwrap().unwrap().base_offset.get(), 0);
 }
 
@@ -368,7 +369,7 @@ async fn a_user_is_named_if_its_wide_request_fills_its_share_for_seconds() {
     let pipeline = eve.records().pipeline();
     let (log, _stalled) =
         (own.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Write), stalled(&own, &eve, 194));
-    let waiting = pipeline.produce(request_for(0..100, &batch_of(&["eve"])), LIMITS.request);
+    let waiting = pipeline.produce(None, request_for(0..100, &batch_of(&["eve"])), LIMITS.request);
     let named = async {
         eve.records().produce(log.unwrap(), batch_of(&["a narrow request still has space"])).await.unwrap();
         while !is_named(&own, "waiting appends").await {
@@ -416,7 +417,7 @@ async fn a_user_gets_three_quarters_of_the_open_transactions_of_a_raft_group() {
         let (pipeline, request) =
             (client.records().pipeline(), request_for(partition..partition + 1, &records));
         let produced = pipeline
-            .produce_in(Some(InTransaction { id: &id, protocol: Protocol::New }), request, LIMITS.request)
+            .produce(Some(InTransaction { id: &id, protocol: Protocol::New }), request, LIMITS.request)
             .await;
         produced.await.remove(0).result.unwrap()
     };

@@ -38,7 +38,7 @@ async fn open(broker: &Broker, selection: OpenSelection) -> Vec<OpenRecords> {
 /// The offsets of the committed records, and the last stable offset.
 async fn committed(broker: &Broker, log: LogId) -> (Vec<u64>, u64) {
     let request = BrowseRequest { log, from: BrowseFrom::Offset(Offset(0)), count: 10, search: None };
-    let page = broker.records().browse_with(request, Isolation::Committed).await.unwrap();
+    let page = broker.records().browse(request, Isolation::Committed).await.unwrap();
     (page.records.iter().map(|record| record.offset.get()).collect(), page.high_watermark.get())
 }
 

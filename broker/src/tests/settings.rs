@@ -194,7 +194,8 @@ async fn a_channel_raises_its_limit_for_batches_and_the_budget_covers_them() {
     set(&broker, "max.message.bytes", "100").await.unwrap();
     for (refused, most) in [(None, large.len()), (Some(large.len()), BATCH_BYTES_CAP)] {
         let mut budget = Counted { refused, ..Counted::default() };
-        let found = broker.records().fetch(&fetch(log, 0), &mut budget).await.unwrap();
+        let found =
+            broker.records().fetch(&fetch(log, 0), Isolation::Uncommitted, &mut budget).await.unwrap();
         assert_eq!((found.batches.len(), found.next_offset), (1, Offset(1)));
         assert_eq!((budget.most, budget.bytes), (most, large.len()));
     }

@@ -44,7 +44,7 @@ pub(super) async fn answer(broker: &Broker, request: Request) -> Result<Answer, 
         .await
 }
 
-/// As [`Records::fetch_with`](tidelog_broker::Records::fetch_with), within the quota of the client.
+/// As [`Records::fetch`](tidelog_broker::Records::fetch), within the quota of the client.
 pub(super) async fn fetch(
     peer: &Peer,
     request: &FetchRequest,
@@ -55,7 +55,7 @@ pub(super) async fn fetch(
         // On the heap, so that fetches without a quota stay small.
         Box::pin(metered(peer, request, isolation, budget)).await
     } else {
-        peer.broker.records().fetch_with(request, isolation, budget).await
+        peer.broker.records().fetch(request, isolation, budget).await
     }
 }
 
@@ -77,7 +77,7 @@ async fn metered(
         request.max_bytes =
             request.max_bytes.min(u32::try_from(meter.fetch_bytes_max(admitted)).unwrap_or(u32::MAX));
     }
-    let fetched = broker.records().fetch_with(&request, isolation, budget).await;
+    let fetched = broker.records().fetch(&request, isolation, budget).await;
     if let Some(admitted) = &mut admitted {
         let bytes = fetched.iter().flat_map(|fetched| &fetched.batches).map(Bytes::len).sum();
         meter.settle_fetch(admitted, log, bytes);

@@ -44,7 +44,7 @@ pub(super) async fn answer(
     }
     let valid: Vec<_> = queries.iter().flatten().flatten().copied().collect();
     let mut found =
-        broker.records().list_offsets_with(&valid, isolation(request.isolation_level)).await.into_iter();
+        broker.records().list_offsets(&valid, isolation(request.isolation_level)).await.into_iter();
     let mut responses = queries.into_iter().map(|query| match query? {
         Some((log, query)) => {
             Ok(response(broker, log, query, found.next().unwrap_or(Ok(None)).map_err(code)?))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_broker::{Broker, BrokerError, ChannelRef, OffsetQuery};
+use tidelog_broker::{Broker, BrokerError, ChannelRef, Isolation, OffsetQuery};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LeaderEpoch, LogId};
 use tidelog_wire::kafka::{
@@ -45,7 +45,7 @@ async fn catch_up(broker: &Broker, request: &OffsetForLeaderEpochRequest) -> BTr
             .flat_map(move |asked| broker.channels().find_log(topic, asked.partition, Operation::Describe))
     });
     let ends: Vec<_> = logs.map(|log| (log, OffsetQuery::Latest)).collect();
-    let found = broker.records().list_offsets(&ends).await;
+    let found = broker.records().list_offsets(&ends, Isolation::Uncommitted).await;
     ends.into_iter().zip(found).filter_map(|((log, _), found)| Some((log, found.err()?))).collect()
 }
 

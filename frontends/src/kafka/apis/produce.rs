@@ -69,7 +69,7 @@ pub(super) async fn begin(
     let transaction = transactional_id
         .as_deref()
         .map(|id| InTransaction { id, protocol: protocol(version, NEW_TRANSACTIONS_FROM) });
-    let produced = client.pipeline.produce_in(transaction, batches, within.unwrap_or(Duration::MAX)).await;
+    let produced = client.pipeline.produce(transaction, batches, within.unwrap_or(Duration::MAX)).await;
     let (client, asked) =
         (Arc::clone(client), Asked { version, has_transactional_id: transaction.is_some() });
     Box::pin(async move {

@@ -121,7 +121,7 @@ async fn produce(
         refusal: None,
     };
     let batches = batches.iter().map(batch).collect();
-    let produced = pipeline.produce(batches, Duration::MAX).await;
+    let produced = pipeline.produce(None, batches, Duration::MAX).await;
     Box::pin(async move { Response::Produced(produced.await) })
 }
 
@@ -139,7 +139,12 @@ async fn execute(
         Request::InitProducer => return broker.channels().init_producer().await.map(Response::Producer),
         Request::Fetch { log, from, is_linearizable, any_replica } => {
             if *is_linearizable {
-                broker.records().list_offsets(&[(*log, OffsetQuery::Latest)]).await.pop().transpose()?;
+                broker
+                    .records()
+                    .list_offsets(&[(*log, OffsetQuery::Latest)], Isolation::Uncommitted)
+                    .await
+                    .pop()
+                    .transpose()?;
             }
             return fetch(broker, *log, *from, *any_replica, Isolation::Uncommitted).await;
         }
@@ -206,7 +211,7 @@ async fn fetch(
     };
     let request =
         FetchRequest { log, offset, max_bytes: READ_BYTES, min_bytes: 1, max_wait_ms: 10, any_replica };
-    Ok(Response::Fetched(offset, broker.records().fetch_with(&request, isolation, &mut Unlimited).await?))
+    Ok(Response::Fetched(offset, broker.records().fetch(&request, isolation, &mut Unlimited).await?))
 }
 
 async fn of_group(

@@ -33,7 +33,7 @@ pub(super) async fn produce(
     }
     let (transaction, batches) =
         (InTransaction { id: &writer.id, protocol: writer.protocol }, writes.iter().map(batch).collect());
-    let produced = pipeline.produce_in(Some(transaction), batches, Duration::MAX).await;
+    let produced = pipeline.produce(Some(transaction), batches, Duration::MAX).await;
     Box::pin(async move { Response::Produced(produced.await) })
 }
 

@@ -80,7 +80,7 @@ async fn open_transaction(broker: &Arc<Broker>) -> ProducerEpoch {
         vec![PartitionBatch { channel: ChannelRef::Name("orders"), partition: 0, records, refusal: None }];
     let (pipeline, transaction) =
         (broker.records().pipeline(), InTransaction { id: ID, protocol: Protocol::New });
-    let produced = pipeline.produce_in(Some(transaction), batches, TIMEOUT).await;
+    let produced = pipeline.produce(Some(transaction), batches, TIMEOUT).await;
     assert_eq!(produced.await.remove(0).result.unwrap().unwrap().base_offset, WRITTEN);
     let partitions = vec![TxnOffsetCommitRequestPartition { committed_offset: 3, ..Default::default() }];
     let request = TxnOffsetCommitRequest {

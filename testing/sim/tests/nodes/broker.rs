@@ -158,7 +158,7 @@ fn a_deposed_leader_that_catches_up_with_a_snapshot_knows_the_new_end() {
         let offset = Offset(199);
         let request =
             FetchRequest { log, offset, max_bytes: 1_000, min_bytes: 1, max_wait_ms: 0, any_replica: false };
-        let fetched = broker.records().fetch(&request, &mut Unlimited).await;
+        let fetched = broker.records().fetch(&request, Isolation::Uncommitted, &mut Unlimited).await;
         assert!(matches!(fetched, Ok(_) | Err(BrokerError::Propose(_))), "{fetched:?}");
         assert_eq!(cluster.node(1).reader(log).unwrap().end(), Offset(200), "it has waited for the snapshot");
     });
@@ -295,7 +295,10 @@ fn a_fetch_that_a_trim_overtakes_is_out_of_range() {
             (broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap(), Offset(0));
         let request =
             FetchRequest { log, offset, max_bytes: 1_000, min_bytes: 1, max_wait_ms: 0, any_replica: false };
-        let fetched = broker.records().fetch(&request, &mut Trimming(Arc::clone(&broker), log)).await;
+        let fetched = broker
+            .records()
+            .fetch(&request, Isolation::Uncommitted, &mut Trimming(Arc::clone(&broker), log))
+            .await;
         assert_eq!(
             fetched,
             Err(BrokerError::OffsetOutOfRange { log, asked: offset, start: Offset(2), end: Offset(3) })
@@ -325,7 +328,8 @@ fn a_replica_that_has_missed_a_trim_reports_no_records_as_lost() {
         };
         // Some operations of the simulated store fail, and their fetches with them.
         for _ in 0..8 {
-            let error = broker.records().fetch(&request, &mut Unlimited).await.unwrap_err();
+            let error =
+                broker.records().fetch(&request, Isolation::Uncommitted, &mut Unlimited).await.unwrap_err();
             assert!(matches!(error, BrokerError::NotReady { .. } | BrokerError::Propose(_)), "{error}");
         }
     });
@@ -431,7 +435,7 @@ async fn commit_and_abort(coordinator: &Broker, leader: Arc<Broker>) {
             let batch =
                 PartitionBatch { channel: ChannelRef::Name("orders"), partition: 0, records, refusal: None };
             let produced = pipeline
-                .produce_in(
+                .produce(
                     Some(InTransaction { id: "shop", protocol: Protocol::New }),
                     vec![batch],
                     Duration::MAX,
@@ -556,7 +560,7 @@ fn a_follower_forwards_a_corrupt_batch_only_once() {
         let is_forwarded = async |records: Bytes| {
             let channel = ChannelRef::Name("orders");
             let sent = PartitionBatch { channel, partition: 0, records: records.clone(), refusal: None };
-            let mut produced = pipeline.produce(vec![sent], TIMEOUT).await.await.remove(0);
+            let mut produced = pipeline.produce(None, vec![sent], TIMEOUT).await.await.remove(0);
             pipeline.forward(&mut produced, records).await
         };
         let (mut corrupt, begun) = (batch(3).to_vec(), cluster.now());

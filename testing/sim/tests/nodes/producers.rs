@@ -28,7 +28,7 @@ async fn write(broker: Arc<Broker>, channel: &str, producer: ProducerEpoch) {
     let produced = broker
         .records()
         .pipeline()
-        .produce_in(Some(InTransaction { id: ID, protocol: Protocol::New }), batches, TIMEOUT)
+        .produce(Some(InTransaction { id: ID, protocol: Protocol::New }), batches, TIMEOUT)
         .await;
     produced.await.remove(0).result.unwrap().unwrap();
 }
