@@ -1,7 +1,6 @@
 //! Time, threads and random numbers. No other file of the crate gets them from the operating system or from
 //! tokio, so a simulator can run the broker in one thread with virtual time.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;

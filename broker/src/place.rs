@@ -10,7 +10,7 @@ use std::time::Duration;
 use tidelog_consensus::core::ProposeError;
 use tidelog_node::placement;
 use tidelog_node::runtime::NodeHandle;
-use tidelog_state::channels::ChannelState;
+use tidelog_state::channels::{Channel, ChannelState};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
 
@@ -41,6 +41,19 @@ pub(crate) fn group_of(catalogue: &Catalogue, log: LogId) -> Result<GroupId, Bro
 /// The nodes to ask for the leaders of groups without a replica on this node.
 pub(crate) fn expected_leaders(handle: &NodeHandle) -> BTreeMap<GroupId, NodeId> {
     placement::expected_leaders(&handle.catalogue(), &handle.serving_nodes())
+}
+
+/// The node that leads `group`, or one that knows it.
+pub(crate) fn leader_to_ask(handle: &NodeHandle, group: GroupId) -> Option<NodeId> {
+    match handle.status(group) {
+        Some(_) => handle.reported_leader(group),
+        None => expected_leaders(handle).remove(&group),
+    }
+}
+
+/// The channel `name`, unless it is being deleted.
+pub(crate) fn live<'a>(catalogue: &'a Catalogue, name: &str) -> Option<&'a Channel> {
+    catalogue.channel(name).filter(|channel| channel.is_live())
 }
 
 /// The error for a log whose channel the catalogue does not have.

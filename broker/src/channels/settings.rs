@@ -19,6 +19,7 @@ use tidelog_wire::ids::{Generation, LogId};
 
 use super::Channels;
 use crate::error::{BrokerError, invalid_request, not_ready};
+use crate::place;
 
 /// At the end of a name: all channels with the rest as their prefix.
 const ANY: char = '*';
@@ -283,7 +284,7 @@ impl Channels<'_> {
 /// The channel with this name, unless it is being deleted.
 pub(crate) fn existing<'a>(catalogue: &'a Catalogue, name: &str) -> Result<&'a Channel, BrokerError> {
     let unknown = || BrokerError::UnknownChannel { name: name.to_owned() };
-    catalogue.channel(name).filter(|channel| channel.is_live()).ok_or_else(unknown)
+    place::live(catalogue, name).ok_or_else(unknown)
 }
 
 /// The values to set and the settings to reset. A change of a list begins with its `current` value.

@@ -13,6 +13,8 @@ use tidelog_state::groups::{CommittedLog, ConsumerGroup, ConsumerOffset};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 
+use crate::place;
+
 /// A topic that exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Topic {
@@ -22,7 +24,7 @@ pub(super) struct Topic {
 
 /// The log of a topic's partition, if they exist.
 pub(super) fn log_of(catalogue: &Catalogue, topic: &str, partition: i32) -> Option<LogId> {
-    let channel = catalogue.channel(topic).filter(|channel| channel.is_live())?;
+    let channel = place::live(catalogue, topic)?;
     let partition = Partition(u32::try_from(partition).ok()?);
     channel.group(partition)?;
     Some(LogId { generation: channel.generation, partition })

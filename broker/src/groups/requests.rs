@@ -18,15 +18,11 @@ impl<'a> ConsumerGroups<'a> {
     /// The node that coordinates the group `name`, as far as this node knows.
     pub fn coordinator_of(self, name: &str) -> Result<NodeId, ErrorCode> {
         self.check_group(Operation::Describe, name)?;
-        let leader = self.context.open().ok().and_then(|handle| {
-            let group = handle.catalogue().coordinator_group(name)?;
-            match handle.status(group) {
-                Some(_) => handle.reported_leader(group),
-                // As in `ClusterAdmin::add_expected_leaders`.
-                None => place::expected_leaders(handle).remove(&group),
-            }
-        });
-        leader.ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
+        let handle = self.context.open().map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
+        let group = handle.catalogue().coordinator_group(name);
+        group
+            .and_then(|group| place::leader_to_ask(handle, group))
+            .ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
     }
 
     pub(super) fn coordinator(self) -> Result<&'a Arc<Coordinator>, ErrorCode> {

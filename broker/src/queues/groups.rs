@@ -145,8 +145,7 @@ impl<'a> WorkQueues<'a> {
     /// with `retention.finished`. A missing channel would get the defaults for its name.
     fn check_new_target(self, catalogue: &Catalogue, target: &str) -> Result<(), BrokerError> {
         let none = Settings::default();
-        let own =
-            catalogue.channel(target).filter(|found| found.is_live()).map_or(&none, |found| &found.settings);
+        let own = place::live(catalogue, target).map_or(&none, |found| &found.settings);
         let may = |operation| self.context.may(operation, ResourceKind::Channel, target);
         let may_choose_settings = may(Operation::AlterConfigs)
             || may(Operation::Create)

@@ -18,7 +18,7 @@ use super::WorkQueues;
 use crate::effects::Deadline;
 use crate::error::{BrokerError, not_ready};
 use crate::records::committed::Isolation;
-use crate::records::fetch::{FetchLimits, LogFetch, ResponseBudget};
+use crate::records::fetch::{FetchLimits, LogFetch, NoBudget};
 
 /// Most bytes of kept pages on a node.
 pub(super) const KEPT_BYTES_MAX: usize = 24 * MIB;
@@ -213,15 +213,6 @@ impl Page {
     }
 }
 
-/// A page is small, except for a single large batch.
-struct OwnMemory;
-
-impl ResponseBudget for OwnMemory {
-    async fn grow(&mut self, _: usize) {}
-
-    fn shrink(&mut self, _: usize) {}
-}
-
 impl WorkQueues<'_> {
     /// Reads a page from the offset `from` on. It covers no offset if nothing can be read now.
     pub(super) async fn read_page(
@@ -234,7 +225,8 @@ impl WorkQueues<'_> {
         let (bytes_max, _) = access.size();
         let request = LogFetch { log, offset: from, bytes_max, any_replica: true, isolation };
         let limits = FetchLimits { bytes_min: 0, bytes_max, wait: Duration::ZERO };
-        let fetched = match self.records().read_logs(&[request], limits, &mut OwnMemory).await.pop() {
+        // A page is small, except for a single large batch.
+        let fetched = match self.records().read_logs(&[request], limits, &mut NoBudget).await.pop() {
             Some(Ok(fetched)) => fetched,
             Some(Err(BrokerError::OffsetOutOfRange { start, .. })) if from < start => {
                 return Ok(Page::empty(from, start));

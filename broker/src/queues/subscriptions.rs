@@ -98,11 +98,7 @@ impl WorkQueues<'_> {
                 self.context.open()?.append_time().get().saturating_sub(ms).max(0),
             )),
         };
-        let logs = catalogue
-            .channel(channel)
-            .filter(|found| found.is_live())
-            .into_iter()
-            .flat_map(|found| found.logs());
+        let logs = place::live(&catalogue, channel).into_iter().flat_map(|found| found.logs());
         let logs = logs.filter(|(_, stored_by)| !catalogue.is_group_lost(*stored_by));
         let start = |log| {
             starts.get(&log).map_or(QueueStart::Position(position), |offset| QueueStart::Offset(*offset))
@@ -265,8 +261,7 @@ impl WorkQueues<'_> {
             Command::Queues(QueueCommand::Open { queue, starts, replaces, time: handle.append_time() });
         match handle.submit(stored_by, command, self.context.limits().request).await? {
             Outcome::QueuesChanged { .. } => Ok(Answer::Done),
-            Outcome::Refused(refusal) => Err((&refusal).into()),
-            outcome => Err(BrokerError::unexpected(&outcome)),
+            outcome => Err(BrokerError::of_refusal(&outcome)),
         }
     }
 
@@ -291,8 +286,7 @@ impl WorkQueues<'_> {
                 Ok(true)
             }
             outcome if outcome == QueueRefusal::InUse.into() => Ok(false),
-            Outcome::Refused(refusal) => Err((&refusal).into()),
-            outcome => Err(BrokerError::unexpected(&outcome)),
+            outcome => Err(BrokerError::of_refusal(&outcome)),
         }
     }
 }

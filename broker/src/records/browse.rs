@@ -24,7 +24,7 @@ use tidelog_wire::records::Record;
 
 use super::Records;
 use super::committed::Isolation;
-use super::fetch::{Fetched, ResponseBudget};
+use super::fetch::{Fetched, NoBudget};
 use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::fairness::FairPermit;
 
@@ -63,9 +63,8 @@ impl Records<'_> {
         if found.next >= found.high_watermark {
             return Ok(found);
         }
-        let Some(turn) = self.context.turn(&self.shared.browsing, self.context.deadline()).await else {
-            return Err(not_ready!("a thread for browsing"));
-        };
+        let turn = self.context.turn(&self.shared.browsing, self.context.deadline()).await;
+        let turn = turn.ok_or_else(|| not_ready!("a thread for browsing"))?;
         let search = search.map(|bytes| Box::new(Finder::new(&bytes).into_owned()));
         let count = narrow(count.into());
         self.fill(log, Page { found, isolation, count, search, decoded_bytes: 0, _turn: turn }).await
@@ -105,7 +104,8 @@ impl Records<'_> {
                 max_wait_ms: 0,
                 any_replica: false,
             };
-            let fetched = match Box::pin(self.fetch(&request, page.isolation, &mut WithinTurn)).await {
+            // The limit of requests bounds the memory already.
+            let fetched = match Box::pin(self.fetch(&request, page.isolation, &mut NoBudget)).await {
                 Ok(fetched) => fetched,
                 // Retention or a trim has just removed the first records.
                 Err(BrokerError::OffsetOutOfRange { start, .. }) if is_first && start > offset => {
@@ -129,15 +129,6 @@ impl Records<'_> {
         }
         Ok(page.found)
     }
-}
-
-/// The limit of requests bounds the memory already.
-struct WithinTurn;
-
-impl ResponseBudget for WithinTurn {
-    async fn grow(&mut self, _: usize) {}
-
-    fn shrink(&mut self, _: usize) {}
 }
 
 /// A page that is being filled.

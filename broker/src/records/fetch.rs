@@ -19,7 +19,6 @@
 //! Otherwise it drops the batch, and waits until the budget covers the largest one.
 
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,6 +77,15 @@ pub trait ResponseBudget: Send {
     fn grow(&mut self, bytes: usize) -> impl Future<Output = ()> + Send;
     /// Releases everything beyond `bytes`.
     fn shrink(&mut self, bytes: usize);
+}
+
+/// For a caller that bounds the memory of its reads itself.
+pub(crate) struct NoBudget;
+
+impl ResponseBudget for NoBudget {
+    async fn grow(&mut self, _: usize) {}
+
+    fn shrink(&mut self, _: usize) {}
 }
 
 /// What to read from one log.

@@ -105,9 +105,8 @@ impl Records<'_> {
     ) -> Result<T, BrokerError> {
         self.context.check_log(Operation::Describe, log)?;
         let (reader, _) = self.context.reader(log, any_replica).await?;
-        let Some(turn) = self.context.turn(&self.shared.time_lookups, self.context.deadline()).await else {
-            return Err(not_ready!("a lookup in the log"));
-        };
+        let turn = self.context.turn(&self.shared.time_lookups, self.context.deadline()).await;
+        let turn = turn.ok_or_else(|| not_ready!("a lookup in the log"))?;
         self.read_log(log, move || {
             let found = look_up(&reader);
             // The lookup holds the permit, because it goes on even if the client has gone.

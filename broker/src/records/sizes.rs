@@ -36,9 +36,8 @@ impl Records<'_> {
         }
         readers.sort_unstable_by(|left, right| (&left.0, left.1).cmp(&(&right.0, right.1)));
         let busy = || not_ready!("the sizes of logs");
-        let Some(turn) = self.context.turn(&self.shared.verifying, self.context.deadline()).await else {
-            return Err(busy());
-        };
+        let turn =
+            self.context.turn(&self.shared.verifying, self.context.deadline()).await.ok_or_else(busy)?;
         let measure = move || {
             let size = |(channel, _, reader): (String, Partition, LogReader)| LogSize {
                 channel,

@@ -18,9 +18,8 @@ impl Records<'_> {
     /// Reads and verifies one piece of this node's replica, starting at `from`.
     pub async fn verify(self, log: LogId, from: Offset) -> Result<VerifiedPart, BrokerError> {
         self.context.check_log(Operation::Read, log)?;
-        let Some(turn) = self.context.turn(&self.shared.verifying, self.context.deadline()).await else {
-            return Err(not_ready!("a verification of a log"));
-        };
+        let turn = self.context.turn(&self.shared.verifying, self.context.deadline()).await;
+        let turn = turn.ok_or_else(|| not_ready!("a verification of a log"))?;
         let (reader, may_lag) = self.context.reader(log, true).await?;
         if may_lag && from > reader.end() {
             // After a restart a replica applies its last entries again.

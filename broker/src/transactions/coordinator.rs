@@ -21,7 +21,7 @@ use tidelog_state::transactions::{
     TransactionState, Transactional,
 };
 use tidelog_wire::fields::Field as _;
-use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch, ProducerId, RaftIndex};
+use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex};
 use tidelog_wire::records::TransactionEnd;
 
 use super::calls::{Call, Protocol, Reply};
@@ -85,14 +85,6 @@ impl TransactionCoordinator {
 
     pub(super) fn left(&self, deadline: Deadline) -> Duration {
         deadline.0.saturating_sub(self.effects.now())
-    }
-
-    /// The node that leads `group`, or one that knows it.
-    pub(super) fn leader(&self, group: GroupId) -> Option<NodeId> {
-        match self.node.status(group) {
-            Some(_) => self.node.reported_leader(group),
-            None => place::expected_leaders(&self.node).remove(&group),
-        }
     }
 
     /// The coordinator of `id`. `None` if no producer has ever used one of the ids with its [`coordinator_name`].
@@ -288,7 +280,7 @@ impl TransactionCoordinator {
             {
                 return Some(Reply::Past);
             }
-            let reply = match named.take().or_else(|| self.leader(group)) {
+            let reply = match named.take().or_else(|| place::leader_to_ask(&self.node, group)) {
                 Some(here) if here == self.node.identity().node => self.serve(group, call.clone()).await,
                 Some(to) => {
                     let sent = self.peers.send(&self.node, to, group, call);

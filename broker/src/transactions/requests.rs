@@ -57,7 +57,7 @@ impl<'a> Transactions<'a> {
     pub fn coordinator_of(self, id: &str) -> Result<NodeId, BrokerError> {
         let coordinator = self.check_transaction(Operation::Describe, id)?;
         let group = coordinator.node.catalogue().coordinator_group(&coordinator_name(id));
-        group.and_then(|group| coordinator.leader(group)).ok_or_else(no_coordinator)
+        group.and_then(|group| place::leader_to_ask(&coordinator.node, group)).ok_or_else(no_coordinator)
     }
 
     /// Begins a new run of the producer of `id`, and fences all earlier ones. Their open transaction is aborted in all

@@ -25,6 +25,7 @@ use super::cache::{ANSWER_WITHIN, Cache};
 use super::lag::LIST_BYTES_MAX;
 use crate::monitoring::Monitoring;
 use crate::mutex::Mutex;
+use crate::place;
 use crate::queues::QueueState;
 
 /// A queue that is stalled for so long may be stuck. The alert rules have the same number.
@@ -220,7 +221,7 @@ impl Monitoring<'_> {
             );
             for (group, found) in catalogue.share_groups().iter() {
                 for (channel, subscription) in found.channels.iter().filter(|(_, one)| one.is_active) {
-                    let live = catalogue.channel(channel).filter(|channel| channel.is_live());
+                    let live = place::live(&catalogue, channel);
                     let sums = all.remove(&subscription.queue).unwrap_or_else(no_queues);
                     let (totals, stuck) = judged(sums, wide(live.map_or(0, |live| live.groups.len())));
                     list.push(SubscriptionUsage {
@@ -276,7 +277,7 @@ impl Monitoring<'_> {
         let (catalogue, led, mut all) = (handle.catalogue(), self.served_groups(handle), Vec::new());
         let subscriptions = catalogue.share_groups().iter().flat_map(|(_, group)| &group.channels);
         for (name, subscription) in subscriptions.filter(|(_, subscription)| subscription.is_active) {
-            let live = catalogue.channel(name).filter(|channel| channel.is_live());
+            let live = place::live(&catalogue, name);
             let logs = live.into_iter().flat_map(|channel| channel.logs());
             all.extend(logs.filter(|(_, group)| led.contains(group)).filter_map(|(log, group)| {
                 let key = QueueKey { log, queue: subscription.queue };

@@ -35,6 +35,7 @@ use tidelog_wire::records::Record;
 use super::notices::{self, Dead, has_copy, notice, only_notice, original, with_copy, without_value};
 use crate::error::BrokerError;
 use crate::forwarding::PAYLOAD_BYTES_MAX;
+use crate::place;
 use crate::queues::WorkQueues;
 use crate::queues::pages::Pages;
 use crate::queues::settings::{COPIES, DEAD_LETTERS, ShareSettings};
@@ -195,8 +196,7 @@ impl<'a> Origin<'a> {
                 "the dead-letter channel `{name}` does not exist: create it with `tidelog channel create {name}`"
             )
         };
-        let target = self
-            .target(self.catalogue.channel(name).filter(|channel| channel.is_live()).ok_or_else(missing)?)?;
+        let target = self.target(place::live(self.catalogue, name).ok_or_else(missing)?)?;
         let is_scarce = self.is_space_scarce(target.channel)?;
         let (channel, _turn) =
             (target.channel, self.queues.shared.table.letter_turn(target.channel.generation).await);

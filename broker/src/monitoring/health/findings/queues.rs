@@ -15,6 +15,7 @@ use tidelog_wire::protocol::{Finding, FindingKind, Level, NextStep, QueueTotals,
 use super::draft::{LISTED_MAX, NOTICE, counted, duration, finding, named, person, run};
 use crate::channels::Channels;
 use crate::monitoring::health::survey::Survey;
+use crate::place;
 use crate::queues::DEAD_LETTERS;
 
 /// How long removed jobs are a finding.
@@ -184,7 +185,7 @@ pub(super) fn retention_holds(survey: &Survey<'_>) -> Vec<String> {
 }
 
 fn by_problem<'a>(survey: &'a Survey<'_>) -> BTreeMap<Problem, Vec<StuckSubscription<'a>>> {
-    let live = |name: &str| survey.catalogue.channel(name).filter(|channel| channel.is_live());
+    let live = |name: &str| place::live(survey.catalogue, name);
     let mut by_problem: BTreeMap<Problem, Vec<StuckSubscription<'_>>> = BTreeMap::new();
     for (queue, totals) in &survey.queues {
         let Some((group, channel)) = names(survey, *queue) else { continue };
