@@ -153,9 +153,15 @@ impl Features {
         let access = Arc::new(access::Shared::new(&forwarding));
         let records = Arc::new(records::Shared::new(&own, of_appends, &forwarding, &channels, &transactions));
         let groups = Arc::new(groups::Shared::new(of_groups, &transactions));
-        let leaders = Arc::clone(&forwarding);
-        let queues =
-            Arc::new(queues::Shared::new(&own, leaders, table, members, &channels, &records, &groups));
+        let queues = Arc::new(queues::Shared {
+            channels: Arc::clone(&channels),
+            records: Arc::clone(&records),
+            groups: Arc::clone(&groups),
+            own: Arc::clone(&own),
+            cluster: Arc::<forwarding::Shared>::clone(&forwarding),
+            table,
+            members,
+        });
         let monitoring = Arc::new(monitoring::Shared {
             forwarding: Arc::clone(&forwarding),
             access: Arc::clone(&access),

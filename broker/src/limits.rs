@@ -50,6 +50,12 @@ pub struct GroupSettings {
     pub offsets_kept: Duration,
 }
 
+impl Default for GroupSettings {
+    fn default() -> Self {
+        Self::DEFAULT
+    }
+}
+
 impl GroupSettings {
     /// The settings of a server.
     pub const DEFAULT: Self = Self {

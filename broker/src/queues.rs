@@ -82,38 +82,18 @@ pub struct WorkQueues<'a> {
 /// What all callers share.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    channels: Arc<channels::Shared>,
-    records: Arc<records::Shared>,
-    groups: Arc<crate::groups::Shared>,
+    pub(crate) channels: Arc<channels::Shared>,
+    pub(crate) records: Arc<records::Shared>,
+    pub(crate) groups: Arc<crate::groups::Shared>,
     /// The context of the node itself, for tasks and timers.
-    own: Arc<Context>,
+    pub(crate) own: Arc<Context>,
     /// Takes requests to the leaders of other logs, with the permissions of the node itself.
-    cluster: Arc<dyn Cluster<Error = ErrorReply>>,
-    table: QueueTable,
-    members: Members,
+    pub(crate) cluster: Arc<dyn Cluster<Error = ErrorReply>>,
+    pub(crate) table: QueueTable,
+    pub(crate) members: Members,
 }
 
 impl Shared {
-    pub(crate) fn new(
-        own: &Arc<Context>,
-        cluster: Arc<dyn Cluster<Error = ErrorReply>>,
-        table: QueueTable,
-        members: Members,
-        channels: &Arc<channels::Shared>,
-        records: &Arc<records::Shared>,
-        groups: &Arc<crate::groups::Shared>,
-    ) -> Self {
-        Self {
-            channels: Arc::clone(channels),
-            records: Arc::clone(records),
-            groups: Arc::clone(groups),
-            own: Arc::clone(own),
-            cluster,
-            table,
-            members,
-        }
-    }
-
     /// Starts the timers.
     pub(crate) fn attach(self: &Arc<Self>, handle: &NodeHandle) {
         let effects = self.own.effects();

@@ -37,7 +37,7 @@ use super::stored::{CLASSIC_KIND, Unsaved, read_members, text, text_of};
 use super::subscriptions;
 use crate::limits::GroupSettings;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ClassicGroup {
     pub(super) limits: GroupSettings,
     pub(super) state: GroupState,
@@ -76,21 +76,7 @@ enum Identity {
 impl ClassicGroup {
     /// An empty group. Its first epoch is above `epoch`.
     pub(super) fn new(limits: GroupSettings, epoch: i32) -> Self {
-        Self {
-            limits,
-            state: GroupState::Empty,
-            epoch,
-            protocol_type: String::new(),
-            protocol: String::new(),
-            leader: String::new(),
-            members: BTreeMap::new(),
-            promised: BTreeMap::new(),
-            phase_begins: Duration::ZERO,
-            phase_ends: Duration::ZERO,
-            unsaved: Unsaved::Nothing,
-            has_lost_members: false,
-            ended_bytes: 0,
-        }
+        Self { limits, epoch, ..Self::default() }
     }
 
     /// The group that [`ClassicGroup::save`] has saved. `from` has its state, without the first byte.
@@ -188,13 +174,14 @@ impl ClassicGroup {
         Ok(())
     }
 
+    fn with_instance(&self, instance_id: Option<&str>) -> Option<(&String, &Member)> {
+        let instance_id = instance_id?;
+        self.members.iter().find(|(_, member)| member.instance_id.as_deref() == Some(instance_id))
+    }
+
     fn identify(&mut self, now: Duration, join: &Join) -> Result<Identity, ErrorCode> {
         let Sender { member_id, instance_id } = &join.sender;
-        let same_instance = self
-            .members
-            .iter()
-            .find(|(_, member)| instance_id.is_some() && member.instance_id == *instance_id);
-        if let Some((id, _)) = same_instance {
+        if let Some((id, _)) = self.with_instance(instance_id.as_deref()) {
             return if member_id.is_empty() {
                 Ok(Identity::Restarted { old: id.clone(), new: join.new_id.clone() })
             } else if id == member_id {
@@ -444,11 +431,8 @@ impl ClassicGroup {
 
     /// Checks that the sender is a member of this epoch, and notes that it is alive.
     fn check(&mut self, now: Duration, sender: &Sender, epoch: i32) -> Result<(), ErrorCode> {
-        if let Some(instance) = &sender.instance_id {
-            let owner = self.members.iter().find(|(_, member)| member.instance_id.as_ref() == Some(instance));
-            if owner.is_some_and(|(id, _)| *id != sender.member_id) {
-                return Err(ErrorCode::FENCED_INSTANCE_ID);
-            }
+        if self.with_instance(sender.instance_id.as_deref()).is_some_and(|(id, _)| *id != sender.member_id) {
+            return Err(ErrorCode::FENCED_INSTANCE_ID);
         }
         let member = self.members.get_mut(&sender.member_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         if epoch != self.epoch {
@@ -505,7 +489,7 @@ impl ClassicGroup {
     fn leave_one(&mut self, sender: &Sender, out: &mut Answers) -> Result<(), ErrorCode> {
         let mut id = sender.member_id.clone();
         if let Some(instance) = &sender.instance_id {
-            let owner = self.members.iter().find(|(_, member)| member.instance_id.as_ref() == Some(instance));
+            let owner = self.with_instance(Some(instance));
             let owner = owner.map(|(id, _)| id.clone()).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
             // An administrator removes a static member by its instance id alone.
             if !id.is_empty() && id != owner {
@@ -594,9 +578,8 @@ impl ClassicGroup {
     /// The bytes that `join` adds, if it comes from a member.
     pub(super) fn growth(&self, join: &Join) -> Option<usize> {
         let Sender { member_id, instance_id } = &join.sender;
-        let same_instance = self.members.values().find(|member| member.instance_id == *instance_id);
-        let member =
-            same_instance.filter(|_| instance_id.is_some()).or_else(|| self.members.get(member_id))?;
+        let same_instance = self.with_instance(instance_id.as_deref()).map(|(_, member)| member);
+        let member = same_instance.or_else(|| self.members.get(member_id))?;
         let texts = [&self.protocol_type, &member.client_id, &member.client_host];
         Some(join.replacing_bytes().saturating_sub(bytes_of(texts, &member.protocols)))
     }

@@ -49,16 +49,17 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) type Find<'a> = &'a dyn Fn(&str) -> Option<Topic>;
 
 /// Whether the targets fit the members and topics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Targets {
     /// They fit the topics with this digest.
     Current(u64),
     /// As `Current`, according to the last coordinator. This one has not compared the topics yet.
     Loaded(u64),
+    #[default]
     Outdated,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ConsumerProtocolGroup {
     pub(super) limits: GroupSettings,
     /// Increased by each assignment.
@@ -81,19 +82,7 @@ pub(super) struct ConsumerProtocolGroup {
 impl ConsumerProtocolGroup {
     /// An empty group. Its epochs are above `epoch`.
     pub(super) fn new(limits: GroupSettings, epoch: i32) -> Self {
-        Self {
-            limits,
-            epoch: epoch.checked_add(1).unwrap_or(1),
-            next_assignment: Duration::ZERO,
-            unsaved: Unsaved::Nothing,
-            members: BTreeMap::new(),
-            held: BTreeSet::new(),
-            topics: BTreeMap::new(),
-            matching: BTreeMap::new(),
-            topics_bytes: 0,
-            targets: Targets::Outdated,
-            next_check: Duration::ZERO,
-        }
+        Self { limits, epoch: epoch.checked_add(1).unwrap_or(1), ..Self::default() }
     }
 
     /// The group that [`ConsumerProtocolGroup::save`] has saved. `from` has its state, without the first byte.

@@ -12,7 +12,7 @@ use super::stored::{ANY, millis, text, text_of};
 /// Memory for a member without its texts and subscriptions.
 pub(super) const MEMBER_BYTES: usize = 512;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Member {
     pub(super) instance_id: Option<String>,
     pub(super) client_id: String,
@@ -42,10 +42,7 @@ impl Member {
             session_timeout: join.session_timeout,
             rebalance_timeout: join.rebalance_timeout,
             protocols: join.protocols,
-            assignment: Bytes::new(),
-            joining: None,
-            syncing: None,
-            owes_sync: false,
+            ..Self::default()
         }
     }
 
@@ -71,10 +68,7 @@ impl Member {
             rebalance_timeout: Duration::from_millis(from.get("rebalance_timeout")?),
             protocols: from.list("protocols", ANY)?.into_iter().map(protocol).collect::<Result<_, _>>()?,
             assignment: from.get::<Opaque>("assignment")?.0,
-            joining: None,
-            syncing: None,
-            owes_sync: false,
-            session_end: now,
+            ..Self::default()
         };
         member.hear(now);
         Ok(member)

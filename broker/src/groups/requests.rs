@@ -20,9 +20,8 @@ impl<'a> ConsumerGroups<'a> {
         self.check_group(Operation::Describe, name)?;
         let handle = self.context.open().map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
         let group = handle.catalogue().coordinator_group(name);
-        group
-            .and_then(|group| place::leader_to_ask(handle, group))
-            .ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
+        let leader = group.and_then(|group| place::leader_to_ask(handle, group));
+        leader.ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
     }
 
     pub(super) fn coordinator(self) -> Result<&'a Arc<Coordinator>, ErrorCode> {

@@ -74,7 +74,7 @@ struct Commits {
     decided_by: Option<u64>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Shard {
     limits: GroupSettings,
     hosted: BTreeMap<String, Hosted>,
@@ -133,9 +133,7 @@ impl Shard {
         stored: impl Iterator<Item = (&'a str, &'a Membership)>,
         out: &mut Output,
     ) -> Self {
-        let (hosted, timers, repeated) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
-        let mut shard =
-            Self { limits, hosted, timers, bytes: 0, commits: Commits::default(), hour: now, repeated };
+        let mut shard = Self { limits, hour: now, ..Self::default() };
         for (name, stored) in stored.filter(|(_, stored)| !stored.members.is_empty()) {
             let group = Group::load(limits, now, stored).unwrap_or_else(|error| {
                 tracing::error!(group = name, %error, "cannot read the members of a consumer group; they join again");

@@ -9,9 +9,10 @@
 use tidelog_wire::encode_enum;
 
 /// The state of a consumer group. The names are Kafka's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum GroupState {
     /// No members.
+    #[default]
     Empty,
     /// The coordinator waits until all members have joined.
     PreparingRebalance,

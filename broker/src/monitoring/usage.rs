@@ -42,7 +42,7 @@ use crate::error::{BrokerError, not_ready};
 const NAMES_DEFAULT: usize = 1_000;
 
 /// What a node remembers about its use.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Usage {
     channels: channels::Sizes,
     append_times: unread::AppendTimes,
@@ -55,14 +55,7 @@ pub(crate) struct Usage {
 
 impl Usage {
     pub(crate) fn new(effects: &Effects) -> Self {
-        Self {
-            channels: channels::Sizes::default(),
-            append_times: unread::AppendTimes::default(),
-            lags: lag::Lags::default(),
-            queues: queues::Measures::default(),
-            history: history::History::new(effects.now()),
-            names_max: OnceLock::new(),
-        }
+        Self { history: history::History::new(effects.now()), ..Self::default() }
     }
 
     /// Most channels, and most consumer groups, with series of their own.

@@ -23,7 +23,7 @@ use crate::records::traffic::per_second;
 const INTERVAL_MS: i64 = SAMPLE_SECONDS.cast_signed() * 1_000;
 const HOUR_MS: i64 = 3_600_000;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct History {
     /// The counters at the last sample, and the samples.
     own: Mutex<(Reading, VecDeque<Sample>)>,
