@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tempfile::TempDir;
 use tidelog_consensus::core::{EntryId, GroupStatus, Members, Role, SnapshotPhase};
 use tidelog_consensus::raft_log::open_engine_log;
@@ -19,9 +20,13 @@ use tidelog_node::runtime::{
 use tidelog_state::machine::Catalogue;
 use tidelog_tls::{Authority, Credentials, PemFile};
 use tidelog_wire::access::{Acl, Operation};
-use tidelog_wire::ids::{ClusterId, GroupId, Incarnation, NodeId, ProducerEpoch, RaftIndex, ReplicaId, Term};
+use tidelog_wire::batch::{Codec, ProducerStamp};
+use tidelog_wire::ids::{
+    ClusterId, GroupId, Incarnation, NodeId, ProducerEpoch, RaftIndex, ReplicaId, Term, TimestampMs,
+};
 use tidelog_wire::protocol::{AccessRequest, Answer};
 use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 use crate::{Broker, BrokerError, Effects, GroupSettings, Limits, Principal};
 
@@ -246,29 +251,23 @@ pub fn status(group: GroupId) -> GroupStatus {
 
 /// A batch with these values, as a client builds it.
 #[must_use]
-pub fn batch_of(values: &[&str]) -> bytes::Bytes {
-    use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
-
-    let mut builder = BatchBuilder::new(tidelog_wire::batch::Codec::None, BuilderLimits::default());
-    for value in values {
-        let pushed =
-            builder.push(tidelog_wire::ids::TimestampMs(0), None, Some(value.as_bytes()), &[]).unwrap();
-        assert_eq!(pushed, Pushed::Taken);
-    }
-    builder.build(None).unwrap().into_bytes()
+pub fn batch_of(values: &[&str]) -> Bytes {
+    builder_with(values).build(None).unwrap().into_bytes()
 }
 
 /// The first batch of `producer` in a transaction, with one record.
 #[must_use]
-pub fn transactional_batch_of(producer: ProducerEpoch, value: &str) -> bytes::Bytes {
-    use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+pub fn transactional_batch_of(producer: ProducerEpoch, value: &str) -> Bytes {
+    let stamp = ProducerStamp { id: producer.id, epoch: producer.epoch, first_sequence: 0 };
+    builder_with(&[value]).build(Some(stamp)).unwrap().in_transaction().into_bytes()
+}
 
-    let mut builder = BatchBuilder::new(tidelog_wire::batch::Codec::None, BuilderLimits::default());
-    let pushed = builder.push(tidelog_wire::ids::TimestampMs(0), None, Some(value.as_bytes()), &[]);
-    assert_eq!(pushed, Ok(Pushed::Taken));
-    let stamp =
-        tidelog_wire::batch::ProducerStamp { id: producer.id, epoch: producer.epoch, first_sequence: 0 };
-    builder.build(Some(stamp)).unwrap().in_transaction().into_bytes()
+fn builder_with(values: &[&str]) -> BatchBuilder {
+    let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+    for value in values {
+        assert_eq!(builder.push(TimestampMs(0), None, Some(value.as_bytes()), &[]), Ok(Pushed::Taken));
+    }
+    builder
 }
 
 /// Begins a new run of the producer of `id`, and opens a transaction with one record in partition 0 of `channel`.

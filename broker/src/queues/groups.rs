@@ -38,69 +38,57 @@ impl<'a> WorkQueues<'a> {
     }
 
     async fn dispatch(self, request: QueueRequest, payload: Bytes) -> Result<Answer, BrokerError> {
-        let done = match request {
+        let done = |()| Answer::Done;
+        Ok(Answer::Queues(match request {
             QueueRequest::Configure { group, set, reset, only_new } => {
                 let reset = reset.into_iter().map(|name| (name, None));
                 let changes = reset.chain(set.into_iter().map(|(name, value)| (name, Some(value))));
-                self.configure(&group, changes.collect(), only_new).await
+                return self.configure(&group, changes.collect(), only_new).await.map(done);
             }
             QueueRequest::Subscribe { group, channel, starts, tenant } => {
-                self.subscribe_for(&group, &channel, starts, tenant.map(Owner)).await
+                return self.subscribe_for(&group, &channel, starts, tenant.map(Owner)).await.map(done);
             }
-            QueueRequest::Acknowledge {
-                group,
-                records: Acknowledgements { log, holder, ranges },
-                report,
-            } => self.acknowledge(&group, &Worker::with_token(holder), log, ranges, report).await,
-            QueueRequest::Reset { group, starts } => self.reset(&group, starts).await,
+            QueueRequest::Acknowledge { group, records, report } => {
+                let Acknowledgements { log, holder, ranges } = records;
+                let worker = Worker::with_token(holder);
+                return self.acknowledge(&group, &worker, log, ranges, report).await.map(done);
+            }
+            QueueRequest::Reset { group, starts } => return self.reset(&group, starts).await.map(done),
             QueueRequest::Delete { group, channel } => {
-                self.delete(&group, channel.as_deref()).await.map(drop)
+                return self.delete(&group, channel.as_deref()).await.map(|_| Answer::Done);
             }
-            QueueRequest::List => return Ok(Answer::Queues(QueueAnswer::Listed(self.list().await?))),
+            QueueRequest::List => QueueAnswer::Listed(self.list().await?),
             QueueRequest::Describe { group } => {
-                return Ok(Answer::Queues(QueueAnswer::Described(
-                    self.describe(&group).await?.map(Box::new),
-                )));
+                QueueAnswer::Described(self.describe(&group).await?.map(Box::new))
             }
             QueueRequest::Settle { group, log, offsets, action } => {
-                return Ok(Answer::Queues(QueueAnswer::Settled(
-                    self.settle(&group, log, offsets, action).await?,
-                )));
+                QueueAnswer::Settled(self.settle(&group, log, offsets, action).await?)
             }
             QueueRequest::DeadLetters { group, log, from, count, with_reports } => {
-                let listed = self.dead_letters(&group, log, from, count, with_reports).await?;
-                return Ok(Answer::Queues(QueueAnswer::DeadLetters(listed)));
+                QueueAnswer::DeadLetters(self.dead_letters(&group, log, from, count, with_reports).await?)
             }
             QueueRequest::Manage { queue, stored_by, step } => {
                 return self.manage(queue, stored_by, step).await;
             }
             QueueRequest::Restore { group, log } => {
-                return Ok(Answer::Queues(QueueAnswer::Restored(self.restore(&group, log, &payload).await?)));
+                QueueAnswer::Restored(self.restore(&group, log, &payload).await?)
             }
             QueueRequest::Relink { group, log, copies } => {
-                return Ok(Answer::Queues(QueueAnswer::Relinked(self.relink(&group, log, copies).await?)));
+                QueueAnswer::Relinked(self.relink(&group, log, copies).await?)
             }
             QueueRequest::WriteLetters { log, frees_space, exceeds_limit } => {
-                return self
-                    .records()
-                    .write_letters(log, payload, frees_space, exceeds_limit)
-                    .await
-                    .map(Answer::from);
+                let written = self.records().write_letters(log, payload, frees_space, exceeds_limit).await;
+                return written.map(Answer::from);
             }
             QueueRequest::ReadLetters { log, offsets, with_records } => {
-                return Ok(Answer::Queues(QueueAnswer::Letters(
-                    self.stored_letters(log, offsets, with_records).await?,
-                )));
+                QueueAnswer::Letters(self.stored_letters(log, offsets, with_records).await?)
             }
             QueueRequest::CheckLetters { log, known, offsets } => {
-                return self.check_letters(log, known, offsets).await.map(Answer::Queues);
+                self.check_letters(log, known, offsets).await?
             }
-            QueueRequest::Reserve(reservation) => {
-                return Ok(Answer::Queues(QueueAnswer::Reserved(self.note_reservation(&reservation)?)));
-            }
-            QueueRequest::Take(_) => Err(invalid_request!("Take cannot be forwarded")),
-        };
-        done.map(|()| Answer::Done)
+            QueueRequest::Reserve(reservation) => QueueAnswer::Reserved(self.note_reservation(&reservation)?),
+            QueueRequest::Take(_) => return Err(invalid_request!("Take cannot be forwarded")),
+        }))
     }
 
     /// All settings of a group as this node knows them, also before it exists.

@@ -310,8 +310,7 @@ impl WorkQueues<'_> {
                 let look = queue.clone().and_then(|queue| {
                     let stored_by = place::group_of(&survey.catalogue, log)?;
                     self.context.check_leads(survey.handle, stored_by)?;
-                    let not_ready = || not_ready!("log {log}");
-                    survey.look(QueueKey { log, queue }, stored_by).ok_or_else(not_ready)
+                    survey.look(QueueKey { log, queue }, stored_by).ok_or_else(|| not_ready!("log {log}"))
                 });
                 match look {
                     Ok(look) => looks.push(look),

@@ -25,8 +25,7 @@ impl Records<'_> {
         self.context.check_cluster(Operation::Describe)?;
         let handle = self.context.open()?;
         read_barrier(handle, GroupId::META, self.context.limits().request).await?;
-        let not_ready = || not_ready!("the catalogue");
-        let ArchiveId { cluster, origin } = handle.archive_id().ok_or_else(not_ready)?;
+        let ArchiveId { cluster, origin } = handle.archive_id().ok_or_else(|| not_ready!("the catalogue"))?;
         let (url, catalogue) = (handle.archive_url().map(str::to_owned), handle.catalogue());
         let groups = catalogue
             .groups_in_use()
