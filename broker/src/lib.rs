@@ -33,7 +33,7 @@
 //! | `fairness` | the part of a common budget that one principal may use |
 //! | `place` | which group carries a log; the read barrier of a group |
 //! | `counts`, `limits`, `error` | counters; [`Limits`]; [`BrokerError`] |
-//! | `effects` | time, threads and random numbers |
+//! | `effects`, `mutex` | time, threads and random numbers; a mutex without poisoning |
 //!
 //! Not here: protocols (`tidelog-frontends`).
 #![expect(
@@ -57,6 +57,7 @@ mod forwarding;
 mod groups;
 mod limits;
 mod monitoring;
+mod mutex;
 mod place;
 mod queues;
 mod records;
@@ -91,7 +92,6 @@ pub use channels::lookup::{ChannelRef, FoundChannel};
 pub use channels::settings::{DescribedSetting, NewSettings, SettingChange, SettingSource};
 pub use cluster::ClusterAdmin;
 pub use cluster::leaders::Election;
-pub use cluster::members::Balance;
 pub use cluster::readiness::{Readiness, Recovery, Stage};
 pub use cluster::views::ClusterView;
 pub use context::Context;
@@ -153,9 +153,15 @@ impl Features {
         let access = Arc::new(access::Shared::new(&forwarding));
         let records = Arc::new(records::Shared::new(&own, of_appends, &forwarding, &channels, &transactions));
         let groups = Arc::new(groups::Shared::new(of_groups, &transactions));
-        let leaders = Arc::clone(&forwarding);
-        let queues =
-            Arc::new(queues::Shared::new(&own, leaders, table, members, &channels, &records, &groups));
+        let queues = Arc::new(queues::Shared {
+            channels: Arc::clone(&channels),
+            records: Arc::clone(&records),
+            groups: Arc::clone(&groups),
+            own: Arc::clone(&own),
+            cluster: Arc::<forwarding::Shared>::clone(&forwarding),
+            table,
+            members,
+        });
         let monitoring = Arc::new(monitoring::Shared {
             forwarding: Arc::clone(&forwarding),
             access: Arc::clone(&access),

@@ -10,11 +10,11 @@ use std::time::Duration;
 use tidelog_consensus::core::ProposeError;
 use tidelog_node::placement;
 use tidelog_node::runtime::NodeHandle;
-use tidelog_state::channels::ChannelState;
+use tidelog_state::channels::{Channel, ChannelState};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
 
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 
 /// The group that carries `log`.
 ///
@@ -43,10 +43,23 @@ pub(crate) fn expected_leaders(handle: &NodeHandle) -> BTreeMap<GroupId, NodeId>
     placement::expected_leaders(&handle.catalogue(), &handle.serving_nodes())
 }
 
+/// The node that leads `group`, or one that knows it.
+pub(crate) fn leader_to_ask(handle: &NodeHandle, group: GroupId) -> Option<NodeId> {
+    match handle.status(group) {
+        Some(_) => handle.reported_leader(group),
+        None => expected_leaders(handle).remove(&group),
+    }
+}
+
+/// The channel `name`, unless it is being deleted.
+pub(crate) fn live<'a>(catalogue: &'a Catalogue, name: &str) -> Option<&'a Channel> {
+    catalogue.channel(name).filter(|channel| channel.is_live())
+}
+
 /// The error for a log whose channel the catalogue does not have.
 pub(crate) fn unknown(catalogue: &Catalogue, log: LogId) -> BrokerError {
     if log.generation.get() > 0 && !catalogue.was_minted(log.generation) {
-        return BrokerError::NotReady { what: format!("log {log}, which this node does not know yet,") };
+        return not_ready!("log {log}, which this node does not know yet,");
     }
     match catalogue.successor(log.generation) {
         Some(current) => BrokerError::GenerationMismatch { asked: log.generation, current },

@@ -11,7 +11,6 @@
 //! Not here: connections between nodes (`tidelog_consensus::transport`), and authorities (`tidelog_tls`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidelog_node::runtime::Confirmation;
@@ -27,7 +26,8 @@ use tidelog_wire::ids::{CertificateId, GroupId, NodeId, ReplicaId, TimestampMs};
 use tidelog_wire::protocol::{AccessRequest, Answer, CertificatePurpose, Request};
 
 use super::Access;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request, not_ready};
+use crate::mutex::Mutex;
 
 /// How long the leader waits for the certificates of the other nodes.
 const REPORTS_MAX: Duration = Duration::from_secs(2);
@@ -43,25 +43,19 @@ pub(super) struct Certificates {
     revoking: tokio::sync::Mutex<()>,
 }
 
-impl Certificates {
-    fn connected(&self) -> MutexGuard<'_, BTreeMap<PeerCertificate, usize>> {
-        self.connected.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// Counts one connection until it is dropped.
 struct Counted<'a>(&'a Certificates, &'a PeerCertificate);
 
 impl<'a> Counted<'a> {
     fn new(all: &'a Certificates, peer: &'a PeerCertificate) -> Self {
-        *all.connected().entry(peer.clone()).or_default() += 1;
+        *all.connected.lock().entry(peer.clone()).or_default() += 1;
         Self(all, peer)
     }
 }
 
 impl Drop for Counted<'_> {
     fn drop(&mut self) {
-        let mut connected = self.0.connected();
+        let mut connected = self.0.connected.lock();
         if let Some((peer, count @ 2..)) = connected.remove_entry(self.1) {
             connected.insert(peer, count - 1);
         }
@@ -70,8 +64,7 @@ impl Drop for Counted<'_> {
 
 pub(super) fn check_note(revocation: &Revocation) -> Result<(), BrokerError> {
     if !revocation.is_valid() {
-        let reason = format!("the note must be one line of at most {NOTE_BYTES_MAX} bytes");
-        return Err(BrokerError::InvalidRequest { reason });
+        return Err(invalid_request!("the note must be one line of at most {NOTE_BYTES_MAX} bytes"));
     }
     Ok(())
 }
@@ -118,7 +111,7 @@ impl<'a> Access<'a> {
             kafka.map(|kafka| kafka.own(CertificatePurpose::Kafka)),
             self.shared.admin_certificate.get().map(|admin| admin.own(CertificatePurpose::Admin)),
         ];
-        let connected = self.shared.certificates.connected();
+        let connected = self.shared.certificates.connected.lock();
         Ok(CertificateStatus {
             node: self.context.node(),
             own: own.into_iter().flatten().collect(),
@@ -148,7 +141,7 @@ impl<'a> Access<'a> {
         self.context.check_leads(self.context.open()?, GroupId::META)?;
         let revoking = &self.shared.certificates.revoking;
         let turn = self.context.effects().by(self.context.deadline(), revoking.lock()).await;
-        let turn = turn.ok_or_else(|| BrokerError::NotReady { what: "another revocation".to_owned() })?;
+        let turn = turn.ok_or_else(|| not_ready!("another revocation"))?;
         self.context.confirmed_catalogue(Operation::Alter).await?;
         self.context.check_certificate().map(|()| turn)
     }
@@ -234,9 +227,7 @@ pub(crate) fn judge(
     let mut lost = groups
         .filter(|group| has_majority(catalogue, *group, &before) && !has_majority(catalogue, *group, &after));
     match (lost.next(), silent.first(), holder) {
-        (Some(_), Some(node), _) => {
-            Err(BrokerError::NotReady { what: format!("the certificate of node {node}") })
-        }
+        (Some(_), Some(node), _) => Err(not_ready!("the certificate of node {node}")),
         (Some(group), None, Some(node)) => {
             Err(BrokerError::TakesMajority { id, node, group, others: lost.count() })
         }

@@ -26,7 +26,7 @@
 //! | `describe` | the cluster | see nodes, users, rules and certificates |
 //! | `alter` | the cluster | change them, and everything inside of consumer groups |
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::seeded;
@@ -37,7 +37,7 @@ use tidelog_wire::ids::{CertificateId, GroupId, LogId};
 
 use super::Context;
 use super::rules::Caller;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::fairness::{Budget, InUse, Share, Stored};
 
 impl Context {
@@ -169,7 +169,7 @@ impl Context {
         };
         self.check_certificate()?;
         let catalogue = self.access_catalogue()?;
-        let mut own = own.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut own = own.lock();
         own.follow(catalogue.acls(), principal);
         Ok(own.allow(operation, kind, name))
     }
@@ -243,6 +243,5 @@ impl Context {
 }
 
 fn unconfirmed() -> BrokerError {
-    let what = "the list of users and permissions, which this node cannot confirm with a majority,";
-    BrokerError::NotReady { what: what.to_owned() }
+    not_ready!("the list of users and permissions, which this node cannot confirm with a majority,")
 }

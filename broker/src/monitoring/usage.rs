@@ -36,13 +36,13 @@ use tidelog_wire::protocol::{SAMPLE_SECONDS, TREND_SECONDS, UsageAnswer, UsageRe
 
 use super::{Monitoring, Shared};
 use crate::effects::Effects;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 
 /// Most channels, and most consumer groups, with series of their own, unless the server says otherwise.
 const NAMES_DEFAULT: usize = 1_000;
 
 /// What a node remembers about its use.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Usage {
     channels: channels::Sizes,
     append_times: unread::AppendTimes,
@@ -55,14 +55,7 @@ pub(crate) struct Usage {
 
 impl Usage {
     pub(crate) fn new(effects: &Effects) -> Self {
-        Self {
-            channels: channels::Sizes::default(),
-            append_times: unread::AppendTimes::default(),
-            lags: lag::Lags::default(),
-            queues: queues::Measures::default(),
-            history: history::History::new(effects.now()),
-            names_max: OnceLock::new(),
-        }
+        Self { history: history::History::new(effects.now()), ..Self::default() }
     }
 
     /// Most channels, and most consumer groups, with series of their own.
@@ -125,7 +118,7 @@ impl Monitoring<'_> {
             }
             UsageRequest::NodeQueues { with_ages } => {
                 let all = Box::pin(own.own_queues(handle, with_ages)).await;
-                let missing = || BrokerError::NotReady { what: "the state of the queues".to_owned() };
+                let missing = || not_ready!("the state of the queues");
                 UsageAnswer::NodeQueues(queues::node_part(all.as_ref().as_ref().ok_or_else(missing)?))
             }
         })

@@ -46,7 +46,7 @@ use super::space::Space;
 use super::table::Running;
 use super::{Shared, WorkQueues};
 use crate::effects::{Deadline, Effects};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::place;
 
 /// Most jobs that wait for one queue, and most jobs of one round.
@@ -65,7 +65,7 @@ const CACHED_MIN: usize = 4;
 impl WorkQueues<'_> {
     /// Passes a job to the task of a queue, which is started if necessary. The caller has checked the permission.
     pub(super) fn send_job(self, key: QueueKey, group: GroupId, job: Job) {
-        let mut running = self.shared.table.running();
+        let mut running = self.shared.table.running.lock();
         let task = running.entry(key).or_insert_with(|| {
             let (inbox, jobs) = mpsc::channel(JOBS_MAX);
             let task = Task { shared: Arc::clone(self.shared), key, group, inbox: inbox.clone() };
@@ -73,9 +73,7 @@ impl WorkQueues<'_> {
             Running { inbox, last_error: None }
         });
         if let Err(refused) = task.inbox.try_send(job) {
-            refused
-                .into_inner()
-                .fail(&BrokerError::NotReady { what: format!("the busy queue of log {}", key.log) });
+            refused.into_inner().fail(&not_ready!("the busy queue of log {}", key.log));
         }
     }
 
@@ -190,18 +188,18 @@ impl Task {
                 .fold(effects.after(if result.is_ok() { TICK } else { PAUSE }), Deadline::min);
             if !is_needed {
                 // Under the lock, so that no job arrives in between.
-                let mut running = self.shared.table.running();
+                let mut running = self.shared.table.running.lock();
                 if inbox.is_empty() {
                     running.remove(&self.key);
                     return;
                 }
             }
         }
-        self.shared.table.running().remove(&self.key);
+        self.shared.table.running.lock().remove(&self.key);
     }
 
     fn not_ready(&self) -> BrokerError {
-        BrokerError::NotReady { what: format!("the queue of log {}", self.key.log) }
+        not_ready!("the queue of log {}", self.key.log)
     }
 
     fn stored(&self, handle: &NodeHandle) -> Result<SharedQueues, BrokerError> {
@@ -265,7 +263,7 @@ impl Task {
         }
         let mut queue = queue.unwrap_or_else(|| Queue::at(first, now.wall));
         queue.progress.tenant = tenant_of(&handle.catalogue(), *key);
-        let sessions = self.shared.table.sessions();
+        let sessions = self.shared.table.sessions.lock();
         let exists = |holder| matches!(holder, Holder::Worker(_)) || sessions.contains(&holder);
         Ok(QueueLeader {
             task: self.clone(),
@@ -378,7 +376,7 @@ impl QueueLeader {
         self.begin_copies(now);
         let of_letters = self.letter_error.clone().map(|text| (StuckCause::DeadLetters, text));
         let last_error = of_letters.or_else(|| Some((StuckCause::Unreadable, self.read_error.clone()?)));
-        table.running().entry(self.task.key).and_modify(|running| running.last_error = last_error);
+        table.running.lock().entry(self.task.key).and_modify(|running| running.last_error = last_error);
         Ok(())
     }
 
@@ -464,10 +462,9 @@ impl QueueLeader {
         &mut self,
         Settling { offsets, action, starts, compacted }: Settling,
     ) -> Result<Settled, BrokerError> {
-        let not_ready = |what: &str| BrokerError::NotReady { what: what.to_owned() };
         let awaits_letters = self.state.awaits_letters(&offsets);
         if awaits_letters && self.letter_error.is_none() {
-            return Err(not_ready("a record whose dead letter is being written"));
+            return Err(not_ready!("a record whose dead letter is being written"));
         }
         let settled = self.state.settle(offsets, &compacted, action, |(log, offset)| {
             starts.get(&log).is_none_or(|start| offset >= *start)
@@ -475,7 +472,7 @@ impl QueueLeader {
         if awaits_letters && settled.is_some() {
             self.letters_round = None;
         }
-        settled.ok_or_else(|| not_ready("space for so many unfinished records"))
+        settled.ok_or_else(|| not_ready!("space for so many unfinished records"))
     }
 
     /// Proposes the decisions of this round. Returns the queue's time to wake before them.
@@ -740,7 +737,7 @@ async fn read_spans(
         while from < end {
             let page = queues.read_page(log, settings.isolation, from, Access::Sequential).await?;
             if page.next <= from {
-                return Err(BrokerError::NotReady { what: format!("offset {from} of log {log}") });
+                return Err(not_ready!("offset {from} of log {log}"));
             }
             let records = page.records.iter().map(|(record, _)| record).filter(|record| record.offset < end);
             records

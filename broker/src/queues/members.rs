@@ -6,7 +6,7 @@
 //! time for that, the coordinator does not claim to know them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_node::runtime::NodeHandle;
@@ -26,9 +26,10 @@ use super::WorkQueues;
 use super::leader::serving_term;
 use super::requests::active;
 use crate::channels::Channels;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::fairness::{Budget, Budgets, Share};
 use crate::groups::ClientInfo;
+use crate::mutex::Mutex;
 
 /// Members send a heartbeat this often.
 const HEARTBEAT_MS: i32 = 1_000;
@@ -74,10 +75,6 @@ impl Members {
         Self { groups: Mutex::default(), leading: Mutex::default(), budget }
     }
 
-    fn groups(&self) -> MutexGuard<'_, BTreeMap<String, BTreeMap<String, Member>>> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Notes the raft groups that this node leads. Removes silent members, and the groups of other coordinators.
     pub(super) fn advance(
         &self,
@@ -86,13 +83,13 @@ impl Members {
         now: Duration,
         session: Duration,
     ) {
-        let mut leading = self.leading.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leading = self.leading.lock();
         let since = |group, term| {
             leading.get(group).filter(|(known, _)| known == term).map_or(now, |(_, since)| *since)
         };
         *leading = led.iter().map(|(group, term)| (*group, (*term, since(group, term)))).collect();
         let catalogue = handle.catalogue();
-        self.groups().retain(|name, members| {
+        self.groups.lock().retain(|name, members| {
             members.retain(|_, member| now < member.heard.saturating_add(session));
             !members.is_empty()
                 && catalogue.coordinator_group(name).is_some_and(|group| leading.contains_key(&group))
@@ -101,7 +98,7 @@ impl Members {
 
     /// The number of members that this node has heard of.
     pub(crate) fn count(&self, group: &str) -> usize {
-        self.groups().get(group).map_or(0, BTreeMap::len)
+        self.groups.lock().get(group).map_or(0, BTreeMap::len)
     }
 }
 
@@ -110,7 +107,7 @@ impl WorkQueues<'_> {
     pub(super) fn coordinate(self, operation: Operation, name: &str) -> Result<(GroupId, Term), BrokerError> {
         self.check_group(operation, name)?;
         let handle = self.context.open()?;
-        let lost = || BrokerError::NotReady { what: "a raft group for share groups".to_owned() };
+        let lost = || not_ready!("a raft group for share groups");
         let group = handle.catalogue().coordinator_group(name).ok_or_else(lost)?;
         Ok((group, serving_term(handle, group)?))
     }
@@ -119,13 +116,11 @@ impl WorkQueues<'_> {
     pub(super) fn members(self, name: &str) -> Result<Vec<ListedMember>, BrokerError> {
         let (group, term) = self.coordinate(Operation::Describe, name)?;
         let (all, now) = (&self.shared.members, self.context.effects().now());
-        let since = all.leading.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied();
+        let since = all.leading.lock().get(&group).copied();
         if self.context.is_cut_off()
             || !since.is_some_and(|(known, since)| known == term && now >= since.saturating_add(KNOWN_AFTER))
         {
-            return Err(BrokerError::NotReady {
-                what: "the list of members, which a new coordinator collects,".to_owned(),
-            });
+            return Err(not_ready!("the list of members, which a new coordinator collects,"));
         }
         let describe = |(id, member): (&String, &Member)| {
             let described = DescribedShareMember {
@@ -138,7 +133,7 @@ impl WorkQueues<'_> {
             };
             (described, Arc::clone(&member.names))
         };
-        Ok(all.groups().get(name).into_iter().flatten().map(describe).collect())
+        Ok(all.groups.lock().get(name).into_iter().flatten().map(describe).collect())
     }
 
     /// As [`WorkQueues::members`], but a new coordinator waits until it knows them.
@@ -220,23 +215,22 @@ impl WorkQueues<'_> {
             ..Default::default()
         };
         if epoch == LEAVES {
-            all.groups().get_mut(&name).map(|members| members.remove(&id));
+            all.groups.lock().get_mut(&name).map(|members| members.remove(&id));
             return Ok(Some(response));
         }
         if !(1..=TEXT_BYTES_MAX).contains(&id.len())
             || epoch < 0
             || named.as_ref().is_some_and(|names| names.len() > GROUP_SUBSCRIPTIONS_MAX)
         {
-            let reason = format!(
+            return Err(invalid_request!(
                 "a member has an id of 1 to {TEXT_BYTES_MAX} bytes, and at most {GROUP_SUBSCRIPTIONS_MAX} topics"
-            );
-            return Err(BrokerError::InvalidRequest { reason });
+            ));
         }
         let is_full = named.is_some();
         let named = named.map(|names| {
             Arc::new(names.into_iter().filter(|name| Channels::is_channel_name(name)).collect())
         });
-        let known = || all.groups().get(&name)?.get(&id).map(|member| Arc::clone(&member.names));
+        let known = || all.groups.lock().get(&name)?.get(&id).map(|member| Arc::clone(&member.names));
         let Some(names): Option<Arc<BTreeSet<String>>> = named.or_else(known) else { return Ok(None) };
         for channel in names.iter() {
             self.context.check_channel(Operation::Read, channel)?;
@@ -269,7 +263,7 @@ impl WorkQueues<'_> {
 
     /// Adds or replaces a member. Returns its epoch, which rises with each change of its partitions.
     fn store(self, group: String, id: String, mut member: Member) -> Result<i32, BrokerError> {
-        let mut groups = self.shared.members.groups();
+        let mut groups = self.shared.members.groups.lock();
         let members = groups.entry(group.clone()).or_default();
         let (epoch, is_same, rack) = match members.remove(&id) {
             Some(known) => (known.epoch.max(member.epoch), known.assigned == member.assigned, known.rack),

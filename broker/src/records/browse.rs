@@ -24,8 +24,8 @@ use tidelog_wire::records::Record;
 
 use super::Records;
 use super::committed::Isolation;
-use super::fetch::{Fetched, ResponseBudget};
-use crate::error::BrokerError;
+use super::fetch::{Fetched, NoBudget};
+use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::fairness::FairPermit;
 
 /// Requests that run at once. Each holds one fetch, and one decompressed batch.
@@ -48,33 +48,23 @@ impl Records<'_> {
     ///
     /// The page may end early, also without a record. Then [`Browsed::next`] is below the high watermark. It also
     /// ends before a range that cannot be read, and the request for the next page fails.
-    pub async fn browse(self, request: BrowseRequest) -> Result<Browsed, BrokerError> {
-        self.browse_with(request, Isolation::Uncommitted).await
-    }
-
-    /// As [`Records::browse`]. A page of committed records has the last stable offset as its high watermark.
-    pub(crate) async fn browse_with(
-        self,
-        request: BrowseRequest,
-        isolation: Isolation,
-    ) -> Result<Browsed, BrokerError> {
+    /// A page of committed records has the last stable offset as its high watermark.
+    pub async fn browse(self, request: BrowseRequest, isolation: Isolation) -> Result<Browsed, BrokerError> {
         let BrowseRequest { log, from, count, search } = request;
         self.context.check_log(Operation::Read, log)?;
         if !(1..=BROWSED_RECORDS_MAX).contains(&count)
             || search.as_ref().is_some_and(|bytes| bytes.len() > SEARCH_BYTES_MAX)
         {
-            let reason = format!(
+            return Err(invalid_request!(
                 "a page has 1 to {BROWSED_RECORDS_MAX} records, and a search at most {SEARCH_BYTES_MAX} bytes"
-            );
-            return Err(BrokerError::InvalidRequest { reason });
+            ));
         }
         let found = self.first_page(log, from, count, isolation).await?;
         if found.next >= found.high_watermark {
             return Ok(found);
         }
-        let Some(turn) = self.context.turn(&self.shared.browsing, self.context.deadline()).await else {
-            return Err(BrokerError::NotReady { what: "a thread for browsing".to_owned() });
-        };
+        let turn = self.context.turn(&self.shared.browsing, self.context.deadline()).await;
+        let turn = turn.ok_or_else(|| not_ready!("a thread for browsing"))?;
         let search = search.map(|bytes| Box::new(Finder::new(&bytes).into_owned()));
         let count = narrow(count.into());
         self.fill(log, Page { found, isolation, count, search, decoded_bytes: 0, _turn: turn }).await
@@ -114,7 +104,8 @@ impl Records<'_> {
                 max_wait_ms: 0,
                 any_replica: false,
             };
-            let fetched = match Box::pin(self.fetch_with(&request, page.isolation, &mut WithinTurn)).await {
+            // The limit of requests bounds the memory already.
+            let fetched = match Box::pin(self.fetch(&request, page.isolation, &mut NoBudget)).await {
                 Ok(fetched) => fetched,
                 // Retention or a trim has just removed the first records.
                 Err(BrokerError::OffsetOutOfRange { start, .. }) if is_first && start > offset => {
@@ -138,15 +129,6 @@ impl Records<'_> {
         }
         Ok(page.found)
     }
-}
-
-/// The limit of requests bounds the memory already.
-struct WithinTurn;
-
-impl ResponseBudget for WithinTurn {
-    async fn grow(&mut self, _: usize) {}
-
-    fn shrink(&mut self, _: usize) {}
 }
 
 /// A page that is being filled.

@@ -19,7 +19,6 @@
 //! Otherwise it drops the batch, and waits until the budget covers the largest one.
 
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,7 +41,7 @@ use tokio::sync::Notify;
 use super::Records;
 use super::committed::{Hidden, Isolation};
 use crate::effects::{Deadline, Later};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::place;
 
 /// Memory for responses that each connection has for itself: one batch of Kafka's largest default size.
@@ -80,6 +79,15 @@ pub trait ResponseBudget: Send {
     fn shrink(&mut self, bytes: usize);
 }
 
+/// For a caller that bounds the memory of its reads itself.
+pub(crate) struct NoBudget;
+
+impl ResponseBudget for NoBudget {
+    async fn grow(&mut self, _: usize) {}
+
+    fn shrink(&mut self, _: usize) {}
+}
+
 /// What to read from one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogFetch {
@@ -111,15 +119,6 @@ impl Records<'_> {
     ///
     /// Waits for `request.min_bytes`, at most `request.max_wait_ms` and the limit of this node.
     pub async fn fetch(
-        self,
-        request: &FetchRequest,
-        budget: &mut impl ResponseBudget,
-    ) -> Result<Fetched, BrokerError> {
-        self.fetch_with(request, Isolation::Uncommitted, budget).await
-    }
-
-    /// As [`Records::fetch`], which returns the batches of all transactions.
-    pub async fn fetch_with(
         self,
         request: &FetchRequest,
         isolation: Isolation,
@@ -213,7 +212,7 @@ impl Records<'_> {
         let may_lag = self.check_fetch(request, checks).await?;
         let open = || {
             let open = checks.handle.readers().reader_with_marks(log);
-            open.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })
+            open.ok_or_else(|| not_ready!("log {log}"))
         };
         let (mut reader, mut marks) = open()?;
         if asked > reader.end() && !may_lag {
@@ -422,7 +421,7 @@ impl Records<'_> {
             () = budget.grow(bytes) => None,
             () = self.context.stopped() => Some(BrokerError::from(ProposeError::Stopping)),
             () = self.context.effects().sleep_until(give_up_at) => {
-                Some(BrokerError::NotReady { what: "memory for the response".to_owned() })
+                Some(not_ready!("memory for the response"))
             }
         };
         if let Some(error) = error {
@@ -453,7 +452,7 @@ impl Records<'_> {
             gathering
         };
         self.context.effects().blocking(reading).await.unwrap_or_else(|error| {
-            let lost = || Err(BrokerError::NotReady { what: format!("a thread for reading ({error})") });
+            let lost = || Err(not_ready!("a thread for reading ({error})"));
             let parts = std::iter::repeat_with(lost).take(count).collect();
             Gathering { parts, bytes: 0, bytes_max, full: true }
         })

@@ -33,7 +33,7 @@ use super::retries::{Attempt, Order, Retries};
 use super::{Records, RecordsHandle, unanswered};
 use crate::channels::lookup::ChannelRef;
 use crate::effects::{Deadline, Later};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, invalid_request};
 use crate::fairness::Share;
 use crate::transactions::Protocol;
 use crate::transactions::coordinator::Writer;
@@ -159,17 +159,9 @@ impl ProducePipeline {
     ///
     /// With more than 16 batches, the call itself waits for space in the client's share of the node's queue.
     /// Complete each call before the next one, and the returned futures in the same order.
+    /// Before the first batch of a transaction in a log, it waits for the transaction coordinator. So later batches
+    /// of the connection wait, too.
     pub async fn produce(
-        self: &Arc<Self>,
-        batches: Vec<PartitionBatch<'_>>,
-        within: Duration,
-    ) -> Later<Vec<Produced>> {
-        self.produce_in(None, batches, within).await
-    }
-
-    /// As [`ProducePipeline::produce`], for a request that may have a transactional id. Before the first batch of a
-    /// transaction in a log, it waits for the transaction coordinator. So later batches of the connection wait, too.
-    pub async fn produce_in(
         self: &Arc<Self>,
         transaction: Option<InTransaction<'_>>,
         batches: Vec<PartitionBatch<'_>>,
@@ -289,8 +281,7 @@ impl ProducePipeline {
         match (log, &batch.refusal) {
             (Err(error), _) => Route::Refuse(None, error),
             (Ok(log), _) if !seen.insert(log) => {
-                let reason = "a partition appears twice in the request".to_owned();
-                Route::Refuse(Some(log), BrokerError::InvalidRequest { reason })
+                Route::Refuse(Some(log), invalid_request!("a partition appears twice in the request"))
             }
             (Ok(log), Some(refusal)) => Route::Refuse(Some(log), refusal.clone()),
             (Ok(log), None) if self.records().takes_batches(log) => Route::Verify(log),

@@ -21,7 +21,7 @@ use tidelog_state::transactions::{
     TransactionState, Transactional,
 };
 use tidelog_wire::fields::Field as _;
-use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch, ProducerId, RaftIndex};
+use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex};
 use tidelog_wire::records::TransactionEnd;
 
 use super::calls::{Call, Protocol, Reply};
@@ -30,7 +30,7 @@ use super::late_batches::Exemptions;
 use super::late_offsets::LastFinished;
 use super::peers::{self, Peers};
 use crate::effects::{Deadline, Effects};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::place::{self, read_barrier};
 
 /// Longest time for one call. A slow one delays the others in its RPC.
@@ -87,14 +87,6 @@ impl TransactionCoordinator {
         deadline.0.saturating_sub(self.effects.now())
     }
 
-    /// The node that leads `group`, or one that knows it.
-    pub(super) fn leader(&self, group: GroupId) -> Option<NodeId> {
-        match self.node.status(group) {
-            Some(_) => self.node.reported_leader(group),
-            None => place::expected_leaders(&self.node).remove(&group),
-        }
-    }
-
     /// The coordinator of `id`. `None` if no producer has ever used one of the ids with its [`coordinator_name`].
     pub(super) async fn coordinator_group(
         &self,
@@ -104,7 +96,7 @@ impl TransactionCoordinator {
         let name = coordinator_name(id);
         let claimed = || self.node.catalogue().claim(&name).map(|claim| claim.group);
         if claimed().is_none() && !self.node.confirm_catalogue(self.left(deadline)).await {
-            return Err(BrokerError::NotReady { what: "the catalogue".to_owned() });
+            return Err(not_ready!("the catalogue"));
         }
         Ok(claimed())
     }
@@ -173,7 +165,7 @@ impl TransactionCoordinator {
         let is_alive =
             |group: &GroupId| self.node.status(*group).is_some_and(|status| status.leader.is_some());
         if !others.iter().all(is_alive) && !self.node.confirm_catalogue(self.left(deadline)).await {
-            return Err(BrokerError::NotReady { what: "the catalogue".to_owned() });
+            return Err(not_ready!("the catalogue"));
         }
         let Some(lost) = others.into_iter().find(|group| self.is_lost(*group)) else { return Ok(()) };
         let (spare, time) = (Some(self.mint(deadline).await?), self.node.stamp(coordinator_group)?);
@@ -225,7 +217,7 @@ impl TransactionCoordinator {
             Ok(Outcome::ProducerMinted(producer)) => Ok(producer),
             Ok(Outcome::Refused(refusal)) => Err((&refusal).into()),
             // The error would name the leader of the meta group, which is not where the client has to go.
-            Ok(_) | Err(_) => Err(BrokerError::NotReady { what: "a new producer id".to_owned() }),
+            Ok(_) | Err(_) => Err(not_ready!("a new producer id")),
         }
     }
 
@@ -288,7 +280,7 @@ impl TransactionCoordinator {
             {
                 return Some(Reply::Past);
             }
-            let reply = match named.take().or_else(|| self.leader(group)) {
+            let reply = match named.take().or_else(|| place::leader_to_ask(&self.node, group)) {
                 Some(here) if here == self.node.identity().node => self.serve(group, call.clone()).await,
                 Some(to) => {
                     let sent = self.peers.send(&self.node, to, group, call);
@@ -479,9 +471,7 @@ impl TransactionCoordinator {
                 Some(Reply::Refused(refusal)) => return Err(refusal.into()),
                 Some(Reply::Past) => return Err(TransactionRefusal::UnknownProducer.into()),
                 _ => {
-                    return Err(BrokerError::NotReady {
-                        what: format!("group {coordinator_group}, the home of the transaction,"),
-                    });
+                    return Err(not_ready!("group {coordinator_group}, the home of the transaction,"));
                 }
             };
             let may_have_forgotten = |group: &GroupId| {

@@ -5,7 +5,6 @@
 //! connection has a [`TransactionSession`] with the number that it has seen, and the coordinator ends only that transaction.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tidelog_state::command::MetaCommand;
 use tidelog_state::groups::coordinator_name;
@@ -23,7 +22,8 @@ use super::coordinator::TransactionCoordinator;
 use super::ends::Cause;
 use super::late_offsets::LateOffsets;
 use crate::effects::Deadline;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
+use crate::mutex::Mutex;
 use crate::place;
 
 /// Most transactional ids that a connection remembers.
@@ -38,15 +38,11 @@ pub struct TransactionSession {
 
 impl TransactionSession {
     fn note(&self, id: &str, number: u64) {
-        let mut seen = self.lock();
+        let mut seen = self.seen.lock();
         if seen.len() >= SEEN_MAX && !seen.contains_key(id) {
             seen.pop_first();
         }
         seen.insert(id.to_owned(), number);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -61,7 +57,7 @@ impl<'a> Transactions<'a> {
     pub fn coordinator_of(self, id: &str) -> Result<NodeId, BrokerError> {
         let coordinator = self.check_transaction(Operation::Describe, id)?;
         let group = coordinator.node.catalogue().coordinator_group(&coordinator_name(id));
-        group.and_then(|group| coordinator.leader(group)).ok_or_else(no_coordinator)
+        group.and_then(|group| place::leader_to_ask(&coordinator.node, group)).ok_or_else(no_coordinator)
     }
 
     /// Begins a new run of the producer of `id`, and fences all earlier ones. Their open transaction is aborted in all
@@ -123,7 +119,7 @@ impl<'a> Transactions<'a> {
                 format!("the consumer group has {} bytes, allowed are 1 to {TEXT_BYTES_MAX}", name.len());
             return Err(BrokerError::InvalidRequest { reason });
         }
-        let not_ready = || BrokerError::NotReady { what: "the coordinator of the consumer group".to_owned() };
+        let not_ready = || not_ready!("the coordinator of the consumer group");
         // With an old catalogue, the transaction could name another raft group than the one that gets the offsets.
         let is_current = node.catalogue().claim(name).is_some()
             || node.confirm_catalogue(self.context.limits().request).await;
@@ -147,7 +143,7 @@ impl<'a> Transactions<'a> {
         let deadline = self.context.deadline();
         let (coordinator, group) = self.locate(Operation::Write, id, deadline).await?;
         let rule = match protocol {
-            Protocol::Old => EndRule::ByNumber(session.lock().get(id).copied()),
+            Protocol::Old => EndRule::ByNumber(session.seen.lock().get(id).copied()),
             Protocol::New => EndRule::ByEpoch,
         };
         let time = coordinator.node.stamp(group)?;
@@ -208,8 +204,8 @@ impl<'a> Transactions<'a> {
         }
         let coordinator =
             self.context.open()?.catalogue().has_transactions().then(|| self.shared.coordinator.get());
-        let what = || "the support for transactions, which needs all nodes upgraded,".to_owned();
-        coordinator.flatten().ok_or_else(|| BrokerError::NotReady { what: what() })
+        let not_ready = || not_ready!("the support for transactions, which needs all nodes upgraded,");
+        coordinator.flatten().ok_or_else(not_ready)
     }
 }
 
@@ -231,5 +227,5 @@ async fn claim_coordinator(
 }
 
 fn no_coordinator() -> BrokerError {
-    BrokerError::NotReady { what: "the coordinator of the transactional id".to_owned() }
+    not_ready!("the coordinator of the transactional id")
 }
