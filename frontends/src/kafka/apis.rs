@@ -37,30 +37,33 @@ use super::connection::{Broken, Client, Reply};
 use super::throttling::{self, Admission};
 use crate::budget::ResponseBudget;
 
-/// The APIs that the node serves and advertises, besides those of `groups`, `management`, `share` and `transactions`. A
-/// request of another API closes the connection, as in Kafka.
-const SERVED: &[ApiKey] = &[
-    ApiKey::Produce,
-    ApiKey::Fetch,
-    ApiKey::ListOffsets,
-    ApiKey::Metadata,
-    ApiKey::ApiVersions,
-    ApiKey::CreateTopics,
-    ApiKey::SaslHandshake,
-    ApiKey::SaslAuthenticate,
-    ApiKey::DeleteTopics,
-    ApiKey::InitProducerId,
-    ApiKey::OffsetForLeaderEpoch,
-    ApiKey::DeleteRecords,
-    ApiKey::DescribeConfigs,
-    ApiKey::AlterConfigs,
-    ApiKey::DescribeLogDirs,
-    ApiKey::CreatePartitions,
-    ApiKey::IncrementalAlterConfigs,
-    ApiKey::DescribeCluster,
-    ApiKey::ListConfigResources,
-    ApiKey::DescribeTopicPartitions,
-];
+/// The APIs with record batches, which [`begin`] answers itself. The node also serves and advertises those in the tables
+/// of [`answers`]. A request of another API closes the connection, as in Kafka.
+const WITH_BATCHES: &[ApiKey] = &[ApiKey::Produce, ApiKey::Fetch, ApiKey::ShareFetch];
+
+/// Declares a table of APIs: the list `APIS`, and the function `answer`, which returns `None` for any other API. Each
+/// row has an API, a name for its request, and its response.
+macro_rules! answers {
+    (
+        $(#[$doc:meta])*
+        async fn answer($($parameter:ident: $type:ty),+ $(,)?) {
+            $(let $name:ident = $value:expr;)*
+            match $request:ident { $($api:ident($asked:pat) => $response:expr,)+ }
+        }
+    ) => {
+        pub(super) const APIS: &[ApiKey] = &[$(ApiKey::$api),+];
+
+        $(#[$doc])*
+        pub(super) async fn answer($($parameter: $type),+) -> Option<Response> {
+            $(let $name = $value;)*
+            match $request {
+                $(Request::$api($asked) => Some(Response::$api($response)),)+
+                _ => None,
+            }
+        }
+    };
+}
+pub(super) use answers;
 
 /// The requests that a client may send before it has logged in.
 pub(super) const BEFORE_LOGIN: [ApiKey; 3] =
@@ -136,7 +139,7 @@ pub(super) async fn begin(
             return reply(&header, &Response::ShareFetch(response), budget);
         }
         // Boxed, so that each fetch need not copy the largest state of any request.
-        match Box::pin(answer(&client, &header, request)).await {
+        match Box::pin(dispatch(&client, &header, request)).await {
             Some(response) => reply(&header, &response, None),
             None => Reply::Close(DecodeError::Unsupported { api: api.number(), version }.into()),
         }
@@ -202,88 +205,67 @@ fn reply(header: &RequestHeader, response: &Response, budget: Option<ResponseBud
     Reply::Send(parts, budget)
 }
 
-/// Answers every request without record batches. `None` if the API is not served.
-#[expect(clippy::wildcard_enum_match_arm, reason = "only the listed APIs are served")]
-async fn answer(client: &Client, header: &RequestHeader, request: Request) -> Option<Response> {
-    let (broker, version) = (&client.broker, header.version);
-    Some(match request {
-        Request::ApiVersions(request) => {
-            client.introduce(&request.client_software_name);
-            Response::ApiVersions(api_versions(broker, version))
+answers! {
+    /// Answers the requests that no other table has.
+    async fn answer(client: &Client, version: i16, request: Request) {
+        let broker = &client.broker;
+        match request {
+            ApiVersions(asked) => {
+                client.introduce(&asked.client_software_name);
+                api_versions(broker, version)
+            },
+            Metadata(asked) => metadata::answer(client, version, asked).await,
+            DescribeCluster(asked) => describe_cluster::answer(client, &asked),
+            ListOffsets(asked) => list_offsets::answer(broker, version, asked).await,
+            OffsetForLeaderEpoch(asked) => offset_for_leader_epoch::answer(broker, asked).await,
+            InitProducerId(asked) => init_producer_id::answer(broker, version, &asked).await,
+            CreateTopics(asked) => create_topics::answer(broker, &client.shared.settings, asked).await,
+            DeleteTopics(asked) => delete_topics::answer(broker, version, asked).await,
+            CreatePartitions(asked) => create_partitions::answer(broker, asked).await,
+            DeleteRecords(asked) => delete_records::answer(broker, asked).await,
+            DescribeConfigs(asked) => configs::describe(client, asked).await,
+            AlterConfigs(asked) => configs::replace(broker, asked).await,
+            IncrementalAlterConfigs(asked) => configs::alter(broker, asked).await,
+            DescribeLogDirs(asked) => describe_log_dirs::answer(broker, asked).await,
+            ListConfigResources(asked) => configs::list(client, version, &asked).await,
+            DescribeTopicPartitions(asked) => describe_topic_partitions::answer(client, asked).await,
+            // The client has logged in, or the listener has no passwords.
+            SaslHandshake(_) => SaslHandshakeResponse {
+                error_code: ErrorCode::ILLEGAL_SASL_STATE,
+                ..SaslHandshakeResponse::default()
+            },
+            SaslAuthenticate(_) => SaslAuthenticateResponse {
+                error_code: ErrorCode::ILLEGAL_SASL_STATE,
+                error_message: Some("this listener needs no password, or the client has logged in".to_owned()),
+                ..SaslAuthenticateResponse::default()
+            },
         }
-        Request::Metadata(request) => Response::Metadata(metadata::answer(client, version, request).await),
-        Request::DescribeCluster(request) => {
-            Response::DescribeCluster(describe_cluster::answer(client, &request))
-        }
-        Request::ListOffsets(request) => {
-            Response::ListOffsets(list_offsets::answer(broker, version, request).await)
-        }
-        Request::OffsetForLeaderEpoch(request) => {
-            Response::OffsetForLeaderEpoch(offset_for_leader_epoch::answer(broker, request).await)
-        }
-        Request::InitProducerId(request) => {
-            Response::InitProducerId(init_producer_id::answer(broker, version, &request).await)
-        }
-        Request::CreateTopics(request) => {
-            Response::CreateTopics(create_topics::answer(broker, &client.shared.settings, request).await)
-        }
-        Request::DeleteTopics(request) => {
-            Response::DeleteTopics(delete_topics::answer(broker, version, request).await)
-        }
-        Request::CreatePartitions(request) => {
-            Response::CreatePartitions(create_partitions::answer(broker, request).await)
-        }
-        Request::DeleteRecords(request) => {
-            Response::DeleteRecords(delete_records::answer(broker, request).await)
-        }
-        Request::DescribeConfigs(request) => {
-            Response::DescribeConfigs(configs::describe(client, request).await)
-        }
-        Request::AlterConfigs(request) => Response::AlterConfigs(configs::replace(broker, request).await),
-        Request::IncrementalAlterConfigs(request) => {
-            Response::IncrementalAlterConfigs(configs::alter(broker, request).await)
-        }
-        Request::DescribeLogDirs(request) => {
-            Response::DescribeLogDirs(describe_log_dirs::answer(broker, request).await)
-        }
-        Request::ListConfigResources(request) => {
-            Response::ListConfigResources(configs::list(client, version, &request).await)
-        }
-        Request::DescribeTopicPartitions(request) => {
-            Response::DescribeTopicPartitions(describe_topic_partitions::answer(client, request).await)
-        }
-        other if management::APIS.contains(&other.api()) => {
-            return Box::pin(management::answer(broker, other)).await;
-        }
-        other if transactions::APIS.contains(&other.api()) => {
-            return Box::pin(transactions::answer(broker, &client.transactions, version, other)).await;
-        }
-        // The client has logged in, or the listener has no passwords.
-        Request::SaslHandshake(_) => Response::SaslHandshake(SaslHandshakeResponse {
-            error_code: ErrorCode::ILLEGAL_SASL_STATE,
-            ..SaslHandshakeResponse::default()
-        }),
-        Request::SaslAuthenticate(_) => Response::SaslAuthenticate(SaslAuthenticateResponse {
-            error_code: ErrorCode::ILLEGAL_SASL_STATE,
-            error_message: Some("this listener needs no password, or the client has logged in".to_owned()),
-            ..SaslAuthenticateResponse::default()
-        }),
-        other => return answer_about_groups(client, header, other).await,
-    })
+    }
 }
 
-async fn answer_about_groups(client: &Client, header: &RequestHeader, request: Request) -> Option<Response> {
+/// Passes a request without record batches to the table that has its API. `None` if the API is not served.
+async fn dispatch(client: &Client, header: &RequestHeader, request: Request) -> Option<Response> {
+    let (broker, api, version) = (&client.broker, request.api(), header.version);
+    if APIS.contains(&api) {
+        return Box::pin(answer(client, version, request)).await;
+    }
+    if management::APIS.contains(&api) {
+        return Box::pin(management::answer(broker, request)).await;
+    }
+    if transactions::APIS.contains(&api) {
+        return Box::pin(transactions::answer(broker, &client.transactions, version, request)).await;
+    }
     let host = format!("/{}", client.from.ip());
     let address_of = |node| brokers::address_of(client, node);
     let info = ClientInfo { id: header.client_id.as_deref().unwrap_or_default(), host: &host };
-    if share::APIS.contains(&request.api()) {
+    if share::APIS.contains(&api) {
         return Box::pin(share::answer(client, request, info)).await;
     }
-    groups::answer(&client.broker, header.version, request, info, address_of).await
+    groups::answer(broker, version, request, info, address_of).await
 }
 
 fn is_served(api: ApiKey) -> bool {
-    [SERVED, groups::APIS, management::APIS, share::APIS, transactions::APIS]
+    [WITH_BATCHES, APIS, groups::APIS, management::APIS, share::APIS, transactions::APIS]
         .iter()
         .any(|apis| apis.contains(&api))
 }
@@ -313,7 +295,7 @@ mod tests {
         assert_eq!(finalized_features, [], "it does not know the other nodes yet");
         let others =
             groups::APIS.len() + management::APIS.len() + share::APIS.len() + transactions::APIS.len();
-        assert_eq!(advertised.len(), SERVED.len() + others);
+        assert_eq!(advertised.len(), WITH_BATCHES.len() + APIS.len() + others);
         assert!(advertised.is_sorted_by_key(|api| api.api_key));
         assert_eq!(advertised.first().map(|api| (api.api_key, api.min_version)), Some((0, 0)));
         assert_eq!(api_versions(&starting, 99).error_code, ErrorCode::UNSUPPORTED_VERSION);

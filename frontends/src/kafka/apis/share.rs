@@ -15,37 +15,24 @@ use tidelog_wire::kafka::{
 use crate::kafka::connection::Client;
 use crate::kafka::errors::{Refused, of_share_group};
 
-pub(super) const APIS: &[ApiKey] = &[
-    ApiKey::ShareGroupHeartbeat,
-    ApiKey::ShareGroupDescribe,
-    ApiKey::ShareFetch,
-    ApiKey::ShareAcknowledge,
-    ApiKey::DescribeShareGroupOffsets,
-    ApiKey::AlterShareGroupOffsets,
-    ApiKey::DeleteShareGroupOffsets,
-];
-
 /// The answer to a request that has failed waits this long, because some clients repeat it at once.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// Most bytes of topics and partitions in one description of groups. Each member has all partitions of its topics.
 const ASSIGNED_BYTES_MAX: usize = 16 << 20;
 
-/// Answers a request of [`APIS`] other than a fetch, or returns `None`.
-#[expect(clippy::wildcard_enum_match_arm, reason = "all other requests are not about share groups")]
-pub(super) async fn answer(client: &Client, request: Request, info: ClientInfo<'_>) -> Option<Response> {
-    use {Request as Q, Response as R};
-    let broker = &client.broker;
-    Some(match request {
-        Q::ShareGroupHeartbeat(asked) => R::ShareGroupHeartbeat(heartbeat(broker, asked, info).await),
-        Q::ShareGroupDescribe(asked) => R::ShareGroupDescribe(describe(broker, asked).await),
-        Q::ShareAcknowledge(asked) => R::ShareAcknowledge(fetch::acknowledge(client, asked).await),
-        Q::DescribeShareGroupOffsets(asked) => {
-            R::DescribeShareGroupOffsets(offsets::describe(broker, asked).await)
+super::answers! {
+    /// Answers a request about share groups, other than a fetch.
+    async fn answer(client: &Client, request: Request, info: ClientInfo<'_>) {
+        let broker = &client.broker;
+        match request {
+            ShareGroupHeartbeat(asked) => heartbeat(broker, asked, info).await,
+            ShareGroupDescribe(asked) => describe(broker, asked).await,
+            ShareAcknowledge(asked) => fetch::acknowledge(client, asked).await,
+            DescribeShareGroupOffsets(asked) => offsets::describe(broker, asked).await,
+            AlterShareGroupOffsets(asked) => offsets::alter(broker, asked).await,
+            DeleteShareGroupOffsets(asked) => offsets::delete(broker, asked).await,
         }
-        Q::AlterShareGroupOffsets(asked) => R::AlterShareGroupOffsets(offsets::alter(broker, asked).await),
-        Q::DeleteShareGroupOffsets(asked) => R::DeleteShareGroupOffsets(offsets::delete(broker, asked).await),
-        _ => return None,
-    })
+    }
 }
 
 async fn heartbeat(

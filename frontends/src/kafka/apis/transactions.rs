@@ -20,16 +20,6 @@ use tidelog_wire::records::TransactionEnd;
 
 use crate::kafka::errors::{self, Knows};
 
-pub(super) const APIS: &[ApiKey] = &[
-    ApiKey::AddPartitionsToTxn,
-    ApiKey::AddOffsetsToTxn,
-    ApiKey::EndTxn,
-    ApiKey::TxnOffsetCommit,
-    ApiKey::DescribeProducers,
-    ApiKey::DescribeTransactions,
-    ApiKey::ListTransactions,
-];
-
 /// Kafka's name of the feature, and its level with the protocol of KIP-890.
 const FEATURE: (&str, i16) = ("transaction.version", 2);
 /// First version of `EndTxn` and of `TxnOffsetCommit` with that protocol.
@@ -39,27 +29,19 @@ const FENCED_FROM: i16 = 2;
 /// First version of these and of `TxnOffsetCommit` with [`ErrorCode::TRANSACTION_ABORTABLE`].
 const ABORTABLE_FROM: i16 = 4;
 
-/// Answers a request of [`APIS`], or returns `None`. `session` is that of the connection.
-#[expect(clippy::wildcard_enum_match_arm, reason = "all other requests are not about transactions")]
-pub(super) async fn answer(
-    broker: &Broker,
-    session: &TransactionSession,
-    version: i16,
-    request: Request,
-) -> Option<Response> {
-    use {Request as Q, Response as R};
-    Some(match request {
-        Q::AddPartitionsToTxn(asked) => {
-            R::AddPartitionsToTxn(add_partitions::answer(broker, session, knows(version), asked).await)
+super::answers! {
+    /// `session` is that of the connection.
+    async fn answer(broker: &Broker, session: &TransactionSession, version: i16, request: Request) {
+        match request {
+            AddPartitionsToTxn(asked) => add_partitions::answer(broker, session, knows(version), asked).await,
+            AddOffsetsToTxn(asked) => add_offsets(broker, session, version, &asked).await,
+            EndTxn(asked) => end(broker, session, version, &asked).await,
+            TxnOffsetCommit(asked) => stage_offsets(broker, session, version, asked).await,
+            DescribeProducers(asked) => describe_producers::answer(broker, asked).await,
+            DescribeTransactions(asked) => tools::describe(broker, asked).await,
+            ListTransactions(asked) => tools::list(broker, asked).await,
         }
-        Q::AddOffsetsToTxn(asked) => R::AddOffsetsToTxn(add_offsets(broker, session, version, &asked).await),
-        Q::EndTxn(asked) => R::EndTxn(end(broker, session, version, &asked).await),
-        Q::TxnOffsetCommit(asked) => R::TxnOffsetCommit(stage_offsets(broker, session, version, asked).await),
-        Q::DescribeProducers(asked) => R::DescribeProducers(describe_producers::answer(broker, asked).await),
-        Q::DescribeTransactions(asked) => R::DescribeTransactions(tools::describe(broker, asked).await),
-        Q::ListTransactions(asked) => R::ListTransactions(tools::list(broker, asked).await),
-        _ => return None,
-    })
+    }
 }
 
 /// Tells a client that this node has the new protocol, and that it may use it once all nodes have it.
