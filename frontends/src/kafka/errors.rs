@@ -125,6 +125,15 @@ pub(super) fn fields(result: Result<(), Refused>) -> (ErrorCode, Option<String>)
     result.map_or_else(|(code, message)| (code, Some(message)), |()| (ErrorCode::NONE, None))
 }
 
+/// A response of this type that has only the code and the message of a [`Refused`].
+macro_rules! refusal {
+    ($response:ident, $refused:expr) => {{
+        let (error_code, message) = $refused;
+        $response { error_code, error_message: Some(message), ..Default::default() }
+    }};
+}
+pub(super) use refusal;
+
 /// The code and the message for settings that cannot be read or changed.
 pub(super) fn of_settings(error: &BrokerError) -> Refused {
     match error {

@@ -44,12 +44,7 @@ pub(super) async fn answer(
         let result = new.and_then(|new| Ok((created.next().unwrap_or_else(no_result)?, new)));
         match result {
             Ok((created, (new, settings))) => describe_created(broker, created.uuid, new, &settings),
-            Err((error_code, message)) => CreatableTopicResult {
-                name,
-                error_code,
-                error_message: Some(message),
-                ..CreatableTopicResult::default()
-            },
+            Err(refused) => CreatableTopicResult { name, ..errors::refusal!(CreatableTopicResult, refused) },
         }
     });
     CreateTopicsResponse { topics: topics.collect(), ..CreateTopicsResponse::default() }

@@ -6,17 +6,14 @@ use tidelog_wire::kafka::{
 
 use crate::kafka::brokers::{controller, serving};
 use crate::kafka::connection::Client;
+use crate::kafka::errors::refusal;
 
 /// `endpoint_type` of brokers. Clients of controllers are not served.
 const BROKERS: i8 = 1;
 
 pub(super) fn answer(client: &Client, request: &DescribeClusterRequest) -> DescribeClusterResponse {
     let broker = &client.broker;
-    let failed = |error_code, message| DescribeClusterResponse {
-        error_code,
-        error_message: Some(message),
-        ..DescribeClusterResponse::default()
-    };
+    let failed = |code, message| refusal!(DescribeClusterResponse, (code, message));
     if request.endpoint_type != BROKERS {
         let message = "this node serves clients of brokers (endpoint type 1) only";
         return failed(ErrorCode::INVALID_REQUEST, message.to_owned());

@@ -13,7 +13,7 @@ use tidelog_wire::kafka::{
 };
 
 use crate::kafka::connection::Client;
-use crate::kafka::errors::{Refused, of_share_group};
+use crate::kafka::errors::{Refused, of_share_group, refusal};
 
 /// The answer to a request that has failed waits this long, because some clients repeat it at once.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
@@ -50,11 +50,7 @@ async fn heartbeat(
     if ![ErrorCode::UNKNOWN_MEMBER_ID, ErrorCode::NOT_COORDINATOR].contains(&error_code) {
         tokio::time::sleep(ERROR_PAUSE).await;
     }
-    ShareGroupHeartbeatResponse {
-        error_code,
-        error_message: Some(message),
-        ..ShareGroupHeartbeatResponse::default()
-    }
+    refusal!(ShareGroupHeartbeatResponse, (error_code, message))
 }
 
 async fn describe(broker: &Broker, request: ShareGroupDescribeRequest) -> ShareGroupDescribeResponse {
@@ -83,12 +79,7 @@ async fn describe(broker: &Broker, request: ShareGroupDescribeRequest) -> ShareG
                     ..DescribedShareGroup::default()
                 }
             }
-            Err((error_code, message)) => DescribedShareGroup {
-                group_id,
-                error_code,
-                error_message: Some(message),
-                ..DescribedShareGroup::default()
-            },
+            Err(refused) => DescribedShareGroup { group_id, ..refusal!(DescribedShareGroup, refused) },
         }
     };
     // Each group once. Otherwise a small request could have an answer of any size.

@@ -36,9 +36,7 @@ pub(super) async fn describe(broker: &Broker, request: DescribeAclsRequest) -> D
     };
     let rules = match rules(broker).await.and_then(|rules| bindings::check_filter(&filter).map(|()| rules)) {
         Ok(rules) => rules,
-        Err((error_code, message)) => {
-            return DescribeAclsResponse { error_code, error_message: Some(message), ..Default::default() };
-        }
+        Err(refused) => return errors::refusal!(DescribeAclsResponse, refused),
     };
     let mut found: BTreeMap<Pattern, Vec<AclDescription>> = BTreeMap::new();
     for shown in rules.into_iter().map(Shown::of) {
@@ -89,8 +87,7 @@ pub(super) async fn delete(broker: &Broker, request: DeleteAclsRequest) -> Delet
 }
 
 fn failed(refused: Refused) -> DeleteAclsFilterResult {
-    let (error_code, error_message) = errors::fields(Err(refused));
-    DeleteAclsFilterResult { error_code, error_message, matching_acls: Vec::new() }
+    errors::refusal!(DeleteAclsFilterResult, refused)
 }
 
 /// A binding is in the result of the first filter that matches it, or a small request could have an answer of any size.

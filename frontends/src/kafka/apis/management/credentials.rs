@@ -43,10 +43,7 @@ pub(super) async fn describe(
 ) -> DescribeUserScramCredentialsResponse {
     let users = match users(broker).await {
         Ok(users) => users,
-        Err((error_code, message)) => {
-            let error_message = Some(message);
-            return DescribeUserScramCredentialsResponse { error_code, error_message, ..Default::default() };
-        }
+        Err(refused) => return errors::refusal!(DescribeUserScramCredentialsResponse, refused),
     };
     let mut asked: BTreeMap<String, usize> = BTreeMap::new();
     for user in request.users.into_iter().flatten() {

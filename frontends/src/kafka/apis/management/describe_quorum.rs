@@ -20,11 +20,9 @@ const TOPIC: &str = "__cluster_metadata";
 const LISTENER: &str = "PEER";
 
 pub(super) async fn answer(broker: &Broker, request: &DescribeQuorumRequest) -> DescribeQuorumResponse {
-    describe(broker, request).await.unwrap_or_else(|(error_code, message)| DescribeQuorumResponse {
-        error_code,
-        error_message: Some(message),
-        ..Default::default()
-    })
+    describe(broker, request)
+        .await
+        .unwrap_or_else(|refused| errors::refusal!(DescribeQuorumResponse, refused))
 }
 
 async fn describe(

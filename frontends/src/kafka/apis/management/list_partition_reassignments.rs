@@ -21,11 +21,7 @@ pub(super) async fn answer(
 ) -> ListPartitionReassignmentsResponse {
     match list(broker, request).await {
         Ok(topics) => ListPartitionReassignmentsResponse { topics, ..Default::default() },
-        Err((error_code, message)) => ListPartitionReassignmentsResponse {
-            error_code,
-            error_message: Some(message),
-            ..Default::default()
-        },
+        Err(refused) => errors::refusal!(ListPartitionReassignmentsResponse, refused),
     }
 }
 

@@ -41,9 +41,7 @@ pub(super) async fn describe(
     let quotas = broker.access().quotas().await.map_err(|error| errors::of_cluster(&error));
     match quotas.and_then(|quotas| selected(&quotas, request)) {
         Ok(entries) => DescribeClientQuotasResponse { entries: Some(entries), ..Default::default() },
-        Err((error_code, message)) => {
-            DescribeClientQuotasResponse { error_code, error_message: Some(message), ..Default::default() }
-        }
+        Err(refused) => errors::refusal!(DescribeClientQuotasResponse, refused),
     }
 }
 

@@ -26,7 +26,7 @@ use super::ERROR_PAUSE;
 use crate::budget::ResponseBudget;
 use crate::kafka::brokers::{endpoints, leader_hint};
 use crate::kafka::connection::Client;
-use crate::kafka::errors::{Refused, of_queue};
+use crate::kafka::errors::{Refused, of_queue, refusal};
 use crate::kafka::partitions::offset;
 use crate::kafka::sessions::FAILED_MAX;
 use crate::kafka::share_sessions::{CLOSE, OPEN, ShareSession};
@@ -133,13 +133,7 @@ pub(super) async fn acknowledge(
     });
     let (group, lock, session) = match resumed {
         Ok(resumed) => resumed,
-        Err((error_code, message)) => {
-            return ShareAcknowledgeResponse {
-                error_code,
-                error_message: Some(message),
-                ..ShareAcknowledgeResponse::default()
-            };
-        }
+        Err(refused) => return refusal!(ShareAcknowledgeResponse, refused),
     };
     let acknowledging =
         begin(broker, group, &session.worker, &request.topics, &mut broker.queues().pending());

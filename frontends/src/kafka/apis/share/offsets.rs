@@ -15,7 +15,7 @@ use tidelog_wire::kafka::{
 use tidelog_wire::protocol::{QueueInfo, ShareGroupInfo};
 
 use super::unknown_group;
-use crate::kafka::errors::{self, of_any, of_share_group};
+use crate::kafka::errors::{self, Refused, of_any, of_share_group};
 use crate::kafka::partitions::offset;
 
 pub(super) async fn describe(
@@ -127,11 +127,7 @@ pub(super) async fn delete(
     request: DeleteShareGroupOffsetsRequest,
 ) -> DeleteShareGroupOffsetsResponse {
     let (mut responses, group) = (Vec::new(), &request.group_id);
-    let failed = |(error_code, message)| DeleteShareGroupOffsetsResponse {
-        error_code,
-        error_message: Some(message),
-        ..Default::default()
-    };
+    let failed = |refused: Refused| errors::refusal!(DeleteShareGroupOffsetsResponse, refused);
     let existed = broker.catch_up_catalogue().await && broker.queues().exists(group);
     for topic_name in request.topics.into_iter().map(|topic| topic.topic_name).collect::<BTreeSet<_>>() {
         let deleted = broker.queues().delete(group, Some(&topic_name)).await;
