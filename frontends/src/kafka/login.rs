@@ -159,6 +159,7 @@ impl Login {
 }
 
 /// Lets the client log in, and returns the user.
+#[expect(clippy::wildcard_enum_match_arm, reason = "`BEFORE_LOGIN` has no other request")]
 pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     arrival: &Arrival,
     read: &mut FrameReader<R>,
@@ -179,23 +180,27 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         let frame = read.body(bytes, None).await?;
         shared.broker.counts().kafka_requests.inc();
         let header = decode_header(&frame).map_err(Broken::from)?;
-        match allowed(&header, frame)? {
-            Allowed::Versions(named) => {
-                *software = named;
+        // Before the decoder sees the request.
+        if !apis::BEFORE_LOGIN.contains(&header.api) {
+            return Err(Broken::BeforeLogin.into());
+        }
+        match decode_request(frame).map_err(Broken::from)? {
+            Request::ApiVersions(request) => {
+                *software = request.client_software_name;
                 let versions = apis::api_versions(&shared.broker, header.version);
                 send(out, &header, &Response::ApiVersions(versions)).await?;
             }
-            Allowed::Handshake(request) => {
+            Request::SaslHandshake(request) => {
                 let (response, chosen) = login.choose(&offered, header.version, &request);
                 send(out, &header, &Response::SaslHandshake(response)).await?;
                 login = chosen.map_err(End::Denied)?;
             }
-            Allowed::Message(message) => {
+            Request::SaslAuthenticate(request) => {
                 if matches!(login, Login::Chosen(_)) {
                     // Another node may have added the user a moment ago.
                     knows_all_users = shared.broker.catch_up_catalogue().await;
                 }
-                let next = login.next(&users, &shared.hashing, random, &message).await;
+                let next = login.next(&users, &shared.hashing, random, &request.auth_bytes.0).await;
                 // The node may know removed users and old passwords.
                 if shared.broker.is_cut_off() {
                     return Err(Broken::CutOff.into());
@@ -218,31 +223,10 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                     }
                 }
             }
+            _ => return Err(Broken::BeforeLogin.into()),
         }
     }
     Err(Broken::LongLogin.into())
-}
-
-/// A request that a client may send before it has logged in.
-enum Allowed {
-    /// With the name of the client's software.
-    Versions(String),
-    Handshake(SaslHandshakeRequest),
-    Message(Bytes),
-}
-
-/// Decodes the request only if it is allowed.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the list has no other request")]
-fn allowed(header: &RequestHeader, frame: Bytes) -> Result<Allowed, Broken> {
-    if !apis::BEFORE_LOGIN.contains(&header.api) {
-        return Err(Broken::BeforeLogin);
-    }
-    match decode_request(frame)? {
-        Request::ApiVersions(request) => Ok(Allowed::Versions(request.client_software_name)),
-        Request::SaslHandshake(request) => Ok(Allowed::Handshake(request)),
-        Request::SaslAuthenticate(request) => Ok(Allowed::Message(request.auth_bytes.0)),
-        _ => Err(Broken::BeforeLogin),
-    }
 }
 
 async fn send<W: AsyncWrite + Unpin>(

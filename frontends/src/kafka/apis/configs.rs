@@ -50,19 +50,15 @@ pub(super) async fn describe(client: &Client, request: DescribeConfigsRequest) -
         }
         let DescribeConfigsResource { resource_type, resource_name, configuration_keys } = resource;
         let found = match resource_type {
-            TOPIC => {
-                let settings = broker.channels().settings(&resource_name);
-                settings
-                    .map(|settings| settings.into_iter().map(|one| of_topic(one, is_documented)).collect())
-                    .map_err(|error| errors::of_settings(&error))
-            }
+            TOPIC => match broker.channels().settings(&resource_name) {
+                Ok(settings) => Ok(settings.into_iter().map(|one| of_topic(one, is_documented)).collect()),
+                Err(error) => Err(errors::of_settings(&error)),
+            },
             BROKER => of_broker(client, &resource_name),
-            GROUP => {
-                let settings = broker.queues().settings(&resource_name);
-                settings
-                    .map(|settings| settings.into_iter().map(of_group).collect())
-                    .map_err(|error| errors::of_settings(&error))
-            }
+            GROUP => match broker.queues().settings(&resource_name) {
+                Ok(settings) => Ok(settings.into_iter().map(of_group).collect()),
+                Err(error) => Err(errors::of_settings(&error)),
+            },
             other => Err((ErrorCode::INVALID_REQUEST, format!("no settings of resource type {other}"))),
         };
         let (error_code, error_message) = errors::fields(found.as_ref().map(drop).map_err(Clone::clone));

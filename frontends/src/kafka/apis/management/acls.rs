@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use tidelog_broker::Broker;
-use tidelog_wire::access::Acl;
+use tidelog_wire::access::{Acl, Operation};
 use tidelog_wire::kafka::{
     AclCreation, AclCreationResult, AclDescription, CreateAclsRequest, CreateAclsResponse, DeleteAclsFilter,
     DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
@@ -61,7 +61,7 @@ pub(super) async fn create(broker: &Broker, request: CreateAclsRequest) -> Creat
 }
 
 async fn create_all(broker: &Broker, creations: &[AclCreation]) -> Result<Vec<Result<(), Refused>>, Refused> {
-    let mut changes = Changes::begin(broker)?;
+    let mut changes = Changes::begin(broker, Operation::Alter)?;
     let known = rules(broker).await?;
     let known: BTreeMap<_, _> =
         known.iter().map(|rule| ((&rule.principal, &rule.resource), &rule.operations)).collect();
@@ -95,7 +95,7 @@ async fn delete_all(
     broker: &Broker,
     filters: &[DeleteAclsFilter],
 ) -> Result<Vec<DeleteAclsFilterResult>, Refused> {
-    let mut changes = Changes::begin(broker)?;
+    let mut changes = Changes::begin(broker, Operation::Alter)?;
     let mut left: Vec<Shown> = rules(broker).await?.into_iter().map(Shown::of).collect();
     let mut results = Vec::with_capacity(filters.len());
     for filter in filters {

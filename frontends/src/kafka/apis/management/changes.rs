@@ -19,13 +19,8 @@ pub(super) struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    /// Fails unless the client may change users and rules.
-    pub(super) fn begin(broker: &'a Broker) -> Result<Self, Refused> {
-        Self::begin_with(broker, Operation::Alter)
-    }
-
     /// Fails unless the client has this permission on the cluster.
-    pub(super) fn begin_with(broker: &'a Broker, operation: Operation) -> Result<Self, Refused> {
+    pub(super) fn begin(broker: &'a Broker, operation: Operation) -> Result<Self, Refused> {
         broker.check(operation, ResourceKind::Cluster, "").map_err(|error| errors::of_cluster(&error))?;
         Ok(Self { broker, ended: None })
     }

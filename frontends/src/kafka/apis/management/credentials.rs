@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 
 use tidelog_broker::Broker;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
-use tidelog_wire::access::{KeysChange, KeysChanges, Principal, SALT_BYTES};
+use tidelog_wire::access::{KeysChange, KeysChanges, Operation, Principal, SALT_BYTES};
 use tidelog_wire::kafka::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, AlterUserScramCredentialsResult,
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
@@ -88,7 +88,7 @@ pub(super) async fn alter(
     for upsertion in request.upsertions {
         wanted.entry(upsertion.name.clone()).or_default().push((upsertion.mechanism, Some(upsertion)));
     }
-    let mut begun = match Changes::begin(broker) {
+    let mut begun = match Changes::begin(broker, Operation::Alter) {
         Ok(changes) => users(broker).await.map(|users| (changes, users)),
         Err(refused) => Err(refused),
     };

@@ -109,7 +109,7 @@ fn entry(entity: &Entity, rates: Rates) -> QuotaEntry {
 
 pub(super) async fn alter(broker: &Broker, request: AlterClientQuotasRequest) -> AlterClientQuotasResponse {
     let dry_run = request.validate_only;
-    let mut begun = Changes::begin_with(broker, Operation::AlterConfigs);
+    let mut begun = Changes::begin(broker, Operation::AlterConfigs);
     let mut entries = Vec::with_capacity(request.entries.len());
     for alteration in request.entries {
         let result = match (&mut begun, change(&alteration)) {
