@@ -43,7 +43,7 @@ use tidelog_tls::HostCredentials;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::{FrontEnd, StartError};
+use crate::StartError;
 use caller::WithoutLogin;
 use logins::Logins;
 use operations::BackupStore;
@@ -181,10 +181,9 @@ impl AdminFrontEnd {
             tokio::spawn(listener::serve(listener, tls, router, async { drop(stopped.await) }).boxed());
         Ok(Self { stop, task, worker })
     }
-}
 
-impl FrontEnd for AdminFrontEnd {
-    async fn stop(self, within: Duration) {
+    /// Refuses new requests, answers those under way, and completes within `within`.
+    pub(crate) async fn stop(self, within: Duration) {
         let Self { stop, mut task, worker } = self;
         drop(stop);
         if tokio::time::timeout(within, &mut task).await.is_err() {

@@ -51,6 +51,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::StartError;
 use crate::budget::{RequestBudget, TotalBudget};
 use crate::connections::Connections;
 use crate::listeners::{ListenerName, Security};
@@ -58,7 +59,6 @@ use crate::log_lines::Lines;
 use crate::login_limiter::{LoginLimiter, LoginPermit};
 use crate::native::NativeLimits;
 use crate::thread_shares::ThreadShares;
-use crate::{FrontEnd, StartError};
 
 /// Pause while no connection can be accepted, for example because the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -212,10 +212,9 @@ impl KafkaFrontEnd {
             );
         }
     }
-}
 
-impl FrontEnd for KafkaFrontEnd {
-    async fn stop(self, within: Duration) {
+    /// Refuses new requests, answers those under way, and completes within `within`.
+    pub(crate) async fn stop(self, within: Duration) {
         let Self { shared, mut accepting } = self;
         shared.finishing.send_replace(true);
         let ended = async { while accepting.join_next().await.is_some() {} };

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! # How to add a protocol
-//! A front-end implements [`FrontEnd`] and translates one protocol into calls of [`Broker`]. It
+//! A front-end translates one protocol into calls of [`Broker`]. It
 //! needs no knowledge of raft, and no other folder changes. [`native`] is a complete example: its
 //! `requests` module is one match from requests to calls.
 //!
@@ -64,7 +64,8 @@
 //! - Ask a [`Meter`](tidelog_broker::Meter) before you read a batch or begin a fetch. [`Broker::call`] does that itself.
 //! - Take the memory of each request from the node's [`RequestBudget`](budget::RequestBudget).
 //! - Run each request in the [`ThreadShare`](thread_shares::ThreadShare) of its principal.
-//! - Answer everything that is under way when [`FrontEnd::stop`] is called.
+//! - In `stop`, refuse new requests, answer those under way, and complete in the given time. The server has called
+//!   [`begin_stop`](tidelog_broker::Context::begin_stop) before, so no request waits for records that may never come.
 //!
 //! [`server`] starts and stops the whole node.
 //!
@@ -110,7 +111,6 @@ mod thread_shares;
 use std::io;
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use config::{ConfigError, Invocation};
 #[cfg(doc)]
@@ -149,14 +149,6 @@ pub fn run() -> ExitCode {
             ExitCode::from(EXIT_CONFIGURATION)
         }
     }
-}
-
-/// One protocol that a node serves. It serves from its creation on, which needs a tokio runtime.
-pub(crate) trait FrontEnd {
-    /// Refuses new requests, answers those under way, and completes within `within`. The server has
-    /// called [`begin_stop`](tidelog_broker::Context::begin_stop) before, so no request
-    /// waits for records that may never come.
-    async fn stop(self, within: Duration);
 }
 
 /// A front-end did not start.

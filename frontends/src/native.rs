@@ -41,10 +41,10 @@ use tidelog_wire::protocol::{CLOSE_CODE_CERTIFICATE, FrameLimits};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::StartError;
 use crate::budget::{RequestBudget, TotalBudget};
 use crate::connections::Connections;
 use crate::thread_shares::ThreadShares;
-use crate::{FrontEnd, StartError};
 use tidelog_broker::Broker;
 
 /// Longest time without traffic before a connection is closed.
@@ -177,30 +177,9 @@ impl NativeFrontEnd {
         let accepting = tokio::spawn(accept(endpoint.clone(), Arc::clone(&shared)).boxed());
         Ok(Self { endpoint, shared, accepting })
     }
-}
 
-fn open(socket: UdpSocket, credentials: &Credentials) -> io::Result<Endpoint> {
-    let mut config = tidelog_tls::server_config(credentials, Protocol::Native).map_err(io::Error::other)?;
-    config.transport_config(Arc::new(transport()));
-    let endpoint = tidelog_tls::endpoint_config(credentials);
-    Endpoint::new(endpoint, Some(config), socket, Arc::new(quinn::TokioRuntime))
-}
-
-fn transport() -> TransportConfig {
-    let mut transport = tidelog_tls::transport_config();
-    transport
-        .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_MS))))
-        .keep_alive_interval(Some(KEEP_ALIVE))
-        .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
-        .max_concurrent_uni_streams(VarInt::from_u32(0))
-        .datagram_receive_buffer_size(None)
-        .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
-        .receive_window(VarInt::from_u32(READER_WINDOW_BYTES));
-    transport
-}
-
-impl FrontEnd for NativeFrontEnd {
-    async fn stop(self, within: Duration) {
+    /// Refuses new requests, answers those under way, and completes within `within`.
+    pub(crate) async fn stop(self, within: Duration) {
         let Self { endpoint, shared, accepting } = self;
         let deadline = tokio::time::Instant::now() + within;
         // New connections are refused. Existing ones get all their responses.
@@ -224,6 +203,26 @@ impl FrontEnd for NativeFrontEnd {
         let farewell = deadline.min(tokio::time::Instant::now() + FAREWELL);
         drop(tokio::time::timeout_at(farewell, endpoint.wait_idle()).await);
     }
+}
+
+fn open(socket: UdpSocket, credentials: &Credentials) -> io::Result<Endpoint> {
+    let mut config = tidelog_tls::server_config(credentials, Protocol::Native).map_err(io::Error::other)?;
+    config.transport_config(Arc::new(transport()));
+    let endpoint = tidelog_tls::endpoint_config(credentials);
+    Endpoint::new(endpoint, Some(config), socket, Arc::new(quinn::TokioRuntime))
+}
+
+fn transport() -> TransportConfig {
+    let mut transport = tidelog_tls::transport_config();
+    transport
+        .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_MS))))
+        .keep_alive_interval(Some(KEEP_ALIVE))
+        .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
+        .max_concurrent_uni_streams(VarInt::from_u32(0))
+        .datagram_receive_buffer_size(None)
+        .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
+        .receive_window(VarInt::from_u32(READER_WINDOW_BYTES));
+    transport
 }
 
 /// Accepts connections until the endpoint is closed.

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tidelog_archive::remote;
 use tidelog_consensus::raft_log::open_engine_log;
@@ -37,7 +38,6 @@ use tidelog_tls::{Credentials, HostCredentials};
 use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId};
 use tokio::task::JoinHandle;
 
-use super::admin::Http;
 use super::credentials::{self, PemPaths};
 use super::directory;
 use super::error::ServerError;
@@ -47,8 +47,8 @@ use super::profile::ProfileWriter;
 use super::renewal::{Renewal, Renewed};
 use super::signals::{self, EndSignals};
 use super::systemd::{Phase, Systemd};
-use super::{access, limits, logs, notices};
-use crate::FrontEnd;
+use super::{access, admin, limits, logs, notices};
+use crate::admin::AdminFrontEnd;
 use crate::config::{Configuration, Endpoints, Settings, StartMode};
 use crate::kafka::KafkaFrontEnd;
 use crate::native::NativeFrontEnd;
@@ -149,7 +149,7 @@ fn raise_open_files() {
 struct Serving {
     broker: Arc<Broker>,
     handle: NodeHandle,
-    admin: Http,
+    admin: Vec<AdminFrontEnd>,
     native: NativeFrontEnd,
     kafka: Option<KafkaFrontEnd>,
     /// Renews certificates.
@@ -306,7 +306,7 @@ async fn start(
     );
     let broker = Arc::new(broker);
     broker.access().attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
-    let admin = Http::start(&broker, configuration, &endpoints, http, prepared.admin_credentials.clone())?;
+    let admin = admin::start(&broker, configuration, &endpoints, http, prepared.admin_credentials.clone())?;
 
     let config = node_config(configuration, &prepared, &endpoints, metrics)?;
     systemd.enter(Phase::Recovering(Arc::downgrade(&broker)));
@@ -429,7 +429,7 @@ async fn stop(serving: Serving) {
         }
     };
     tokio::join!(serving.native.stop(DRAIN_MAX), kafka);
-    serving.admin.stop(DRAIN_MAX).await;
+    join_all(serving.admin.into_iter().map(|admin| admin.stop(DRAIN_MAX))).await;
 }
 
 fn node_config(
