@@ -66,33 +66,17 @@ const READER_WINDOW_BYTES: u32 = 256 << 10;
 const FRAME_BYTES_MAX: usize =
     8 + FrameLimits::REQUESTS.header_bytes_max + FrameLimits::REQUESTS.payload_bytes_max;
 
-/// The code with which this node closes a connection. The text beside it is for people.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CloseCode {
-    /// The client violated the protocol.
-    Protocol,
-    /// The node is stopping. The client should use another node.
-    Stopping,
-    /// No hello arrived in time, the node is not ready yet, or the principal has its share of the connections.
-    NotGreeted,
-    /// The client did not read its responses, or held memory for a request without progress.
-    Stalled,
-    /// The client's certificate is revoked, or its authority is no longer trusted.
-    Certificate,
-}
-
-impl CloseCode {
-    /// The code on the wire.
-    pub(crate) const fn number(self) -> u32 {
-        match self {
-            Self::Protocol => 1,
-            Self::Stopping => 2,
-            Self::NotGreeted => 3,
-            Self::Stalled => 4,
-            Self::Certificate => CLOSE_CODE_CERTIFICATE,
-        }
-    }
-}
+// The codes with which this node closes a connection. The text beside a code is for people.
+/// The client violated the protocol.
+const CLOSE_PROTOCOL: VarInt = VarInt::from_u32(1);
+/// The node is stopping. The client should use another node.
+const CLOSE_STOPPING: VarInt = VarInt::from_u32(2);
+/// No hello arrived in time, the node is not ready yet, or the principal has its share of the connections.
+const CLOSE_NOT_GREETED: VarInt = VarInt::from_u32(3);
+/// The client did not read its responses, or held memory for a request without progress.
+const CLOSE_STALLED: VarInt = VarInt::from_u32(4);
+/// The client's certificate is revoked, or its authority is no longer trusted.
+const CLOSE_CERTIFICATE: VarInt = VarInt::from_u32(CLOSE_CODE_CERTIFICATE);
 
 /// Limits for connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -195,8 +179,7 @@ impl NativeFrontEnd {
         if tokio::time::timeout_at(deadline, acknowledged).await.is_err() {
             tracing::warn!("some clients did not read their last responses in time and are disconnected");
         }
-        let code = VarInt::from_u32(CloseCode::Stopping.number());
-        endpoint.close(code, b"this node is stopping: use another one");
+        endpoint.close(CLOSE_STOPPING, b"this node is stopping: use another one");
         accepting.abort();
         // Gives the clients a moment to receive the close. Otherwise they notice it by a
         // timeout. A client that has ended without a close would delay the stop by seconds.

@@ -3,13 +3,13 @@
 //! | the client sends | the node |
 //! |---|---|
 //! | no certificate, one of another authority, or another ALPN | fails the TLS handshake, and counts the connection as refused |
-//! | a certificate that is revoked, or whose authority is dropped, at any time | closes with [`CloseCode::Certificate`] and the error as text |
-//! | no hello within [`NativeLimits::hello`](super::NativeLimits::hello) | closes the connection with [`CloseCode::NotGreeted`] |
-//! | a certificate whose holder has its share of the connections | closes with [`CloseCode::NotGreeted`] and the reason as text |
-//! | other bytes than a hello | closes with [`CloseCode::Protocol`] and the error as text |
-//! | a hello without a common version | answers with its own versions, then closes with [`CloseCode::Protocol`] |
-//! | a frame with impossible lengths | closes with [`CloseCode::Protocol`] and the error as text |
-//! | a request that holds memory without progress | closes with [`CloseCode::Stalled`] |
+//! | a certificate that is revoked, or whose authority is dropped, at any time | closes with [`CLOSE_CERTIFICATE`] and the error as text |
+//! | no hello within [`NativeLimits::hello`](super::NativeLimits::hello) | closes the connection with [`CLOSE_NOT_GREETED`] |
+//! | a certificate whose holder has its share of the connections | closes with [`CLOSE_NOT_GREETED`] and the reason as text |
+//! | other bytes than a hello | closes with [`CLOSE_PROTOCOL`] and the error as text |
+//! | a hello without a common version | answers with its own versions, then closes with [`CLOSE_PROTOCOL`] |
+//! | a frame with impossible lengths | closes with [`CLOSE_PROTOCOL`] and the error as text |
+//! | a request that holds memory without progress | closes with [`CLOSE_STALLED`] |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +27,10 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::stream::{self, FrameReader, StreamEnd};
-use super::{CloseCode, FRAME_BYTES_MAX, Shared, WRITER_WINDOW_BYTES};
+use super::{
+    CLOSE_CERTIFICATE, CLOSE_NOT_GREETED, CLOSE_PROTOCOL, CLOSE_STALLED, FRAME_BYTES_MAX, Shared,
+    WRITER_WINDOW_BYTES,
+};
 use crate::budget::{ConnectionBudget, ConnectionRequests};
 use crate::thread_shares::ThreadShare;
 use tidelog_broker::{Broker, Meter, Principal};
@@ -121,7 +124,7 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
             Ok(found) => found,
             Err(error) => {
                 counts.connections_refused.inc();
-                return close(&connection, CloseCode::Protocol, &error.to_string());
+                return close(&connection, CLOSE_PROTOCOL, &error.to_string());
             }
         };
     let peer = Arc::new(Peer::new(connection.clone(), &holder, certificate.id, Arc::clone(&shared)));
@@ -129,7 +132,7 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
         Ok(share) => share,
         Err(error) => {
             counts.connections_refused.inc();
-            return close(&connection, CloseCode::NotGreeted, &error.to_string());
+            return close(&connection, CLOSE_NOT_GREETED, &error.to_string());
         }
     };
     counts.connections_opened.inc();
@@ -146,31 +149,31 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
         error = certificate_ended => {
             counts.connections_refused.inc();
             peer.broker.access().log_certificate_refused(&error.to_string());
-            close(&connection, CloseCode::Certificate, &error.to_string());
+            close(&connection, CLOSE_CERTIFICATE, &error.to_string());
         }
         ended = converse(&peer) => if let Err(error) = ended {
             counts.connections_broken.inc();
             tracing::info!(%from, %holder, %error, "a native connection violated the protocol and is closed");
-            close(&connection, CloseCode::Protocol, &error.to_string());
+            close(&connection, CLOSE_PROTOCOL, &error.to_string());
         },
         error = peer.memory.stalled(shared.limits.stall) => {
             counts.connections_broken.inc();
             tracing::info!(%from, %holder, %error, "a native connection is stalled and is closed");
-            close(&connection, CloseCode::Stalled, &error.to_string());
+            close(&connection, CLOSE_STALLED, &error.to_string());
         }
     }
     counts.connections_closed.inc();
 }
 
-pub(super) fn close(connection: &Connection, code: CloseCode, reason: &str) {
-    connection.close(VarInt::from_u32(code.number()), reason.as_bytes());
+pub(super) fn close(connection: &Connection, code: VarInt, reason: &str) {
+    connection.close(code, reason.as_bytes());
 }
 
 /// Exchanges the hellos, then accepts streams until the connection closes.
 async fn converse(peer: &Arc<Peer>) -> Result<(), ProtocolError> {
     let hello = peer.shared.limits.hello;
     let Ok(greeted) = timeout(hello, greet(peer)).await else {
-        close(&peer.connection, CloseCode::NotGreeted, &format!("no hello arrived within {hello:?}"));
+        close(&peer.connection, CLOSE_NOT_GREETED, &format!("no hello arrived within {hello:?}"));
         return Ok(());
     };
     let Some((send, reader)) = greeted? else { return Ok(()) };
@@ -194,7 +197,7 @@ async fn greet(peer: &Peer) -> Result<Option<(SendStream, FrameReader<RecvStream
     };
     let hello = Hello::decode(&frame)?;
     let Some(identity) = peer.shared.broker.identity() else {
-        close(&peer.connection, CloseCode::NotGreeted, "this node is not ready yet: retry shortly");
+        close(&peer.connection, CLOSE_NOT_GREETED, "this node is not ready yet: retry shortly");
         return Ok(None);
     };
     let version = match hello.choose_version() {

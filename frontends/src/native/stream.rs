@@ -26,9 +26,9 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, watch};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::CloseCode;
 use super::connection::{Peer, close};
 use super::requests::{self, Reply};
+use super::{CLOSE_PROTOCOL, CLOSE_STALLED};
 use crate::budget::{RequestShare, ResponseBudget};
 
 /// Size of one read, unless a frame needs more. A large packet has several small requests, and each
@@ -217,7 +217,7 @@ impl Answers {
                 let reason = format!(
                     "the client read no byte of a response for {stall:?}, or not all of one for {longest:?}"
                 );
-                return close(&self.connection, CloseCode::Stalled, &reason);
+                return close(&self.connection, CLOSE_STALLED, &reason);
             }
         }
     }
@@ -363,7 +363,7 @@ pub(super) async fn serve(peer: Arc<Peer>, send: SendStream, mut reader: FrameRe
     };
     peer.shared.broker.counts().connections_broken.inc();
     tracing::info!(%error, from = %peer.connection.remote_address(), "a native stream violated the protocol, and its connection is closed");
-    close(&peer.connection, CloseCode::Protocol, &error.to_string());
+    close(&peer.connection, CLOSE_PROTOCOL, &error.to_string());
 }
 
 /// Completes when the client has sent nothing for [`SILENCE`]. A live client acknowledges what it

@@ -475,7 +475,7 @@ async fn a_stopping_node_answers_what_is_under_way_and_says_goodbye() {
     let ((), answer) = tokio::join!(stopping, pipeline.answer());
     assert_eq!(answer.correlation, 5);
     assert!(answer.answer.is_ok() && answer.payload.is_empty());
-    assert_eq!(client.closed().await.0, u64::from(CloseCode::Stopping.number()));
+    assert_eq!(client.closed().await.0, u64::from(CLOSE_STOPPING));
 }
 
 /// A client that never reads its responses does not block other clients, and delays a stop only up

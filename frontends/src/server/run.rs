@@ -17,7 +17,6 @@
 //! No acknowledged record is lost, even if the stop is interrupted.
 
 use std::path::Path;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,60 +61,37 @@ const ARCHIVE_PAUSE: Duration = Duration::from_secs(5);
 /// Longest wait for the data directory during a restart within this process.
 const RELEASED_WITHIN: Duration = Duration::from_secs(15);
 
-/// How the process ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
-    /// The node stopped as requested.
-    Stopped,
-    /// The node could not start or continue.
-    Failed,
-    /// A sync or a write of the raft log failed.
-    DiskFailed,
-    /// The stop took too long, or a second signal came.
-    CutShort,
-    /// The node could not start, because an address or a resource was not available. A later start may succeed.
-    Unavailable,
-}
+// The exit codes. `docs/reference/configuration.md` lists all of them; 2 means a wrong configuration.
+/// The node stopped as requested.
+const EXIT_STOPPED: u8 = 0;
+/// The node could not start or continue.
+const EXIT_FAILED: u8 = 1;
+/// A sync or a write of the raft log failed.
+const EXIT_DISK_FAILED: u8 = 3;
+/// The stop took too long, or a second signal came.
+const EXIT_CUT_SHORT: u8 = 4;
+/// The node could not start, because an address or a resource was not available. A later start may succeed.
+const EXIT_UNAVAILABLE: u8 = 5;
 
-impl Ending {
-    /// The exit code. `docs/reference/configuration.md` lists all codes; 2 means a wrong
-    /// configuration.
-    pub(crate) const fn number(self) -> u8 {
-        match self {
-            Self::Stopped => 0,
-            Self::Failed => 1,
-            Self::DiskFailed => 3,
-            Self::CutShort => 4,
-            Self::Unavailable => 5,
-        }
-    }
-}
-
-impl From<Ending> for ExitCode {
-    fn from(ending: Ending) -> Self {
-        Self::from(ending.number())
-    }
-}
-
-/// Runs a node until it is told to stop, and returns how it ended. `mode` says how to treat its
+/// Runs a node until it is told to stop, and returns the exit code. `mode` says how to treat its
 /// data directory. `advice` ends the error of a refused start.
-pub(crate) fn run(configuration: &Configuration, mode: StartMode, advice: &str) -> Ending {
+pub(crate) fn run(configuration: &Configuration, mode: StartMode, advice: &str) -> u8 {
     if let Err(source) = logs::start(configuration.settings.log_format, configuration.settings.log_level) {
         eprintln!(
             "{}; {advice}",
             ServerError::System { action: "start the thread that writes the log", source }
         );
-        return Ending::Unavailable;
+        return EXIT_UNAVAILABLE;
     }
-    let ending = run_logged(configuration, mode).unwrap_or_else(|error| {
+    let code = run_logged(configuration, mode).unwrap_or_else(|error| {
         tracing::error!("{error}; {advice}");
-        if error.may_pass() { Ending::Unavailable } else { Ending::Failed }
+        if error.may_pass() { EXIT_UNAVAILABLE } else { EXIT_FAILED }
     });
     logs::flush();
-    ending
+    code
 }
 
-fn run_logged(configuration: &Configuration, mode: StartMode) -> Result<Ending, ServerError> {
+fn run_logged(configuration: &Configuration, mode: StartMode) -> Result<u8, ServerError> {
     raise_open_files();
     let built = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -123,10 +99,10 @@ fn run_logged(configuration: &Configuration, mode: StartMode) -> Result<Ending, 
         .thread_name("front-ends")
         .build();
     let runtime = built.map_err(|source| ServerError::System { action: "start threads", source })?;
-    let ending = runtime.block_on(run_node(configuration, mode));
+    let code = runtime.block_on(run_node(configuration, mode));
     // A read that hangs on a broken disk must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
-    ending
+    code
 }
 
 /// Threads for the network: half of the processors, because disk threads, apply and other processes
@@ -158,7 +134,7 @@ struct Serving {
     _traces: Option<super::traces::Traces>,
 }
 
-async fn run_node(configuration: &Configuration, mode: StartMode) -> Result<Ending, ServerError> {
+async fn run_node(configuration: &Configuration, mode: StartMode) -> Result<u8, ServerError> {
     let mut signals = EndSignals::listen()?;
     let systemd = Systemd::connect()?;
     let mut again = None;
@@ -169,7 +145,7 @@ async fn run_node(configuration: &Configuration, mode: StartMode) -> Result<Endi
             signal = signals.next() => {
                 // The node has acknowledged nothing yet, and recovery can be interrupted anywhere.
                 tracing::info!(signal, "stopped while starting");
-                return Ok(Ending::Stopped);
+                return Ok(EXIT_STOPPED);
             }
         };
         systemd.enter(Phase::Running(Arc::downgrade(&serving.broker), serving.handle.metrics()));
@@ -195,23 +171,23 @@ async fn end(
     serving: Serving,
     signals: &mut EndSignals,
     signal: &'static str,
-) -> Ending {
+) -> u8 {
     let within = Duration::from_secs(configuration.settings.stop_seconds);
     tracing::info!(signal, seconds = within.as_secs(), "stopping; a second signal interrupts the stop");
     tokio::select! {
         stopped = tokio::time::timeout(within, Box::pin(stop(serving))) => match stopped {
             Ok(()) => {
                 tracing::info!("stopped");
-                Ending::Stopped
+                EXIT_STOPPED
             }
             Err(_) => {
                 tracing::warn!("the stop exceeds stop_seconds and is interrupted; no acknowledged record is lost");
-                Ending::CutShort
+                EXIT_CUT_SHORT
             }
         },
         signal = signals.next() => {
             tracing::warn!(signal, "the stop is interrupted; no acknowledged record is lost");
-            Ending::CutShort
+            EXIT_CUT_SHORT
         }
     }
 }
@@ -510,5 +486,5 @@ fn end_process(message: &str) {
     // The only writer of the raft log waits in this function, so the node acknowledges nothing
     // meanwhile.
     logs::flush();
-    std::process::exit(i32::from(Ending::DiskFailed.number()));
+    std::process::exit(i32::from(EXIT_DISK_FAILED));
 }

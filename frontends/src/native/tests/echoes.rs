@@ -31,5 +31,5 @@ async fn a_client_without_a_hello_is_disconnected() {
     let served = serve_with(NativeLimits { hello: Duration::from_millis(100), ..LIMITS }).await;
     let client = Client::connect(&served).await;
     let (code, reason) = client.closed().await;
-    assert_eq!(code, u64::from(CloseCode::NotGreeted.number()), "{reason}");
+    assert_eq!(code, u64::from(CLOSE_NOT_GREETED), "{reason}");
 }

@@ -46,7 +46,7 @@ async fn a_client_that_never_reads_is_given_up() {
     for number in 0..16 {
         unread.send(number, &fetch(log, 0), &[]).await;
     }
-    assert_eq!(deaf.closed().await.0, u64::from(CloseCode::Stalled.number()));
+    assert_eq!(deaf.closed().await.0, u64::from(CLOSE_STALLED));
     assert_eq!(pipeline.ask(fetch(log, 0), &[]).await.payload.len(), 17 * batch.len());
 }
 
@@ -70,7 +70,7 @@ async fn a_client_that_reads_too_slowly_is_given_up() {
         assert!(taken < 16 * 17 * batch.len(), "the client got everything");
         pace.tick().await;
     }
-    assert_eq!(slow.closed().await.0, u64::from(CloseCode::Stalled.number()));
+    assert_eq!(slow.closed().await.0, u64::from(CLOSE_STALLED));
 }
 
 /// Story: a fetch that waited for more than one byte kept the budget of a whole response. After
@@ -118,7 +118,7 @@ async fn a_large_request_waits_outside_of_the_memory_until_a_stalled_one_is_clos
     };
     let both = async { tokio::join!(biased; waits, passes) };
     tokio::time::timeout(TIMEOUT, both).await.expect("the node closes the stalled connection");
-    assert_eq!(stalled.closed().await.0, u64::from(CloseCode::Stalled.number()));
+    assert_eq!(stalled.closed().await.0, u64::from(CLOSE_STALLED));
 }
 
 /// Story: the node checked only the header and the checksum of a batch. A consumer stopped at one whose

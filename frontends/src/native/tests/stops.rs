@@ -62,5 +62,5 @@ async fn a_slow_client_gets_all_of_a_large_answer_from_a_stopping_node() {
     };
     let ((), answer) = tokio::join!(stopping, reading);
     assert_eq!((answer.correlation, answer.payload.len()), (5, 17 * batch.len()));
-    assert_eq!(slow.closed().await.0, u64::from(CloseCode::Stopping.number()));
+    assert_eq!(slow.closed().await.0, u64::from(CLOSE_STOPPING));
 }
