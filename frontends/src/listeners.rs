@@ -15,6 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Deref;
 use std::str::FromStr;
 
 /// Most listeners of a node.
@@ -26,59 +27,30 @@ const NAME_BYTES_MAX: usize = 32;
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ListenerName(String);
 
-impl fmt::Display for ListenerName {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0)
-    }
-}
-
 /// A value for each listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ByListener<T>(BTreeMap<ListenerName, T>);
+pub(crate) struct ByListener<T>(pub(crate) BTreeMap<ListenerName, T>);
 
-impl<T> Default for ByListener<T> {
-    fn default() -> Self {
-        Self(BTreeMap::new())
-    }
-}
+impl<T> Deref for ByListener<T> {
+    type Target = BTreeMap<ListenerName, T>;
 
-impl<T> FromIterator<(ListenerName, T)> for ByListener<T> {
-    fn from_iter<I: IntoIterator<Item = (ListenerName, T)>>(values: I) -> Self {
-        Self(values.into_iter().collect())
-    }
-}
-
-impl<T> IntoIterator for ByListener<T> {
-    type Item = (ListenerName, T);
-    type IntoIter = std::collections::btree_map::IntoIter<ListenerName, T>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.0.into_iter()
+    fn deref(&self) -> &Self::Target {
+        &self.0
     }
 }
 
 impl<T> ByListener<T> {
-    pub(crate) fn get(&self, name: &ListenerName) -> Option<&T> {
-        self.0.get(name)
-    }
-
-    /// Names and values, ordered by name.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&ListenerName, &T)> {
-        self.0.iter()
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// The same listeners with other values, or the first error.
     pub(crate) fn try_map<U, E>(&self, value: impl Fn(&T) -> Result<U, E>) -> Result<ByListener<U>, E> {
-        self.iter().map(|(name, own)| Ok((name.clone(), value(own)?))).collect()
+        self.iter()
+            .map(|(name, own)| Ok((name.clone(), value(own)?)))
+            .collect::<Result<_, E>>()
+            .map(ByListener)
     }
 
     /// The same listeners with other values.
     pub(crate) fn map<U>(&self, mut value: impl FnMut(&ListenerName, &T) -> U) -> ByListener<U> {
-        self.iter().map(|(name, own)| (name.clone(), value(name, own))).collect()
+        ByListener(self.iter().map(|(name, own)| (name.clone(), value(name, own))).collect())
     }
 
     /// Parses the format above. `value` parses one value. `None` if a value or a name is invalid, or if
@@ -114,15 +86,11 @@ fn parse_name(text: &str) -> Option<ListenerName> {
     is_name.then(|| ListenerName(text.to_owned()))
 }
 
-/// The text does not have the format of [`ByListener`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct InvalidListeners;
-
 impl<T: FromStr> FromStr for ByListener<T> {
-    type Err = InvalidListeners;
+    type Err = ();
 
-    fn from_str(text: &str) -> Result<Self, InvalidListeners> {
-        Self::parse_with(text, |value| value.parse().ok()).ok_or(InvalidListeners)
+    fn from_str(text: &str) -> Result<Self, ()> {
+        Self::parse_with(text, |value| value.parse().ok()).ok_or(())
     }
 }
 

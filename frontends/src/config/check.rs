@@ -1,6 +1,7 @@
 //! Rules between keys: rejects settings that contradict each other, or that open a port without
 //! authentication.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use tidelog_node::runtime::WhenDiskFull;
@@ -20,7 +21,7 @@ pub(crate) struct Endpoints {
     /// Other nodes, UDP.
     pub(crate) peers: SocketAddr,
     /// Kafka clients, TCP. Empty if the node does not serve them.
-    #[serde(skip_serializing_if = "ByListener::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) kafka: ByListener<SocketAddr>,
     /// Admin HTTP, TCP.
     pub(crate) admin: SocketAddr,
@@ -142,7 +143,7 @@ impl Configuration {
         let Endpoints { native, peers, kafka, admin, metrics } = self.endpoints();
         let mut pairs = vec![("listen.native", native, peers, "peers")];
         pairs.extend(metrics.map(|metrics| ("listen.metrics", metrics, admin, "admin")));
-        for (_, kafka) in kafka.iter() {
+        for kafka in kafka.values() {
             pairs.push(("listen.admin", admin, *kafka, "kafka"));
             pairs.extend(metrics.map(|metrics| ("listen.metrics", metrics, *kafka, "kafka")));
         }

@@ -71,9 +71,9 @@ impl Configuration {
     /// Every name that a key uses must be the name of a listener.
     fn check_listener_names(&self) -> Result<(), ConfigError> {
         let settings = &self.settings;
-        let advertise = settings.kafka_advertise.iter().map(|(name, _)| ("kafka.advertise", name));
-        let security = settings.kafka_security.iter().map(|(name, _)| ("kafka.security", name));
-        let unknown = advertise.chain(security).find(|(_, name)| settings.kafka_listen.get(name).is_none());
+        let advertise = settings.kafka_advertise.keys().map(|name| ("kafka.advertise", name));
+        let security = settings.kafka_security.keys().map(|name| ("kafka.security", name));
+        let unknown = advertise.chain(security).find(|(_, name)| !settings.kafka_listen.contains_key(*name));
         let Some((key, _)) = unknown else { return Ok(()) };
         let because = format!("`kafka.listen` is `{}`", settings.kafka_listen);
         self.reject(key, &because, "a value for each listener with the name that it has in `kafka.listen`")

@@ -36,7 +36,7 @@ pub(super) fn start(
     }
     let probes = |socket| AdminFrontEnd::start_probes(Arc::clone(broker), socket, hosts.clone());
     let probes = sockets.metrics.map(probes).transpose()?;
-    let mut kafka = endpoints.kafka.iter().map(|(name, _)| configuration.kafka_security(name));
+    let mut kafka = endpoints.kafka.keys().map(|name| configuration.kafka_security(name));
     let settings = AdminSettings {
         hosts,
         tls,

@@ -116,7 +116,7 @@ pub(super) fn start(
     limits: NativeLimits,
     requests: Arc<RequestBudget>,
 ) -> Result<Option<KafkaFrontEnd>, StartError> {
-    let sockets = sockets.into_iter().map(|(name, socket)| KafkaSocket {
+    let sockets = sockets.0.into_iter().map(|(name, socket)| KafkaSocket {
         security: configuration.kafka_security(&name),
         tls: credentials.cloned(),
         name,

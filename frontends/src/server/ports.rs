@@ -43,7 +43,7 @@ pub(crate) struct Claimed {
 
 /// Opens the sockets for the wanted addresses. If all ports are 0, it chooses them from one block.
 pub(crate) fn claim(wanted: &Endpoints) -> Result<Claimed, ServerError> {
-    let kafka = wanted.kafka.iter().map(|(_, address)| *address);
+    let kafka = wanted.kafka.values().copied();
     if [wanted.native, wanted.peers, wanted.admin].into_iter().chain(kafka).all(|address| address.port() == 0)
     {
         return claim_block(wanted);
@@ -117,7 +117,7 @@ fn claim_exactly(wanted: &Endpoints) -> Result<Claimed, ServerError> {
         admin: admin.local_addr().map_err(failed("listen.admin", wanted.admin))?,
         metrics: metrics.as_ref().map(|(address, _)| *address),
     };
-    let kafka = kafka.into_iter().map(|(name, (_, socket))| (name, socket)).collect();
+    let kafka = ByListener(kafka.0.into_iter().map(|(name, (_, socket))| (name, socket)).collect());
     let http = HttpSockets { admin, metrics: metrics.map(|(_, socket)| socket) };
     Ok(Claimed { endpoints, native, kafka, http })
 }
