@@ -46,23 +46,16 @@ const WAIT_STALLS: u32 = 3;
 
 /// Whose part of the budget a request takes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Owner {
-    Writer(Arc<Principal>),
-    /// A client that may not write to any channel.
-    Reader(Arc<Principal>),
+struct Owner {
+    /// Whether the client may not write to any channel.
+    is_reader: bool,
+    client: Arc<Principal>,
 }
 
 impl Owner {
     /// Its part of a budget of `total` bytes.
     const fn bytes_max(&self, total: usize) -> usize {
-        match self {
-            Self::Writer(_) => total / 2,
-            Self::Reader(_) => total / 8,
-        }
-    }
-
-    const fn is_reader(&self) -> bool {
-        matches!(self, Self::Reader(_))
+        if self.is_reader { total / 8 } else { total / 2 }
     }
 }
 
@@ -131,13 +124,13 @@ impl RequestBudget {
     /// Whether a request waits for memory that `owner` could release.
     fn is_wanted_from(&self, owner: &Owner) -> bool {
         let state = self.state();
-        state.is_full || state.at_limit.contains(owner) || owner.is_reader() && state.are_readers_full
+        state.is_full || state.at_limit.contains(owner) || owner.is_reader && state.are_readers_full
     }
 
     /// A principal whose requests wait because it has its part.
     pub(crate) fn at_limit(&self) -> Option<InUse> {
         let state = self.state();
-        let owner @ (Owner::Writer(client) | Owner::Reader(client)) = state.at_limit.first()?;
+        let owner @ Owner { client, .. } = state.at_limit.first()?;
         let waiting =
             state.waiting.values().filter(|waiter| waiter.owner == *owner).map(|waiter| waiter.bytes);
         let used = wide(waiting.chain(state.used_by.get(owner).copied()).sum());
@@ -157,9 +150,8 @@ impl State {
                 self.at_limit.insert(owner.clone());
                 continue;
             }
-            if owner.is_reader() {
-                let readers =
-                    self.used_by.iter().filter(|(owner, _)| owner.is_reader()).map(|(_, used)| used);
+            if owner.is_reader {
+                let readers = self.used_by.iter().filter(|(owner, _)| owner.is_reader).map(|(_, used)| used);
                 self.are_readers_full |= readers.sum::<usize>() + bytes > total / 4;
                 if self.are_readers_full {
                     continue;
@@ -271,11 +263,7 @@ impl ConnectionRequests {
         // The semaphores are never closed.
         let of_connection = Arc::clone(&self.bytes).acquire_many_owned(permits).await.ok();
         let is_small = bytes <= SMALL_BYTES_MAX;
-        let owner = if may_write {
-            Owner::Writer(Arc::clone(&self.client))
-        } else {
-            Owner::Reader(Arc::clone(&self.client))
-        };
+        let owner = Owner { is_reader: !may_write, client: Arc::clone(&self.client) };
         let source = tokio::select! {
             biased;
             Ok(permit) = Arc::clone(&self.reserve).acquire_many_owned(permits), if is_small => {

@@ -72,12 +72,10 @@ pub(super) fn load(
         &PemFile { path: &paths.cert, text: &cert },
         &PemFile { path: &paths.key, text: &key },
     )?;
-    let found = match credentials.holder() {
-        Holder::Node(found) if *found == node => return Ok(credentials),
-        Holder::Node(found) => format!("node {found}"),
-        Holder::Client(name) => format!("client {name}"),
-        Holder::Authority => "the authority".to_owned(),
-    };
+    if matches!(credentials.holder(), Holder::Node(found) if *found == node) {
+        return Ok(credentials);
+    }
+    let found = credentials.holder().to_string();
     Err(ServerError::WrongCertificate { path: paths.cert.clone(), found, expected: node })
 }
 

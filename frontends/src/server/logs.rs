@@ -44,11 +44,6 @@ pub(super) fn start(format: LogFormat, level: Level) -> io::Result<()> {
     Ok(())
 }
 
-/// Waits for the last lines, at most for a moment. Call it right before the process exits.
-pub(super) fn flush() {
-    LOG_LINES.flush();
-}
-
 fn tell_lost(lost: u64) {
     tracing::warn!(
         lost,

@@ -50,6 +50,7 @@ use super::{access, admin, limits, logs, notices};
 use crate::admin::AdminFrontEnd;
 use crate::config::{Configuration, Endpoints, Settings, StartMode};
 use crate::kafka::KafkaFrontEnd;
+use crate::log_lines::LOG_LINES;
 use crate::native::NativeFrontEnd;
 use tidelog_broker::Broker;
 
@@ -87,7 +88,7 @@ pub(crate) fn run(configuration: &Configuration, mode: StartMode, advice: &str) 
         tracing::error!("{error}; {advice}");
         if error.may_pass() { EXIT_UNAVAILABLE } else { EXIT_FAILED }
     });
-    logs::flush();
+    LOG_LINES.flush();
     code
 }
 
@@ -485,6 +486,6 @@ fn end_process(message: &str) {
     tracing::error!("{message}");
     // The only writer of the raft log waits in this function, so the node acknowledges nothing
     // meanwhile.
-    logs::flush();
+    LOG_LINES.flush();
     std::process::exit(i32::from(EXIT_DISK_FAILED));
 }
