@@ -41,22 +41,13 @@ pub(super) struct Topic {
 /// A partition as requests name it: by the name of its topic, or by its id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Key {
-    pub(super) topic: Arc<str>,
-    pub(super) topic_id: ChannelUuid,
+    pub(super) topic: Topic,
     pub(super) partition: i32,
 }
 
 impl Key {
-    pub(super) fn has_topic_of(&self, other: &Self) -> bool {
-        self.topic_id == other.topic_id && self.topic == other.topic
-    }
-
     fn new(topic: &Topic, partition: i32) -> Self {
-        Self { topic: Arc::clone(&topic.name), topic_id: topic.id, partition }
-    }
-
-    pub(super) fn topic(&self) -> Topic {
-        Topic { name: Arc::clone(&self.topic), id: self.topic_id }
+        Self { topic: topic.clone(), partition }
     }
 }
 
@@ -214,7 +205,8 @@ impl Session {
             forgotten.partitions.iter().for_each(|partition| self.forget(&Key::new(&topic, *partition)));
         }
         for (key, asked) in named(request) {
-            self.partitions.entry(key.topic()).or_default().entry(key.partition).or_default().asked = asked;
+            self.partitions.entry(key.topic.clone()).or_default().entry(key.partition).or_default().asked =
+                asked;
             self.watch.remove(&key);
             self.active.insert(key);
         }
@@ -255,7 +247,7 @@ impl Session {
     }
 
     fn forget(&mut self, key: &Key) {
-        if let Entry::Occupied(mut partitions) = self.partitions.entry(key.topic()) {
+        if let Entry::Occupied(mut partitions) = self.partitions.entry(key.topic.clone()) {
             partitions.get_mut().remove(&key.partition);
             if partitions.get().is_empty() {
                 partitions.remove();
@@ -284,14 +276,14 @@ impl Session {
     /// The partitions to read now.
     pub(super) fn due(&mut self) -> Vec<(Key, FetchPartition)> {
         self.active.extend(self.watch.take_due());
-        let asked = |key: &Key| Some(self.partitions.get(&key.topic())?.get(&key.partition)?.asked.clone());
+        let asked = |key: &Key| Some(self.partitions.get(&key.topic)?.get(&key.partition)?.asked.clone());
         self.active.iter().filter_map(|key| Some((key.clone(), asked(key)?))).collect()
     }
 
     /// Notes the result of a read. `read` has the log and the offset at which the read has ended, unless it has
     /// failed. Returns whether the result ends the wait of the client.
     pub(super) fn note(&mut self, key: &Key, read: Option<(LogId, Offset)>, data: &PartitionData) -> bool {
-        let cached = self.partitions.get_mut(&key.topic()).and_then(|topic| topic.get_mut(&key.partition));
+        let cached = self.partitions.get_mut(&key.topic).and_then(|topic| topic.get_mut(&key.partition));
         let Some(cached) = cached else { return true };
         let Some((log, next)) = read else {
             cached.ends = None;

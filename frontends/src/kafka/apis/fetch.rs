@@ -189,7 +189,7 @@ async fn read_changes(
 /// Keeps the order of the partitions.
 fn by_topic(found: Vec<Read>) -> Vec<FetchableTopicResponse> {
     let mut topics: Vec<FetchableTopicResponse> = Vec::new();
-    for (Key { topic, topic_id, partition }, _, data) in found {
+    for (Key { topic: Topic { name: topic, id: topic_id }, partition }, _, data) in found {
         let data = PartitionData { partition_index: partition, ..data };
         match topics.last_mut().filter(|last| last.topic_id == topic_id && *last.topic == *topic) {
             Some(last) => last.partitions.push(data),
@@ -207,7 +207,7 @@ fn by_topic(found: Vec<Read>) -> Vec<FetchableTopicResponse> {
 fn with_idle(request: &FetchRequest, session: &Session, found: Vec<Read>) -> Vec<FetchableTopicResponse> {
     let mut by_topic: BTreeMap<Topic, BTreeMap<i32, PartitionData>> = BTreeMap::new();
     for (key, _, data) in found {
-        by_topic.entry(key.topic()).or_default().insert(key.partition, data);
+        by_topic.entry(key.topic).or_default().insert(key.partition, data);
     }
     let answer = |asked: &FetchTopic| {
         let topic = Topic { name: asked.topic.as_str().into(), id: asked.topic_id };
@@ -291,7 +291,7 @@ async fn read(
 
 /// The channel of a partition, if the client may read it.
 fn find(broker: &Broker, version: i16, key: &Key) -> Result<FoundChannel, ErrorCode> {
-    let channel = topic_ref(&key.topic, key.topic_id, version >= TOPIC_IDS_FROM);
+    let channel = topic_ref(&key.topic.name, key.topic.id, version >= TOPIC_IDS_FROM);
     match broker.channels().find_channel(channel, Operation::Read) {
         Err(BrokerError::UnknownChannel { .. }) if version >= TOPIC_IDS_FROM => {
             Err(ErrorCode::UNKNOWN_TOPIC_ID)
@@ -308,7 +308,7 @@ fn starts(
 ) -> Vec<Result<ReadFrom, ErrorCode>> {
     let mut starts = Vec::with_capacity(partitions.len());
     // The partitions of a topic follow each other.
-    for topic in partitions.chunk_by(|(one, _), (next, _)| one.has_topic_of(next)) {
+    for topic in partitions.chunk_by(|(one, _), (next, _)| one.topic == next.topic) {
         let Some(channel) = topic.first().map(|(key, _)| find(broker, version, key)) else { continue };
         starts.extend(topic.iter().map(|(_, partition)| {
             start(version, channel.as_ref().map_err(|error_code| *error_code)?, partition)
