@@ -64,9 +64,10 @@ pub(crate) struct AdminSettings {
 
 /// What a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Purpose {
+pub(crate) enum Purpose {
     Everything,
-    /// Only probes and metrics, for everyone.
+    /// Only `/healthz`, `/readyz` and `/metrics`, without TLS and without a login. The allowed names in `Host` count
+    /// only on a loopback address: elsewhere, everyone who reaches the port may read the answers anyway.
     Probes,
 }
 
@@ -111,31 +112,20 @@ pub(crate) struct AdminFrontEnd {
 }
 
 impl AdminFrontEnd {
-    /// Starts to serve the API and the console on `listener`.
+    /// Starts to serve on `listener`.
     pub(crate) fn start(
         broker: Arc<Broker>,
         listener: TcpListener,
         settings: AdminSettings,
+        purpose: Purpose,
     ) -> Result<Self, StartError> {
-        let routes = api::router(Purpose::Everything).merge(console::router());
+        let (front_end, routes) = match purpose {
+            Purpose::Everything => ("admin", api::router(purpose).merge(console::router())),
+            Purpose::Probes => ("metrics", api::router(purpose)),
+        };
         Bound::of(listener)
-            .and_then(|bound| Self::serve(broker, bound, settings, Purpose::Everything, routes))
-            .map_err(|source| StartError { front_end: "admin", source })
-    }
-
-    /// Starts to serve only `/healthz`, `/readyz` and `/metrics`, without TLS and without a login. `hosts` counts
-    /// only on a loopback address: elsewhere, everyone who reaches the port may read the answers anyway.
-    pub(crate) fn start_probes(
-        broker: Arc<Broker>,
-        listener: TcpListener,
-        hosts: BTreeSet<String>,
-    ) -> Result<Self, StartError> {
-        let settings = AdminSettings { hosts, ..AdminSettings::default() };
-        Bound::of(listener)
-            .and_then(|bound| {
-                Self::serve(broker, bound, settings, Purpose::Probes, api::router(Purpose::Probes))
-            })
-            .map_err(|source| StartError { front_end: "metrics", source })
+            .and_then(|bound| Self::serve(broker, bound, settings, purpose, routes))
+            .map_err(|source| StartError { front_end, source })
     }
 
     fn serve(

@@ -8,7 +8,7 @@ use tidelog_tls::HostCredentials;
 use tidelog_wire::address::Host;
 
 use crate::StartError;
-use crate::admin::{AdminFrontEnd, AdminSettings};
+use crate::admin::{AdminFrontEnd, AdminSettings, Purpose};
 use crate::config::{Configuration, Endpoints};
 use crate::listeners::Security;
 
@@ -34,7 +34,8 @@ pub(super) fn start(
     if let Host::Name(name) = configuration.advertised_admin(endpoints.admin).host() {
         hosts.insert(name.as_str().to_ascii_lowercase());
     }
-    let probes = |socket| AdminFrontEnd::start_probes(Arc::clone(broker), socket, hosts.clone());
+    let public = AdminSettings { hosts: hosts.clone(), ..AdminSettings::default() };
+    let probes = |socket| AdminFrontEnd::start(Arc::clone(broker), socket, public, Purpose::Probes);
     let probes = sockets.metrics.map(probes).transpose()?;
     let mut kafka = endpoints.kafka.keys().map(|name| configuration.kafka_security(name));
     let settings = AdminSettings {
@@ -43,6 +44,6 @@ pub(super) fn start(
         has_anonymous_clients: kafka.any(|security| security == Security::Plaintext),
         archive_url: configuration.settings.archive_url.clone(),
     };
-    let admin = AdminFrontEnd::start(Arc::clone(broker), sockets.admin, settings)?;
+    let admin = AdminFrontEnd::start(Arc::clone(broker), sockets.admin, settings, Purpose::Everything)?;
     Ok([admin].into_iter().chain(probes).collect())
 }

@@ -123,18 +123,14 @@ pub(super) fn start(
         socket,
     });
     let sockets: Vec<_> = sockets.collect();
-    let settings = settings(&configuration.settings, limits);
+    let settings = KafkaSettings {
+        auto_create: configuration.settings.kafka_auto_create,
+        default_partitions: u32::try_from(configuration.settings.kafka_default_partitions)
+            .unwrap_or(u32::MAX),
+        replicas_min: u32::try_from(configuration.settings.kafka_replicas_min).unwrap_or(u32::MAX),
+        limits,
+    };
     (!sockets.is_empty())
         .then(|| KafkaFrontEnd::start(Arc::clone(broker), sockets, settings, requests))
         .transpose()
-}
-
-fn settings(settings: &Settings, limits: NativeLimits) -> KafkaSettings {
-    let default_partitions = u32::try_from(settings.kafka_default_partitions).unwrap_or(u32::MAX);
-    KafkaSettings {
-        auto_create: settings.kafka_auto_create,
-        default_partitions,
-        replicas_min: u32::try_from(settings.kafka_replicas_min).unwrap_or(u32::MAX),
-        limits,
-    }
 }
