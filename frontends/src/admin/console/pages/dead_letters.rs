@@ -117,8 +117,13 @@ fn chosen(Visit { fields, .. }: &Visit) -> Result<Option<QueuedRecord>, Problem>
     }))
 }
 
+/// What the form of this page does.
+fn action(visit: &Visit) -> DeadLetterAction {
+    if visit.page == "discard-dead-letters" { DeadLetterAction::Discard } else { DeadLetterAction::Retry }
+}
+
 /// A form that asks for a confirmation.
-async fn confirmation(visit: &Visit, action: DeadLetterAction) -> Result<Page, Problem> {
+pub(super) async fn confirmation(visit: &Visit) -> Result<Page, Problem> {
     visit.caller.acting()?;
     let (name, only) = (visit.fields.text("name"), chosen(visit)?);
     let queues = operations::share_group(&visit.caller, name).await?.queues;
@@ -132,7 +137,7 @@ async fn confirmation(visit: &Visit, action: DeadLetterAction) -> Result<Page, P
             ("all dead letters", format!("The group has {} now.", text::counted(count, "dead letter")))
         }
     };
-    let (title, effect, tone) = match action {
+    let (title, effect, tone) = match action(visit) {
         DeadLetterAction::Retry => {
             (format!("Retry {noun}"), "A retried job runs again, with new counts.", Tone::Neutral)
         }
@@ -152,8 +157,8 @@ async fn confirmation(visit: &Visit, action: DeadLetterAction) -> Result<Page, P
     Ok(widgets::form_page(visit, &above, &title, &fields, button))
 }
 
-async fn settle(visit: &Visit, action: DeadLetterAction) -> Result<Outcome, Problem> {
-    let name = visit.fields.text("name");
+pub(super) async fn settle(visit: &Visit) -> Result<Outcome, Problem> {
+    let (name, action) = (visit.fields.text("name"), action(visit));
     let settled = operations::settle_dead_letters(&visit.caller, name, chosen(visit)?, action).await?;
     let done = match (action, settled.gone) {
         (DeadLetterAction::Retry, 0) => "retried",
@@ -161,20 +166,4 @@ async fn settle(visit: &Visit, action: DeadLetterAction) -> Result<Outcome, Prob
         (DeadLetterAction::Discard, _) => "discarded",
     };
     Ok(Outcome::Go(link("share-group", &[("name", name), ("done", done)])))
-}
-
-pub(super) async fn retry_form(visit: &Visit) -> Result<Page, Problem> {
-    confirmation(visit, DeadLetterAction::Retry).await
-}
-
-pub(super) async fn retry(visit: &Visit) -> Result<Outcome, Problem> {
-    settle(visit, DeadLetterAction::Retry).await
-}
-
-pub(super) async fn discard_form(visit: &Visit) -> Result<Page, Problem> {
-    confirmation(visit, DeadLetterAction::Discard).await
-}
-
-pub(super) async fn discard(visit: &Visit) -> Result<Outcome, Problem> {
-    settle(visit, DeadLetterAction::Discard).await
 }
