@@ -1,6 +1,7 @@
 //! `InitProducerId`: ids for idempotent and transactional producers.
 
 use tidelog_broker::{Broker, BrokerError};
+use tidelog_wire::ids::ProducerId;
 use tidelog_wire::kafka::{ErrorCode, InitProducerIdRequest, InitProducerIdResponse};
 
 use super::transactions::run;
@@ -20,15 +21,15 @@ pub(super) async fn answer(
     let knows = Knows { fenced: version >= FENCED_FROM, abortable: false };
     let begun = broker.transactions().init(id, request.transaction_timeout_ms, named).await;
     match begun.map_err(|error| errors::of_coordinator(&error, knows)) {
-        Ok(producer) => InitProducerIdResponse {
-            producer_id: producer.id.get(),
-            producer_epoch: producer.epoch,
-            ..InitProducerIdResponse::default()
-        },
+        Ok(producer) => granted(producer.id, producer.epoch),
         // sarama does not retry after this code.
         Err(ErrorCode::CONCURRENT_TRANSACTIONS) => failed(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
         Err(error_code) => failed(error_code),
     }
+}
+
+fn granted(id: ProducerId, producer_epoch: i16) -> InitProducerIdResponse {
+    InitProducerIdResponse { producer_id: id.get(), producer_epoch, ..InitProducerIdResponse::default() }
 }
 
 fn failed(error_code: ErrorCode) -> InitProducerIdResponse {
@@ -39,11 +40,7 @@ fn failed(error_code: ErrorCode) -> InitProducerIdResponse {
 /// new id, which fences nothing and needs no fencing: its sequence starts anew.
 async fn idempotent(broker: &Broker) -> InitProducerIdResponse {
     match broker.channels().init_producer().await {
-        Ok(producer) => InitProducerIdResponse {
-            producer_id: producer.get(),
-            producer_epoch: 0,
-            ..InitProducerIdResponse::default()
-        },
+        Ok(producer) => granted(producer, 0),
         Err(error @ BrokerError::Denied { .. }) => failed(errors::of_change(&error)),
         // Every client asks again after this code. Kafka uses it, too, while it has no ids to give out.
         Err(error) => {
