@@ -8,9 +8,9 @@
 //! ```
 //!
 //! # How to add a protocol
-//! A front-end translates one protocol into calls of [`Broker`]. It
-//! needs no knowledge of raft, and no other folder changes. [`native`] is a complete example: its
-//! `requests` module is one match from requests to calls.
+//! A front-end translates one protocol into calls of [`Broker`]. It needs no knowledge of raft, and no
+//! other folder changes. [`native`] is a complete example: its `requests` module is one match from
+//! requests to calls.
 //!
 //! The broker has a method for each feature, such as [`Broker::records`]. Its result takes the calls.
 //!
