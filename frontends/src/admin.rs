@@ -43,7 +43,7 @@ use tidelog_tls::HostCredentials;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::{FrontEnd, StartError};
+use crate::StartError;
 use caller::WithoutLogin;
 use logins::Logins;
 use operations::BackupStore;
@@ -64,9 +64,10 @@ pub(crate) struct AdminSettings {
 
 /// What a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Purpose {
+pub(crate) enum Purpose {
     Everything,
-    /// Only probes and metrics, for everyone.
+    /// Only `/healthz`, `/readyz` and `/metrics`, without TLS and without a login. The allowed names in `Host` count
+    /// only on a loopback address: elsewhere, everyone who reaches the port may read the answers anyway.
     Probes,
 }
 
@@ -111,31 +112,20 @@ pub(crate) struct AdminFrontEnd {
 }
 
 impl AdminFrontEnd {
-    /// Starts to serve the API and the console on `listener`.
+    /// Starts to serve on `listener`.
     pub(crate) fn start(
         broker: Arc<Broker>,
         listener: TcpListener,
         settings: AdminSettings,
+        purpose: Purpose,
     ) -> Result<Self, StartError> {
-        let routes = api::router(Purpose::Everything).merge(console::router());
+        let (front_end, routes) = match purpose {
+            Purpose::Everything => ("admin", api::router(purpose).merge(console::router())),
+            Purpose::Probes => ("metrics", api::router(purpose)),
+        };
         Bound::of(listener)
-            .and_then(|bound| Self::serve(broker, bound, settings, Purpose::Everything, routes))
-            .map_err(|source| StartError { front_end: "admin", source })
-    }
-
-    /// Starts to serve only `/healthz`, `/readyz` and `/metrics`, without TLS and without a login. `hosts` counts
-    /// only on a loopback address: elsewhere, everyone who reaches the port may read the answers anyway.
-    pub(crate) fn start_probes(
-        broker: Arc<Broker>,
-        listener: TcpListener,
-        hosts: BTreeSet<String>,
-    ) -> Result<Self, StartError> {
-        let settings = AdminSettings { hosts, ..AdminSettings::default() };
-        Bound::of(listener)
-            .and_then(|bound| {
-                Self::serve(broker, bound, settings, Purpose::Probes, api::router(Purpose::Probes))
-            })
-            .map_err(|source| StartError { front_end: "metrics", source })
+            .and_then(|bound| Self::serve(broker, bound, settings, purpose, routes))
+            .map_err(|source| StartError { front_end, source })
     }
 
     fn serve(
@@ -181,10 +171,9 @@ impl AdminFrontEnd {
             tokio::spawn(listener::serve(listener, tls, router, async { drop(stopped.await) }).boxed());
         Ok(Self { stop, task, worker })
     }
-}
 
-impl FrontEnd for AdminFrontEnd {
-    async fn stop(self, within: Duration) {
+    /// Refuses new requests, answers those under way, and completes within `within`.
+    pub(crate) async fn stop(self, within: Duration) {
         let Self { stop, mut task, worker } = self;
         drop(stop);
         if tokio::time::timeout(within, &mut task).await.is_err() {

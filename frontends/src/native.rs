@@ -41,10 +41,10 @@ use tidelog_wire::protocol::{CLOSE_CODE_CERTIFICATE, FrameLimits};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::StartError;
 use crate::budget::{RequestBudget, TotalBudget};
 use crate::connections::Connections;
 use crate::thread_shares::ThreadShares;
-use crate::{FrontEnd, StartError};
 use tidelog_broker::Broker;
 
 /// Longest time without traffic before a connection is closed.
@@ -66,33 +66,17 @@ const READER_WINDOW_BYTES: u32 = 256 << 10;
 const FRAME_BYTES_MAX: usize =
     8 + FrameLimits::REQUESTS.header_bytes_max + FrameLimits::REQUESTS.payload_bytes_max;
 
-/// The code with which this node closes a connection. The text beside it is for people.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CloseCode {
-    /// The client violated the protocol.
-    Protocol,
-    /// The node is stopping. The client should use another node.
-    Stopping,
-    /// No hello arrived in time, the node is not ready yet, or the principal has its share of the connections.
-    NotGreeted,
-    /// The client did not read its responses, or held memory for a request without progress.
-    Stalled,
-    /// The client's certificate is revoked, or its authority is no longer trusted.
-    Certificate,
-}
-
-impl CloseCode {
-    /// The code on the wire.
-    pub(crate) const fn number(self) -> u32 {
-        match self {
-            Self::Protocol => 1,
-            Self::Stopping => 2,
-            Self::NotGreeted => 3,
-            Self::Stalled => 4,
-            Self::Certificate => CLOSE_CODE_CERTIFICATE,
-        }
-    }
-}
+// The codes with which this node closes a connection. The text beside a code is for people.
+/// The client violated the protocol.
+const CLOSE_PROTOCOL: VarInt = VarInt::from_u32(1);
+/// The node is stopping. The client should use another node.
+const CLOSE_STOPPING: VarInt = VarInt::from_u32(2);
+/// No hello arrived in time, the node is not ready yet, or the principal has its share of the connections.
+const CLOSE_NOT_GREETED: VarInt = VarInt::from_u32(3);
+/// The client did not read its responses, or held memory for a request without progress.
+const CLOSE_STALLED: VarInt = VarInt::from_u32(4);
+/// The client's certificate is revoked, or its authority is no longer trusted.
+const CLOSE_CERTIFICATE: VarInt = VarInt::from_u32(CLOSE_CODE_CERTIFICATE);
 
 /// Limits for connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -177,6 +161,31 @@ impl NativeFrontEnd {
         let accepting = tokio::spawn(accept(endpoint.clone(), Arc::clone(&shared)).boxed());
         Ok(Self { endpoint, shared, accepting })
     }
+
+    /// Refuses new requests, answers those under way, and completes within `within`.
+    pub(crate) async fn stop(self, within: Duration) {
+        let Self { endpoint, shared, accepting } = self;
+        let deadline = tokio::time::Instant::now() + within;
+        // New connections are refused. Existing ones get all their responses.
+        endpoint.set_server_config(None);
+        let mut under_way = shared.under_way.subscribe();
+        let answered = under_way.wait_for(|requests| *requests == 0);
+        if tokio::time::timeout_at(deadline, answered).await.is_err() {
+            tracing::warn!("the stop interrupts native requests, because it took too long");
+        }
+        shared.finishing.send_replace(true);
+        let mut streams = shared.streams.subscribe();
+        let acknowledged = streams.wait_for(|streams| *streams == 0);
+        if tokio::time::timeout_at(deadline, acknowledged).await.is_err() {
+            tracing::warn!("some clients did not read their last responses in time and are disconnected");
+        }
+        endpoint.close(CLOSE_STOPPING, b"this node is stopping: use another one");
+        accepting.abort();
+        // Gives the clients a moment to receive the close. Otherwise they notice it by a
+        // timeout. A client that has ended without a close would delay the stop by seconds.
+        let farewell = deadline.min(tokio::time::Instant::now() + FAREWELL);
+        drop(tokio::time::timeout_at(farewell, endpoint.wait_idle()).await);
+    }
 }
 
 fn open(socket: UdpSocket, credentials: &Credentials) -> io::Result<Endpoint> {
@@ -197,33 +206,6 @@ fn transport() -> TransportConfig {
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(READER_WINDOW_BYTES));
     transport
-}
-
-impl FrontEnd for NativeFrontEnd {
-    async fn stop(self, within: Duration) {
-        let Self { endpoint, shared, accepting } = self;
-        let deadline = tokio::time::Instant::now() + within;
-        // New connections are refused. Existing ones get all their responses.
-        endpoint.set_server_config(None);
-        let mut under_way = shared.under_way.subscribe();
-        let answered = under_way.wait_for(|requests| *requests == 0);
-        if tokio::time::timeout_at(deadline, answered).await.is_err() {
-            tracing::warn!("the stop interrupts native requests, because it took too long");
-        }
-        shared.finishing.send_replace(true);
-        let mut streams = shared.streams.subscribe();
-        let acknowledged = streams.wait_for(|streams| *streams == 0);
-        if tokio::time::timeout_at(deadline, acknowledged).await.is_err() {
-            tracing::warn!("some clients did not read their last responses in time and are disconnected");
-        }
-        let code = VarInt::from_u32(CloseCode::Stopping.number());
-        endpoint.close(code, b"this node is stopping: use another one");
-        accepting.abort();
-        // Gives the clients a moment to receive the close. Otherwise they notice it by a
-        // timeout. A client that has ended without a close would delay the stop by seconds.
-        let farewell = deadline.min(tokio::time::Instant::now() + FAREWELL);
-        drop(tokio::time::timeout_at(farewell, endpoint.wait_idle()).await);
-    }
 }
 
 /// Accepts connections until the endpoint is closed.

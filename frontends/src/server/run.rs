@@ -17,11 +17,11 @@
 //! No acknowledged record is lost, even if the stop is interrupted.
 
 use std::path::Path;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tidelog_archive::remote;
 use tidelog_consensus::raft_log::open_engine_log;
@@ -37,7 +37,6 @@ use tidelog_tls::{Credentials, HostCredentials};
 use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId};
 use tokio::task::JoinHandle;
 
-use super::admin::Http;
 use super::credentials::{self, PemPaths};
 use super::directory;
 use super::error::ServerError;
@@ -47,10 +46,11 @@ use super::profile::ProfileWriter;
 use super::renewal::{Renewal, Renewed};
 use super::signals::{self, EndSignals};
 use super::systemd::{Phase, Systemd};
-use super::{access, limits, logs, notices};
-use crate::FrontEnd;
+use super::{access, admin, limits, logs, notices};
+use crate::admin::AdminFrontEnd;
 use crate::config::{Configuration, Endpoints, Settings, StartMode};
 use crate::kafka::KafkaFrontEnd;
+use crate::log_lines::LOG_LINES;
 use crate::native::NativeFrontEnd;
 use tidelog_broker::Broker;
 
@@ -62,60 +62,37 @@ const ARCHIVE_PAUSE: Duration = Duration::from_secs(5);
 /// Longest wait for the data directory during a restart within this process.
 const RELEASED_WITHIN: Duration = Duration::from_secs(15);
 
-/// How the process ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
-    /// The node stopped as requested.
-    Stopped,
-    /// The node could not start or continue.
-    Failed,
-    /// A sync or a write of the raft log failed.
-    DiskFailed,
-    /// The stop took too long, or a second signal came.
-    CutShort,
-    /// The node could not start, because an address or a resource was not available. A later start may succeed.
-    Unavailable,
-}
+// The exit codes. `docs/reference/configuration.md` lists all of them; 2 means a wrong configuration.
+/// The node stopped as requested.
+const EXIT_STOPPED: u8 = 0;
+/// The node could not start or continue.
+const EXIT_FAILED: u8 = 1;
+/// A sync or a write of the raft log failed.
+const EXIT_DISK_FAILED: u8 = 3;
+/// The stop took too long, or a second signal came.
+const EXIT_CUT_SHORT: u8 = 4;
+/// The node could not start, because an address or a resource was not available. A later start may succeed.
+const EXIT_UNAVAILABLE: u8 = 5;
 
-impl Ending {
-    /// The exit code. `docs/reference/configuration.md` lists all codes; 2 means a wrong
-    /// configuration.
-    pub(crate) const fn number(self) -> u8 {
-        match self {
-            Self::Stopped => 0,
-            Self::Failed => 1,
-            Self::DiskFailed => 3,
-            Self::CutShort => 4,
-            Self::Unavailable => 5,
-        }
-    }
-}
-
-impl From<Ending> for ExitCode {
-    fn from(ending: Ending) -> Self {
-        Self::from(ending.number())
-    }
-}
-
-/// Runs a node until it is told to stop, and returns how it ended. `mode` says how to treat its
+/// Runs a node until it is told to stop, and returns the exit code. `mode` says how to treat its
 /// data directory. `advice` ends the error of a refused start.
-pub(crate) fn run(configuration: &Configuration, mode: StartMode, advice: &str) -> Ending {
+pub(crate) fn run(configuration: &Configuration, mode: StartMode, advice: &str) -> u8 {
     if let Err(source) = logs::start(configuration.settings.log_format, configuration.settings.log_level) {
         eprintln!(
             "{}; {advice}",
             ServerError::System { action: "start the thread that writes the log", source }
         );
-        return Ending::Unavailable;
+        return EXIT_UNAVAILABLE;
     }
-    let ending = run_logged(configuration, mode).unwrap_or_else(|error| {
+    let code = run_logged(configuration, mode).unwrap_or_else(|error| {
         tracing::error!("{error}; {advice}");
-        if error.may_pass() { Ending::Unavailable } else { Ending::Failed }
+        if error.may_pass() { EXIT_UNAVAILABLE } else { EXIT_FAILED }
     });
-    logs::flush();
-    ending
+    LOG_LINES.flush();
+    code
 }
 
-fn run_logged(configuration: &Configuration, mode: StartMode) -> Result<Ending, ServerError> {
+fn run_logged(configuration: &Configuration, mode: StartMode) -> Result<u8, ServerError> {
     raise_open_files();
     let built = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -123,10 +100,10 @@ fn run_logged(configuration: &Configuration, mode: StartMode) -> Result<Ending, 
         .thread_name("front-ends")
         .build();
     let runtime = built.map_err(|source| ServerError::System { action: "start threads", source })?;
-    let ending = runtime.block_on(run_node(configuration, mode));
+    let code = runtime.block_on(run_node(configuration, mode));
     // A read that hangs on a broken disk must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
-    ending
+    code
 }
 
 /// Threads for the network: half of the processors, because disk threads, apply and other processes
@@ -149,7 +126,7 @@ fn raise_open_files() {
 struct Serving {
     broker: Arc<Broker>,
     handle: NodeHandle,
-    admin: Http,
+    admin: Vec<AdminFrontEnd>,
     native: NativeFrontEnd,
     kafka: Option<KafkaFrontEnd>,
     /// Renews certificates.
@@ -158,7 +135,7 @@ struct Serving {
     _traces: Option<super::traces::Traces>,
 }
 
-async fn run_node(configuration: &Configuration, mode: StartMode) -> Result<Ending, ServerError> {
+async fn run_node(configuration: &Configuration, mode: StartMode) -> Result<u8, ServerError> {
     let mut signals = EndSignals::listen()?;
     let systemd = Systemd::connect()?;
     let mut again = None;
@@ -169,7 +146,7 @@ async fn run_node(configuration: &Configuration, mode: StartMode) -> Result<Endi
             signal = signals.next() => {
                 // The node has acknowledged nothing yet, and recovery can be interrupted anywhere.
                 tracing::info!(signal, "stopped while starting");
-                return Ok(Ending::Stopped);
+                return Ok(EXIT_STOPPED);
             }
         };
         systemd.enter(Phase::Running(Arc::downgrade(&serving.broker), serving.handle.metrics()));
@@ -195,23 +172,23 @@ async fn end(
     serving: Serving,
     signals: &mut EndSignals,
     signal: &'static str,
-) -> Ending {
+) -> u8 {
     let within = Duration::from_secs(configuration.settings.stop_seconds);
     tracing::info!(signal, seconds = within.as_secs(), "stopping; a second signal interrupts the stop");
     tokio::select! {
         stopped = tokio::time::timeout(within, Box::pin(stop(serving))) => match stopped {
             Ok(()) => {
                 tracing::info!("stopped");
-                Ending::Stopped
+                EXIT_STOPPED
             }
             Err(_) => {
                 tracing::warn!("the stop exceeds stop_seconds and is interrupted; no acknowledged record is lost");
-                Ending::CutShort
+                EXIT_CUT_SHORT
             }
         },
         signal = signals.next() => {
             tracing::warn!(signal, "the stop is interrupted; no acknowledged record is lost");
-            Ending::CutShort
+            EXIT_CUT_SHORT
         }
     }
 }
@@ -306,7 +283,7 @@ async fn start(
     );
     let broker = Arc::new(broker);
     broker.access().attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
-    let admin = Http::start(&broker, configuration, &endpoints, http, prepared.admin_credentials.clone())?;
+    let admin = admin::start(&broker, configuration, &endpoints, http, prepared.admin_credentials.clone())?;
 
     let config = node_config(configuration, &prepared, &endpoints, metrics)?;
     systemd.enter(Phase::Recovering(Arc::downgrade(&broker)));
@@ -429,7 +406,7 @@ async fn stop(serving: Serving) {
         }
     };
     tokio::join!(serving.native.stop(DRAIN_MAX), kafka);
-    serving.admin.stop(DRAIN_MAX).await;
+    join_all(serving.admin.into_iter().map(|admin| admin.stop(DRAIN_MAX))).await;
 }
 
 fn node_config(
@@ -509,6 +486,6 @@ fn end_process(message: &str) {
     tracing::error!("{message}");
     // The only writer of the raft log waits in this function, so the node acknowledges nothing
     // meanwhile.
-    logs::flush();
-    std::process::exit(i32::from(Ending::DiskFailed.number()));
+    LOG_LINES.flush();
+    std::process::exit(i32::from(EXIT_DISK_FAILED));
 }

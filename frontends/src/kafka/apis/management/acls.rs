@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use tidelog_broker::Broker;
-use tidelog_wire::access::Acl;
+use tidelog_wire::access::{Acl, Operation};
 use tidelog_wire::kafka::{
     AclCreation, AclCreationResult, AclDescription, CreateAclsRequest, CreateAclsResponse, DeleteAclsFilter,
     DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
@@ -36,9 +36,7 @@ pub(super) async fn describe(broker: &Broker, request: DescribeAclsRequest) -> D
     };
     let rules = match rules(broker).await.and_then(|rules| bindings::check_filter(&filter).map(|()| rules)) {
         Ok(rules) => rules,
-        Err((error_code, message)) => {
-            return DescribeAclsResponse { error_code, error_message: Some(message), ..Default::default() };
-        }
+        Err(refused) => return errors::refusal!(DescribeAclsResponse, refused),
     };
     let mut found: BTreeMap<Pattern, Vec<AclDescription>> = BTreeMap::new();
     for shown in rules.into_iter().map(Shown::of) {
@@ -63,7 +61,7 @@ pub(super) async fn create(broker: &Broker, request: CreateAclsRequest) -> Creat
 }
 
 async fn create_all(broker: &Broker, creations: &[AclCreation]) -> Result<Vec<Result<(), Refused>>, Refused> {
-    let mut changes = Changes::begin(broker)?;
+    let mut changes = Changes::begin(broker, Operation::Alter)?;
     let known = rules(broker).await?;
     let known: BTreeMap<_, _> =
         known.iter().map(|rule| ((&rule.principal, &rule.resource), &rule.operations)).collect();
@@ -89,8 +87,7 @@ pub(super) async fn delete(broker: &Broker, request: DeleteAclsRequest) -> Delet
 }
 
 fn failed(refused: Refused) -> DeleteAclsFilterResult {
-    let (error_code, error_message) = errors::fields(Err(refused));
-    DeleteAclsFilterResult { error_code, error_message, matching_acls: Vec::new() }
+    errors::refusal!(DeleteAclsFilterResult, refused)
 }
 
 /// A binding is in the result of the first filter that matches it, or a small request could have an answer of any size.
@@ -98,7 +95,7 @@ async fn delete_all(
     broker: &Broker,
     filters: &[DeleteAclsFilter],
 ) -> Result<Vec<DeleteAclsFilterResult>, Refused> {
-    let mut changes = Changes::begin(broker)?;
+    let mut changes = Changes::begin(broker, Operation::Alter)?;
     let mut left: Vec<Shown> = rules(broker).await?.into_iter().map(Shown::of).collect();
     let mut results = Vec::with_capacity(filters.len());
     for filter in filters {

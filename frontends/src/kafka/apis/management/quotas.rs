@@ -41,9 +41,7 @@ pub(super) async fn describe(
     let quotas = broker.access().quotas().await.map_err(|error| errors::of_cluster(&error));
     match quotas.and_then(|quotas| selected(&quotas, request)) {
         Ok(entries) => DescribeClientQuotasResponse { entries: Some(entries), ..Default::default() },
-        Err((error_code, message)) => {
-            DescribeClientQuotasResponse { error_code, error_message: Some(message), ..Default::default() }
-        }
+        Err(refused) => errors::refusal!(DescribeClientQuotasResponse, refused),
     }
 }
 
@@ -111,7 +109,7 @@ fn entry(entity: &Entity, rates: Rates) -> QuotaEntry {
 
 pub(super) async fn alter(broker: &Broker, request: AlterClientQuotasRequest) -> AlterClientQuotasResponse {
     let dry_run = request.validate_only;
-    let mut begun = Changes::begin_with(broker, Operation::AlterConfigs);
+    let mut begun = Changes::begin(broker, Operation::AlterConfigs);
     let mut entries = Vec::with_capacity(request.entries.len());
     for alteration in request.entries {
         let result = match (&mut begun, change(&alteration)) {
