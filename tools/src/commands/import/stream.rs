@@ -1,10 +1,12 @@
 //! Imports a stream of lines: compares the records that the partition already has with the
 //! beginning of the stream, and sends the rest. At the end it compares a file with all records.
 
+use std::collections::VecDeque;
+use std::io::Read;
 use std::path::Path;
 
 use serde::Serialize;
-use tidelog_client::{Client, Consumer, ConsumerOptions, Start};
+use tidelog_client::{Client, ConsumerOptions, Start};
 use tidelog_operations::OperationError;
 use tidelog_operations::import::first_offset;
 use tidelog_wire::ids::{LogId, Offset};
@@ -13,7 +15,7 @@ use tidelog_wire::protocol::OffsetSpec;
 use crate::commands::consume::reading::next_records;
 use crate::commands::produce;
 use crate::commands::produce::Shape;
-use crate::commands::produce::input::{KeyColumn, Line, read_ahead};
+use crate::commands::produce::input::{KeyColumn, Lines, read_ahead};
 use crate::error::{CliError, Result};
 use crate::output::Answer;
 use crate::{online, progress};
@@ -70,6 +72,36 @@ impl Receiver {
         client.trim(channel, *log, start).await?;
         Ok(client.offset_at(channel, *log, OffsetSpec::Latest).await?)
     }
+
+    /// Reads the partition from its start, and compares the records below `end` with the next lines.
+    /// `too_short` is the reason in the error if the lines end first.
+    async fn compare(
+        &self,
+        lines: &mut Lines<Box<dyn Read + Send>>,
+        end: Offset,
+        too_short: &str,
+    ) -> Result<()> {
+        let (log, first) = (self.log, self.first);
+        if end == first {
+            return Ok(());
+        }
+        let options = ConsumerOptions { uncommitted: true, ..ConsumerOptions::default() };
+        let mut consumer =
+            self.client.consumer(&self.channel, log.partition.get(), Start::Offset(first), options).await?;
+        let mut waiting = VecDeque::new();
+        for offset in (first.get()..end.get()).map(Offset) {
+            let differs = |why: &str| OperationError::SourceMismatch { log, offset, why: why.to_owned() };
+            let line = lines.read()?.ok_or_else(|| differs(too_short))?;
+            if waiting.is_empty() {
+                waiting.extend(next_records(&mut consumer).await?.records);
+            }
+            let record = waiting.pop_front().ok_or(CliError::Stalled { log, offset, end: offset.plus(1) })?;
+            if record.value.as_ref() != Some(&line.value) || record.key != line.key {
+                return Err(differs("the record differs from the stream").into());
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Imports the lines of a file, or of standard input, into a partition.
@@ -85,14 +117,8 @@ pub(super) async fn import(
     let receiver = Receiver { client: client.clone(), channel, log, first };
     let resumed_at = receiver.settled_end().await?;
     let mut lines = produce::lines(file, key)?;
-    let mut compared = Comparing::start(&receiver, resumed_at).await?;
+    Box::pin(receiver.compare(&mut lines, resumed_at, "the stream has fewer records")).await?;
     let existed = receiver.records(resumed_at);
-    for _ in 0..existed {
-        match lines.read()? {
-            Some(line) => compared.next(&line).await?,
-            None => return Err(compared.differs("the stream has fewer records")),
-        }
-    }
     let bar = progress::waiting("importing");
     let chunks = read_ahead(lines, BATCH_RECORDS)?;
     let shape = Shape { batch_records: BATCH_RECORDS, partition: Some(partition), ..Shape::default() };
@@ -111,11 +137,7 @@ pub(super) async fn import(
     let proof = match file.filter(|file| *file != Path::new("-")) {
         Some(file) => {
             let mut lines = produce::lines(Some(file), key)?;
-            let mut compared = Comparing::start(&receiver, end).await?;
-            for _ in 0..receiver.records(end) {
-                let line = lines.read()?.ok_or_else(|| compared.differs("the file became shorter"))?;
-                compared.next(&line).await?;
-            }
+            Box::pin(receiver.compare(&mut lines, end, "the file became shorter")).await?;
             "all records were read back and compared with the file"
         }
         None => "all records were acknowledged; standard input cannot be read again to compare them",
@@ -123,58 +145,4 @@ pub(super) async fn import(
     let records = receiver.records(end);
     let channel = receiver.channel;
     Ok(ImportedLines { channel, log: log.to_string(), resumed_at: existed, appended, records, proof })
-}
-
-/// Reads the partition from its start and compares the records with lines.
-struct Comparing<'a> {
-    receiver: &'a Receiver,
-    consumer: Option<Consumer>,
-    waiting: std::collections::VecDeque<tidelog_client::Record>,
-    next: Offset,
-}
-
-impl<'a> Comparing<'a> {
-    /// Starts a comparison. Reads nothing if the partition has no records below `end`.
-    async fn start(receiver: &'a Receiver, end: Offset) -> Result<Self> {
-        let consumer = if end == receiver.first {
-            None
-        } else {
-            let partition = receiver.log.partition.get();
-            let start = Start::Offset(receiver.first);
-            let consumer = receiver.client.consumer(
-                &receiver.channel,
-                partition,
-                start,
-                ConsumerOptions { uncommitted: true, ..ConsumerOptions::default() },
-            );
-            Some(consumer.await?)
-        };
-        Ok(Self { receiver, consumer, waiting: std::collections::VecDeque::new(), next: receiver.first })
-    }
-
-    /// Compares the next record with `line`.
-    async fn next(&mut self, line: &Line) -> Result<()> {
-        if self.waiting.is_empty()
-            && let Some(consumer) = &mut self.consumer
-        {
-            self.waiting = next_records(consumer).await?.records.into();
-        }
-        let Some(record) = self.waiting.pop_front() else {
-            return Err(CliError::Stalled {
-                log: self.receiver.log,
-                offset: self.next,
-                end: self.next.plus(1),
-            });
-        };
-        if record.value.as_ref() != Some(&line.value) || record.key != line.key {
-            return Err(self.differs("the record differs from the stream"));
-        }
-        self.next = self.next.plus(1);
-        Ok(())
-    }
-
-    fn differs(&self, why: &str) -> CliError {
-        OperationError::SourceMismatch { log: self.receiver.log, offset: self.next, why: why.to_owned() }
-            .into()
-    }
 }
