@@ -15,9 +15,12 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueHint};
 
+use crate::commands::local::server_program;
 use crate::error::{CliError, Result};
 use crate::files;
+use crate::local::{self, Layout, Shape};
 use crate::output::Output;
+use crate::values::Server;
 
 /// The benchmarks.
 #[derive(Debug, Subcommand)]
@@ -52,9 +55,9 @@ pub(crate) enum Bench {
     Latency(latency::Latency),
 }
 
-/// Where a benchmark writes its files.
+/// Where a benchmark writes its files, and how it starts its cluster.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct DirFlags {
+pub(crate) struct ClusterFlags {
     /// Directory on the disk to measure. The benchmark creates a directory in it and removes it at
     /// the end. Default: the temporary directory.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
@@ -62,9 +65,11 @@ pub(crate) struct DirFlags {
     /// Keeps the cluster's directory.
     #[arg(long)]
     keep: bool,
+    #[command(flatten)]
+    server: Server,
 }
 
-impl DirFlags {
+impl ClusterFlags {
     /// The folder of this run. It does not exist yet.
     ///
     /// # Errors
@@ -75,6 +80,12 @@ impl DirFlags {
             return Err(CliError::InMemory { dir });
         }
         Ok(files::scratch(&dir, "bench"))
+    }
+
+    /// Starts the nodes of the cluster in `dir` that do not run. Creates the cluster if it is new.
+    async fn start(&self, dir: &Path, shape: Shape) -> Result<Layout> {
+        let program = server_program(&self.server, None)?;
+        Ok(local::start(dir, shape, &program, self.server.wait_seconds).await?.layout)
     }
 }
 
@@ -96,7 +107,9 @@ mod tests {
     #[test]
     fn a_folder_in_memory_is_refused() {
         // /dev is in memory on every system.
-        let place = |dir: &Path| DirFlags { dir: Some(dir.to_owned()), keep: false };
+        let server = Server { tidelogd: None, wait_seconds: 60 };
+        let place =
+            |dir: &Path| ClusterFlags { dir: Some(dir.to_owned()), keep: false, server: server.clone() };
         let refused = place(Path::new("/dev")).folder().unwrap_err();
         assert!(refused.to_string().starts_with("E3243 /dev:"), "{refused}");
         let here = Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -31,10 +31,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::commands::demo::on_own_cluster;
-use crate::commands::local::server_program;
 use crate::error::{CliError, Result};
 use crate::files;
-use crate::local::{self, Shape};
+use crate::local::Shape;
 use crate::measure::load::{Load, OPENED_AT_ONCE};
 use crate::measure::payload::Payload;
 use crate::measure::report::Report;
@@ -57,15 +56,14 @@ pub(crate) async fn run(append: Append, profile: Option<&Path>, output: &Output)
     if let Some(profile) = profile {
         return on_named(append, profile, output).await;
     }
-    let (dir, keep) = (append.place.folder()?, append.place.keep);
+    let (dir, keep) = (append.cluster.folder()?, append.cluster.keep);
     let measuring = async {
-        let server = server_program(&append.server, None)?;
         let checkpoints = append.checkpoint_seconds.unwrap_or_else(|| (append.seconds / 3).max(1));
         let shape =
             Shape { nodes: Some(append.nodes), checkpoint_seconds: Some(checkpoints), ..Shape::default() };
-        let brought = local::start(&dir, shape, &server, append.server.wait_seconds).await?;
+        let layout = append.cluster.start(&dir, shape).await?;
         let sharing = usize::try_from(append.nodes).unwrap_or(1);
-        measure(Some(&dir), brought.layout.profile(), sharing, append).await
+        measure(Some(&dir), layout.profile(), sharing, append).await
     };
     on_own_cluster(&dir, keep, output, measuring, None).await
 }
@@ -74,7 +72,7 @@ pub(crate) async fn run(append: Append, profile: Option<&Path>, output: &Output)
 /// is no baseline for the disk.
 async fn on_named(append: Append, profile: &Path, output: &Output) -> Result<()> {
     online::reach(Some(profile), Timeouts::Work).await?;
-    let dir = append.place.dir.is_some().then(|| append.place.folder()).transpose()?;
+    let dir = append.cluster.dir.is_some().then(|| append.cluster.folder()).transpose()?;
     dir.as_deref().map_or(Ok(()), files::create_folder)?;
     let measured = interrupted_or(measure(dir.as_deref(), profile.to_owned(), 1, append)).await;
     if let Ok(report) = &measured {

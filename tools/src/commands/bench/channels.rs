@@ -14,17 +14,15 @@ use clap::Args;
 use tidelog_client::{ChannelOptions, NewChannel};
 use tokio::time::Instant;
 
-use super::DirFlags;
+use super::ClusterFlags;
 use crate::commands::demo::on_own_cluster;
-use crate::commands::local::server_program;
 use crate::error::{CliError, Result};
-use crate::local::{self, Layout, Shape};
+use crate::local::{Layout, Shape};
 use crate::measure::figures::{float, rounded};
 use crate::measure::report::Report;
 use crate::measure::usage::{cpu_time, resident_kib};
 use crate::online::{self, Timeouts};
 use crate::output::Output;
-use crate::values::Server;
 
 /// How long the nodes get to finish their work.
 const SETTLE: Duration = Duration::from_secs(5);
@@ -45,9 +43,7 @@ pub(crate) struct Channels {
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     idle_seconds: u64,
     #[command(flatten)]
-    place: DirFlags,
-    #[command(flatten)]
-    server: Server,
+    cluster: ClusterFlags,
 }
 
 /// Memory and CPU time of a process.
@@ -59,14 +55,13 @@ struct Usage {
 
 /// Runs the benchmark and stops its cluster.
 pub(crate) async fn run(channels: Channels, output: &Output) -> Result<()> {
-    let (dir, keep) = (channels.place.folder()?, channels.place.keep);
+    let (dir, keep) = (channels.cluster.folder()?, channels.cluster.keep);
     on_own_cluster(&dir, keep, output, measure(&dir, channels), None).await
 }
 
 async fn measure(dir: &Path, channels: Channels) -> Result<Report> {
-    let server = server_program(&channels.server, None)?;
     let shape = Shape { nodes: Some(channels.nodes), groups: channels.groups, ..Shape::default() };
-    let layout = local::start(dir, shape, &server, channels.server.wait_seconds).await?.layout;
+    let layout = channels.cluster.start(dir, shape).await?;
     let client = online::connect(Some(&layout.profile()), Timeouts::Work)?;
     let before = usages(&layout)?;
     let names = (0..channels.channels).map(|number| format!("bench-{number}"));

@@ -18,7 +18,7 @@ mod report;
 mod writer;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
@@ -29,15 +29,13 @@ use tidelog_wire::ids::{GroupId, NodeId, RaftIndex};
 use tidelog_wire::protocol::ReplicaRole;
 use tokio::time::Instant;
 
-use super::DirFlags;
+use super::ClusterFlags;
 use crate::commands::demo::{TIMEOUT, on_own_cluster, timing, wait_for};
-use crate::commands::local::server_program;
 use crate::commands::status::leader_of;
 use crate::error::{CliError, Result};
-use crate::local::{self, Ending, Layout, Shape};
+use crate::local::{Ending, Layout, Shape};
 use crate::online::{self, Timeouts, ask};
 use crate::output::Output;
-use crate::values::Server;
 use report::{Checked, Measured};
 use writer::{Writers, Writes};
 
@@ -68,21 +66,18 @@ pub(crate) struct Failover {
     #[arg(long, value_name = "B", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(8..=1_000_000))]
     record_bytes: u32,
     #[command(flatten)]
-    place: DirFlags,
-    #[command(flatten)]
-    server: Server,
+    cluster: ClusterFlags,
 }
 
 /// Runs the benchmark and stops its cluster. Fails if a record was lost, duplicated, reordered or changed.
 pub(crate) async fn run(failover: Failover, output: &Output) -> Result<()> {
-    let (dir, keep) = (failover.place.folder()?, failover.place.keep);
+    let (dir, keep) = (failover.cluster.folder()?, failover.cluster.keep);
     on_own_cluster(&dir, keep, output, measure(&dir, failover), Some(Checked::verdict)).await
 }
 
 async fn measure(dir: &Path, failover: Failover) -> Result<Checked> {
-    let server = server_program(&failover.server, None)?;
     let shape = Shape { nodes: Some(NODES), ..Shape::default() };
-    let layout = local::start(dir, shape, &server, failover.server.wait_seconds).await?.layout;
+    let layout = failover.cluster.start(dir, shape).await?;
     let client = online::connect(Some(&layout.profile()), Timeouts::Work)?;
     let look = online::connect(Some(&layout.profile()), Timeouts::Look)?;
     for (name, partitions) in [(CHANNEL, 1), (LOAD, failover.load.max(1))] {
@@ -95,8 +90,7 @@ async fn measure(dir: &Path, failover: Failover) -> Result<Checked> {
     }
     let writer = writers.start(&client, CHANNEL, 0).await?;
     let group = group_of(&client).await?;
-    let seconds = failover.server.wait_seconds;
-    let rounds = Rounds { layout, server, seconds, client, look, group, writer };
+    let rounds = Rounds { layout, flags: failover.cluster, client, look, group, writer };
     let result = rounds.run(failover.rounds, failover.transfers).await?;
     Ok(Checked::new(&result, writers.finish(&rounds.client).await?, failover.load))
 }
@@ -111,8 +105,7 @@ async fn group_of(client: &Client) -> Result<GroupId> {
 /// The cluster and the measured writer.
 struct Rounds {
     layout: Layout,
-    server: PathBuf,
-    seconds: u64,
+    flags: ClusterFlags,
     client: Client,
     look: Client,
     group: GroupId,
@@ -185,7 +178,7 @@ impl Rounds {
 
     /// Starts the nodes that are down, and waits until they are ready.
     async fn revive(&self) -> Result<()> {
-        local::start(self.layout.dir(), Shape::default(), &self.server, self.seconds).await.map(|_| ())
+        self.flags.start(self.layout.dir(), Shape::default()).await.map(|_| ())
     }
 
     /// The node that reports to lead the measured channel.

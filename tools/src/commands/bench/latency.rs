@@ -23,10 +23,9 @@ use std::path::Path;
 use tidelog_client::{Client, NewChannel};
 
 use crate::commands::demo::on_own_cluster;
-use crate::commands::local::server_program;
 use crate::error::Result;
 use crate::files;
-use crate::local::{self, Shape};
+use crate::local::Shape;
 use crate::online::{self, Timeouts};
 use crate::output::{Output, warn};
 use crate::progress::interrupted_or;
@@ -56,12 +55,11 @@ pub(crate) async fn run(asked: Latency, profile: Option<&Path>, output: &Output)
 
 /// Measures a new cluster with the default configuration, and stops it.
 async fn on_new(asked: &Latency, channel: NewChannel, output: &Output) -> Result<()> {
-    let (dir, keep) = (asked.place.folder()?, asked.place.keep);
+    let (dir, keep) = (asked.cluster.folder()?, asked.cluster.keep);
     let mut drawn: Result<()> = Ok(());
     let measuring = async {
-        let server = server_program(&asked.server, None)?;
         let shape = Shape { nodes: Some(asked.nodes), ..Shape::default() };
-        let profile = local::start(&dir, shape, &server, asked.server.wait_seconds).await?.layout.profile();
+        let profile = asked.cluster.start(&dir, shape).await?.profile();
         let client = online::connect(Some(&profile), Timeouts::Work)?;
         client.create_channel(channel.clone()).await?;
         let measured = Box::pin(measure(asked, &client, &profile, &channel.name)).await?;

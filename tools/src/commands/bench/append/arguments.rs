@@ -2,8 +2,7 @@
 
 use clap::Args;
 
-use crate::commands::bench::DirFlags;
-use crate::values::Server;
+use crate::commands::bench::ClusterFlags;
 
 /// The flags of the benchmark.
 #[derive(Clone, Debug, Args)]
@@ -33,9 +32,7 @@ pub(crate) struct Append {
     #[arg(long, value_name = "S", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) checkpoint_seconds: Option<u64>,
     #[command(flatten)]
-    pub(super) place: DirFlags,
-    #[command(flatten)]
-    pub(crate) server: Server,
+    pub(super) cluster: ClusterFlags,
 }
 
 impl Append {

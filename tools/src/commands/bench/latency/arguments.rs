@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
 
-use crate::commands::bench::DirFlags;
-use crate::values::Server;
+use crate::commands::bench::ClusterFlags;
 
 /// The flags of the benchmark.
 #[derive(Clone, Debug, Args)]
@@ -35,7 +34,5 @@ pub(crate) struct Latency {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=7))]
     pub(super) nodes: u64,
     #[command(flatten)]
-    pub(super) place: DirFlags,
-    #[command(flatten)]
-    pub(super) server: Server,
+    pub(super) cluster: ClusterFlags,
 }
