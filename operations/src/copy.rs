@@ -35,7 +35,7 @@ use tidelog_wire::records::ControlRecord;
 
 use crate::error::{OperationError, Result};
 pub use access::RestoredAccess;
-pub(crate) use access::{Removals, check_revocations, restore_access, restore_quotas};
+pub(crate) use access::{check_revocations, restore_access, restore_quotas};
 pub(crate) use changes::configure;
 pub(crate) use channel::{Created, Template, as_text, create, is_removing};
 pub use positions::Positioned;
@@ -185,22 +185,16 @@ async fn send_all(target: &Target, steps: &[Step]) -> Option<RequestError> {
         };
         Box::pin(target.client.append(&target.channel, log, request, step.batch.clone()))
     };
-    let mut copies: Vec<Option<Copy<'_>>> = steps.iter().map(|step| Some(copy(step))).collect();
+    let mut copies: Vec<Copy<'_>> = steps.iter().map(copy).collect();
     let mut first = None;
     // The first poll of a copy sends it, so they are sent in this order.
     poll_fn(|context| {
-        let mut is_ready = true;
-        for waiting in &mut copies {
-            let Some(copy) = waiting else { continue };
-            match copy.as_mut().poll(context) {
-                Poll::Ready(result) => {
-                    first = first.take().or(result.err());
-                    *waiting = None;
-                }
-                Poll::Pending => is_ready = false,
-            }
-        }
-        if is_ready { Poll::Ready(()) } else { Poll::Pending }
+        copies.retain_mut(|copy| {
+            let Poll::Ready(result) = copy.as_mut().poll(context) else { return true };
+            first = first.take().or(result.err());
+            false
+        });
+        if copies.is_empty() { Poll::Ready(()) } else { Poll::Pending }
     })
     .await;
     first

@@ -88,8 +88,8 @@ pub async fn run(
     let generation = source.generation(&channel, generation)?;
     let mut all = Contents::default();
     let begins = source.begins(generation, skip_damaged, &mut all.skipped)?;
-    let template =
-        Template::new(channel.clone(), source.catalogue.as_ref(), generation).for_cluster(client).await?;
+    let catalogue = source.catalogue.as_ref();
+    let template = Template::new(channel.clone(), catalogue, generation).for_cluster(client).await?;
     let at = begins.iter().map(|begin| (begin.offset, begin.chain)).collect();
     copy::create(client, &template, at).await?;
     let bytes = begins.iter().filter_map(|begin| begin.files.as_ref()).flat_map(|files| &files.segments);
@@ -123,17 +123,10 @@ pub async fn run(
         });
     }
     progress.finish();
-    let positions = copy::set_positions(
-        client,
-        source.catalogue.as_ref(),
-        &source.positions,
-        &logs,
-        &[],
-        Scope::default(),
-    )
-    .await?;
+    let positions =
+        copy::set_positions(client, catalogue, &source.positions, &logs, &[], Scope::default()).await?;
     let Contents { skipped, aborted } = all;
-    let is_unknown = source.catalogue.as_ref().is_none_or(|known| known.channel_of(generation).is_none());
+    let is_unknown = catalogue.is_none_or(|known| known.channel_of(generation).is_none());
     let warnings =
         [is_unknown.then_some(WITHOUT_SETTINGS), positions.queues.has_letters.then_some(WITH_LETTERS)];
     let warnings = warnings.into_iter().flatten().collect();

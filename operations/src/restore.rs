@@ -35,7 +35,7 @@ use tidelog_wire::lengths::wide;
 use crate::Progress;
 use crate::client::AdminClient;
 use crate::concurrently::each;
-use crate::copy::{self, Copies, Removals, Scope};
+use crate::copy::{self, Copies, Scope};
 use crate::error::{OperationError, Result};
 use archived::{Copier, Partition};
 use defaults::Defaults;
@@ -105,7 +105,6 @@ pub async fn run(
     scratch: Scratch,
     progress: Arc<dyn Progress>,
 ) -> Result<Restored> {
-    let removals = if undo_removals { Removals::Undo } else { Removals::Keep };
     let mut restored = Restored::new(archive.id(), backup.as_ref());
     let source =
         Source::open(archive.isolating(), backup.as_ref(), client.clock.wall(), &mut restored).await?;
@@ -126,7 +125,7 @@ pub async fn run(
         } else {
             copy::check_revocations(client, catalogue).await?;
             defaults = Some(Defaults::begin(client, catalogue).await?);
-            restored.set_access(copy::restore_access(client, removals, catalogue).await?);
+            restored.set_access(copy::restore_access(client, undo_removals, catalogue).await?);
             quotas = Some(catalogue.quotas());
         }
     }
@@ -150,7 +149,7 @@ pub async fn run(
     let backed_up = source.backup.as_ref().map(|backup| backup.logs.as_slice()).unwrap_or_default();
     restored.set_positions(copy::set_positions(client, catalogue, positions, &logs, backed_up, scope).await?);
     if let Some(quotas) = quotas {
-        restored.set_quotas(copy::restore_quotas(client, removals, quotas).await?);
+        restored.set_quotas(copy::restore_quotas(client, undo_removals, quotas).await?);
     }
     let why_torn = until
         .map(|_| "--until ends each partition by itself, and the committed offsets are those of the checkpoints")

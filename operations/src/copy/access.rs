@@ -38,26 +38,19 @@ pub struct RestoredAccess {
     pub removed_access: Vec<String>,
 }
 
-/// What a restore does with the removals since an earlier one.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Removals {
-    Keep,
-    Undo,
-}
-
 impl RestoredAccess {
     /// Restores `item`. Returns whether all of it is in effect, and notes the reason otherwise.
     async fn restore(
         &mut self,
         client: &AdminClient,
-        removals: Removals,
+        undo_removals: bool,
         item: ArchivedAccess,
     ) -> Result<bool> {
         let name = name_of(&item);
         let mut restored = client.restore_access(item.clone()).await;
         let is_left_out =
             restored.as_ref().map_or_else(|error| error.refusal().is_some(), |is_whole| !is_whole);
-        if is_left_out && matches!(removals, Removals::Undo) {
+        if is_left_out && undo_removals {
             restored = add(client, item).await.map(|()| true);
         }
         match restored {
@@ -123,31 +116,25 @@ pub(crate) async fn check_revocations(client: &AdminClient, catalogue: &Catalogu
 /// The cluster does not answer. A refusal is not an error: the result names it.
 pub(crate) async fn restore_access(
     client: &AdminClient,
-    removals: Removals,
+    undo_removals: bool,
     catalogue: &Catalogue,
 ) -> Result<RestoredAccess> {
     let mut restored = RestoredAccess::default();
     for (id, revocation) in catalogue.revoked().iter() {
         let item = ArchivedAccess::Revocation { id: *id, revocation: revocation.clone() };
-        if restored.restore(client, removals, item).await? {
-            restored.revocations += 1;
-        }
+        restored.revocations += usize::from(restored.restore(client, undo_removals, item).await?);
     }
     let are_all_revoked = restored.failed_access.is_empty();
     for (name, keys) in catalogue.user_keys() {
-        if restored
-            .restore(client, removals, ArchivedAccess::User { name: name.to_owned(), keys: keys.clone() })
-            .await?
-        {
-            restored.users += 1;
-        }
+        let item = ArchivedAccess::User { name: name.to_owned(), keys: keys.clone() };
+        restored.users += usize::from(restored.restore(client, undo_removals, item).await?);
     }
     for rule in catalogue.rules().map(ArchivedAccess::Rule) {
         if !are_all_revoked {
             restored
                 .failed_access
                 .push(format!("{}: they wait until every revocation is restored", name_of(&rule)));
-        } else if restored.restore(client, removals, rule).await? {
+        } else if restored.restore(client, undo_removals, rule).await? {
             restored.rules += 1;
         }
     }
@@ -160,7 +147,7 @@ pub(crate) async fn restore_access(
 /// The cluster does not answer.
 pub(crate) async fn restore_quotas(
     client: &AdminClient,
-    removals: Removals,
+    undo_removals: bool,
     quotas: &Quotas,
 ) -> Result<RestoredAccess> {
     let mut restored = RestoredAccess::default();
@@ -181,7 +168,7 @@ pub(crate) async fn restore_quotas(
             consume: archived.consume.map(|rate| known.consume.unwrap_or(rate)),
         };
         let item = ArchivedAccess::Quota { entity: entity.clone(), rates };
-        match restored.restore(client, removals, item.clone()).await? {
+        match restored.restore(client, undo_removals, item.clone()).await? {
             true if rates == *archived => restored.quotas += 1,
             true => {
                 restored.failed_access.push(format!("{}: the cluster keeps its other rate", name_of(&item)));

@@ -121,14 +121,8 @@ impl Target {
     }
 
     fn other(&self, offset: Offset, expected: Chain, found: Chain, node: NodeId) -> OperationError {
-        OperationError::SourceMismatch {
-            log: self.log,
-            offset,
-            why: format!(
-                "the chain is {} in the source and {} on node {node}",
-                shown(expected),
-                shown(found)
-            ),
-        }
+        let (expected, found) = (shown(expected), shown(found));
+        let why = format!("the chain is {expected} in the source and {found} on node {node}");
+        OperationError::SourceMismatch { log: self.log, offset, why }
     }
 }

@@ -166,11 +166,8 @@ impl Source {
         }
         let logs = self.stored.keys().chain(self.state.logs.keys()).chain(pieces.keys().map(|(log, ..)| log));
         for log in logs.chain(self.state.closed_ends.keys()) {
-            add(
-                *log,
-                self.state.catalogue.as_ref().and_then(|catalogue| catalogue.name_of(log.generation)),
-                false,
-            );
+            let name = self.state.catalogue.as_ref().and_then(|catalogue| catalogue.name_of(log.generation));
+            add(*log, name, false);
         }
         found
     }
