@@ -47,17 +47,13 @@ pub fn main() -> ExitCode {
     let names_profile = matches.value_source("profile") == Some(ValueSource::CommandLine);
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let output = Output::new(arguments.json, arguments.command.has_side_effects());
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(source) => {
-            let error = CliError::Runtime { source };
-            output.fail(&error);
-            return error.exit_code();
-        }
-    };
-    let result = runtime.block_on(Box::pin(run(arguments, names_profile, &output)));
-    // A blocked read of standard input cannot be interrupted, so the process does not wait for it.
-    runtime.shutdown_background();
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let result = runtime.map_err(|source| CliError::Runtime { source }).and_then(|runtime| {
+        let result = runtime.block_on(Box::pin(run(arguments, names_profile, &output)));
+        // A blocked read of standard input cannot be interrupted, so the process does not wait for it.
+        runtime.shutdown_background();
+        result
+    });
     match result.and_then(|()| output.check_written()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -71,7 +67,7 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
     let profile = profiles::resolve(arguments.profile, arguments.command.uses_selected_profile())?;
     let profile = profile.as_deref();
     profile.map_or(Ok(()), |profile| cluster::named::check(&arguments.command, profile, names_profile))?;
-    let online = |timeouts| online::reach(profile, timeouts);
+    let client = || online::reach(profile, Timeouts::Work);
     match arguments.command {
         Command::Up(up) => commands::local::up(up, output).await,
         Command::Down(down) => commands::local::down(down, output).await,
@@ -82,29 +78,25 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
         Command::Profile(command) => profiles::command::run(command, output),
         Command::Health(flags) => Box::pin(health::run(flags, profile, output)).await,
         Command::Doctor(flags) => Box::pin(doctor::run(flags, profile, output)).await,
-        Command::Events(flags) => events::run(flags, &online(Timeouts::Work).await?, output).await,
+        Command::Events(flags) => events::run(flags, &client().await?, output).await,
         Command::Status { groups } => Box::pin(status::run(groups, profile, output)).await,
         Command::Cluster(cluster) => Box::pin(cluster::run(cluster, profile, output)).await,
-        Command::Channel(channel) => channel::run(channel, &online(Timeouts::Work).await?, output).await,
+        Command::Channel(channel) => channel::run(channel, &client().await?, output).await,
         Command::Produce(produce) => produce::run(produce, profile, output).await,
-        Command::Consume(consume) => consume::run(consume, &online(Timeouts::Work).await?, output).await,
+        Command::Consume(consume) => consume::run(consume, &client().await?, output).await,
         Command::Work(_) if group::work::init::is_process_1() => group::work::init::run().await,
         Command::WorkGuard => group::work::guard::run().await.map_err(|source| CliError::Runtime { source }),
-        Command::Work(work) => Box::pin(group::work::run(work, &online(Timeouts::Work).await?, output)).await,
-        Command::Cursor(cursor) => cursor::run(cursor, &online(Timeouts::Work).await?, output).await,
-        Command::Group(group) => group::run(group, &online(Timeouts::Work).await?, output).await,
-        Command::Transaction(command) => {
-            Box::pin(transaction::run(command, &online(Timeouts::Work).await?, output)).await
-        }
-        Command::User(user) => user::run(user, &online(Timeouts::Work).await?, output).await,
-        Command::Acl(acl) => acl::run(acl, &online(Timeouts::Work).await?, output).await,
-        Command::Quota(quota) => quota::run(quota, &online(Timeouts::Work).await?, output).await,
-        Command::Import(import) => {
-            Box::pin(import::run(import, &online(Timeouts::Work).await?, output)).await
-        }
+        Command::Work(work) => Box::pin(group::work::run(work, &client().await?, output)).await,
+        Command::Cursor(cursor) => cursor::run(cursor, &client().await?, output).await,
+        Command::Group(group) => group::run(group, &client().await?, output).await,
+        Command::Transaction(command) => Box::pin(transaction::run(command, &client().await?, output)).await,
+        Command::User(user) => user::run(user, &client().await?, output).await,
+        Command::Acl(acl) => acl::run(acl, &client().await?, output).await,
+        Command::Quota(quota) => quota::run(quota, &client().await?, output).await,
+        Command::Import(import) => Box::pin(import::run(import, &client().await?, output)).await,
         Command::Backup(backup) => Box::pin(backup::run(backup, profile, names_profile, output)).await,
         Command::Restore(restore) => {
-            Box::pin(restore::run(restore, &online(Timeouts::Copy).await?, output)).await
+            Box::pin(restore::run(restore, &online::reach(profile, Timeouts::Copy).await?, output)).await
         }
         Command::Segment(segment) => segment::run(segment, output),
         Command::Explain { code } => explain::run(code, output),

@@ -50,24 +50,21 @@ pub(crate) enum Timeouts {
 pub(crate) fn connect(profile: Option<&Path>, timeouts: Timeouts) -> Result<Client> {
     let profile = Profile::load(profile.ok_or(CliError::NoProfile)?)?;
     let name = concat!("tidelog ", env!("CARGO_PKG_VERSION")).to_owned();
+    let usual = ClientOptions { name, ..ClientOptions::default() };
     let options = match timeouts {
-        Timeouts::Work => ClientOptions { name, ..ClientOptions::default() },
-        Timeouts::Read => {
-            ClientOptions { name, request_timeout: Duration::from_secs(60), ..ClientOptions::default() }
-        }
+        Timeouts::Work => usual,
+        Timeouts::Read => ClientOptions { request_timeout: Duration::from_secs(60), ..usual },
         Timeouts::Copy => ClientOptions {
-            name,
             silence: Duration::from_secs(2),
             connect_timeout: Duration::from_secs(3),
             request_timeout: Duration::from_secs(30),
             idle: Duration::from_secs(10),
-            ..ClientOptions::default()
+            ..usual
         },
         Timeouts::Look => ClientOptions {
-            name,
             connect_timeout: Duration::from_millis(500),
             request_timeout: Duration::from_secs(2),
-            ..ClientOptions::default()
+            ..usual
         },
     };
     Ok(Client::new(profile, options)?)

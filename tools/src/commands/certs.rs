@@ -20,6 +20,7 @@ use tidelog_wire::ids::{CertificateId, ClusterId, NodeId, TimestampMs};
 
 use crate::error::{CliError, Result};
 use crate::files::{self, Access};
+use crate::online::{self, Timeouts};
 use crate::output::{Output, with};
 use crate::values::client_name;
 
@@ -114,6 +115,7 @@ fn user_name(text: &str) -> Result<String, &'static str> {
 }
 
 pub(crate) async fn run(certs: Certs, profile: Option<&Path>, output: &Output) -> Result<()> {
+    let client = || online::reach(profile, Timeouts::Work);
     match certs {
         Certs::Create { dir } => {
             let ca = dir.join("ca.pem");
@@ -133,10 +135,10 @@ pub(crate) async fn run(certs: Certs, profile: Option<&Path>, output: &Output) -
             let ca = asked.dir.join("ca.pem").display().to_string();
             output.show(&format!("{text}; clients trust it with {ca}"), &with(json, "ca", ca.as_str()));
         }
-        Certs::Status => status::run(profile, output).await?,
-        Certs::Revoke(asked) => revocations::revoke(asked, profile, output).await?,
-        Certs::Revoked => revocations::list(profile, output).await?,
-        Certs::Reinstate { id } => revocations::reinstate(id, profile, output).await?,
+        Certs::Status => status::run(&client().await?, output).await?,
+        Certs::Revoke(asked) => revocations::revoke(asked, &client().await?, output).await?,
+        Certs::Revoked => revocations::list(&client().await?, output).await?,
+        Certs::Reinstate { id } => revocations::reinstate(id, &client().await?, output).await?,
         Certs::Authority(step) => replacement::run(step, profile, output).await?,
     }
     Ok(())

@@ -44,7 +44,7 @@ use crate::output::Output;
 use crate::times;
 
 pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Output) -> Result<()> {
-    let online = |timeouts| online::reach(profile, timeouts);
+    let client = || online::reach(profile, Timeouts::Work);
     match cluster {
         Cluster::Init(asked) => init::run(asked, output),
         Cluster::Install(asked) => install::run(&asked, output),
@@ -52,15 +52,11 @@ pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Outpu
         Cluster::AddNode(add) => Box::pin(members::add(add, profile, output)).await,
         Cluster::RemoveNode(remove) => Box::pin(members::remove(remove, profile, output)).await,
         Cluster::ReplaceNode(replace) => Box::pin(members::replace(replace, profile, output)).await,
-        Cluster::Zone(zone) => zones::run(zone, &online(Timeouts::Work).await?, output).await,
-        Cluster::TransferLeader(transfer) => {
-            balance::transfer(&transfer, &online(Timeouts::Work).await?, output).await
-        }
-        Cluster::Rebalance { dry_run } => {
-            balance::rebalance(dry_run, &online(Timeouts::Work).await?, output).await
-        }
+        Cluster::Zone(zone) => zones::run(zone, &client().await?, output).await,
+        Cluster::TransferLeader(transfer) => balance::transfer(&transfer, &client().await?, output).await,
+        Cluster::Rebalance { dry_run } => balance::rebalance(dry_run, &client().await?, output).await,
         Cluster::ConfirmTime => {
-            let (client, time) = (online(Timeouts::Work).await?, times::now());
+            let (client, time) = (client().await?, times::now());
             client.confirm_time(time).await?;
             let text = format!("the time is confirmed: {}", times::to_the_second(time));
             output.show(&text, &serde_json::json!({ "time": time }));

@@ -6,7 +6,7 @@
 use clap::{Args, Subcommand};
 use serde_json::json;
 use tidelog_client::{Client, CursorInfo};
-use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::ids::Offset;
 
 use crate::error::{CliError, Result};
 use crate::output::{Output, row, table};
@@ -57,21 +57,21 @@ pub(crate) struct PartitionFlags {
 }
 
 pub(crate) async fn run(cursor: Cursor, client: &Client, output: &Output) -> Result<()> {
+    let (Cursor::Set { place, .. }
+    | Cursor::Get { place, .. }
+    | Cursor::List { place }
+    | Cursor::Delete { place, .. }) = &cursor;
+    let log = client.log(&place.channel, place.partition).await?;
     match cursor {
         Cursor::Set { place, name, offset } => {
-            let log = place.log(client).await?;
             client.set_cursor(&place.channel, log, &name, Offset(offset)).await?;
             place.show(&name, Some(Offset(offset)), output);
         }
-        Cursor::Get { place, name } => {
-            let log = place.log(client).await?;
-            match client.cursor(&place.channel, log, &name).await? {
-                Some(offset) => place.show(&name, Some(offset), output),
-                None => return Err(CliError::NoCursor { log, name }),
-            }
-        }
+        Cursor::Get { place, name } => match client.cursor(&place.channel, log, &name).await? {
+            Some(offset) => place.show(&name, Some(offset), output),
+            None => return Err(CliError::NoCursor { log, name }),
+        },
         Cursor::List { place } => {
-            let log = place.log(client).await?;
             let cursors = client.cursors(&place.channel, log).await?;
             let rows = cursors.iter().map(|CursorInfo { name, offset }| row(&[name, offset]));
             let listed = |CursorInfo { name, offset }: &CursorInfo| json!({ "name": name, "offset": offset });
@@ -81,7 +81,6 @@ pub(crate) async fn run(cursor: Cursor, client: &Client, output: &Output) -> Res
             output.show(&table(&["cursor", "offset"], rows), &json);
         }
         Cursor::Delete { place, name } => {
-            let log = place.log(client).await?;
             client.delete_cursor(&place.channel, log, &name).await?;
             place.show(&name, None, output);
         }
@@ -90,10 +89,6 @@ pub(crate) async fn run(cursor: Cursor, client: &Client, output: &Output) -> Res
 }
 
 impl PartitionFlags {
-    async fn log(&self, client: &Client) -> Result<LogId> {
-        Ok(client.log(&self.channel, self.partition).await?)
-    }
-
     /// Prints where a cursor is now. `None` if it was deleted.
     fn show(&self, name: &str, offset: Option<Offset>, output: &Output) {
         let Self { channel, partition } = self;

@@ -139,14 +139,12 @@ async fn check_others_suffice(dir: &Path, node: u64) -> Result<()> {
 /// Returns the server program to start: the one that the command line names, otherwise the one that
 /// the cluster in `dir` used last, otherwise the one next to this program.
 pub(crate) fn server_program(server: &Server, dir: Option<&Path>) -> Result<PathBuf> {
-    let program = match (&server.tidelogd, dir) {
-        // Nodes start in their own directories, where a relative path would be wrong.
-        (Some(named), _) => files::absolute_program(named)?,
-        (None, Some(dir)) => match Layout::load(dir)?.as_ref().and_then(Layout::server) {
+    let program = match &server.tidelogd {
+        Some(named) => files::absolute_program(named)?,
+        None => match dir.map(Layout::load).transpose()?.flatten().as_ref().and_then(Layout::server) {
             Some(known) => known.to_owned(),
             None => local::server_beside()?,
         },
-        (None, None) => local::server_beside()?,
     };
     // Check this before any node is stopped.
     match files::exists(&program) {

@@ -5,7 +5,7 @@
 //!
 //! Not here: which revocations the cluster refuses (`tidelog_broker`).
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
 use serde_json::{Value, json};
@@ -19,7 +19,6 @@ use super::read_facts;
 use super::status::{Answers, ask_members, statuses};
 use crate::error::{CliError, Result};
 use crate::files;
-use crate::online::{self, Timeouts};
 use crate::output::{Output, printable, row, table};
 use crate::times;
 
@@ -37,14 +36,13 @@ pub(crate) struct Revoke {
     force: bool,
 }
 
-pub(super) async fn revoke(asked: Revoke, profile: Option<&Path>, output: &Output) -> Result<()> {
+pub(super) async fn revoke(asked: Revoke, client: &Client, output: &Output) -> Result<()> {
     let Revoke { certificate, reason, force } = asked;
-    let client = online::reach(profile, Timeouts::Work).await?;
     let has_several =
         files::read(&certificate).is_ok_and(|text| text.matches("BEGIN CERTIFICATE").count() > 1);
     let (id, holder) = match certificate.to_str().and_then(|text| text.parse().ok()) {
         Some(id) => {
-            let nodes = statuses(&client).await?.nodes;
+            let nodes = statuses(client).await?.nodes;
             (id, nodes.values().flatten().find_map(|status| holder_in(status, id)))
         }
         None => {
@@ -66,10 +64,10 @@ pub(super) async fn revoke(asked: Revoke, profile: Option<&Path>, output: &Outpu
             .push("no node sees this certificate now, so check that the id has no typing error".to_owned());
     }
     // The revocation is committed, so nothing may fail from here on.
-    let unconfirmed = match unconfirmed(&client, id, holder.as_deref()).await {
+    let unconfirmed = match unconfirmed(client, id, holder.as_deref()).await {
         Some(nodes) if nodes.is_empty() => Some(nodes),
         // A busy node, or an election, may need a moment longer.
-        Some(_) | None => unconfirmed(&client, id, holder.as_deref()).await,
+        Some(_) | None => unconfirmed(client, id, holder.as_deref()).await,
     };
     match &unconfirmed {
         Some(nodes) if nodes.is_empty() => {}
@@ -151,8 +149,8 @@ async fn current_list(client: &Client) -> Result<RevokedCertificates> {
     answers.into_iter().next().transpose()?.filter(|list| list.current).ok_or(unknown)
 }
 
-pub(super) async fn list(profile: Option<&Path>, output: &Output) -> Result<()> {
-    let mut revoked = current_list(&online::reach(profile, Timeouts::Work).await?).await?.revoked;
+pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
+    let mut revoked = current_list(client).await?.revoked;
     revoked.sort_by_key(|(_, revocation)| revocation.time);
     let (mut rows, mut json) = (Vec::new(), Vec::<Value>::new());
     for (id, Revocation { time, note }) in revoked {
@@ -163,10 +161,9 @@ pub(super) async fn list(profile: Option<&Path>, output: &Output) -> Result<()> 
     Ok(())
 }
 
-pub(super) async fn reinstate(id: CertificateId, profile: Option<&Path>, output: &Output) -> Result<()> {
-    let client = online::reach(profile, Timeouts::Work).await?;
+pub(super) async fn reinstate(id: CertificateId, client: &Client, output: &Output) -> Result<()> {
     // The request succeeds without a revocation, so that the client can repeat it.
-    if !has(&current_list(&client).await?, id) {
+    if !has(&current_list(client).await?, id) {
         return Err(CliError::NotRevoked { id });
     }
     client.reinstate(id).await?;

@@ -1,7 +1,6 @@
 //! `tidelog certs status`: asks every member of the cluster for the certificates that it uses and sees.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -11,7 +10,6 @@ use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{CertificatePurpose, NodeState};
 
 use crate::error::{CliError, Result};
-use crate::online::{self, Timeouts};
 use crate::output::{Output, printable, row, table};
 
 /// The answer of each member, or why there is none.
@@ -45,8 +43,8 @@ pub(super) const fn purpose_name(purpose: CertificatePurpose) -> &'static str {
     }
 }
 
-pub(super) async fn run(profile: Option<&Path>, output: &Output) -> Result<()> {
-    let Answers { nodes, has_all_members } = statuses(&online::reach(profile, Timeouts::Work).await?).await?;
+pub(super) async fn run(client: &Client, output: &Output) -> Result<()> {
+    let Answers { nodes, has_all_members } = statuses(client).await?;
     let (mut own, mut clients, mut notes) = (Vec::new(), Vec::new(), String::new());
     for (node, answer) in &nodes {
         match answer {
