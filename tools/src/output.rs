@@ -27,7 +27,7 @@ pub(crate) struct Output {
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Failure {
-    error: String,
+    pub(crate) error: String,
     /// Only for commands that change something: `committed`, `not_committed` or `unknown`.
     #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<&'static str>,
@@ -37,10 +37,6 @@ impl Failure {
     /// The failure of a request that changes something.
     pub(crate) fn new(error: &dyn Display, outcome: Outcome) -> Self {
         Self { error: error.to_string(), outcome: Some(outcome.name()) }
-    }
-
-    pub(crate) fn error(&self) -> &str {
-        &self.error
     }
 }
 

@@ -184,7 +184,7 @@ async fn create_many(
     bar.finish_and_clear();
     let (failed, seconds) = (refused.len(), started.elapsed().as_secs_f64());
     let created = asked - failed;
-    let line = |channel: &RefusedChannel| format!("{}: {}\n", channel.name, channel.failure.error());
+    let line = |channel: &RefusedChannel| format!("{}: {}\n", channel.name, channel.failure.error);
     let lines: String = refused.iter().map(line).collect();
     let json = json!({ "created": created, "refused": refused, "seconds": seconds });
     output.show(&format!("{lines}created {created} channels in {seconds:.1} s"), &json);

@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::arguments::Demo;
-use crate::commands::consume;
+use crate::commands::consume::reading::{joined, read_available};
 use crate::commands::local::server_program;
 use crate::commands::produce;
 use crate::commands::produce::input::{KeyColumn, Line, Lines, read_ahead};
@@ -251,14 +251,14 @@ impl Run {
         let consumer = client.consumer(CHANNEL, 0, start, options).await?;
         let (chunks, mut received) = mpsc::channel(4);
         let reading =
-            tokio::spawn(Box::pin(async move { consume::reading::to_end(consumer, &chunks).await }));
+            tokio::spawn(Box::pin(async move { read_available(consumer, &chunks).await.map(drop) }));
         let mut comparison = Comparison::new(self.source.lines(None)?);
         while let Some(chunk) = received.recv().await {
             for record in &chunk.records {
                 comparison.value(record.value.as_deref().unwrap_or_default())?;
             }
         }
-        consume::reading::joined(reading.await)?;
+        joined(reading.await)?;
         Ok(comparison.finish()?)
     }
 }

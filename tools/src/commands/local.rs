@@ -140,6 +140,7 @@ async fn check_others_suffice(dir: &Path, node: u64) -> Result<()> {
 /// the cluster in `dir` used last, otherwise the one next to this program.
 pub(crate) fn server_program(server: &Server, dir: Option<&Path>) -> Result<PathBuf> {
     let program = match &server.tidelogd {
+        // Nodes start in their own directories, where a relative path would be wrong.
         Some(named) => files::absolute_program(named)?,
         None => match dir.map(Layout::load).transpose()?.flatten().as_ref().and_then(Layout::server) {
             Some(known) => known.to_owned(),

@@ -28,9 +28,9 @@ pub(crate) fn run(segment: Segment, output: &Output) -> Result<()> {
     match segment {
         Segment::Inspect(paths) => inspect::run(&paths, output),
         Segment::Verify(paths) => verify::run(&paths, output),
-        Segment::Explain(explain) => explain::run(&explain, output),
+        Segment::Explain { path, frames } => explain::run(&path, frames, output),
         Segment::Dump(dump) => dump::run(&dump, output),
-        Segment::Compare(compare) => compare::run(&compare, output),
+        Segment::Compare { one, other } => compare::run(&one, &other, output),
         Segment::Repair(repair) => repair::run(&repair, output),
     }
 }

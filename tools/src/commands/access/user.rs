@@ -6,7 +6,7 @@
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand, ValueHint};
+use clap::{Subcommand, ValueHint};
 use console::Term;
 use serde_json::json;
 use tidelog_client::Client;
@@ -24,7 +24,13 @@ pub(crate) enum User {
     /// Adds a user, or changes the password of an existing one.
     ///
     /// The nodes close connections with the old password. Asks for the password, unless a file has it. A new user has no permissions: see `tidelog acl`.
-    Set(SetUser),
+    Set {
+        /// Name of the user: up to 128 visible ASCII characters except `*` and `,`.
+        name: String,
+        /// Reads the password from the first line of this file; `-` is standard input.
+        #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+        password_file: Option<PathBuf>,
+    },
     /// Lists the users.
     List,
     /// Removes a user and the permissions of this user.
@@ -36,18 +42,9 @@ pub(crate) enum User {
     },
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct SetUser {
-    /// Name of the user: up to 128 visible ASCII characters except `*` and `,`.
-    name: String,
-    /// Reads the password from the first line of this file; `-` is standard input.
-    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
-    password_file: Option<PathBuf>,
-}
-
 pub(crate) async fn run(user: User, client: &Client, output: &Output) -> Result<()> {
     match user {
-        User::Set(SetUser { name, password_file }) => {
+        User::Set { name, password_file } => {
             let password = match password_file {
                 Some(path) => from_file(&path)?,
                 None => from_terminal(&name)?,

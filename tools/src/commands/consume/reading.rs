@@ -225,13 +225,8 @@ fn named(partitions: &[Partition]) -> String {
 }
 
 /// Sends the records of `consumer` to `chunks`, up to the end in the first answer, or until the
-/// receiver is dropped.
-pub(crate) async fn to_end(consumer: Consumer, chunks: &mpsc::Sender<Chunk>) -> Result<()> {
-    read_available(consumer, chunks).await.map(drop)
-}
-
-/// As [`to_end`]. Returns whether an open transaction has held further records back.
-async fn read_available(mut consumer: Consumer, chunks: &mpsc::Sender<Chunk>) -> Result<bool> {
+/// receiver is dropped. Returns whether an open transaction has held further records back.
+pub(crate) async fn read_available(mut consumer: Consumer, chunks: &mpsc::Sender<Chunk>) -> Result<bool> {
     let (log, mut end, mut empty) = (consumer.log(), None, 0);
     loop {
         let before = consumer.position();

@@ -129,20 +129,15 @@ impl Answer for Report {
             ),
             None => "nothing was acknowledged after the kill".to_owned(),
         };
+        let Self { acknowledged, acknowledged_bytes: bytes, seconds, retries, killed, killed_at, .. } = self;
         let chains = if self.chains_equal() { "equal" } else { "DIFFERENT" };
         format!(
-            "\nacknowledged  {} records, {} bytes, in {:.2} s including the failover; {} retries\n\
-             killed        leader node {} with SIGKILL after {} acknowledged records\n\
+            "\nacknowledged  {acknowledged} records, {bytes} bytes, in {seconds:.2} s including the failover; {retries} retries\n\
+             killed        leader node {killed} with SIGKILL after {killed_at} acknowledged records\n\
              failover      {failover}\n\
              lost          {}\n\
              duplicated    {}\n\
              chains        {chains} on {} replicas\n\n{}",
-            self.acknowledged,
-            self.acknowledged_bytes,
-            self.seconds,
-            self.retries,
-            self.killed,
-            self.killed_at,
             self.most(|verdict| verdict.lost),
             self.most(|verdict| verdict.duplicated),
             self.nodes.len(),

@@ -50,7 +50,14 @@ pub(crate) enum Segment {
     #[command(
         after_long_help = "Examples:\n  tidelog segment explain node-0/data/logs/7/0/00000000000000000000.seg\n  tidelog segment explain --frames SEGMENT | grep -v frames"
     )]
-    Explain(Explain),
+    Explain {
+        /// Segment file, or a directory with segment files.
+        #[arg(value_name = "PATH", value_hint = ValueHint::AnyPath)]
+        path: PathBuf,
+        /// Prints one line per frame instead of one per run of frames.
+        #[arg(long)]
+        frames: bool,
+    },
     /// Prints the records of a log as JSON lines, and skips damaged ranges.
     ///
     /// Each line is {"log", "partition", "offset", "timestamp", "key", "value", "headers"}, as in
@@ -77,7 +84,14 @@ pub(crate) enum Segment {
     /// Exit codes: 0 equal as far as both reach, 1 different or not comparable, 2 wrong usage.
     ///
     /// Example: tidelog segment compare node-0/data/logs/7/0 node-1/data/logs/7/0
-    Compare(Compare),
+    Compare {
+        /// First copy.
+        #[arg(value_name = "A", value_hint = ValueHint::AnyPath)]
+        one: PathBuf,
+        /// Second copy.
+        #[arg(value_name = "B", value_hint = ValueHint::AnyPath)]
+        other: PathBuf,
+    },
     /// Repairs a stopped data directory. Without --apply it only shows the plan.
     ///
     /// Without another copy it rebuilds segment headers, indexes and footers that the frames prove.
@@ -116,16 +130,6 @@ pub(crate) struct Paths {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Explain {
-    /// Segment file, or a directory with segment files.
-    #[arg(value_name = "PATH", value_hint = ValueHint::AnyPath)]
-    pub(crate) path: PathBuf,
-    /// Prints one line per frame instead of one per run of frames.
-    #[arg(long)]
-    pub(crate) frames: bool,
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct Dump {
     /// Data directory, directory of a log, or segment file.
     #[arg(value_name = "PATH", value_hint = ValueHint::AnyPath)]
@@ -136,16 +140,6 @@ pub(crate) struct Dump {
     /// Stops after this many records of each log.
     #[arg(long, value_name = "N")]
     pub(crate) max: Option<u64>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Compare {
-    /// First copy.
-    #[arg(value_name = "A", value_hint = ValueHint::AnyPath)]
-    pub(crate) one: PathBuf,
-    /// Second copy.
-    #[arg(value_name = "B", value_hint = ValueHint::AnyPath)]
-    pub(crate) other: PathBuf,
 }
 
 #[derive(Debug, Args)]

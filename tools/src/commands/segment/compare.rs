@@ -1,6 +1,7 @@
 //! `segment compare`: finds where two copies of a log differ.
 
 use std::ops::Range;
+use std::path::Path;
 
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
@@ -8,7 +9,6 @@ use tidelog_engine::offline::{self, Comparison, FrameAt, LogFiles, Target};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::ids::Offset;
 
-use super::arguments::Compare;
 use super::find;
 use super::view::log_name;
 use crate::error::{CliError, Result};
@@ -16,8 +16,8 @@ use crate::output::Output;
 use crate::progress;
 
 /// Compares every log that both sides have.
-pub(crate) fn run(compare: &Compare, output: &Output) -> Result<()> {
-    let (one, other) = (find(&compare.one)?, find(&compare.other)?);
+pub(crate) fn run(one: &Path, other: &Path, output: &Output) -> Result<()> {
+    let (one, other) = (find(one)?, find(other)?);
     let (mut lines, mut logs, mut only_in_one) = (Vec::new(), Vec::new(), Vec::new());
     let (mut differ, mut unknown) = (0, 0);
     let bar = match output.is_json() {

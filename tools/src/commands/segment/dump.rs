@@ -52,18 +52,17 @@ struct Dumping<'a> {
 impl Dumping<'_> {
     fn take(&mut self, dumped: &Dumped<'_>) -> ControlFlow<()> {
         match dumped {
-            Dumped::Removed { .. } => ControlFlow::Continue(()),
+            Dumped::Removed { .. } => {}
             Dumped::Damage(finding) => {
                 self.damaged += 1;
                 self.bar.suspend(|| print_damage(finding, self.as_json));
-                ControlFlow::Continue(())
             }
             Dumped::Batch { path, position, bytes, .. } => {
                 let printed = AnyBatch::parse(bytes.clone(), BatchLimits::CAP)
                     .map_err(|error| error.to_string())
                     .and_then(|batch| self.batch(&batch));
                 match printed {
-                    Ok(flow) => flow,
+                    Ok(flow) => return flow,
                     // The frame is intact, so the producer sent the batch like this.
                     Err(error) => {
                         self.damaged += 1;
@@ -74,11 +73,11 @@ impl Dumping<'_> {
                             format!("unreadable: {}: batch at byte {position}: {error}", path.display())
                         };
                         self.bar.suspend(|| eprintln!("{line}"));
-                        ControlFlow::Continue(())
                     }
                 }
             }
         }
+        ControlFlow::Continue(())
     }
 
     fn batch(&mut self, batch: &AnyBatch) -> Result<ControlFlow<()>, String> {

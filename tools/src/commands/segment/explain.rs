@@ -7,15 +7,14 @@ use serde_json::{Value, json};
 use tidelog_engine::offline::{self, Detail, Part, SegmentMap};
 use tidelog_engine::storage::os::OsStorage;
 
-use super::arguments::Explain;
 use super::view::content;
 use super::{find, progress};
 use crate::error::{CliError, Result};
 use crate::output::{Output, row, table, with};
 
-pub(crate) fn run(explain: &Explain, output: &Output) -> Result<()> {
-    let target = find(&explain.path)?;
-    let detail = if explain.frames { Detail::EachFrame } else { Detail::Runs };
+pub(crate) fn run(path: &Path, frames: bool, output: &Output) -> Result<()> {
+    let target = find(path)?;
+    let detail = if frames { Detail::EachFrame } else { Detail::Runs };
     let bar = progress(output, target.bytes(), "reading");
     let (mut texts, mut files, mut ranges) = (Vec::new(), Vec::new(), 0);
     for log in &target.logs {
