@@ -1,9 +1,7 @@
 //! The command line: all commands, flags and help texts.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use bytes::Bytes;
 use clap::{Args, Parser, Subcommand, ValueHint};
 use tidelog_client::Start;
 
@@ -20,15 +18,13 @@ use crate::commands::group::Group;
 use crate::commands::group::work::Work;
 use crate::commands::health::HealthFlags;
 use crate::commands::import::Import;
+use crate::commands::produce::Shape;
 use crate::commands::restore::Restore;
 use crate::commands::segment::arguments::Segment;
 use crate::commands::transaction::Transaction;
 use crate::doctor::Doctor;
 use crate::profiles::command::ProfileCommand;
-use crate::values::{
-    Retention, Server, channel_name, channel_pattern, delimiter, header, positive_duration, setting, size,
-    start,
-};
+use crate::values::{Retention, Server, channel_name, channel_pattern, delimiter, setting, size, start};
 
 /// tidelog: a durable, replicated stream log.
 ///
@@ -418,23 +414,8 @@ pub(crate) struct Produce {
     /// Separator of the columns: one byte, or `\t` for a tab.
     #[arg(long, value_name = "C", default_value = ",", requires = "key_column", value_parser = delimiter)]
     pub(crate) delimiter: u8,
-    /// Deletes keys in a compacted channel: each line, or its key column, is a key, and the record has no value.
-    #[arg(long)]
-    pub(crate) tombstones: bool,
-    /// Largest number of records per batch. A batch also ends when it is large, or when no more
-    /// input is available.
-    #[arg(long, value_name = "N", default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub(crate) batch_records: u32,
-    /// Sends all records to this partition, whatever their keys are.
-    #[arg(long, value_name = "P")]
-    pub(crate) partition: Option<u32>,
-    /// Adds this header to each record. Can be repeated.
-    #[arg(long = "header", short = 'H', value_name = "NAME=VALUE", value_parser = header)]
-    pub(crate) headers: Vec<(Bytes, Option<Bytes>)>,
-    /// Workers get each record only after this time, such as 90s, 15m or 7d. Other consumers see it at
-    /// once. The channel must have been created with `--set delivery.delay.enable=true`.
-    #[arg(long, value_name = "D", value_parser = positive_duration)]
-    pub(crate) delay: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) shape: Shape,
 }
 
 #[derive(Debug, Args)]

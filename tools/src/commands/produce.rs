@@ -14,6 +14,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::Args;
 use indicatif::ProgressBar;
 use tidelog_client::{Client, ClientError, Delivery, NewRecord, Outcome, Producer, ProducerOptions};
 use tidelog_wire::ids::Partition;
@@ -26,6 +27,7 @@ use crate::files;
 use crate::online::{self, Timeouts};
 use crate::output::{Failure, Output};
 use crate::progress::{self, interrupted_or};
+use crate::values::{header, positive_duration};
 use input::{InputError, KeyColumn, Line, Lines, read_ahead};
 pub(crate) use summary::Summary;
 
@@ -38,15 +40,24 @@ const AFTER_INTERRUPT: Duration = Duration::from_secs(3);
 pub(crate) type Chunks = mpsc::Receiver<Result<Vec<Line>, InputError>>;
 
 /// How lines are sent as records.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Shape {
-    pub(crate) batch_records: u32,
-    pub(crate) partition: Option<u32>,
-    /// Each line is a key, and its record has no value.
+    /// Deletes keys in a compacted channel: each line, or its key column, is a key, and the record has no value.
+    #[arg(long)]
     pub(crate) tombstones: bool,
-    /// The headers of each record.
+    /// Largest number of records per batch. A batch also ends when it is large, or when no more
+    /// input is available.
+    #[arg(long, value_name = "N", default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub(crate) batch_records: u32,
+    /// Sends all records to this partition, whatever their keys are.
+    #[arg(long, value_name = "P")]
+    pub(crate) partition: Option<u32>,
+    /// Adds this header to each record. Can be repeated.
+    #[arg(long = "header", short = 'H', value_name = "NAME=VALUE", value_parser = header)]
     pub(crate) headers: Vec<(Bytes, Option<Bytes>)>,
-    /// Work queues deliver each record this long after it was sent.
+    /// Workers get each record only after this time, such as 90s, 15m or 7d. Other consumers see it at
+    /// once. The channel must have been created with `--set delivery.delay.enable=true`.
+    #[arg(long, value_name = "D", value_parser = positive_duration)]
     pub(crate) delay: Option<Duration>,
 }
 
@@ -60,19 +71,17 @@ pub(crate) struct Sent {
 pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Output) -> Result<()> {
     let client = &online::connect(profile, Timeouts::Work)?;
     let key = produce.key_column.map(|column| KeyColumn { column, delimiter: produce.delimiter });
-    let Produce { batch_records, partition, tombstones, delay, .. } = produce;
-    let shape = Shape { batch_records, partition, tombstones, headers: produce.headers.clone(), delay };
     let bar = bar_for(produce.file.as_deref());
     let started = Instant::now();
     let sent = async {
         online::wait_for_answer(client, profile).await?;
-        if delay.is_some() {
+        if produce.shape.delay.is_some() {
             check_delays(client, &produce.channel).await?;
         }
         let lines = lines(produce.file.as_deref(), key)?;
-        let chunks = read_ahead(lines, batch_records)?;
+        let chunks = read_ahead(lines, produce.shape.batch_records)?;
         let counted = |records| bar.set_position(records);
-        send(client, &produce.channel, shape, chunks, counted).await
+        send(client, &produce.channel, produce.shape.clone(), chunks, counted).await
     };
     let Sent { mut summary, failure } = Box::pin(sent).await.unwrap_or_else(|failure| Sent {
         summary: Summary { seconds: started.elapsed().as_secs_f64(), ..Summary::default() },
