@@ -158,6 +158,11 @@ pub(crate) fn or_unknown(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "unknown".to_owned(), |value| value.to_string())
 }
 
+/// The name that JSON has for a variant without fields, so that text and JSON use the same word.
+pub(crate) fn json_name(variant: impl Serialize) -> String {
+    serde_json::json!(variant).as_str().unwrap_or_default().to_owned()
+}
+
 /// Text that somebody else has chosen, as one line that cannot control a terminal. Control characters, and
 /// those that reorder or break lines, become escapes such as `\n` and `\u{1b}`.
 pub(crate) fn printable(text: &str) -> String {

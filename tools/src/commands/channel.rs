@@ -6,8 +6,8 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 use serde_json::json;
 use tidelog_client::{
-    ChannelInfo, ChannelOptions, ChannelStart, ChannelState, ChannelUsage, Client, ClientError, LogStarts,
-    NewChannel, Outcome, SettingInfo, channel_portions,
+    ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, Client, ClientError, LogStarts, NewChannel,
+    Outcome, SettingInfo, channel_portions,
 };
 use tidelog_wire::ids::{Generation, Offset};
 use tokio::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use crate::arguments::Channel;
 use crate::commands::status::view::partition_table;
 use crate::commands::{status, transaction};
 use crate::error::{CliError, Result};
-use crate::output::{Failure, Output, or_unknown, row, table, with};
+use crate::output::{Failure, Output, json_name, or_unknown, row, table, with};
 use crate::progress;
 
 /// After this time, `describe` shows the starts of the logs as unknown.
@@ -201,11 +201,7 @@ async fn list(client: &Client, output: &Output) -> Result<()> {
     for channel in metadata?.channels {
         let ChannelInfo { name, generation, uuid, replicas, segment_bytes, .. } = channel;
         let (partitions, uuid) = (channel.partitions.len(), uuid.to_string());
-        let state = match channel.state {
-            ChannelState::Creating => "creating",
-            ChannelState::Active => "active",
-            ChannelState::Deleting => "deleting",
-        };
+        let state = json_name(channel.state);
         let used = usage.remove(&name).unwrap_or_default();
         let (size, records) = (or_unknown(used.bytes.map(HumanBytes)), or_unknown(used.records));
         let written = rate(used.records_in_per_second, used.bytes_in_per_second);

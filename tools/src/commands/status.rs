@@ -22,7 +22,7 @@ use crate::commands::health;
 use crate::commands::local::TWO_NODES;
 use crate::error::Result;
 use crate::online::{self, Answers, Timeouts, ask};
-use crate::output::Output;
+use crate::output::{Output, json_name};
 use view::{ChannelView, GroupReplica, GroupView, LogReplica, NodeView, PartitionView, Status};
 
 /// Limit of parallel requests for chains.
@@ -124,7 +124,7 @@ fn group_view(id: GroupId, replicas: &[(NodeId, &GroupInfo)]) -> Option<GroupVie
         .map(|(node, group)| {
             let is_leader = leader.is_some_and(|(leader, _)| leader == node);
             let match_index = is_leader.then_some(group.committed.max(group.applied));
-            let role = role(group.role).to_owned();
+            let role = json_name(group.role);
             (*node, GroupReplica { node: *node, replica_id: group.replica, role, match_index })
         })
         .collect();
@@ -147,17 +147,6 @@ fn group_view(id: GroupId, replicas: &[(NodeId, &GroupInfo)]) -> Option<GroupVie
         applied: reported.applied,
         replicas: members.into_values().collect(),
     })
-}
-
-pub(crate) fn role(role: ReplicaRole) -> &'static str {
-    match role {
-        ReplicaRole::Follower => "follower",
-        ReplicaRole::Candidate => "candidate",
-        ReplicaRole::Leader => "leader",
-        ReplicaRole::Learner => "learner",
-        ReplicaRole::Halted => "halted",
-        ReplicaRole::Removed => "removed",
-    }
 }
 
 /// The replicas of one log that nodes have reported.

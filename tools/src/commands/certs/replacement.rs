@@ -22,11 +22,11 @@ use tidelog_wire::ids::{CertificateId, ClusterId};
 use tidelog_wire::protocol::CertificatePurpose;
 
 use super::read_facts;
-use super::status::{Answers, purpose_name, statuses};
+use super::status::{Answers, statuses};
 use crate::error::{CliError, Result};
 use crate::files::{self, Access};
 use crate::online::{self, Timeouts};
-use crate::output::{Output, printable};
+use crate::output::{Output, json_name, printable};
 
 const CA: &str = "ca.pem";
 const NEXT_KEY: &str = "ca-next.key";
@@ -282,7 +282,7 @@ impl Replacement {
         let trusts_old = own.trusted.iter().any(|id| self.is_old(*id));
         let lacks_new = (is_required || trusts_old) && !own.trusted.contains(&self.new);
         let presents_old = self.all.issuer_of(&own.chain).map_or(is_required, |issuer| issuer != self.new);
-        let purpose = purpose_name(own.purpose);
+        let purpose = json_name(own.purpose);
         [
             lacks_new.then(|| format!("does not trust the new authority: give it the current {CA}")),
             (presents_old && goal >= Goal::NodesReissued).then(|| {

@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use tidelog_client::{Client, ClientError};
 use tidelog_wire::certificates::{CertificateStatus, OwnCertificate};
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{CertificatePurpose, NodeState};
+use tidelog_wire::protocol::NodeState;
 
 use crate::error::{CliError, Result};
-use crate::output::{Output, printable, row, table};
+use crate::output::{Output, json_name, printable, row, table};
 
 /// The answer of each member, or why there is none.
 pub(super) struct Answers<T> {
@@ -32,15 +32,6 @@ pub(super) async fn ask_members<T>(
 
 pub(super) async fn statuses(client: &Client) -> Result<Answers<CertificateStatus>> {
     ask_members(client, async |node| client.certificates(node).await).await
-}
-
-/// Who checks a certificate, in tables and messages.
-pub(super) const fn purpose_name(purpose: CertificatePurpose) -> &'static str {
-    match purpose {
-        CertificatePurpose::Node => "node",
-        CertificatePurpose::Kafka => "kafka",
-        CertificatePurpose::Admin => "admin",
-    }
 }
 
 pub(super) async fn run(client: &Client, output: &Output) -> Result<()> {
@@ -73,7 +64,7 @@ pub(super) async fn run(client: &Client, output: &Output) -> Result<()> {
 fn own_row(node: NodeId, own: &OwnCertificate) -> Vec<String> {
     let trusted: Vec<String> = own.trusted.iter().map(ToString::to_string).collect();
     let trusted = if trusted.is_empty() { "-".to_owned() } else { trusted.join(" ") };
-    row(&[&node, &purpose_name(own.purpose), &own.id, &trusted])
+    row(&[&node, &json_name(own.purpose), &own.id, &trusted])
 }
 
 fn node_json(node: NodeId, answer: Result<&CertificateStatus, &ClientError>) -> Value {

@@ -165,12 +165,7 @@ fn member_view(info: &ClusterInfo, member: &MemberNode, answers: &Answers) -> No
     let wanted = info.groups.iter().flat_map(|group| &group.wanted);
     let replicas = wanted.filter(|replica| replica.node == node && replica.want != Want::Gone).count();
     NodeView {
-        state: Some(match member.state {
-            NodeState::Joining => "joining",
-            NodeState::Active => "active",
-            NodeState::Draining => "draining",
-            NodeState::Removed => "removed",
-        }),
+        state: Some(member.state),
         version: reported.version.or_else(|| Some(member.info.version.clone())),
         apply_version: Some(member.apply_version),
         replicas: Some(replicas),

@@ -16,6 +16,7 @@ use plotters::prelude::*;
 
 use super::schedule::{ABOVE_MIN, Run, Stage};
 use crate::measure::figures::{float, milliseconds, rounded};
+use crate::output::json_name;
 
 const SIZE: (u32, u32) = (860, 520);
 const PAPER: RGBColor = RGBColor(0xff, 0xff, 0xff);
@@ -53,7 +54,7 @@ fn draw(area: &DrawingArea<SVGBackend<'_>, Shift>, title: &str, run: &Run) -> Dr
     area.fill(&PAPER)?;
     area.draw_text(title, &("sans-serif", 20.0_f64).into_font().color(&INK), (20, 16))?;
     if let Some(limit) = run.limit() {
-        area.draw_text(&format!("The {} did not hold this rate.", limit.name()), &text, (560, 48))?;
+        area.draw_text(&format!("The {} did not hold this rate.", json_name(limit)), &text, (560, 48))?;
     }
     // The wider line is below, so that both show where they are equal.
     let stages = [

@@ -9,7 +9,7 @@ use super::schedule::{Limit, Run, Stage};
 use crate::error::{CliError, Result};
 use crate::measure::figures::{float, rounded};
 use crate::measure::report::Report;
-use crate::output::Answer;
+use crate::output::{Answer, json_name};
 
 /// The name of each percentile, and among how many records one exceeds it.
 const PERCENTILES: [(&str, u64); 5] =
@@ -49,7 +49,7 @@ impl Measured {
             .with("never_received", run.received.missing())
             .with("unexpected", run.received.unexpected)
             .with("rate_held", limit.is_none())
-            .with("limited_by", limit.map(Limit::name));
+            .with("limited_by", limit.map(json_name));
         if let Some(limit) = limit {
             report = report.with("note", note(limit));
         }

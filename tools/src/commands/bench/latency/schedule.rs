@@ -13,6 +13,7 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use serde::Serialize;
 
 use crate::error::Result;
 use crate::measure::figures::float;
@@ -224,7 +225,8 @@ pub(super) fn generate(schedule: Schedule, sink: &mut impl Sink) -> Result<(Stag
 }
 
 /// The part that did not hold the rate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
 pub(super) enum Limit {
     /// This program was too slow, although the producer had space.
     Generator,
@@ -232,16 +234,6 @@ pub(super) enum Limit {
     Cluster,
     /// Acknowledgements kept up, but the consumers fell behind, or lack records.
     Consumers,
-}
-
-impl Limit {
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Generator => "generator",
-            Self::Cluster => "cluster",
-            Self::Consumers => "consumers",
-        }
-    }
 }
 
 /// All that a run has recorded.

@@ -2,12 +2,11 @@
 
 use serde::Serialize;
 use tidelog_wire::ids::{ClusterId, GroupId, NodeId, RaftIndex, ReplicaId, Term};
-use tidelog_wire::protocol::GroupInfo;
+use tidelog_wire::protocol::{GroupInfo, NodeState, ReplicaRole};
 
 use crate::commands::health::Verdict;
-use crate::commands::status::role;
 use crate::commands::status::view::{GROUP_LEGEND, group_name, silent_nodes};
-use crate::output::{Answer, or_dash, row, table};
+use crate::output::{Answer, json_name, or_dash, row, table};
 
 #[derive(Debug, Serialize)]
 pub(super) struct Status {
@@ -40,7 +39,7 @@ pub(super) struct View {
 #[derive(Debug, Serialize)]
 pub(super) struct NodeView {
     pub(super) id: NodeId,
-    pub(super) state: Option<&'static str>,
+    pub(super) state: Option<NodeState>,
     pub(super) ready: bool,
     pub(super) version: Option<String>,
     /// The newest apply version that its release supports.
@@ -85,7 +84,7 @@ pub(super) struct MemberView {
 /// What a node reports about its replica.
 #[derive(Debug, Serialize)]
 pub(super) struct ReplicaReport {
-    role: &'static str,
+    role: ReplicaRole,
     term: Term,
     /// The last entry on its disk.
     last: RaftIndex,
@@ -96,7 +95,7 @@ pub(super) struct ReplicaReport {
 impl ReplicaReport {
     pub(super) fn of(group: &GroupInfo) -> Self {
         Self {
-            role: role(group.role),
+            role: group.role,
             term: group.term,
             last: group.last,
             last_term: group.last_term,
@@ -138,7 +137,7 @@ impl NodeView {
             (None, false) => "no",
         };
         let (state, apply, replicas) =
-            (or_dash(self.state), or_dash(self.apply_version), or_dash(self.replicas));
+            (or_dash(self.state.map(json_name)), or_dash(self.apply_version), or_dash(self.replicas));
         let [version, expires, native] =
             [&self.version, &self.certificate_expires, &self.native].map(|text| or_dash(text.as_ref()));
         row(&[&self.id, &state, &ready, &version, &apply, &or_dash(self.leads), &replicas, &expires, &native])
@@ -161,7 +160,7 @@ impl GroupView {
                 group_name(self.id),
                 or_dash(self.leader),
                 member.node.to_string(),
-                or_dash(reported.map(|report| report.role)),
+                or_dash(reported.map(|report| json_name(report.role))),
                 or_dash(reported.map(|report| report.term)),
                 or_dash(last),
                 or_dash(reported.map(|report| report.committed)),
