@@ -106,7 +106,8 @@ fn is_whole(batch: &Bytes) -> bool {
 }
 
 /// A chain as text: 16 hexadecimal digits.
-pub(crate) fn shown(chain: Chain) -> String {
+#[must_use]
+pub fn shown(chain: Chain) -> String {
     format!("{:016x}", chain.get())
 }
 

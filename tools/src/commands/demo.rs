@@ -113,7 +113,7 @@ impl Run {
             "input: {} records, {} bytes, from {}",
             extent.records,
             extent.bytes,
-            self.source.path().display()
+            self.source.path.display()
         ));
         let layout = self.up().await?;
         let profile = layout.profile();
@@ -134,7 +134,7 @@ impl Run {
             nodes.push(NodeReport { node, chain, verdict });
         }
         Ok(Report {
-            source: self.source.path().to_owned(),
+            source: self.source.path.clone(),
             sent: extent,
             acknowledged: records,
             acknowledged_bytes: sent.bytes,

@@ -47,7 +47,20 @@ pub(crate) enum Group {
     /// must have no locked or dead records either. It forgets its retries and delivery counts.
     Reset(Reset),
     /// Deletes a group with its offsets or queues, or all unused consumer groups. A group with members stays.
-    Delete(Delete),
+    Delete {
+        /// Name of the group.
+        #[arg(required_unless_present = "empty", conflicts_with_all = ["empty", "prefix", "apply"])]
+        name: Option<String>,
+        /// All consumer groups without members. Without --apply, only shows them.
+        #[arg(long)]
+        empty: bool,
+        /// With --empty: only those whose names begin with this text.
+        #[arg(long, value_name = "P")]
+        prefix: Option<String>,
+        /// With --empty: deletes them.
+        #[arg(long)]
+        apply: bool,
+    },
     /// Changes the settings of a share group.
     ///
     /// Creates a missing group as `tidelog work` does, with the channel dlq.GROUP for its dead letters.
@@ -63,22 +76,6 @@ pub(crate) enum Group {
     ///
     /// The dead-letter channel stays as it is.
     Discard(dead_letters::Discard),
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Delete {
-    /// Name of the group.
-    #[arg(required_unless_present = "empty", conflicts_with_all = ["empty", "prefix", "apply"])]
-    pub(crate) name: Option<String>,
-    /// All consumer groups without members. Without --apply, only shows them.
-    #[arg(long)]
-    empty: bool,
-    /// With --empty: only those whose names begin with this text.
-    #[arg(long, value_name = "P")]
-    prefix: Option<String>,
-    /// With --empty: deletes them.
-    #[arg(long)]
-    pub(crate) apply: bool,
 }
 
 #[derive(Debug, Args)]
@@ -113,8 +110,8 @@ pub(crate) async fn run(group: Group, client: &Client, output: &Output) -> Resul
             Box::pin(dead_letters::settle(client, discard.selection, DeadLetterAction::Discard, output)).await
         }
         Group::Reset(reset) => reset::reset(client, reset, output).await,
-        Group::Delete(Delete { name: Some(name), .. }) => delete::one(client, name, output).await,
-        Group::Delete(Delete { name: None, prefix, apply, .. }) => {
+        Group::Delete { name: Some(name), .. } => delete::one(client, name, output).await,
+        Group::Delete { name: None, prefix, apply, .. } => {
             delete::empty(client, &prefix.unwrap_or_default(), apply, output).await
         }
     }

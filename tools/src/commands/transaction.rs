@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use serde_json::{Value, json};
 use tidelog_client::{Client, OpenRecords, Owner, TransactionInfo, TransactionStatus, TransactionSummary};
 use tidelog_wire::ids::{ProducerId, TimestampMs};
@@ -38,34 +38,31 @@ pub(crate) enum Transaction {
     ///
     /// This discards its records and offsets for good. Some applications, such as Flink, commit a transaction
     /// after their restart, and lose its records if you abort it.
-    Abort(Abort),
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Abort {
-    /// The `transactional.id` of the producer.
-    #[arg(required_unless_present = "channel", conflicts_with_all = ["channel", "partition", "producer"])]
-    id: Option<String>,
-    /// Aborts only the transaction with this number, which `list` shows. Default: the one that is open now.
-    #[arg(long, value_name = "N", conflicts_with = "channel")]
-    number: Option<u64>,
-    /// Instead of an id, for a transaction that an interrupted restore has left open: its channel.
-    #[arg(long, value_name = "CHANNEL", value_parser = channel_name, requires_all = ["partition", "producer"])]
-    channel: Option<String>,
-    /// With --channel: its partition.
-    #[arg(long, value_name = "P", requires = "channel")]
-    partition: Option<u32>,
-    /// With --channel: its producer.
-    #[arg(long, value_name = "ID", requires = "channel")]
-    producer: Option<i64>,
+    Abort {
+        /// The `transactional.id` of the producer.
+        #[arg(required_unless_present = "channel", conflicts_with_all = ["channel", "partition", "producer"])]
+        id: Option<String>,
+        /// Aborts only the transaction with this number, which `list` shows. Default: the one that is open now.
+        #[arg(long, value_name = "N", conflicts_with = "channel")]
+        number: Option<u64>,
+        /// Instead of an id, for a transaction that an interrupted restore has left open: its channel.
+        #[arg(long, value_name = "CHANNEL", value_parser = channel_name, requires_all = ["partition", "producer"])]
+        channel: Option<String>,
+        /// With --channel: its partition.
+        #[arg(long, value_name = "P", requires = "channel")]
+        partition: Option<u32>,
+        /// With --channel: its producer.
+        #[arg(long, value_name = "ID", requires = "channel")]
+        producer: Option<i64>,
+    },
 }
 
 pub(crate) async fn run(command: Transaction, client: &Client, output: &Output) -> Result<()> {
     match command {
         Transaction::List { all } => list(client, all, output).await,
         Transaction::Describe { id } => describe(client, &id, output).await,
-        Transaction::Abort(Abort { id: Some(id), number, .. }) => abort(client, &id, number, output).await,
-        Transaction::Abort(Abort { id: None, channel, partition, producer, .. }) => {
+        Transaction::Abort { id: Some(id), number, .. } => abort(client, &id, number, output).await,
+        Transaction::Abort { id: None, channel, partition, producer, .. } => {
             let (channel, partition) = (channel.unwrap_or_default(), partition.unwrap_or_default());
             abort_copied(client, channel, partition, ProducerId(producer.unwrap_or_default()), output).await
         }

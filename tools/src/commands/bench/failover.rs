@@ -89,17 +89,11 @@ async fn measure(dir: &Path, failover: Failover) -> Result<Checked> {
         writers.start(&client, LOAD, partition).await?;
     }
     let writer = writers.start(&client, CHANNEL, 0).await?;
-    let group = group_of(&client).await?;
+    let group = client.channel(CHANNEL).await?.partitions.first().map(|partition| partition.group);
+    let group = group.ok_or(CliError::NoLeader { seconds: 0 })?;
     let rounds = Rounds { layout, flags: failover.cluster, client, look, group, writer };
     let result = rounds.run(failover.rounds, failover.transfers).await?;
     Ok(Checked::new(&result, writers.finish(&rounds.client).await?, failover.load))
-}
-
-/// The group of the measured channel.
-async fn group_of(client: &Client) -> Result<GroupId> {
-    let channel = client.channel(CHANNEL).await?;
-    let partition = channel.partitions.first().ok_or(CliError::NoLeader { seconds: 0 })?;
-    Ok(partition.group)
 }
 
 /// The cluster and the measured writer.

@@ -21,12 +21,12 @@ use tidelog_client::Client;
 use tidelog_engine::offline::{self, LogFiles};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_operations::concurrently::each;
+use tidelog_operations::shown;
 use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
-use tidelog_wire::protocol::{ChannelInfo, PartitionInfo};
+use tidelog_wire::protocol::{ChannelInfo, NodeStatus, PartitionInfo};
 
 use super::arguments::Compare;
 use crate::commands::status::ask_all;
-use crate::commands::status::view::shown;
 use crate::error::{CliError, Result};
 use crate::online::{self, Answers, Timeouts};
 use crate::output::{Answer, Output};
@@ -207,11 +207,9 @@ fn common(
     missing: &mut Vec<Missing>,
 ) -> Vec<(NodeId, Offset)> {
     let mut ends = Vec::new();
-    let mut sides: BTreeSet<NodeId> = partition.replicas.iter().copied().collect();
-    sides.extend(nodes.keys().filter(|node| {
-        let status = nodes.get(node).and_then(|status| status.as_ref().ok());
-        status.is_some_and(|status| status.logs.iter().any(|info| info.log == partition.log))
-    }));
+    let has_log = |status: &NodeStatus| status.logs.iter().any(|info| info.log == partition.log);
+    let holders = nodes.iter().filter(|(_, status)| status.as_ref().is_ok_and(has_log)).map(|(node, _)| node);
+    let sides: BTreeSet<NodeId> = partition.replicas.iter().chain(holders).copied().collect();
     if sides.is_empty() {
         let why = "no replica is left: see `tidelog health`".to_owned();
         missing.push(Missing { log: name.to_owned(), side: "any node".to_owned(), why });

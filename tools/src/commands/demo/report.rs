@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde::{Serialize, Serializer};
 use serde_json::json;
+use tidelog_operations::shown;
 use tidelog_wire::ids::{Chain, NodeId};
 
 use super::comparison::Differences;
 use super::source::Extent;
 use super::timing::Failover;
-use crate::commands::status::view::shown;
 use crate::error::{CliError, Result};
 use crate::output::{Answer, or_dash, row, table};
 

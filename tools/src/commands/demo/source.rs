@@ -17,7 +17,7 @@ const EXTRACT: &str = "examples/data/flights-extract.csv.gz";
 /// A text file with a header line.
 #[derive(Clone, Debug)]
 pub(crate) struct Source {
-    path: PathBuf,
+    pub(super) path: PathBuf,
 }
 
 /// The size of a source.
@@ -40,10 +40,6 @@ impl Source {
             .flat_map(|file| [PathBuf::from(file), built_from.join(file)])
             .find(|path| files::exists(path));
         found.map(|path| Self { path }).ok_or(CliError::NoStream)
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
     }
 
     /// The lines after the header line.

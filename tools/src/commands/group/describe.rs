@@ -13,9 +13,6 @@ use super::{behind, channel_names, queues};
 use crate::error::Result;
 use crate::output::{Output, or_dash, or_unknown, printable, row, table, with};
 
-/// Why the end of a partition is unknown.
-const NO_END: &str = "its leader did not answer: see `tidelog health`";
-
 pub(super) async fn describe(client: &Client, name: String, output: &Output) -> Result<()> {
     let Some(group) = client.consumer_group(&name).await? else {
         let Some(group) = queues::find(client, &name).await? else {
@@ -39,7 +36,7 @@ pub(super) async fn describe(client: &Client, name: String, output: &Output) -> 
         let [client, host] = [member.map(|one| &one.client), member.map(|one| &one.host)].map(or_dash);
         let (read, high, unread) = (or_dash(*committed), or_unknown(*end), or_unknown(*records));
         rows.push(row(&[channel, partition, &read, &high, &unread, &behind(*seconds), &client, &host]));
-        let error = end.is_none().then_some(NO_END);
+        let error = end.is_none().then_some(queues::NO_ANSWER);
         errors.extend(error.map(|error| format!("\nchannel {channel}, partition {partition}: {error}")));
         let view = json!({
             "channel": channel,

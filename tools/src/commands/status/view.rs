@@ -2,6 +2,7 @@
 
 use indicatif::HumanBytes;
 use serde::{Serialize, Serializer};
+use tidelog_operations::shown;
 use tidelog_wire::ids::{
     Chain, ClusterId, Generation, GroupId, NodeId, Offset, Partition, RaftIndex, ReplicaId, Term,
 };
@@ -108,11 +109,6 @@ pub(crate) struct LogReplica {
 #[expect(clippy::ref_option, reason = "the shape that serde calls")]
 fn hexadecimal<S: Serializer>(chain: &Option<Chain>, serializer: S) -> Result<S::Ok, S::Error> {
     chain.map(shown).serialize(serializer)
-}
-
-/// A chain as text: 16 hexadecimal digits.
-pub(crate) fn shown(chain: Chain) -> String {
-    format!("{:016x}", chain.get())
 }
 
 impl PartitionView {
