@@ -59,7 +59,8 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
                     output.show(&text, &json);
                 }
                 (_, None) => {
-                    create_many(client, names.into_iter().map(new).collect(), &options, output).await?
+                    let channels = names.into_iter().map(new);
+                    create_many(client, channels.collect(), &options, output).await?;
                 }
                 (_, Some(count)) => {
                     let numbered = |name| (0..count).map(move |number| format!("{name}-{number}"));

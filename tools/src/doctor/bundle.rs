@@ -11,7 +11,7 @@ use std::path::Path;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use serde_json::to_string_pretty;
+use serde::Serialize;
 use tidelog_client::Client;
 use tidelog_engine::directory::raft_volume;
 use tidelog_engine::storage::os::OsStorage;
@@ -38,6 +38,10 @@ const TAIL_BYTES: u64 = 1 << 20;
 pub(super) struct Contents {
     texts: Vec<(String, String)>,
     missing: Vec<String>,
+}
+
+fn json(value: &impl Serialize) -> Result<String, serde_json::Error> {
+    serde_json::to_string_pretty(value)
 }
 
 impl Contents {
@@ -70,13 +74,10 @@ impl Contents {
     }
 
     async fn add_answers(&mut self, client: &Client, health: &Health) {
-        self.add("health.json", to_string_pretty(health));
+        self.add("health.json", json(health));
         let newest = EventsRequest { after: None, count: EVENTS_PER_ANSWER_MAX, wait_ms: 0 };
         let events = client.events(newest).await.map_err(|error| error.to_string());
-        self.add(
-            "events.json",
-            events.and_then(|page| to_string_pretty(&page).map_err(|error| error.to_string())),
-        );
+        self.add("events.json", events.and_then(|page| json(&page).map_err(|error| error.to_string())));
         self.add("members.txt", client.cluster().await.map(|members| format!("{members:#?}")));
         for NodeHealth { info, presence, .. } in &health.nodes {
             let node = info.node;
@@ -133,7 +134,7 @@ impl Contents {
 
     /// Writes the bundle to a new file that only this user can read.
     pub(super) fn write(mut self, report: &Report, path: &Path) -> Result<()> {
-        self.add("doctor.json", to_string_pretty(report));
+        self.add("doctor.json", json(report));
         let system = rustix::system::uname();
         let versions = format!(
             "tidelog {}\n{} {} {}\n",

@@ -51,6 +51,12 @@ struct GroupView {
     gaps_on: Option<NodeId>,
 }
 
+/// The node to recover.
+struct Case<'a> {
+    dir: &'a Path,
+    lost: &'a BTreeSet<NodeId>,
+}
+
 /// Shows what remains. Recovers the groups if the flags ask for it and the operator confirms.
 pub(super) fn run(
     recover: &Recover,
@@ -61,6 +67,7 @@ pub(super) fn run(
     mut evidence: Vec<ReplicaEvidence>,
     output: &Output,
 ) -> Result<()> {
+    let case = Case { dir, lost };
     evidence.retain(|found| found.node != left.node);
     if let Some(found) = evidence.iter().find(|found| lost.contains(&found.node)) {
         return Err(CliError::LostNodeExists { node: found.node.get() });
@@ -76,7 +83,7 @@ pub(super) fn run(
     {
         return Err(CliError::LongerLogElsewhere { group: *group, node: *node, last: *last });
     }
-    let (text, json) = describe(dir, lost, left, &evidence, false);
+    let (text, json) = case.found(left, &evidence, false);
     if !recover.accept_loss {
         output.show(&text, &json);
         return Ok(());
@@ -84,7 +91,7 @@ pub(super) fn run(
     recover.confirm(&text)?;
     let done =
         majority::accept(storage, dir, now(), lost, &evidence, &stopped(recover)?).map_err(Box::new)?;
-    let (text, json) = describe(dir, lost, &done, &evidence, true);
+    let (text, json) = case.found(&done, &evidence, true);
     output.show(&text, &json);
     Ok(())
 }
@@ -121,80 +128,81 @@ pub(super) async fn evidence(
     Ok(evidence)
 }
 
-/// Describes what remains, as text and as JSON. `is_accepted` if the node was recovered, and not only
-/// examined.
-fn describe(
-    dir: &Path,
-    lost: &BTreeSet<NodeId>,
-    left: &Left,
-    evidence: &[ReplicaEvidence],
-    is_accepted: bool,
-) -> (String, Value) {
-    let list = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let (node, dir) = (left.node, dir.display().to_string());
-    let lost: Vec<NodeId> = lost.iter().copied().collect();
-    let compared: BTreeSet<NodeId> = evidence.iter().map(|found| found.node).collect();
-    let compared: Vec<NodeId> = compared.into_iter().collect();
-    let (groups, elsewhere) = (judged(left, evidence), &left.elsewhere);
-    let unknown: Vec<String> = left.unknown_logs.iter().map(ToString::to_string).collect();
-    let moved_to = left.moved_to.as_ref().map(|piece| piece.display().to_string());
-    let mut lines = vec![format!("node {node} in {dir}")];
-    if !lost.is_empty() {
-        lines.push(format!("lost nodes, whose old disks the cluster never accepts again: {}", list(&lost)));
-    }
-    lines.push(match compared.as_slice() {
-        [] => "no other node remains".to_owned(),
-        nodes => format!("compared with nodes {}", list(nodes)),
-    });
-    lines.extend(groups.iter().map(GroupView::text));
-    lines.extend(elsewhere.iter().map(|(group, nodes)| match nodes.as_slice() {
+impl Case<'_> {
+    /// Describes what remains, as text and as JSON. `is_accepted` if the node was recovered, and not only
+    /// examined.
+    fn found(&self, left: &Left, evidence: &[ReplicaEvidence], is_accepted: bool) -> (String, Value) {
+        let list = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let (node, dir) = (left.node, self.dir.display().to_string());
+        let lost: Vec<NodeId> = self.lost.iter().copied().collect();
+        let compared: BTreeSet<NodeId> = evidence.iter().map(|found| found.node).collect();
+        let compared: Vec<NodeId> = compared.into_iter().collect();
+        let (groups, elsewhere) = (judged(left, evidence), &left.elsewhere);
+        let unknown: Vec<String> = left.unknown_logs.iter().map(ToString::to_string).collect();
+        let moved_to = left.moved_to.as_ref().map(|piece| piece.display().to_string());
+        let mut lines = vec![format!("node {node} in {dir}")];
+        if !lost.is_empty() {
+            lines.push(format!(
+                "lost nodes, whose old disks the cluster never accepts again: {}",
+                list(&lost)
+            ));
+        }
+        lines.push(match compared.as_slice() {
+            [] => "no other node remains".to_owned(),
+            nodes => format!("compared with nodes {}", list(nodes)),
+        });
+        lines.extend(groups.iter().map(GroupView::text));
+        lines.extend(elsewhere.iter().map(|(group, nodes)| match nodes.as_slice() {
             [] => format!("group {group}: all replicas and their records are lost"),
             nodes => format!(
                 "group {group}: no replica here; nodes {} have one: run this command there once this node is ready",
                 list(nodes)
             ),
         }));
-    if !left.lost_channels.is_empty() {
-        lines.push(format!(
+        if !left.lost_channels.is_empty() {
+            lines.push(format!(
                 "channels with such a partition, which accepts no more records: {}; import the remaining records into a new channel",
                 left.lost_channels.join(", ")
             ));
-    }
-    if let Some(piece) = &moved_to {
-        lines.push(format!(
+        }
+        if let Some(piece) = &moved_to {
+            lines.push(format!(
                 "the channels of logs {} are lost; the logs are in {piece}: `tidelog import NEW --data-dir {piece} --generation G` imports them",
                 unknown.join(", ")
             ));
-    }
-    let old_raft_log = left.old_raft_log.as_ref().map(|piece| piece.display().to_string());
-    lines.extend(old_raft_log.iter().map(|piece| format!("the old raft log is in {piece}")));
-    let last = match is_accepted {
-        true => {
-            "prepared: start this node; the recovery is complete only after that start, once `tidelog cluster status` \
+        }
+        let old_raft_log = left.old_raft_log.as_ref().map(|piece| piece.display().to_string());
+        lines.extend(old_raft_log.iter().map(|piece| format!("the old raft log is in {piece}")));
+        let last = match is_accepted {
+            true => {
+                "prepared: start this node; the recovery is complete only after that start, once `tidelog cluster status` \
                  shows a leader for each group that continues here; the start cancels pending replacements of their \
                  replicas on this node; then replace the lost nodes"
-        }
-        false => "nothing was changed: to continue with these records, repeat the command with --accept-loss",
-    };
-    lines.push(last.to_owned());
-    let elsewhere = elsewhere.iter().map(|(group, nodes)| json!({ "group": group, "nodes": nodes }));
-    let json = json!({
-        "node": node,
-        "data_dir": dir,
-        "accepted": is_accepted,
-        "lost_nodes": lost,
-        "compared_with": compared,
-        "groups": groups,
-        // Groups that lost their majority and have no replica on this node.
-        "elsewhere": elsewhere.collect::<Vec<_>>(),
-        // Channels with a partition whose replicas are all lost.
-        "lost_channels": left.lost_channels,
-        // Logs that belong to no channel, because the entry that created the channel is lost.
-        "unknown_logs": unknown,
-        "moved_to": moved_to,
-        "old_raft_log": old_raft_log,
-    });
-    (lines.join("\n"), json)
+            }
+            false => {
+                "nothing was changed: to continue with these records, repeat the command with --accept-loss"
+            }
+        };
+        lines.push(last.to_owned());
+        let elsewhere = elsewhere.iter().map(|(group, nodes)| json!({ "group": group, "nodes": nodes }));
+        let json = json!({
+            "node": node,
+            "data_dir": dir,
+            "accepted": is_accepted,
+            "lost_nodes": lost,
+            "compared_with": compared,
+            "groups": groups,
+            // Groups that lost their majority and have no replica on this node.
+            "elsewhere": elsewhere.collect::<Vec<_>>(),
+            // Channels with a partition whose replicas are all lost.
+            "lost_channels": left.lost_channels,
+            // Logs that belong to no channel, because the entry that created the channel is lost.
+            "unknown_logs": unknown,
+            "moved_to": moved_to,
+            "old_raft_log": old_raft_log,
+        });
+        (lines.join("\n"), json)
+    }
 }
 
 fn judged(left: &Left, evidence: &[ReplicaEvidence]) -> Vec<GroupView> {
