@@ -27,7 +27,7 @@ pub(crate) struct Output {
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Failure {
-    error: String,
+    pub(crate) error: String,
     /// Only for commands that change something: `committed`, `not_committed` or `unknown`.
     #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<&'static str>,
@@ -37,10 +37,6 @@ impl Failure {
     /// The failure of a request that changes something.
     pub(crate) fn new(error: &dyn Display, outcome: Outcome) -> Self {
         Self { error: error.to_string(), outcome: Some(outcome.name()) }
-    }
-
-    pub(crate) fn error(&self) -> &str {
-        &self.error
     }
 }
 
@@ -160,6 +156,11 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
 /// The text of a value, or `unknown`.
 pub(crate) fn or_unknown(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "unknown".to_owned(), |value| value.to_string())
+}
+
+/// The name that JSON has for a variant without fields, so that text and JSON use the same word.
+pub(crate) fn json_name(variant: impl Serialize) -> String {
+    serde_json::json!(variant).as_str().unwrap_or_default().to_owned()
 }
 
 /// Text that somebody else has chosen, as one line that cannot control a terminal. Control characters, and

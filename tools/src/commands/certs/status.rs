@@ -1,18 +1,16 @@
 //! `tidelog certs status`: asks every member of the cluster for the certificates that it uses and sees.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidelog_client::{Client, ClientError};
 use tidelog_wire::certificates::{CertificateStatus, OwnCertificate};
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{CertificatePurpose, NodeState};
+use tidelog_wire::protocol::NodeState;
 
 use crate::error::{CliError, Result};
-use crate::online::{self, Timeouts};
-use crate::output::{Output, printable, row, table};
+use crate::output::{Output, json_name, printable, row, table};
 
 /// The answer of each member, or why there is none.
 pub(super) struct Answers<T> {
@@ -36,17 +34,8 @@ pub(super) async fn statuses(client: &Client) -> Result<Answers<CertificateStatu
     ask_members(client, async |node| client.certificates(node).await).await
 }
 
-/// Who checks a certificate, in tables and messages.
-pub(super) const fn purpose_name(purpose: CertificatePurpose) -> &'static str {
-    match purpose {
-        CertificatePurpose::Node => "node",
-        CertificatePurpose::Kafka => "kafka",
-        CertificatePurpose::Admin => "admin",
-    }
-}
-
-pub(super) async fn run(profile: Option<&Path>, output: &Output) -> Result<()> {
-    let Answers { nodes, has_all_members } = statuses(&online::reach(profile, Timeouts::Work).await?).await?;
+pub(super) async fn run(client: &Client, output: &Output) -> Result<()> {
+    let Answers { nodes, has_all_members } = statuses(client).await?;
     let (mut own, mut clients, mut notes) = (Vec::new(), Vec::new(), String::new());
     for (node, answer) in &nodes {
         match answer {
@@ -75,7 +64,7 @@ pub(super) async fn run(profile: Option<&Path>, output: &Output) -> Result<()> {
 fn own_row(node: NodeId, own: &OwnCertificate) -> Vec<String> {
     let trusted: Vec<String> = own.trusted.iter().map(ToString::to_string).collect();
     let trusted = if trusted.is_empty() { "-".to_owned() } else { trusted.join(" ") };
-    row(&[&node, &purpose_name(own.purpose), &own.id, &trusted])
+    row(&[&node, &json_name(own.purpose), &own.id, &trusted])
 }
 
 fn node_json(node: NodeId, answer: Result<&CertificateStatus, &ClientError>) -> Value {
