@@ -93,8 +93,8 @@ pub(super) static ROUTES: &[Route] = routes! {
     "groups" in "groups": groups::list, Live;
     "group" in "groups": groups::one, Live;
     "share-group" in "groups": share_groups::one, Live;
-    "retry-dead-letters" in "groups": dead_letters::confirmation, Form(dead_letters::settle);
-    "discard-dead-letters" in "groups": dead_letters::confirmation, Form(dead_letters::settle);
+    "retry-dead-letters" in "groups": dead_letters::retry_form, Form(dead_letters::retry);
+    "discard-dead-letters" in "groups": dead_letters::discard_form, Form(dead_letters::discard);
     "reset-group" in "groups": group_forms::reset_form, Form(group_forms::reset);
     "delete-group" in "groups": group_forms::delete_form, Form(group_forms::delete);
     "transactions" in "transactions": transactions::list, Live;

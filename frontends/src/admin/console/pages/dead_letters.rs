@@ -117,13 +117,8 @@ fn chosen(Visit { fields, .. }: &Visit) -> Result<Option<QueuedRecord>, Problem>
     }))
 }
 
-/// What the form of this page does.
-fn action(visit: &Visit) -> DeadLetterAction {
-    if visit.page == "discard-dead-letters" { DeadLetterAction::Discard } else { DeadLetterAction::Retry }
-}
-
 /// A form that asks for a confirmation.
-pub(super) async fn confirmation(visit: &Visit) -> Result<Page, Problem> {
+async fn confirmation(visit: &Visit, action: DeadLetterAction) -> Result<Page, Problem> {
     visit.caller.acting()?;
     let (name, only) = (visit.fields.text("name"), chosen(visit)?);
     let queues = operations::share_group(&visit.caller, name).await?.queues;
@@ -137,7 +132,7 @@ pub(super) async fn confirmation(visit: &Visit) -> Result<Page, Problem> {
             ("all dead letters", format!("The group has {} now.", text::counted(count, "dead letter")))
         }
     };
-    let (title, effect, tone) = match action(visit) {
+    let (title, effect, tone) = match action {
         DeadLetterAction::Retry => {
             (format!("Retry {noun}"), "A retried job runs again, with new counts.", Tone::Neutral)
         }
@@ -157,8 +152,8 @@ pub(super) async fn confirmation(visit: &Visit) -> Result<Page, Problem> {
     Ok(widgets::form_page(visit, &above, &title, &fields, button))
 }
 
-pub(super) async fn settle(visit: &Visit) -> Result<Outcome, Problem> {
-    let (name, action) = (visit.fields.text("name"), action(visit));
+async fn settle(visit: &Visit, action: DeadLetterAction) -> Result<Outcome, Problem> {
+    let name = visit.fields.text("name");
     let settled = operations::settle_dead_letters(&visit.caller, name, chosen(visit)?, action).await?;
     let done = match (action, settled.gone) {
         (DeadLetterAction::Retry, 0) => "retried",
@@ -166,4 +161,20 @@ pub(super) async fn settle(visit: &Visit) -> Result<Outcome, Problem> {
         (DeadLetterAction::Discard, _) => "discarded",
     };
     Ok(Outcome::Go(link("share-group", &[("name", name), ("done", done)])))
+}
+
+pub(super) async fn retry_form(visit: &Visit) -> Result<Page, Problem> {
+    confirmation(visit, DeadLetterAction::Retry).await
+}
+
+pub(super) async fn retry(visit: &Visit) -> Result<Outcome, Problem> {
+    settle(visit, DeadLetterAction::Retry).await
+}
+
+pub(super) async fn discard_form(visit: &Visit) -> Result<Page, Problem> {
+    confirmation(visit, DeadLetterAction::Discard).await
+}
+
+pub(super) async fn discard(visit: &Visit) -> Result<Outcome, Problem> {
+    settle(visit, DeadLetterAction::Discard).await
 }
