@@ -66,7 +66,7 @@ pub(crate) struct AdminSettings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Everything,
-    /// Only `/healthz`, `/readyz` and `/metrics`, without TLS and without a login. The allowed names in `Host` count
+    /// Only `/healthz`, `/readyz` and `/metrics`, without a login. The allowed names in `Host` count
     /// only on a loopback address: elsewhere, everyone who reaches the port may read the answers anyway.
     Probes,
 }

@@ -107,7 +107,7 @@ fn is_whole(batch: &Bytes) -> bool {
 
 /// A chain as text: 16 hexadecimal digits.
 #[must_use]
-pub fn shown(chain: Chain) -> String {
+pub fn chain_text(chain: Chain) -> String {
     format!("{:016x}", chain.get())
 }
 

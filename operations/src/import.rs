@@ -25,7 +25,7 @@ use tidelog_wire::protocol::OffsetSpec;
 
 use crate::Progress;
 use crate::client::AdminClient;
-use crate::copy::{self, Copied, History, Of, Positioned, Scope, Target, Template, shown};
+use crate::copy::{self, Copied, History, Of, Positioned, Scope, Target, Template, chain_text};
 use crate::error::{OperationError, Result};
 pub use reading::Skipped;
 use reading::{Contents, read_all};
@@ -118,7 +118,7 @@ pub async fn run(
             log: log.to_string(),
             offsets: [start.get(), copied.end.get()],
             resumed_at: resumed_at.get(),
-            chain: shown(copied.chain),
+            chain: chain_text(copied.chain),
             compared,
         });
     }

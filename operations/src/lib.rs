@@ -19,7 +19,7 @@ pub mod reset_offsets;
 pub mod restore;
 
 pub use client::AdminClient;
-pub use copy::{CopiedQueues, Positioned, RestoredAccess, shown};
+pub use copy::{CopiedQueues, Positioned, RestoredAccess, chain_text};
 pub use error::OperationError;
 pub use ranges::Ranges;
 

@@ -160,7 +160,8 @@ pub(crate) fn or_unknown(value: Option<impl ToString>) -> String {
 
 /// The name that JSON has for a variant without fields, so that text and JSON use the same word.
 pub(crate) fn json_name(variant: impl Serialize) -> String {
-    serde_json::json!(variant).as_str().unwrap_or_default().to_owned()
+    let value = serde_json::json!(variant);
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
 /// Text that somebody else has chosen, as one line that cannot control a terminal. Control characters, and

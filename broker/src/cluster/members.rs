@@ -93,7 +93,7 @@ impl ClusterAdmin<'_> {
 
     /// Lists what distributes replicas and leaders evenly, as far as this node can tell, which must
     /// lead the meta group. Unless `dry_run`, this node also hands over the groups that it should
-    /// not lead. Other leaders hand over without a request.
+    /// not lead. Other leaders hand over without a request. Returns [`Answer::Balance`].
     ///
     /// # Errors
     /// [`BrokerError`] of the first hand-over that failed. The ones before it are done.

@@ -11,10 +11,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use tidelog_state::access::Acls;
 use tidelog_wire::access::{Operation, Principal, ResourceKind};
+
+use crate::mutex::Mutex;
 
 /// Who calls a broker.
 #[derive(Debug)]

@@ -130,18 +130,25 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
     }];
     let limits = FetchLimits { bytes_min: 0, bytes_max: 1, wait: Duration::ZERO };
     let fetched = records.fetch_many(&fetches, limits, &mut Counted::default()).await.remove(0);
+    let committed = records.fetch(&fetch(log, 0), Isolation::Committed, &mut Counted::default()).await;
     let earliest = records.offset_at(log, OffsetSpec::Earliest, true).await;
     vec![
-        denied("fetch_many", READ, &fetched),
         denied(
             "fetch",
             READ,
-            &records.fetch(&fetch(log, 0), Isolation::Committed, &mut Counted::default()).await,
+            &records.fetch(&fetch(log, 0), Isolation::Uncommitted, &mut Counted::default()).await,
         ),
+        denied("fetch", READ, &committed),
+        denied("fetch_many", READ, &fetched),
         denied(
             "list_offsets",
             SEE,
             &records.list_offsets(&[(log, OffsetQuery::Latest)], Isolation::Committed).await.remove(0),
+        ),
+        denied(
+            "list_offsets",
+            SEE,
+            &records.list_offsets(&[(log, OffsetQuery::Latest)], Isolation::Uncommitted).await.remove(0),
         ),
         denied("offset_at", SEE, &earliest),
         denied("keeps_every_key", SEE, &channels.keeps_every_key(log)),
@@ -314,8 +321,10 @@ async fn every_method_that_touches_data_needs_a_permission() {
     assert!(allowed.is_empty(), "{allowed:?}");
     assert_eq!(own.cluster().metadata(None).unwrap().channels.len(), 1, "nothing was created or deleted");
 
-    let known = tried.iter().map(|(name, _, _)| *name).chain(FREE.iter().map(|(name, _)| *name));
-    let mut known: Vec<&str> = known.collect();
+    // Consecutive calls with one name try one method. Other equal names belong to different types.
+    let mut known: Vec<&str> = tried.iter().map(|(name, _, _)| *name).collect();
+    known.dedup();
+    known.extend(FREE.iter().map(|(name, _)| *name));
     known.sort_unstable();
     assert_eq!(methods(), known, "a new method belongs into this test, or into the list of free ones");
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use tidelog_wire::ids::NodeId;
 
 /// The nodes that may be asked, and their recent results.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Sources {
     /// Never empty. The first one sent the metadata.
     nodes: Vec<NodeId>,
@@ -30,7 +30,14 @@ pub(super) struct Sources {
 
 impl Sources {
     pub(super) fn new(first: NodeId) -> Self {
-        Self { nodes: vec![first], ..Self::default() }
+        Self {
+            nodes: vec![first],
+            turn: 0,
+            empty_requests: 0,
+            senders: BTreeSet::new(),
+            invalid_senders: BTreeSet::new(),
+            failures: 0,
+        }
     }
 
     /// Sets the other nodes. The current node stays the same if it is still among them.

@@ -164,8 +164,8 @@ impl Storage for OsStorage {
                 }
             }
         }
-        Err(if locked(&HELD_HERE).contains(&id) { ErrorKind::ResourceBusy } else { ErrorKind::WouldBlock }
-            .into())
+        let is_held_here = locked(&HELD_HERE).contains(&id);
+        Err(if is_held_here { ErrorKind::ResourceBusy } else { ErrorKind::WouldBlock }.into())
     }
 }
 

@@ -261,7 +261,7 @@ fn several_listeners_have_their_own_addresses_and_security() {
     let advertised = both.advertised_kafka(&both.endpoints().kafka);
     assert_eq!(advertised.to_string(), "inside=127.0.0.1:7402,outside=kafka-0.example.com:9094");
     let security = both.endpoints().kafka.map(|name, _| both.kafka_security(name));
-    assert!(security.iter().map(|(_, security)| *security).eq([Security::Plaintext, Security::SaslTls]));
+    assert!(security.values().copied().eq([Security::Plaintext, Security::SaslTls]));
 
     for (flags, expected) in [
         (&["--kafka-security", "outside=plaintext"][..], "E2206"),

@@ -65,7 +65,7 @@ pub(super) struct Round(u64);
 ///   |-----> Joining --> Member
 ///   '-----> Duplicate
 /// ```
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// It has never had a replica.
     Empty(Round),
@@ -76,16 +76,13 @@ pub(super) enum Phase {
     /// It has begun with this genesis.
     Founder(Genesis),
     /// It has joined, was bootstrapped, or has remains of data.
-    #[default]
     Member,
     /// It has never had a replica, and asks for none, because another machine runs its node.
     Duplicate,
 }
 
 /// The state of one process.
-///
-/// The default is for a node that does not follow the rule.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Founding {
     pub(super) plan: FoundingPlan,
     data_groups: u32,
@@ -95,6 +92,16 @@ pub(super) struct Founding {
 }
 
 impl Founding {
+    /// For a node that does not follow the rule.
+    pub(super) fn of_member() -> Self {
+        Self {
+            plan: FoundingPlan::default(),
+            data_groups: 0,
+            phase: Mutex::new(Phase::Member),
+            refusals: AtomicU32::new(0),
+        }
+    }
+
     /// Reads the phase from the directory, and finishes an interrupted [`take`]. If the raft log has no
     /// replica and no record says otherwise, the incarnation must be one that has never had any.
     pub(super) fn open(
@@ -189,7 +196,7 @@ mod tests {
     /// hosts empty, and founds a cluster with this node. So this node must not take the old genesis.
     #[test]
     fn a_node_that_has_confirmed_a_founding_discards_the_answers_that_it_was_waiting_for() {
-        let founding = Founding { phase: Mutex::new(Phase::Empty(Round(0))), ..Founding::default() };
+        let founding = Founding { phase: Mutex::new(Phase::Empty(Round(0))), ..Founding::of_member() };
         let old = founding.genesis(&[(NodeId(1), Incarnation(7))].into()).unwrap();
         let Phase::Empty(asked) = founding.phase() else { panic!("it is empty") };
         assert!(matches!(founding.answer(Incarnation(7), true), Some(Standing::Empty { .. })));

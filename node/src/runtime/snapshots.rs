@@ -47,9 +47,8 @@ use super::replicas::error::ReplicaError;
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::inbox::Inbox;
 use crate::metrics::NodeMetrics;
-use transfers::Transfers;
-
 use crate::mutex::locked;
+use transfers::Transfers;
 
 /// How long an export waits for a new checkpoint.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -63,6 +63,7 @@ use super::threads::raft_thread::{RaftLoop, RaftThread};
 use super::threads::waiters::Waiters;
 use super::threads::writer::Writer;
 use super::threads::writer_queue::{ToWriter, WriterInputs};
+use crate::mutex::locked;
 
 mod directory;
 mod raft_log;
@@ -71,8 +72,6 @@ mod recover;
 mod tests;
 
 use recover::{Recovered, recover};
-
-use crate::mutex::locked;
 
 /// Limit of reports of the apply thread that wait for the leader of the meta group.
 const REPORTS_MAX: usize = 256;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
 use tidelog_wire::protocol::{ChannelInfo, OffsetSpec};
 
-use super::{History, shown};
+use super::{History, chain_text};
 use crate::client::AdminClient;
 use crate::error::{OperationError, Result};
 
@@ -121,7 +121,7 @@ impl Target {
     }
 
     fn other(&self, offset: Offset, expected: Chain, found: Chain, node: NodeId) -> OperationError {
-        let (expected, found) = (shown(expected), shown(found));
+        let (expected, found) = (chain_text(expected), chain_text(found));
         let why = format!("the chain is {expected} in the source and {found} on node {node}");
         OperationError::SourceMismatch { log: self.log, offset, why }
     }

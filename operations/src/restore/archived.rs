@@ -17,7 +17,7 @@ use super::report::RestoredLog;
 use super::{Scratch, Until};
 use crate::Progress;
 use crate::client::AdminClient;
-use crate::copy::{self, Created, History, Of, Target, WINDOW, copy_batches, shown};
+use crate::copy::{self, Created, History, Of, Target, WINDOW, chain_text, copy_batches};
 use crate::error::{OperationError, Result};
 use crate::ranges::Ranges;
 
@@ -171,7 +171,7 @@ impl Copier {
         }
         missing.extend(pass.shortcomings(saved));
         let lacking = partition.lost_before_start().into_iter().chain(lost.iter().cloned()).collect();
-        let (from, log, offsets, chain) = (saved.log, target.log, [start, end], shown(chain));
+        let (from, log, offsets, chain) = (saved.log, target.log, [start, end], chain_text(chain));
         let (lost, removed, compacted_to) = (Ranges::of(lost), Ranges::of(removed), pass.compacted_to);
         let (partition, ended) =
             (number, reading.transactions.has_any().then_some(reading.transactions.ended));

@@ -40,8 +40,8 @@ use crate::outcome::{Outcome, Refusal};
 use crate::queues::ShareGroups;
 use crate::versions::GENESIS_VERSION;
 
-/// The state of the meta group. It begins as [`Catalogue::genesis`]: the default lacks even the meta group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The state of the meta group.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Catalogue {
     /// All groups, including the meta group.
     pub(crate) groups: BTreeMap<GroupId, GroupPlacement>,
@@ -120,9 +120,32 @@ impl Catalogue {
             next_replica: ReplicaId(above(placement.replicas.keys().next_back().map(|id| id.get()))),
             groups,
             nodes: nodes.into_iter().map(|id| (id, node.clone())).collect(),
+            origin: None,
+            retired: BTreeSet::new(),
+            zones: BTreeSet::new(),
+            channels: PersistentMap::default(),
+            names: PersistentMap::default(),
+            uuids: PersistentMap::default(),
+            pending_reports: BTreeMap::new(),
             next_generation: Generation(1),
             next_producer: ProducerId(1),
-            ..Self::default()
+            ended: PersistentMap::default(),
+            ends: RecentEnds::default(),
+            last_generations: PersistentMap::default(),
+            epoch_floor: LeaderEpoch(0),
+            users: Arc::default(),
+            acls: Arc::default(),
+            revoked: Arc::default(),
+            quotas: Arc::default(),
+            tombstones: None,
+            defaults: Arc::default(),
+            claims: PersistentMap::default(),
+            last_claim: 0,
+            share_groups: ShareGroups::default(),
+            events: events::Events::default(),
+            losses: events::Losses::default(),
+            failed_drills: PersistentMap::default(),
+            archives: BTreeSet::new(),
         }
     }
 

@@ -16,8 +16,12 @@ use super::samples::Samples;
 #[derive(Debug)]
 pub(super) struct Process {
     cpu: Duration,
-    /// The name, help text and value of each.
-    gauges: [(&'static str, &'static str, Option<u64>); 6],
+    /// Seconds since 1970.
+    started: u64,
+    resident_bytes: u64,
+    virtual_bytes: u64,
+    threads: u64,
+    open_files: Option<u64>,
 }
 
 /// May block.
@@ -27,17 +31,14 @@ pub(super) fn read() -> Option<Process> {
     let process = procfs::process::Process::myself().ok()?;
     let (stat, booted) = (process.stat().ok()?, KernelStats::current().ok()?.btime);
     let time = |ticks: u64| Duration::from_millis(ticks.saturating_mul(1_000) / procfs::ticks_per_second());
-    let started = booted.saturating_add(time(stat.starttime).as_secs());
-    let resident = process.statm().ok()?.resident.saturating_mul(procfs::page_size());
-    let gauges = [
-        ("process_start_time_seconds", "Start of the process, in seconds since 1970.", Some(started)),
-        ("process_resident_memory_bytes", "Memory of the process that is in RAM.", Some(resident)),
-        ("process_virtual_memory_bytes", "Address space of the process.", Some(stat.vsize)),
-        ("process_threads", "Threads of the process.", Some(stat.num_threads.unsigned_abs())),
-        ("process_open_fds", "Open files and sockets of the process.", open_files),
-        ("process_max_fds", "Limit of open files and sockets.", getrlimit(Resource::Nofile).current),
-    ];
-    Some(Process { cpu: time(stat.utime.saturating_add(stat.stime)), gauges })
+    Some(Process {
+        cpu: time(stat.utime.saturating_add(stat.stime)),
+        started: booted.saturating_add(time(stat.starttime).as_secs()),
+        resident_bytes: process.statm().ok()?.resident.saturating_mul(procfs::page_size()),
+        virtual_bytes: stat.vsize,
+        threads: stat.num_threads.unsigned_abs(),
+        open_files,
+    })
 }
 
 /// Not `fd_count` of `procfs`, which also counts the files that it opens for the count.
@@ -55,7 +56,22 @@ impl Process {
     pub(super) fn publish(&self, page: &mut Registry) {
         let help = "Processor time of the process, in user and system mode.";
         register(page, "process_cpu_seconds_total", help, ConstCounter::new(self.cpu.as_secs_f64()));
-        for (name, help, value) in self.gauges {
+        for (name, help, value) in [
+            (
+                "process_start_time_seconds",
+                "Start of the process, in seconds since 1970.",
+                Some(self.started),
+            ),
+            (
+                "process_resident_memory_bytes",
+                "Memory of the process that is in RAM.",
+                Some(self.resident_bytes),
+            ),
+            ("process_virtual_memory_bytes", "Address space of the process.", Some(self.virtual_bytes)),
+            ("process_threads", "Threads of the process.", Some(self.threads)),
+            ("process_open_fds", "Open files and sockets of the process.", self.open_files),
+            ("process_max_fds", "Limit of open files and sockets.", getrlimit(Resource::Nofile).current),
+        ] {
             register(page, name, help, Samples::gauge(value));
         }
     }

@@ -171,7 +171,7 @@ fn begin_cluster(
         Start::Bootstrap { voters } => write_genesis(engine, raft_log, votes, voters, config)?,
         Start::Resume | Start::Join | Start::Rejoin { .. } => {}
     }
-    Ok(Founding::default())
+    Ok(Founding::of_member())
 }
 
 fn core(

@@ -20,8 +20,8 @@ use serde::Serialize;
 use tidelog_client::Client;
 use tidelog_engine::offline::{self, LogFiles};
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_operations::chain_text;
 use tidelog_operations::concurrently::each;
-use tidelog_operations::shown;
 use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
 use tidelog_wire::protocol::{ChannelInfo, NodeStatus, PartitionInfo};
 
@@ -261,7 +261,7 @@ impl Compared {
         }
         if differs {
             let side = |(node, chain): &(NodeId, Result<Chain, String>)| {
-                Some((format!("node {node}"), shown(*chain.as_ref().ok()?)))
+                Some((format!("node {node}"), chain_text(*chain.as_ref().ok()?)))
             };
             let sides = chains.iter().filter_map(side).collect();
             self.differ.push(Difference { log: name, offset: offset.map(Offset::get), sides });
@@ -306,7 +306,7 @@ pub(crate) fn offline(dirs: &[PathBuf], output: &Output) -> Result<()> {
                 differs = true;
                 let side = |dir: &Path, frame: &offline::FrameAt| {
                     let place = format!("byte {} of {}", frame.position.get(), frame.path.display());
-                    (dir.display().to_string(), format!("{place}, chain {}", shown(frame.chain)))
+                    (dir.display().to_string(), format!("{place}, chain {}", chain_text(frame.chain)))
                 };
                 let sides = vec![side(one_dir, a), side(other_dir, b)];
                 let offset = found.equal_to.map(Offset::get);

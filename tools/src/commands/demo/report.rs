@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Serialize, Serializer};
 use serde_json::json;
-use tidelog_operations::shown;
+use tidelog_operations::chain_text;
 use tidelog_wire::ids::{Chain, NodeId};
 
 use super::comparison::Differences;
@@ -105,7 +105,7 @@ impl Serialize for Report {
             "failover_pause_ms": failover(|failover| failover.pause),
             "kill_to_ack_ms": failover(|failover| failover.since_kill),
             "chains_equal": self.chains_equal(),
-            "chains": self.nodes.iter().map(|node| node.chain.map(shown)).collect::<Vec<_>>(),
+            "chains": self.nodes.iter().map(|node| node.chain.map(chain_text)).collect::<Vec<_>>(),
             "retries": self.retries,
             "seconds": self.seconds,
             "broken": self.broken(),
@@ -119,7 +119,7 @@ impl Answer for Report {
         let rows = self.nodes.iter().map(|NodeReport { node, chain, verdict }| {
             let same = if verdict.identical { "byte for byte" } else { "NO" };
             let Differences { read, lost, duplicated, .. } = verdict;
-            row(&[node, read, lost, duplicated, &same, &or_dash(chain.map(shown))])
+            row(&[node, read, lost, duplicated, &same, &or_dash(chain.map(chain_text))])
         });
         let failover = match self.failover {
             Some(failover) => format!(

@@ -2,7 +2,7 @@
 
 use indicatif::HumanBytes;
 use serde::{Serialize, Serializer};
-use tidelog_operations::shown;
+use tidelog_operations::chain_text;
 use tidelog_wire::ids::{
     Chain, ClusterId, Generation, GroupId, NodeId, Offset, Partition, RaftIndex, ReplicaId, Term,
 };
@@ -108,7 +108,7 @@ pub(crate) struct LogReplica {
 /// As text, because JSON readers round numbers of this size.
 #[expect(clippy::ref_option, reason = "the shape that serde calls")]
 fn hexadecimal<S: Serializer>(chain: &Option<Chain>, serializer: S) -> Result<S::Ok, S::Error> {
-    chain.map(shown).serialize(serializer)
+    chain.map(chain_text).serialize(serializer)
 }
 
 impl PartitionView {
