@@ -1,5 +1,6 @@
 // Driver for kafkajs. `drivers/serve.py` describes the commands.
 
+import { setTimeout as sleep } from 'node:timers/promises'
 import { Received, ZERO_KEY, decode, login, serve } from './serve.mjs'
 import { lz4Compress, lz4Decompress, snappyCompress, snappyDecompress } from '@platformatic/wasm-utils'
 import kafkajs from 'kafkajs'
@@ -78,17 +79,23 @@ class Client {
   /** Starts a member. `describe` gives what it keeps of a record. */
   async consume ({ group, topic, reset, session_ms: sessionTimeout, heartbeat_ms: heartbeatInterval }, autoCommit, describe) {
     const received = new Received()
+    const member = { group, received, partitions: [], isRestarting: false, hasLeft: false }
     const consumer = this.kafka.consumer({
       groupId: group,
       sessionTimeout,
       heartbeatInterval,
-      maxWaitTimeInMs: FETCH_MS
+      maxWaitTimeInMs: FETCH_MS,
+      retry: { retries: 5, restartOnFailure: async () => (member.isRestarting = !member.hasLeft) }
     })
-    this.member = { consumer, group, received, partitions: [] }
+    this.member = Object.assign(member, { consumer })
     consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => {
-      this.member.partitions = payload.memberAssignment[topic] ?? []
+      member.partitions = payload.memberAssignment[topic] ?? []
+      member.isRestarting = false
     })
-    consumer.on(consumer.events.CRASH, ({ payload }) => payload.restart || received.fail(payload.error))
+    consumer.on(consumer.events.CRASH, ({ payload }) => {
+      member.isRestarting = payload.restart
+      if (!payload.restart) received.fail(payload.error)
+    })
     await consumer.connect()
     await consumer.subscribe({ topic, fromBeginning: reset === 'earliest' })
     await consumer.run({ autoCommit, eachMessage: async record => received.add(describe(record)) })
@@ -102,7 +109,10 @@ class Client {
     return this.member.partitions
   }
 
+  /** The client ignores a disconnect while it joins, and then keeps its partitions: findings/kafkajs-disconnect.sh. */
   async leave () {
+    this.member.hasLeft = true
+    while (this.member.isRestarting) await sleep(FETCH_MS)
     await this.member.consumer.disconnect()
   }
 
@@ -142,7 +152,7 @@ class Client {
   }
 
   async subscribe (request) {
-    await this.member?.consumer.disconnect()
+    if (this.member) await this.leave()
     const describe = ({ partition, message }) => [partition, Number(message.offset), decode(message.value)]
     await this.consume({ ...request, reset: 'earliest' }, false, describe)
   }
