@@ -12,7 +12,7 @@
 //! Each step is a type, so steps cannot be left out or repeated. There is no channel binding, because
 //! no Kafka client uses it.
 //!
-//! Not here: the keys of a user (`tidelog_tls::scram`), and unknown users ([`super::users`]).
+//! Not here: the keys of a user (`tidelog_tls::scram`), and unknown users (`access/authentication.rs` of the broker).
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use tidelog_tls::scram::ScramKeys;

@@ -9,7 +9,7 @@
 //!    (`super::membership`).
 //! 3. If an answer shows that the directory needs a **new incarnation**, the task ends and reports
 //!    this. The owner of the node then starts it again with
-//!    [`Start::Rejoin`](crate::runtime::Start::Rejoin). This never happens by itself for a
+//!    [`Start::Rejoin`]. This never happens by itself for a
 //!    directory that the cluster has retired: an operator must decide it. A directory that has lost its
 //!    raft log waits until each of its groups has a majority without it.
 //!
