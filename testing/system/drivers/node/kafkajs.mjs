@@ -85,6 +85,7 @@ class Client {
       sessionTimeout,
       heartbeatInterval,
       maxWaitTimeInMs: FETCH_MS,
+      // 5 is the default of consumers, which any `retry` replaces.
       retry: { retries: 5, restartOnFailure: async () => (member.isRestarting = !member.hasLeft) }
     })
     this.member = Object.assign(member, { consumer })
