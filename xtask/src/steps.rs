@@ -35,7 +35,7 @@ const EMBEDDABLE: [&str; 4] = ["tidelog-wire", "tidelog-engine", "tidelog-tls", 
 const TEST_FEATURES: [&str; 4] = ["defects", "fuzzing", "interleave", "test-node"];
 
 /// Selects the test whose scheduler controls the engine's threads. The `interleave` feature is enabled for
-/// nothing else. With the whole workspace selected, as everywhere, only the engine compiles again.
+/// nothing else.
 const INTERLEAVED: [&str; 4] = ["--features", "tidelog-engine/interleave", "--test", "interleavings"];
 
 /// Checks the formatting without changing a file.
@@ -148,11 +148,10 @@ pub(crate) fn cores() -> usize {
 
 /// Runs the engine's threads in many different orders.
 ///
-/// This build of the engine is not optimized, because it compiles longer than it runs.
+/// The scheduler and the scenarios are optimized too, because thousands of orders take longer than that build.
 pub(crate) fn interleavings(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
-    let unoptimized = ["--config", "profile.test.package.tidelog-engine.opt-level=0"];
-    let test = tested(workspace, ["test"]).arguments(INTERLEAVED).arguments(unoptimized);
-    workspace.run(&test.arguments(["--"]).arguments(arguments))
+    let test = cargo(["test", "--locked", "--package=tidelog-engine", "--config=profile.test.opt-level=2"]);
+    workspace.run(&test.arguments(INTERLEAVED).arguments(["--"]).arguments(arguments))
 }
 
 /// Builds all programs, and the tests too: without them, the dependencies would have other features
@@ -225,12 +224,12 @@ pub(crate) fn disaster(workspace: &Workspace, arguments: &[OsString]) -> Result<
     workspace.run(&program.arguments(["disaster", "--dir"]).arguments([&data]).arguments(arguments))
 }
 
-/// Runs a measurement of restarted nodes: `catch-up` or `after-kill`. Uses release programs.
+/// Runs a measurement of restarted nodes: `catch-up` or `after-kill`. The server is a release build.
 pub(crate) fn measure_restart(workspace: &Workspace, what: &str, arguments: &[OsString]) -> Result<()> {
-    let packages = ["--package", "tidelog-frontends", "--package", "tidelog-chaos", "--bins"];
-    workspace.run(&cargo(["build", "--locked", "--release"]).arguments(packages))?;
+    // A release build that includes the driver would enable other features, and compile the server again.
+    let server = optimized(workspace, "release")?.join("tidelogd");
     let data = workspace.folder(Path::new("returns"))?;
-    let program = Program::new(workspace.target.join("release/tidelog-chaos"));
+    let program = built(workspace, "tidelog-chaos")?.arguments(["--tidelogd"]).arguments([server]);
     workspace.run(&program.arguments([what, "--dir"]).arguments([&data]).arguments(arguments))
 }
 
