@@ -104,8 +104,8 @@ pub struct Ticks {
     pub snapshot_retry: u32,
     /// An idle leader proposes hibernation after this time.
     pub hibernate_after: u32,
-    /// A leader transfers leadership if its disk has not finished a write after this time, but a
-    /// quorum of others has.
+    /// A leader transfers leadership if its disk has not finished a write after this time, plus four times
+    /// the time that a quorum of others has needed.
     pub slow_disk: u32,
 }
 

@@ -161,3 +161,43 @@ fn an_isolated_node_that_returns_disrupts_nobody() {
         assert_eq!((cluster.leader(), cluster.status(leader).term), (Some(leader), term));
     }
 }
+
+/// Proposes a record in each of 300 ticks. A write takes `of_leader` ticks on the first leader, and `of_others` on the other
+/// nodes. Returns whether the leader has changed.
+fn leader_changes(of_leader: usize, of_others: usize) -> bool {
+    let (mut cluster, leader, _) = three(7);
+    cluster.auto_persist = false;
+    // For each node, the tick at which each of its writes began.
+    let mut begun = [(); 3].map(|()| std::collections::VecDeque::new());
+    for (tick, token) in (0..300).enumerate() {
+        cluster.propose(leader, token, "record");
+        for (at, begun) in begun.iter_mut().enumerate() {
+            cluster.settle();
+            begun.resize(cluster.machines[at].persists.len(), tick);
+            let takes = if at == leader { of_leader } else { of_others };
+            while begun.pop_front_if(|since| *since + takes <= tick).is_some() {
+                cluster.persist(at);
+            }
+        }
+        cluster.settle();
+        cluster.tick_all();
+        if cluster.leader() != Some(leader) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Regression: three nodes shared a disk that took 600 ms for each write under load. The leader was a little later than the
+/// others, and stepped down. Its producers got errors.
+#[test]
+fn a_leader_stays_if_the_other_disks_are_busy_too() {
+    assert!(!leader_changes(26, 22));
+    assert!(!leader_changes(30, 8));
+}
+
+#[test]
+fn a_leader_steps_down_if_each_write_takes_much_longer_than_on_the_others() {
+    assert!(leader_changes(30, 0));
+    assert!(leader_changes(80, 8));
+}
