@@ -10,6 +10,7 @@ mod append;
 mod channels;
 mod failover;
 mod latency;
+mod picture;
 
 use std::path::{Path, PathBuf};
 

@@ -17,14 +17,13 @@ mod schedule;
 mod tests;
 mod traffic;
 
-use std::io;
 use std::path::Path;
 
 use tidelog_client::{Client, NewChannel};
 
+use super::picture;
 use crate::commands::demo::on_own_cluster;
 use crate::error::Result;
-use crate::files;
 use crate::local::Shape;
 use crate::online::{self, Timeouts};
 use crate::output::{Output, warn};
@@ -32,18 +31,10 @@ use crate::progress::interrupted_or;
 pub(crate) use arguments::Latency;
 use report::Measured;
 
-/// The first line of a picture. A later run may replace such a file.
-const SVG_HEAD: &str = "<!-- Written by `tidelog bench latency`. -->\n";
-
 /// Measures the cluster of `profile`, or else a new one. Fails if a record is missing.
 pub(crate) async fn run(asked: Latency, profile: Option<&Path>, output: &Output) -> Result<()> {
-    // A wrong folder must not cost a whole run.
-    let folder = asked.svg.as_deref().and_then(Path::parent);
-    if let Some(folder) = folder.filter(|folder| !folder.as_os_str().is_empty()) {
-        files::absolute(folder)?;
-    }
-    if let Some(path) = asked.svg.as_deref().filter(|path| path.is_file()) {
-        files::check_own(path, |text| text.is_empty() || text.starts_with(SVG_HEAD))?;
+    if let Some(path) = &asked.svg {
+        picture::check(path, "latency")?;
     }
     let name = format!("bench-{}-latency", std::process::id());
     let channel = NewChannel { name, partitions: asked.partitions, replicas: None, segment_bytes: None };
@@ -101,6 +92,5 @@ async fn measure(asked: &Latency, client: &Client, profile: &Path, channel: &str
 /// Writes the picture, if --svg asks for it.
 fn draw(asked: &Latency, measured: &Measured) -> Result<()> {
     let Some(path) = &asked.svg else { return Ok(()) };
-    let svg = plot::svg(&measured.title, &measured.run).map_err(|error| io::Error::other(error.to_string()));
-    files::write(path, &format!("{SVG_HEAD}{}", svg.map_err(files::failed(path, "draw it"))?))
+    picture::write(path, "latency", plot::svg(&measured.title, &measured.run))
 }

@@ -3,63 +3,38 @@
 //! - Both axes are logarithmic. Percentile `p` is at `1 / (1 - p)`, so each further nine takes the same
 //!   width.
 //! - A line has only percentiles that the report could print. The legend has the maximum.
-//! - The picture has its own background, so it is readable on any page. A style sheet in it changes the
-//!   colours for a viewer that prefers dark ones.
 //! - A picture travels without its report, so it says if the rate was not held.
 
-use std::io;
 use std::iter::successors;
 use std::time::Duration;
 
-use plotters::coord::Shift;
 use plotters::prelude::*;
 
 use super::schedule::{ABOVE_MIN, Run, Stage};
+use crate::commands::bench::picture::{self, Area, Drawn, GRID, INK, PRIMARY, SECONDARY};
 use crate::measure::figures::{float, milliseconds, rounded};
 use crate::output::json_name;
 
 const SIZE: (u32, u32) = (860, 520);
-const PAPER: RGBColor = RGBColor(0xff, 0xff, 0xff);
-const INK: RGBColor = RGBColor(0x1f, 0x23, 0x28);
-const GRID: RGBColor = RGBColor(0xdd, 0xe1, 0xe6);
-const RECEIVED: RGBColor = RGBColor(0x00, 0x62, 0xb8);
-const ACKNOWLEDGED: RGBColor = RGBColor(0xc4, 0x55, 0x00);
-/// Each colour, and its replacement in the dark.
-const DARK: [(RGBColor, &str); 5] = [
-    (PAPER, "#14181d"),
-    (INK, "#e4e8ec"),
-    (GRID, "#363d45"),
-    (RECEIVED, "#5cb0ff"),
-    (ACKNOWLEDGED, "#ffa24d"),
-];
 
-type Drawn<T> = Result<T, DrawingAreaErrorKind<io::Error>>;
 /// A place on the axis of percentiles, and a latency in microseconds.
 type Point = (f64, f64);
 
 /// The picture of `run`, as a whole document.
 pub(super) fn svg(title: &str, run: &Run) -> Drawn<String> {
-    let mut svg = String::new();
-    draw(&SVGBackend::with_string(&mut svg, SIZE).into_drawing_area(), title, run)?;
-    let rules = DARK.map(|(RGBColor(red, green, blue), dark)| {
-        let light = format!("#{red:02X}{green:02X}{blue:02X}");
-        format!("[fill='{light}']{{fill:{dark}}}[stroke='{light}']{{stroke:{dark}}}")
-    });
-    let end = format!("<style>@media (prefers-color-scheme: dark){{{}}}</style>\n</svg>", rules.concat());
-    Ok(svg.replace("</svg>", &end))
+    picture::document(SIZE, |area| draw(area, title, run))
 }
 
-fn draw(area: &DrawingArea<SVGBackend<'_>, Shift>, title: &str, run: &Run) -> Drawn<()> {
+fn draw(area: &Area<'_>, title: &str, run: &Run) -> Drawn<()> {
     let text = ("sans-serif", 17.0_f64).into_font().color(&INK);
-    area.fill(&PAPER)?;
     area.draw_text(title, &("sans-serif", 20.0_f64).into_font().color(&INK), (20, 16))?;
     if let Some(limit) = run.limit() {
         area.draw_text(&format!("The {} did not hold this rate.", json_name(limit)), &text, (560, 48))?;
     }
     // The wider line is below, so that both show where they are equal.
     let stages = [
-        ("end to end", &run.received, RECEIVED.stroke_width(4), 48_i32),
-        ("acknowledged", &run.acknowledged, ACKNOWLEDGED.stroke_width(2), 70_i32),
+        ("end to end", &run.received, PRIMARY.stroke_width(4), 48_i32),
+        ("acknowledged", &run.acknowledged, SECONDARY.stroke_width(2), 70_i32),
     ];
     let records = run.schedule.measured();
     let mut lines = Vec::new();
@@ -95,7 +70,7 @@ fn draw(area: &DrawingArea<SVGBackend<'_>, Shift>, title: &str, run: &Run) -> Dr
     for (line, style) in lines {
         chart.draw_series(LineSeries::new(line, style))?;
     }
-    area.present()
+    Ok(())
 }
 
 /// The worst that happened to a record, in words.
