@@ -78,7 +78,7 @@ pub(crate) enum Command {
     /// compares them with the input byte for byte, and stops the cluster. All printed figures are
     /// measured in this run. Exits with 1 if a record is lost, duplicated or changed.
     Demo(Demo),
-    /// Measures failover time, latency, throughput and the cost of many channels.
+    /// Measures failover time, latency, throughput and the cost of many channels. Compares Kafka brokers.
     #[command(subcommand)]
     Bench(Bench),
     /// Issues, shows and revokes certificates, and replaces their authority.

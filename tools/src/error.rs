@@ -76,6 +76,19 @@ pub enum CliError {
     )]
     RecordsMissing { due: u64, unacknowledged: u64, unreceived: u64, cause: String },
     #[error(
+        "E3450 cluster `{cluster}`: {cause}; nothing was measured: check --servers, and that all brokers advertise a \
+         reachable listener without TLS and SASL"
+    )]
+    BrokersUnusable { cluster: String, cause: String },
+    #[error(
+        "E3451 {failed} of {rounds} rounds have no figures: read the logs of the brokers, then repeat the command; {first}"
+    )]
+    RoundsFailed { failed: usize, rounds: usize, first: String },
+    #[error(
+        "E3452 cluster `{cluster}`: the topic `{topic}` may remain, so the benchmark has stopped: delete the topic; cause: {cause}"
+    )]
+    TopicRemains { cluster: String, topic: String, cause: String },
+    #[error(
         "E3209 nodes still run after {seconds} s: {nodes}; wait and repeat `tidelog down`, or kill them with --force, which \
          loses no acknowledged record"
     )]

@@ -2,7 +2,8 @@
 //!
 //! Each command is a module in `commands` that prints its result through `output::Output`. `local`
 //! manages clusters on this machine: their processes and files. `commands::segment` reads data
-//! directories without a node. All other commands use only the client library.
+//! directories without a node. `bench kafka` is a Kafka client. All other commands use only the client
+//! library.
 //!
 //! The public modules also serve the benchmarks (`benches`) and the chaos test (`testing/chaos`).
 

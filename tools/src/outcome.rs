@@ -87,6 +87,8 @@ impl CliError {
             | Self::PartlyImported { .. }
             | Self::Incomplete { .. }
             | Self::RecordsMissing { .. }
+            | Self::RoundsFailed { .. }
+            | Self::TopicRemains { .. }
             | Self::Recover(_)
             | Self::Offline(_)
             | Self::Repair(_)
@@ -108,6 +110,7 @@ impl CliError {
             | Self::PortsTaken { .. }
             | Self::CopyOfRunning { .. }
             | Self::InMemory { .. }
+            | Self::BrokersUnusable { .. }
             | Self::DirectoryBusy { .. }
             | Self::NoCluster { .. }
             | Self::NotLocal { .. }

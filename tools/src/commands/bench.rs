@@ -1,7 +1,8 @@
 //! `tidelog bench`: measures clusters.
 //!
 //! Each benchmark starts a cluster in a folder of its own, stops it again, and prints what it
-//! measured in this run. It fails only if a record is missing or duplicated.
+//! measured in this run. It fails only if a record is missing or duplicated. `bench kafka` is the
+//! exception: it measures brokers that already run, also those of other projects.
 //!
 //! Not here: the benchmarks in `benches/`. They link the engine and other stores into their own
 //! process, and need a checkout. These commands measure a release on the operator's machine.
@@ -9,6 +10,7 @@
 mod append;
 mod channels;
 mod failover;
+mod kafka;
 mod latency;
 mod picture;
 
@@ -47,6 +49,17 @@ pub(crate) enum Bench {
     /// times, and at the end it reads all acknowledged records. Exits with 1 if a record is lost,
     /// duplicated, changed or out of order.
     Failover(failover::Failover),
+    /// Measures the write throughput of any Kafka brokers, and compares clusters.
+    ///
+    /// Needs no profile, but a listener without TLS and SASL. Idempotent producers send records of 1 KiB
+    /// with acks=all. Each round has a new topic, which the command deletes again. A round fails after
+    /// an error, after a leader change, or if the end offsets differ from the acknowledged records. It
+    /// then has no figures, and the command exits with 1.
+    ///
+    /// Loads: `single` has one producer with one record in flight, and `services` has 64 of them. `keyed`
+    /// writes batches of one record to 200 partitions, `spread` batches of 15 records to 100 partitions,
+    /// and `large` batches of 960 records to 4 partitions.
+    Kafka(kafka::Kafka),
     /// Measures the latency from a producer to a consumer, and to the acknowledgement, at a fixed rate.
     ///
     /// Uses a new cluster, or the one that --profile names. Each latency starts when its record was
@@ -95,6 +108,7 @@ pub(crate) async fn run(bench: Bench, profile: Option<&Path>, output: &Output) -
         Bench::Append(append) => Box::pin(append::run(append, profile, output)).await,
         Bench::Channels(channels) => Box::pin(channels::run(channels, output)).await,
         Bench::Failover(failover) => Box::pin(failover::run(failover, output)).await,
+        Bench::Kafka(kafka) => kafka::run(&kafka, output),
         Bench::Latency(latency) => Box::pin(latency::run(latency, profile, output)).await,
     }
 }

@@ -2,9 +2,12 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test reads the picture that the command wrote")]
 
+use std::process::{Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, number, output};
+use crate::cluster::{Cluster, high_watermark, number, output, tidelog};
 
 #[test]
 fn bench_latency_counts_every_record_draws_a_picture_and_deletes_its_channel() {
@@ -30,4 +33,82 @@ fn bench_latency_counts_every_record_draws_a_picture_and_deletes_its_channel() {
             listed["channels"].is_array() && !listed.to_string().contains("-latency")
         });
     }
+}
+
+/// `bench kafka` without a profile. In `line`, `BROKER` stands for the address of the first node.
+fn bench_kafka(cluster: &Cluster, line: &str) -> Command {
+    let properties = std::fs::read_to_string(cluster.dir().join("kafka.properties")).unwrap();
+    let servers = properties.lines().find_map(|line| line.strip_prefix("bootstrap.servers=")).unwrap();
+    let line = line.replace("BROKER", servers.split(',').next().unwrap());
+    let mut command = tidelog();
+    command.args(["bench", "kafka", "--json", "--warm-up-seconds", "0", "--pause-seconds", "0"]);
+    command.args(line.split(' ')).current_dir(cluster.dir());
+    command
+}
+
+fn wait_for_channels(cluster: &Cluster, count: usize) -> Value {
+    cluster.wait_for(&["channel", "list"], "the topics of the benchmark are deleted", |listed| {
+        listed["channels"].as_array().is_some_and(|channels| channels.len() == count)
+    })
+}
+
+#[test]
+fn bench_kafka_runs_all_loads_draws_a_chart_and_deletes_only_its_topics() {
+    let cluster = Cluster::of(1);
+    cluster.create("tidelog-bench-other", &[]);
+    let line = "--servers one=BROKER --rounds 1 --requests 6 --set flush.messages=1 --svg run.svg";
+
+    let done = output(&mut bench_kafka(&cluster, line));
+
+    assert!(done.status.success(), "{}{}", String::from_utf8_lossy(&done.stderr), cluster.logs());
+    let report: Value = serde_json::from_slice(&done.stdout).unwrap();
+    let svg = std::fs::read_to_string(cluster.dir().join("run.svg")).unwrap();
+    // Each load with its connections, and the records of a request.
+    let loads =
+        [("single", 1, 1), ("services", 64, 1), ("keyed", 4, 50), ("spread", 4, 375), ("large", 4, 960)];
+    for (place, (load, connections, records)) in loads.into_iter().enumerate() {
+        let round = &report["rounds"][place];
+        assert!(round["load"] == load && svg.contains(load), "{report}");
+        assert_eq!(number(round, "/requests"), 6 * connections, "{report}");
+        assert_eq!(number(round, "/records"), 6 * connections * records, "{report}");
+    }
+    assert!(wait_for_channels(&cluster, 1).to_string().contains("tidelog-bench-other"));
+}
+
+#[test]
+fn bench_kafka_finds_the_leaders_of_three_nodes_through_one_of_them() {
+    /// An election fails a round, and may happen at any time on a busy machine.
+    const ATTEMPTS_MAX: usize = 5;
+    let cluster = Cluster::start();
+    cluster.wait_for(&["cluster", "rebalance", "--dry-run"], "the leaders are spread", |plan| {
+        plan["leaders"].as_array().is_some_and(Vec::is_empty)
+    });
+    let mut command = bench_kafka(&cluster, "--servers BROKER --loads keyed --rounds 1 --requests 2");
+
+    let mut done = output(&mut command);
+    for _ in 1..ATTEMPTS_MAX {
+        if !done.status.success() {
+            done = output(&mut command);
+        }
+    }
+
+    assert!(done.status.success(), "{}{}", String::from_utf8_lossy(&done.stderr), cluster.logs());
+    let report: Value = serde_json::from_slice(&done.stdout).unwrap();
+    assert_eq!((number(&report, "/rounds/0/records"), number(&report, "/results/0/replicas")), (400, 3));
+}
+
+#[test]
+fn an_interrupted_bench_kafka_deletes_its_topic_and_prints_no_figure() {
+    let cluster = Cluster::of(1);
+    let mut command = bench_kafka(&cluster, "--servers BROKER --loads single --seconds 600");
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    cluster.wait_until("the measurement runs", |status| high_watermark(status) > 1);
+
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+
+    let done = child.wait_with_output().unwrap();
+    let answer: Value = serde_json::from_slice(&done.stdout).unwrap();
+    assert!(answer["error"].as_str().is_some_and(|error| error.starts_with("E3219")), "{answer}");
+    assert_eq!(done.status.code(), Some(1));
+    wait_for_channels(&cluster, 0);
 }

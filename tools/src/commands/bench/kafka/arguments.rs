@@ -1,0 +1,123 @@
+//! The flags of `tidelog bench kafka`, and its loads.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueHint};
+use tidelog_wire::address::Address;
+
+use crate::values::{channel_name, setting};
+
+/// Size of the value of each record.
+pub(super) const RECORD_BYTES: usize = 1024;
+
+/// The flags of the benchmark.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Kafka {
+    /// Bootstrap servers of a cluster, with a name for the report. Repeat the flag to compare clusters
+    /// with the first one.
+    #[arg(long, value_name = "[NAME=]HOST:PORT,...", required = true, value_parser = servers)]
+    pub(super) servers: Vec<Servers>,
+    /// The loads to run, separated by commas.
+    #[arg(long, value_name = "LOAD", value_delimiter = ',', value_parser = load, default_value = "single,services,keyed,spread,large")]
+    pub(super) loads: Vec<Load>,
+    /// Number of rounds for each load and cluster.
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=100))]
+    pub(super) rounds: u8,
+    /// Duration of a round in seconds, without the warm-up.
+    #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub(super) seconds: u64,
+    /// Ends a round after this number of requests on each connection, instead of after --seconds.
+    #[arg(long, value_name = "N", conflicts_with = "seconds", value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
+    pub(super) requests: Option<u64>,
+    /// Seconds of the same load before each round. They are in no figure.
+    #[arg(long, value_name = "S", default_value_t = 2, value_parser = clap::value_parser!(u64).range(0..=3600))]
+    pub(super) warm_up_seconds: u64,
+    /// Seconds without load before each warm-up, in which the brokers finish the work of the last round.
+    #[arg(long, value_name = "S", default_value_t = 2, value_parser = clap::value_parser!(u64).range(0..=3600))]
+    pub(super) pause_seconds: u64,
+    /// Replication factor of the topics. Default: 3, or 1 in a cluster with fewer than three brokers.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..=100))]
+    pub(super) replicas: Option<i16>,
+    /// A setting of the topics, such as flush.messages=1. With a NAME, only for that cluster. Repeat the
+    /// flag for further settings.
+    #[arg(long, value_name = "[NAME:]KEY=VALUE", value_parser = setting)]
+    set: Vec<(String, String)>,
+    /// Draws the chart into this file. Replaces the picture of an earlier run.
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub(super) svg: Option<PathBuf>,
+}
+
+impl Kafka {
+    /// Says which name of a cluster is ambiguous or unknown.
+    pub(super) fn wrong_name(&self) -> Option<String> {
+        let uses = |name: &str| self.servers.iter().filter(|servers| servers.name == name).count();
+        if let Some(Servers { name, .. }) = self.servers.iter().find(|servers| uses(&servers.name) > 1) {
+            return Some(format!("two clusters have the name `{name}`: write --servers NAME=HOST:PORT"));
+        }
+        let mut named = self.set.iter().filter_map(|(key, _)| key.rsplit_once(':'));
+        let (name, _) = named.find(|(name, _)| uses(name) == 0)?;
+        Some(format!("--set names the cluster `{name}`, but no --servers has this name"))
+    }
+
+    /// The settings for the topics of a cluster. The last value of a key holds.
+    pub(super) fn settings(&self, cluster: &str) -> Vec<(String, String)> {
+        let mut settings: Vec<(String, String)> = Vec::new();
+        for (key, value) in &self.set {
+            let (name, key) = key.rsplit_once(':').unwrap_or((cluster, key.as_str()));
+            if name == cluster {
+                settings.retain(|(earlier, _)| earlier != key);
+                settings.push((key.to_owned(), value.clone()));
+            }
+        }
+        settings
+    }
+}
+
+/// The bootstrap servers of a cluster.
+#[derive(Clone, Debug)]
+pub(super) struct Servers {
+    /// The first address, unless the user gave a name.
+    pub(super) name: String,
+    /// At least one.
+    pub(super) addresses: Vec<String>,
+}
+
+fn servers(text: &str) -> Result<Servers, String> {
+    let (name, list) = match text.split_once('=') {
+        Some((name, list)) => (Some(channel_name(name)?), list),
+        None => (None, text),
+    };
+    let mut addresses = Vec::new();
+    for one in list.split(',') {
+        let address = one.parse::<Address>().map_err(|error| format!("`{one}`: {error}"))?;
+        addresses.push(address.to_string());
+    }
+    Ok(Servers { name: name.or_else(|| addresses.first().cloned()).unwrap_or_default(), addresses })
+}
+
+/// Producers that each send their next request as soon as they may.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Load {
+    pub(super) name: &'static str,
+    pub(super) producers: usize,
+    pub(super) partitions: i32,
+    /// Partitions of one producer. A request has one batch for each of them that its broker leads.
+    pub(super) width: usize,
+    /// Records in a batch.
+    pub(super) records: u64,
+    /// Requests in flight on a connection. Brokers remember the last five batches of a producer.
+    pub(super) depth: usize,
+}
+
+const LOADS: [Load; 5] = [
+    Load { name: "single", producers: 1, partitions: 1, width: 1, records: 1, depth: 1 },
+    Load { name: "services", producers: 64, partitions: 16, width: 1, records: 1, depth: 1 },
+    Load { name: "keyed", producers: 4, partitions: 200, width: 50, records: 1, depth: 5 },
+    Load { name: "spread", producers: 4, partitions: 100, width: 25, records: 15, depth: 5 },
+    Load { name: "large", producers: 4, partitions: 4, width: 1, records: 960, depth: 5 },
+];
+
+fn load(text: &str) -> Result<Load, String> {
+    let found = LOADS.into_iter().find(|load| load.name == text);
+    found.ok_or_else(|| format!("expected one of {}", LOADS.map(|load| load.name).join(", ")))
+}

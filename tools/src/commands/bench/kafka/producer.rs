@@ -1,0 +1,153 @@
+//! The connection of an idempotent producer to one leader, which sends requests as fast as it may.
+//!
+//! It reads while it writes, so a large request does not delay the clock reading of an earlier one. It never
+//! retries: the first error ends it.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+
+use bytes::Bytes;
+use hdrhistogram::Histogram;
+use tidelog_wire::ids::ProducerEpoch;
+use tidelog_wire::kafka::{ApiKey, Response};
+use tidelog_wire::lengths::wide;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::arguments::Load;
+use super::connection::{Connection, Fault, RESPONSE_TIMEOUT, Step};
+use super::template::Template;
+use super::topic::Topic;
+use crate::times;
+
+/// When a connection starts no further request.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Until {
+    Time(Instant),
+    Requests(u64),
+}
+
+/// Acknowledged requests.
+#[derive(Debug)]
+pub(super) struct Tally {
+    pub(super) records: u64,
+    /// Responses in which the broker asks for a pause.
+    pub(super) throttled: u64,
+    /// One for each request: microseconds from its first byte to its response. A percentile is at most 1 % high.
+    pub(super) latencies: Histogram<u64>,
+}
+
+impl Tally {
+    #[expect(clippy::expect_used, reason = "the precision is a constant")]
+    pub(super) fn empty() -> Self {
+        Self { records: 0, throttled: 0, latencies: Histogram::new(2).expect("at most 5 digits") }
+    }
+
+    pub(super) fn merge(&mut self, other: &Self) {
+        self.records += other.records;
+        self.throttled += other.throttled;
+        self.latencies += &other.latencies;
+    }
+}
+
+pub(super) struct Producer {
+    connection: Connection,
+    version: i16,
+    template: Template,
+    load: Load,
+    pub(super) partitions: Vec<i32>,
+    /// The acknowledged records in each of these partitions, from the first request on.
+    pub(super) acknowledged: u64,
+}
+
+impl Producer {
+    /// Connects to `address`, which leads `partitions`.
+    pub(super) async fn open(
+        topic: &Topic<'_>,
+        id: ProducerEpoch,
+        address: &str,
+        partitions: Vec<i32>,
+    ) -> Result<Self, Fault> {
+        let connection = Connection::open(address).await?;
+        let version = connection.version(ApiKey::Produce)?;
+        let template = Template::new(version, &topic.name, &partitions, topic.load.records, id);
+        Ok(Self { connection, version, template, load: topic.load, partitions, acknowledged: 0 })
+    }
+
+    /// Returns when all of its requests are acknowledged.
+    async fn send(mut self, until: Until) -> Result<(Self, Tally), Fault> {
+        let (mut tally, mut in_flight) = (Tally::empty(), VecDeque::<Instant>::new());
+        let mut written = self.template.bytes().len();
+        // A timer for each request would cost more.
+        let mut watchdog = pin!(sleep(RESPONSE_TIMEOUT));
+        loop {
+            if written == self.template.bytes().len() && in_flight.len() < self.load.depth {
+                let now = Instant::now();
+                let has_more = match until {
+                    Until::Time(end) => now < end,
+                    Until::Requests(count) => tally.latencies.len() + wide(in_flight.len()) < count,
+                };
+                if has_more {
+                    self.template.advance(self.connection.next_id(), times::now());
+                    in_flight.push_back(now);
+                    written = 0;
+                }
+            }
+            let Some(&oldest) = in_flight.front() else { return Ok((self, tally)) };
+            let unsent = self.template.bytes().get(written..).unwrap_or_default();
+            let step = tokio::select! {
+                biased;
+                step = self.connection.exchange(unsent) => Some(step?),
+                () = watchdog.as_mut() => None,
+            };
+            match step {
+                Some(Step::Sent(bytes)) => written += bytes,
+                Some(Step::Received(frame)) => {
+                    tally.latencies += u64::try_from(oldest.elapsed().as_micros()).unwrap_or(u64::MAX);
+                    in_flight.pop_front();
+                    self.count(frame, &mut tally)?;
+                }
+                None if oldest.elapsed() >= RESPONSE_TIMEOUT => return Err(self.connection.silent()),
+                None => watchdog.as_mut().reset(oldest + RESPONSE_TIMEOUT),
+            }
+        }
+    }
+
+    /// Counts the records of a request, if its response acknowledges all of them.
+    fn count(&mut self, frame: Bytes, tally: &mut Tally) -> Result<(), Fault> {
+        let mut batches = 0;
+        if let Response::Produce(response) = self.connection.decode(ApiKey::Produce, self.version, frame)? {
+            for result in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
+                self.connection.check(ApiKey::Produce, result.error_code, result.error_message.as_deref())?;
+                batches += 1;
+            }
+            tally.throttled += u64::from(response.throttle_time_ms > 0);
+        }
+        let expected = self.partitions.len();
+        if batches != expected {
+            return Err(self.connection.malformed(format!("{batches} results for {expected} batches")));
+        }
+        self.acknowledged += self.load.records;
+        tally.records += self.load.records * wide(batches);
+        Ok(())
+    }
+}
+
+/// Runs all producers at the same time. The first fault closes all connections.
+pub(super) async fn send_all(
+    producers: Vec<Producer>,
+    until: Until,
+) -> Result<(Vec<Producer>, Tally), Fault> {
+    let mut tasks = JoinSet::new();
+    for producer in producers {
+        tasks.spawn(producer.send(until));
+    }
+    let (mut producers, mut sum) = (Vec::new(), Tally::empty());
+    while let Some(joined) = tasks.join_next().await {
+        let (producer, tally) =
+            joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
+        producers.push(producer);
+        sum.merge(&tally);
+    }
+    Ok((producers, sum))
+}

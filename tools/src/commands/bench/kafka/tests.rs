@@ -1,0 +1,351 @@
+//! Rounds against a small broker with one defect. `tools/tests` has those against real nodes.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Parser as _;
+use tidelog_wire::batch::{Batch, BatchLimits};
+use tidelog_wire::ids::{ProducerEpoch, ProducerId, TimestampMs};
+use tidelog_wire::kafka::{self as wire, ErrorCode, Request, Response};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::arguments::Kafka;
+use super::connection::Fault;
+use super::producer::Tally;
+use super::report::{Measured, verdict};
+use super::round::{Figures, Round};
+use super::template::Template;
+use super::{chart, reach, run_rounds};
+use crate::arguments::{Arguments, Command};
+use crate::commands::bench::Bench;
+use crate::error::Result;
+use crate::output::Answer as _;
+
+/// The produce request at which a defect shows. In the load `single`, it belongs to the measurement.
+const FAULTY_REQUEST: u64 = 5;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Defect {
+    #[default]
+    Healthy,
+    /// Stores the first request, but answers with an error.
+    NewLeader,
+    Refusal,
+    LostBatch,
+    Election,
+    ReplicaBehind,
+    NameTaken,
+    NoDeletion,
+}
+
+#[derive(Default)]
+struct Broker {
+    defect: Defect,
+    port: u16,
+    created: Vec<wire::CreatableTopic>,
+    deleted: Vec<String>,
+    producers: i64,
+    requests: u64,
+    /// The next sequence of each producer and partition.
+    sequences: BTreeMap<(i64, i32), i32>,
+    ends: BTreeMap<i32, i64>,
+}
+
+impl Broker {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the benchmark uses few APIs")]
+    fn answer(&mut self, version: i16, request: Request) -> Response {
+        match request {
+            Request::ApiVersions(_) => {
+                let mut response = wire::api_versions_response(version);
+                response.api_keys.iter_mut().for_each(|api| api.max_version = api.max_version.min(7));
+                Response::ApiVersions(response)
+            }
+            Request::Metadata(request) => Response::Metadata(self.metadata(request)),
+            Request::Produce(request) => Response::Produce(self.produce(&request)),
+            Request::CreateTopics(request) => {
+                self.created.extend(request.topics);
+                self.ends.clear();
+                let error_code = code(self.defect == Defect::NameTaken, ErrorCode::TOPIC_ALREADY_EXISTS);
+                let topics = vec![wire::CreatableTopicResult { error_code, ..Default::default() }];
+                Response::CreateTopics(wire::CreateTopicsResponse { topics, throttle_time_ms: 0 })
+            }
+            Request::DeleteTopics(request) => {
+                self.deleted.extend(request.topics.into_iter().filter_map(|topic| topic.name));
+                let error_code = code(self.defect == Defect::NoDeletion, ErrorCode::POLICY_VIOLATION);
+                let responses = vec![wire::DeletableTopicResult { error_code, ..Default::default() }];
+                Response::DeleteTopics(wire::DeleteTopicsResponse { responses, throttle_time_ms: 0 })
+            }
+            Request::InitProducerId(_) => {
+                self.producers += 1;
+                let (producer_id, producer_epoch) = (self.producers, 0);
+                let given =
+                    wire::InitProducerIdResponse { producer_id, producer_epoch, ..Default::default() };
+                Response::InitProducerId(given)
+            }
+            Request::ListOffsets(_) => {
+                let end = |(&partition_index, &offset): (&i32, &i64)| wire::ListOffsetsPartitionResponse {
+                    partition_index,
+                    offset,
+                    ..Default::default()
+                };
+                let partitions = self.ends.iter().map(end).collect();
+                let topics = vec![wire::ListOffsetsTopicResponse { name: String::new(), partitions }];
+                Response::ListOffsets(wire::ListOffsetsResponse { topics, throttle_time_ms: 0 })
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn metadata(&self, request: wire::MetadataRequest) -> wire::MetadataResponse {
+        assert!(!request.allow_auto_topic_creation);
+        let shows = |defect: Defect| self.defect == defect && self.requests >= FAULTY_REQUEST;
+        let partition = |partition_index: i32| wire::MetadataResponsePartition {
+            partition_index,
+            leader_id: 1,
+            leader_epoch: i32::from(shows(Defect::Election)),
+            replica_nodes: vec![1, 2],
+            isr_nodes: if shows(Defect::ReplicaBehind) { vec![1] } else { vec![1, 2] },
+            ..Default::default()
+        };
+        let topics = request.topics.unwrap().into_iter().map(|topic| wire::MetadataResponseTopic {
+            name: topic.name,
+            partitions: (0..self.created.last().unwrap().num_partitions).map(partition).collect(),
+            ..Default::default()
+        });
+        let (host, port) = ("127.0.0.1".to_owned(), i32::from(self.port));
+        let brokers = vec![wire::MetadataResponseBroker { node_id: 1, host, port, rack: None }];
+        wire::MetadataResponse { brokers, topics: topics.collect(), ..Default::default() }
+    }
+
+    fn produce(&mut self, request: &wire::ProduceRequest) -> wire::ProduceResponse {
+        assert_eq!(request.acks, -1);
+        self.requests += 1;
+        let shows = |defect: Defect, at: u64| self.defect == defect && self.requests == at;
+        let is_lost = shows(Defect::LostBatch, FAULTY_REQUEST);
+        let fails = shows(Defect::NewLeader, 1) || shows(Defect::Refusal, FAULTY_REQUEST);
+        let error_code = code(fails, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        let mut partition_responses = Vec::new();
+        for data in &request.topic_data[0].partition_data {
+            let batch = Batch::parse(data.records.clone().unwrap(), BatchLimits::default()).unwrap();
+            let (header, index) = (batch.header(), data.index);
+            let next = self.sequences.entry((header.producer_id, index)).or_default();
+            if header.base_sequence == *next {
+                *next += header.record_count;
+                *self.ends.entry(index).or_default() +=
+                    if is_lost { 0 } else { i64::from(header.record_count) };
+            }
+            partition_responses.push(wire::PartitionProduceResponse {
+                index,
+                error_code,
+                ..Default::default()
+            });
+        }
+        let responses = vec![wire::TopicProduceResponse { partition_responses, ..Default::default() }];
+        wire::ProduceResponse { responses, ..Default::default() }
+    }
+}
+
+fn code(fails: bool, error: ErrorCode) -> ErrorCode {
+    if fails { error } else { ErrorCode::NONE }
+}
+
+async fn serve(mut stream: TcpStream, broker: Arc<Mutex<Broker>>) -> std::io::Result<()> {
+    stream.set_nodelay(true)?;
+    loop {
+        let mut frame = vec![0_u8; usize::try_from(stream.read_u32().await?).unwrap()];
+        stream.read_exact(&mut frame).await?;
+        let frame = Bytes::from(frame);
+        let wire::RequestHeader { api, version, correlation_id, .. } = wire::decode_header(&frame).unwrap();
+        assert!(version <= 7, "the broker does not offer version {version} of {api:?}");
+        let response = broker.lock().unwrap().answer(version, wire::decode_request(frame).unwrap());
+        stream.write_all(&wire::encode_response(api, version, correlation_id, &response)).await?;
+    }
+}
+
+fn flags(line: &str) -> Kafka {
+    let line = format!("tidelog bench kafka {line}");
+    let Command::Bench(Bench::Kafka(asked)) = Arguments::try_parse_from(line.split(' ')).unwrap().command
+    else {
+        panic!("{line}");
+    };
+    asked
+}
+
+/// Runs rounds of 10 requests on each connection. In `line`, `BROKER` stands for the address.
+async fn bench(defect: Defect, line: &str) -> (Result<()>, Vec<Round>, Broker) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let broker = Arc::new(Mutex::new(Broker { defect, port: address.port(), ..Broker::default() }));
+    let shared = Arc::clone(&broker);
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(serve(stream, Arc::clone(&shared)));
+        }
+    });
+    let line = line.replace("BROKER", &address.to_string());
+    let asked = flags(&format!("--requests 10 --warm-up-seconds 0 --pause-seconds 0 {line}"));
+    let clusters = Box::pin(reach(&asked)).await.unwrap();
+    let (mut rounds, mut current) = (Vec::new(), None);
+    let done = Box::pin(run_rounds(&asked, &clusters, &mut rounds, &mut current)).await;
+    let seen = std::mem::take(&mut *broker.lock().unwrap());
+    (done, rounds, seen)
+}
+
+const ONE_ROUND: &str = "--servers BROKER --loads single --rounds 1";
+
+#[tokio::test]
+async fn clusters_take_turns_with_their_own_settings_and_each_topic_is_deleted() {
+    let line = "--servers a=BROKER --servers b=BROKER --loads keyed --rounds 2 --set x=0 --set b:x=1";
+
+    let (done, rounds, broker) = bench(Defect::Healthy, line).await;
+
+    done.and(verdict(&rounds)).unwrap();
+    assert_eq!(Vec::from_iter(rounds.iter().map(|round| round.cluster.as_str())), ["a", "b", "b", "a"]);
+    for ((round, topic), value) in rounds.iter().zip(&broker.created).zip(["0", "1", "1", "0"]) {
+        let Figures { tally, replicas, .. } = round.result.as_ref().unwrap();
+        assert_eq!((tally.latencies.len(), tally.records, *replicas), (40, 2_000, 2));
+        let expected = wire::CreatableTopicConfig { name: "x".to_owned(), value: Some(value.to_owned()) };
+        assert_eq!(topic.configs, [expected]);
+    }
+    assert_eq!(broker.deleted, Vec::from_iter(broker.created.iter().map(|topic| topic.name.clone())));
+}
+
+#[tokio::test]
+async fn the_first_request_is_repeated_without_a_duplicate() {
+    let (done, rounds, broker) = bench(Defect::NewLeader, ONE_ROUND).await;
+
+    done.and(verdict(&rounds)).unwrap();
+    assert_eq!((broker.requests, broker.ends[&0]), (12, 11));
+}
+
+#[tokio::test]
+async fn a_fault_during_the_measurement_fails_the_round_and_its_topic_is_deleted() {
+    for (defect, cause) in [
+        (Defect::Refusal, "answered Produce with NOT_LEADER_OR_FOLLOWER (6)"),
+        (Defect::LostBatch, "partition 0 ends at offset 10, but 11 records were acknowledged"),
+        (Defect::Election, "the leader of partition 0 changed"),
+        (Defect::ReplicaBehind, "partition 0 has 1 replicas in sync, expected 2"),
+    ] {
+        let (done, rounds, broker) = bench(defect, ONE_ROUND).await;
+
+        done.unwrap();
+        let error = verdict(&rounds).unwrap_err().to_string();
+        assert!(error.starts_with("E3451 1 of 1 rounds") && error.contains(cause), "{defect:?}: {error}");
+        assert_eq!(broker.deleted.len(), 1, "{defect:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_topic_of_somebody_else_is_neither_written_nor_deleted() {
+    let (done, rounds, broker) = bench(Defect::NameTaken, ONE_ROUND).await;
+
+    done.unwrap();
+    assert!(rounds[0].failure().unwrap().contains("TOPIC_ALREADY_EXISTS"));
+    assert_eq!((broker.requests, broker.deleted.len()), (0, 0));
+}
+
+#[tokio::test]
+async fn a_topic_that_remains_is_named_and_ends_the_benchmark() {
+    let (done, rounds, broker) = bench(Defect::NoDeletion, "--servers BROKER --loads single").await;
+
+    let error = done.unwrap_err().to_string();
+    assert!(error.starts_with("E3452") && error.contains(&broker.created[0].name), "{error}");
+    assert_eq!(rounds.len(), 1);
+}
+
+#[tokio::test]
+async fn a_server_of_another_protocol_is_refused_without_waiting_for_its_frame() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let asked = flags(&format!("--servers web={}", listener.local_addr().unwrap()));
+    let server = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.write_all(b"HTTP/1.1 400 Bad Request\r\n").await.unwrap();
+        stream
+    };
+
+    let (reached, _open) = tokio::join!(Box::pin(reach(&asked)), server);
+
+    let Err(error) = reached else { panic!("no error") };
+    let error = error.to_string();
+    assert!(
+        error.starts_with("E3450 cluster `web`") && error.contains("a frame of 1213486160 bytes"),
+        "{error}"
+    );
+}
+
+#[test]
+fn each_request_of_a_template_is_valid_in_each_version_also_where_the_sequence_wraps() {
+    let id = ProducerEpoch { id: ProducerId(7), epoch: 3 };
+    for version in 3..=12 {
+        let mut template = Template::new(version, "t", &[4, 9], 15, id);
+        template.header.base_sequence = i32::MAX - 20;
+        for (number, sequence) in [(1, i32::MAX - 20), (2, i32::MAX - 5), (3, 9)] {
+            template.advance(number, TimestampMs(i64::from(number)));
+
+            let frame = Bytes::copy_from_slice(&template.bytes()[4..]);
+            assert_eq!(wire::decode_header(&frame).unwrap().correlation_id, number);
+            let Ok(Request::Produce(request)) = wire::decode_request(frame) else { panic!("{version}") };
+            let data = &request.topic_data[0].partition_data;
+            assert_eq!((data.len(), data[0].index, data[1].index), (2, 4, 9));
+            assert_ne!(data[0].records, data[1].records);
+            for one in data {
+                let batch = Batch::parse(one.records.clone().unwrap(), BatchLimits::default()).unwrap();
+                let header = batch.header();
+                assert_eq!((header.producer_id, header.producer_epoch, header.record_count), (7, 3, 15));
+                assert_eq!((header.base_sequence, header.max_timestamp), (sequence, i64::from(number)));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_summary_has_median_range_and_ratio_of_the_rounds_that_succeeded() {
+    let asked = flags("--servers a=h:1 --servers b=h:2 --servers c=h:3 --loads single");
+    let round = |cluster: &str, rate: Option<u64>| {
+        let figures = rate.map(|records| {
+            let mut tally = Tally { records, ..Tally::empty() };
+            tally.latencies.record_n(100, records).unwrap();
+            Figures { tally, took: Duration::from_secs(1), cpu: None, replicas: 3 }
+        });
+        let result = figures.ok_or(Fault::NoLeader { partition: 0 });
+        Round { number: 3, load: asked.loads[0], cluster: cluster.to_owned(), result }
+    };
+    let a = [Some(800), Some(100), Some(200)].map(|rate| round("a", rate));
+    let b = [Some(400), None, Some(300)].map(|rate| round("b", rate));
+    let rounds: Vec<Round> = a.into_iter().chain(b).chain([round("c", None)]).collect();
+
+    let measured = Measured::new(&asked, &rounds);
+
+    let json = serde_json::to_value(&measured).unwrap();
+    let column =
+        |name: &str| serde_json::json!([0_usize, 1, 2].map(|row| &json["results"][row][name])).to_string();
+    for (name, expected) in [
+        ("records_per_s", "[200,300,null]"),
+        ("min_per_s", "[100,300,null]"),
+        ("max_per_s", "[800,400,null]"),
+        ("ratio", "[1.0,1.5,null]"),
+        ("failed", "[0,1,1]"),
+        ("p50_us", "[100,100,null]"),
+        ("p99_us", "[100,null,null]"),
+    ] {
+        assert_eq!(column(name), expected, "{name}");
+    }
+    let caption = "300 records/s, 1.50 x, replicas: 3, 1 of 3 rounds failed";
+    let text = measured.text();
+    assert!(text.contains(&format!("\n  b  {:40}  {caption}\n", "█".repeat(15))), "{text}");
+    let svg = chart::svg(&measured.title, &measured.loads).unwrap();
+    assert!(svg.contains(caption) && svg.contains("c: no figure, 1 of 1 rounds failed"), "{svg}");
+    assert_eq!(svg.matches("<rect").count(), 3, "the background and two bars: {svg}");
+}
+
+#[test]
+fn each_name_of_a_cluster_must_be_unique_and_known() {
+    let wrong = |line: &str| flags(line).wrong_name();
+    assert_eq!(wrong("--servers h:1,[::1]:2 --servers b=h:1 --set h:1:x=1 --set b:x=2"), None);
+    assert!(wrong("--servers h:1 --servers h:1").unwrap().contains("two clusters"));
+    assert!(wrong("--servers a=h:1 --set b:x=1").unwrap().contains("`b`"));
+    assert_eq!(flags("--servers h:1").loads.len(), 5);
+}
