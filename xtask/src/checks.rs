@@ -74,6 +74,7 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::task("queue-speed").needs(&[debian::PYTHON, debian::NATS]),
         Step::task("transaction-ids").needs(PYTHON),
         Step::task("transaction-speed").needs(PYTHON),
+        Step::task("request-cost").needs(&[debian::PYTHON, debian::VALGRIND]),
         Step::task("quotas").needs(JAVA),
         Step::task("monitoring-cost").needs(PYTHON),
         Step::task("catch-up"),

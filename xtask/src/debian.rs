@@ -27,6 +27,7 @@ pub(crate) const NPM: Package = package("npm", "command -v npm");
 pub(crate) const OPENSSL: Package = package("openssl", "command -v openssl");
 pub(crate) const PROMETHEUS: Package = package("prometheus", "command -v prometheus && command -v promtool");
 pub(crate) const PYTHON: Package = package("python3-venv", "python3 -c 'import ensurepip'");
+pub(crate) const VALGRIND: Package = package("valgrind", "command -v valgrind && command -v vgdb");
 
 /// What the build of librdkafka and its tests needs.
 pub(crate) const LIBRDKAFKA_BUILD: &[Package] = &[

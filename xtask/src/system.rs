@@ -69,6 +69,7 @@ pub(crate) const TASKS: &[Task] = &[
     task("queue-speed", Kind::Measurement, "queues/test_speed.py", "compare a work queue with JetStream"),
     task("transaction-ids", Kind::Measurement, "transactions/test_ids.py", "use a million transactional ids"),
     task("transaction-speed", Kind::Measurement, "transactions/test_speed.py", "measure what transactions cost"),
+    task("request-cost", Kind::Measurement, "kafka/test_request_cost.py", "count instructions, allocations and system calls"),
     task("quotas", Kind::Measurement, "kafka/test_quotas.py", "check that quotas hold within 10 %"),
     task("monitoring-cost", Kind::Measurement, "monitoring/test_cost.py", "watch 10,000 partitions"),
     task("package-check", Kind::Packages, "package", "install and run the packages and the image"),

@@ -183,8 +183,11 @@ class Cluster(Sandbox):
         (self.dir / name / "client.toml").write_text(profile)
         return issued
 
-    def start_node(self, name, *flags, node=None, **settings):
-        """Returns the process. `name` is the id of the node, unless `node` is. Paths begin at the node's folder."""
+    def start_node(self, name, *flags, node=None, under=(), **settings):
+        """Returns the process. `name` is the id of the node, unless `node` is. Paths begin at the node's folder.
+
+        `under` is a command that runs the node, such as valgrind.
+        """
         node, known = name if node is None else node, {"data_dir": "data"}
         if self.hosts:
             peers = ",".join(f"{other}={self.address(other, 1)}" for other in range(len(self.hosts)))
@@ -192,7 +195,7 @@ class Cluster(Sandbox):
             known |= {"kafka_listen": self.address(node, 2), "tls_ca": "ca.pem", "tls_cert": "own.pem"}
             known |= {"tls_key": "own.key"}
         options = (f"--{key.replace('_', '-')}={value}" for key, value in (known | settings).items())
-        line, folder = [self.programs / "tidelogd", *flags, *options], self.node(name)
+        line, folder = [*under, self.programs / "tidelogd", *flags, *options], self.node(name)
         folder.mkdir(parents=True, exist_ok=True)
         line = self.network.command(node + 1, line) if self.network else line
         self.processes[name] = self.own(Process(line, folder / "log", cwd=folder, env=self.variables))
