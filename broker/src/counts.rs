@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use tidelog_consensus::metrics::{Counter, Histogram, Histograms};
+use tidelog_consensus::metrics::{Counter, Gauge, Histogram, Histograms};
 use tidelog_wire::quotas::Direction;
 
 tidelog_consensus::metrics! {
@@ -66,6 +66,16 @@ tidelog_consensus::metrics! {
         kafka_logins_failed: Counter = "tidelog_kafka_logins_failed_total",
         /// Received Kafka requests.
         kafka_requests: Counter = "tidelog_kafka_requests_total",
+        /// Resident memory that the node plans with: `limits.memory`, or its default.
+        memory_limit: Gauge = "tidelog_memory_limit_bytes",
+        /// Limit of the bytes of all large requests.
+        request_memory_limit: Gauge = "tidelog_request_memory_limit_bytes",
+        /// Limit of the bytes of all responses of one protocol.
+        response_memory_limit: Gauge = "tidelog_response_memory_limit_bytes",
+        /// Limit of native connections.
+        connections_limit: Gauge = "tidelog_native_connections_limit",
+        /// Limit of connections of Kafka clients. 0 if the node does not serve them.
+        kafka_connections_limit: Gauge = "tidelog_kafka_connections_limit",
     }
 }
 

@@ -100,6 +100,7 @@ pub use effects::{Effects, Later, Random, SystemRandom};
 pub use error::BrokerError;
 pub use fairness::{Budget, InUse, Share};
 pub use groups::{ClientInfo, ConsumerGroups, JoinOptions, compile_pattern};
+pub use limits::memory::MemoryLimit;
 pub use limits::{DELAYED_CACHED, GroupSettings, Limits};
 pub use monitoring::Monitoring;
 pub use queues::{AcquiredRecords, PendingAcknowledgements, TakeLimits, TakenRecords, WorkQueues, Worker};
@@ -140,10 +141,12 @@ struct Features {
 impl Features {
     fn new(own: Arc<Context>, local: Weak<Self>) -> Self {
         // The report of a node lists its budgets in this order.
-        let budgets = own.budgets();
-        let (table, members) =
-            (queues::table::QueueTable::new(budgets), queues::members::Members::new(budgets));
-        let of_appends = records::budget::AppendBudgets::new(budgets);
+        let (budgets, memory) = (own.budgets(), own.limits().memory);
+        let (table, members) = (
+            queues::table::QueueTable::new(budgets, memory.copies_bytes()),
+            queues::members::Members::new(budgets),
+        );
+        let of_appends = records::budget::AppendBudgets::new(budgets, memory.append_bytes());
         let of_ids = transactions::budget::of_ids(budgets);
         let channels = Arc::new(channels::Shared::new(budgets));
         let of_groups = groups::coordinator::budget::GroupBudgets::new(budgets);

@@ -2,14 +2,20 @@
 //!
 //! Not here: fixed limits, which are constants beside the code that checks them.
 
+pub(crate) mod memory;
+
 use std::time::Duration;
 
-/// So many cached times of delayed records need 16 MiB during a search.
+use memory::MemoryLimit;
+
+/// Most cached times of delayed records on a node with enough memory. They need 16 MiB during a search.
 pub const DELAYED_CACHED: usize = 400_000;
 
 /// The limits of requests on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
+    /// The memory of the node. Budgets without a field of their own follow from it.
+    pub memory: MemoryLimit,
     /// Largest batch in bytes, for channels without `max.message.bytes`.
     pub batch_bytes: usize,
     /// Most bytes in the response to a fetch. A single larger batch is still served.
@@ -24,7 +30,7 @@ pub struct Limits {
     pub groups: GroupSettings,
     /// Longest timeout that a transactional producer may ask for.
     pub transaction_timeout: Duration,
-    /// Most delayed records whose times the work queues of this node keep in memory. A server has [`DELAYED_CACHED`].
+    /// Most delayed records whose times the work queues of this node keep in memory. At most [`DELAYED_CACHED`] on a server.
     pub delayed_cached: usize,
     /// A work queue with this many unfinished records delivers only retries. A server has the most,
     /// [`UNFINISHED_MAX`](tidelog_state::queues::UNFINISHED_MAX).

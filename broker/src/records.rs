@@ -48,14 +48,6 @@ use crate::fairness::FairSemaphore;
 use crate::forwarding::{self, Forwarder};
 use crate::transactions::{self, Transactions};
 
-/// Lookups by time that run at once. Each may decompress a batch, which takes up to
-/// [`tidelog_wire::limits::DECOMPRESSED_BYTES_MAX`] of memory.
-const TIME_LOOKUPS_MAX: usize = 4;
-
-/// Questions to the archive that run at once. Each keeps a thread and its answer, also while the store is silent.
-/// So one principal gets only a quarter of them.
-const ARCHIVE_READS_MAX: usize = 64;
-
 /// The records of all logs, for one client.
 #[derive(Clone, Copy, Debug)]
 pub struct Records<'a> {
@@ -89,6 +81,8 @@ impl Shared {
         channels: &Arc<channels::Shared>,
         transactions: &Arc<transactions::Shared>,
     ) -> Self {
+        let memory = context.limits().memory;
+        let threads = batches::threads(context.effects().processors).min(memory.verifying_threads());
         Self {
             forwarding: Arc::clone(forwarding),
             channels: Arc::clone(channels),
@@ -96,11 +90,12 @@ impl Shared {
             budgets,
             traffic: traffic::Meters::new(context.effects().now()),
             searches: committed::Searches::default(),
-            time_lookups: FairSemaphore::new(TIME_LOOKUPS_MAX),
+            time_lookups: FairSemaphore::new(memory.time_lookups()),
             browsing: FairSemaphore::new(browse::BROWSING_MAX),
-            batch_checks: FairSemaphore::new(batches::threads(context.effects().processors)),
+            batch_checks: FairSemaphore::new(threads),
             verifying: FairSemaphore::new(1),
-            archive_reads: FairSemaphore::with_share(ARCHIVE_READS_MAX, ARCHIVE_READS_MAX / 4),
+            // A question keeps its turn while the store is silent. So one principal gets only a quarter of them.
+            archive_reads: FairSemaphore::with_share(memory.archive_reads(), memory.archive_reads() / 4),
             #[cfg(feature = "traces")]
             tracer: std::sync::OnceLock::new(),
         }

@@ -39,6 +39,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Limits that no test reaches by accident.
 pub const LIMITS: Limits = Limits {
+    memory: crate::MemoryLimit::FULL,
     batch_bytes: 1 << 20,
     fetch_bytes: 1 << 20,
     fetch_wait: Duration::from_secs(30),

@@ -49,6 +49,13 @@ pub const OPEN_FILES_DEFAULT: usize = 512;
 /// program.
 const HANDLES_SHARE: usize = 4;
 
+/// Most segment files that an engine with the default options keeps open, in a process that may have `handles`.
+#[must_use]
+pub fn segment_handles_max(handles: usize) -> usize {
+    let share = handles / HANDLES_SHARE;
+    share + OPEN_FILES_DEFAULT.min(share)
+}
+
 /// Bytes of the disk reserve, unless configured otherwise.
 pub const RESERVE_BYTES_DEFAULT: u64 = 32 << 20;
 

@@ -13,7 +13,7 @@ pub(crate) mod unlinking;
 
 pub use crate::clock::{Clock, SystemClock};
 pub use crate::data_directory::{
-    DataDirectory, NewIdentity, OPEN_FILES_DEFAULT, Options, RESERVE_BYTES_DEFAULT,
+    DataDirectory, NewIdentity, OPEN_FILES_DEFAULT, Options, RESERVE_BYTES_DEFAULT, segment_handles_max,
 };
 pub use crate::report::progress::{OpenProgress, Progress};
 pub use crate::report::{DirectoryFinding, RecoveryCounts, file as report_file};

@@ -36,7 +36,7 @@ use tidelog_wire::ids::NodeId;
 
 pub(crate) use check::Endpoints;
 pub(crate) use error::{ConfigError, Origin};
-pub(crate) use keys::{KEYS, Key, LogFormat, Settings};
+pub(crate) use keys::{CONNECTIONS_MAX, KEYS, Key, LogFormat, Settings};
 
 use sources::{Layer, Text};
 
@@ -56,6 +56,8 @@ pub(crate) enum Invocation {
         /// How to treat the data directory.
         mode: StartMode,
     },
+    /// Print the effective configuration with the limits that follow from it, and exit.
+    Check(Box<Configuration>),
     /// Print this text and exit.
     Print(String),
 }
@@ -117,7 +119,7 @@ pub(crate) fn load(
     };
     let configuration = Configuration::from_layers(&[sources::flags(&matches), variables, from_file])?;
     if matches.get_flag("check-config") {
-        return Ok(Invocation::Print(configuration.effective()));
+        return Ok(Invocation::Check(Box::new(configuration)));
     }
     Ok(Invocation::Run { configuration: Box::new(configuration), mode: StartMode::of(&matches) })
 }

@@ -17,13 +17,17 @@ pub(crate) struct Connections {
 
 /// A principal has its share of the connections.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("its principal has its share of {0} connections: close idle ones, or raise `limits.connections`")]
+#[error(
+    "its principal has its share of {0} connections: close idle ones, or raise `limits.memory` and the limit of open \
+     files, or `limits.connections` if that is set"
+)]
 pub(crate) struct ShareInUse(u64);
 
 impl Connections {
     /// Creates `max` places. The health verdict calls them `what`, and warns before all are taken.
     pub(crate) fn new(broker: &Broker, what: &'static str, max: usize) -> Self {
-        let task = "close idle clients, or raise `limits.connections` and restart the node";
+        let task = "Close idle clients. Or raise `limits.memory` and the limit of open files, or `limits.connections` if \
+                    that is set, and restart the node.";
         let places = Arc::new(Semaphore::new(max));
         let watched = Arc::clone(&places);
         let read = move || {

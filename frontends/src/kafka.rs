@@ -19,7 +19,7 @@
 //! | `throttling` | quotas |
 //! | `errors` | error codes |
 //!
-//! The limits of connections, requests and memory are those of native clients. `docs/applications/kafka.md` lists
+//! The limits of requests and responses are those of native clients. `docs/applications/kafka.md` lists
 //! the served APIs and versions.
 //!
 //! Not here: the encoding of requests and responses ([`tidelog_wire::kafka`]).
@@ -70,6 +70,9 @@ const HELD_DRAIN_MAX: Duration = Duration::from_secs(5);
 
 /// Longest wait for the beginning of a login. Clients give up after about that time.
 const QUEUE_MAX: Duration = Duration::from_secs(30);
+
+/// Most clients that wait for the beginning of their login. Each has an open file.
+pub(crate) const QUEUED_LOGINS_MAX: usize = 1024;
 
 /// How the node treats Kafka clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,7 +130,7 @@ struct Shared {
     request_budget: Arc<RequestBudget>,
     connections: Connections,
     threads: ThreadShares,
-    /// Places for clients that have to log in first. Half of all places, so that they cannot keep clients
+    /// Places for clients that have to log in first. At most half of all places, so that they cannot keep clients
     /// of other listeners out.
     login_limiter: Arc<LoginLimiter>,
     /// Places for clients that wait for one of those. They have no place among the connections yet.
@@ -176,6 +179,7 @@ impl KafkaFrontEnd {
         let opened: io::Result<Vec<_>> = sockets.into_iter().map(KafkaSocket::open).collect();
         let opened = opened.map_err(|source| StartError { front_end: "kafka", source })?;
         let connections = settings.limits.connections;
+        let logins = connections.div_ceil(2).min(broker.limits().memory.logins());
         let shared = Arc::new(Shared {
             hashing: broker.access().hashing(login::HASHING_MAX),
             connections: Connections::new(&broker, "Kafka connections", connections),
@@ -188,8 +192,8 @@ impl KafkaFrontEnd {
             finishing: watch::Sender::new(false),
             draining: watch::Sender::new(false),
             request_budget,
-            login_limiter: LoginLimiter::new(connections.div_ceil(2)),
-            queue: LoginLimiter::queue(connections),
+            login_limiter: LoginLimiter::new(logins),
+            queue: LoginLimiter::queue(connections.min(QUEUED_LOGINS_MAX)),
             lines: Lines::default(),
             denials: Lines::default(),
         });

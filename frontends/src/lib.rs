@@ -138,6 +138,10 @@ pub fn run() -> ExitCode {
             print!("{text}");
             ExitCode::SUCCESS
         }
+        Ok(Invocation::Check(configuration)) => {
+            print!("{}\n{}", configuration.effective(), server::limits_as_comments(&configuration));
+            ExitCode::SUCCESS
+        }
         Ok(Invocation::Run { configuration, mode }) => {
             server::run(&configuration, mode, &advice(Some(&configuration.settings.data_dir))).into()
         }

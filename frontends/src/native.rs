@@ -55,12 +55,10 @@ const KEEP_ALIVE: Duration = Duration::from_millis(500);
 const FAREWELL: Duration = Duration::from_millis(200);
 /// Most open streams of a connection.
 const STREAMS_MAX: u32 = 16;
-/// Most bytes that QUIC buffers for a stream that the node does not read. They are outside of the memory
-/// for requests, like the buffers of TCP.
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// The same for a connection. So a stream of batches that waits leaves space for the other streams.
-const WRITER_WINDOW_BYTES: u32 = 2 * STREAM_WINDOW_BYTES;
-/// The same for a connection whose client may not write.
+/// QUIC buffers the windows of so many streams for a connection whose client may write. So a stream of batches that waits
+/// leaves space for the other streams.
+const WRITER_WINDOW_STREAMS: usize = 2;
+/// Most bytes that QUIC buffers for a connection whose client may not write.
 const READER_WINDOW_BYTES: u32 = 256 << 10;
 /// Largest frame from a client.
 const FRAME_BYTES_MAX: usize =
@@ -88,7 +86,7 @@ pub(crate) struct NativeLimits {
     /// Most bytes of unanswered requests of one connection. The same limit applies to its
     /// responses.
     pub(crate) bytes: usize,
-    /// Most bytes of responses of all connections together, beyond the memory that each has for itself.
+    /// Most bytes of responses of all connections together.
     pub(crate) all_answer_bytes: usize,
     /// Longest time in which a client reads no byte of a response. The response stays in memory
     /// meanwhile.
@@ -144,8 +142,8 @@ impl NativeFrontEnd {
         limits: NativeLimits,
         request_budget: Arc<RequestBudget>,
     ) -> Result<Self, StartError> {
-        let endpoint =
-            open(socket, credentials).map_err(|source| StartError { front_end: "native", source })?;
+        let endpoint = open(socket, credentials, window(&broker, 1))
+            .map_err(|source| StartError { front_end: "native", source })?;
         let shared = Arc::new(Shared {
             connections: Connections::new(&broker, "native connections", limits.connections),
             threads: ThreadShares::new(&broker, "native requests in line for a processor"),
@@ -188,14 +186,20 @@ impl NativeFrontEnd {
     }
 }
 
-fn open(socket: UdpSocket, credentials: &Credentials) -> io::Result<Endpoint> {
+/// Most bytes that QUIC buffers for so many `streams` that the node does not read. They are outside of the memory for
+/// requests, like the buffers of TCP.
+fn window(broker: &Broker, streams: usize) -> VarInt {
+    VarInt::try_from(streams * broker.limits().memory.client_window_bytes()).unwrap_or(VarInt::MAX)
+}
+
+fn open(socket: UdpSocket, credentials: &Credentials, stream_window: VarInt) -> io::Result<Endpoint> {
     let mut config = tidelog_tls::server_config(credentials, Protocol::Native).map_err(io::Error::other)?;
-    config.transport_config(Arc::new(transport()));
+    config.transport_config(Arc::new(transport(stream_window)));
     let endpoint = tidelog_tls::endpoint_config(credentials);
     Endpoint::new(endpoint, Some(config), socket, Arc::new(quinn::TokioRuntime))
 }
 
-fn transport() -> TransportConfig {
+fn transport(stream_window: VarInt) -> TransportConfig {
     let mut transport = tidelog_tls::transport_config();
     transport
         .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_MS))))
@@ -203,7 +207,7 @@ fn transport() -> TransportConfig {
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None)
-        .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
+        .stream_receive_window(stream_window)
         .receive_window(VarInt::from_u32(READER_WINDOW_BYTES));
     transport
 }

@@ -55,6 +55,11 @@ pub const RECORDS_MAX: usize = 1 << 20;
 /// Most headers of one record.
 pub const RECORD_HEADERS_MAX: usize = 16 * KIB;
 
+/// Least memory that a node plans with. Its budgets then still take a batch of [`BATCH_BYTES_CAP`].
+pub const MEMORY_BYTES_MIN: u64 = 256 << 20;
+/// Most memory that a configuration may give a node.
+pub const MEMORY_BYTES_MAX: u64 = 16 << 40;
+
 /// Longest channel name, in bytes. Names are ASCII letters, digits, `.`, `_` and `-`.
 pub const CHANNEL_NAME_BYTES_MAX: usize = 249;
 /// Longest text that a peer may send as its name, version or message.

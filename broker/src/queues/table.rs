@@ -24,9 +24,7 @@ const SEARCHES_MAX: usize = 2;
 const LETTER_BATCHES_MAX: usize = 8;
 /// Reservations that are on their way to the other nodes at once.
 const RESERVATIONS_MAX: usize = 16;
-/// Bytes of the records from letters that wait for a worker.
-const COPIES_BYTES_MAX: usize = 128 * MIB;
-/// The part of one tenant. It has space for any record.
+/// Bytes of one tenant's records from letters that wait for a worker. They have space for any record.
 const TENANT_COPIES_BYTES_MAX: usize = 20 * MIB;
 /// A subscription has at most one event about removed records in this time.
 const EVENT_PAUSE: Duration = Duration::from_secs(600);
@@ -67,7 +65,8 @@ pub(crate) struct QueueTable {
 }
 
 impl QueueTable {
-    pub(crate) fn new(budgets: &Budgets) -> Self {
+    /// The records from letters of all tenants may have `copies_bytes`.
+    pub(crate) fn new(budgets: &Budgets, copies_bytes: usize) -> Self {
         let task =
             "Find the program that uses ever new share groups, and delete them: see `tidelog group list`.";
         Self {
@@ -78,7 +77,7 @@ impl QueueTable {
             delayed: Mutex::default(),
             targets: Mutex::default(),
             removal_events: Mutex::default(),
-            copies: Arc::new(Semaphore::new(COPIES_BYTES_MAX)),
+            copies: Arc::new(Semaphore::new(copies_bytes)),
             tenant_copies: Mutex::default(),
             pages: Arc::new(Semaphore::new(KEPT_BYTES_MAX)),
             searches: Semaphore::new(SEARCHES_MAX),

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_consensus::core::{CoreLimits, ProposeError};
+use tidelog_consensus::core::ProposeError;
 use tidelog_node::runtime::{APPENDS_ASSURED, Admission, NodeHandle, Reservation};
 use tidelog_state::machine::OWNED_PRODUCERS_MAX;
 use tidelog_wire::access::Principal;
@@ -43,14 +43,14 @@ pub(crate) struct AppendBudgets {
 }
 
 impl AppendBudgets {
-    pub(crate) fn new(budgets: &Budgets) -> Self {
+    pub(crate) fn new(budgets: &Budgets, bytes_max: u64) -> Self {
         let task = "This principal sends more appends than the node finishes. If the disks and the other nodes are healthy, give \
                     it a quota with `tidelog quota set`, or add nodes.";
         Self {
             appends: budgets.budget("waiting appends", u32::MAX.into(), task),
             bytes: budgets.budget(
                 "bytes of waiting appends",
-                CoreLimits::default().uncommitted_bytes_max,
+                bytes_max,
                 task,
             ),
             producers: budgets.budget(
@@ -194,7 +194,7 @@ impl Records<'_> {
     /// Batches that wait use only half of what the node may have uncommitted. So the raft core rarely refuses one.
     fn has_bytes(self, bytes: usize) -> bool {
         let budget = &self.shared.budgets.bytes;
-        budget.used().saturating_add(wide(bytes)) <= CoreLimits::default().uncommitted_bytes_max / 2
+        budget.used().saturating_add(wide(bytes)) <= self.context.limits().memory.append_bytes() / 2
             || budget.used_by(self.context.limited_client()) == 0
     }
 

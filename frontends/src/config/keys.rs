@@ -12,6 +12,7 @@ use tidelog_node::runtime::WhenDiskFull;
 use tidelog_wire::access::Principal;
 use tidelog_wire::address::{self, Host};
 use tidelog_wire::ids::NodeId;
+use tidelog_wire::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 
 use super::error::ConfigError;
 use super::rules::{
@@ -52,6 +53,9 @@ impl Key {
         KEYS.iter().find(|key| key.name == name)
     }
 }
+
+/// Most connections of one protocol, whatever the machine.
+pub(crate) const CONNECTIONS_MAX: u64 = 100_000;
 
 /// Prefix of all environment variables.
 pub(super) const VARIABLE_PREFIX: &str = "TIDELOG_";
@@ -198,8 +202,8 @@ settings! {
     election_ticks_min: u64 = "raft.election_ticks_min", "10", Number { min: 2, max: 1_000 };
     #[doc = "Maximum election timeout in ticks. Each election draws a random timeout between the two."]
     election_ticks_max: u64 = "raft.election_ticks_max", "20", Number { min: 3, max: 2_000 };
-    #[doc = "Bytes of entries that a group applies before it writes a checkpoint."]
-    checkpoint_bytes: u64 = "checkpoint.bytes", "64MiB", Bytes { min: 64 << 10, max: 16 << 30 };
+    #[doc = "Bytes of entries that a group applies before it writes a checkpoint. Empty: 64MiB, and less if `limits.memory` is below 2GiB."]
+    checkpoint_bytes: Option<u64> = "checkpoint.bytes", "", Optional(Bytes { min: 64 << 10, max: 16 << 30 });
     #[doc = "Seconds until a group with newly applied entries writes a checkpoint."]
     checkpoint_seconds: u64 = "checkpoint.seconds", "30", Number { min: 1, max: 86_400 };
     #[doc = "Milliseconds between two passes of retention and compaction, and between two updates of the cluster's time."]
@@ -226,14 +230,16 @@ settings! {
     archive_when_disk_full: WhenDiskFull = "archive.when_disk_full", "refuse", Choice(&[("refuse", WhenDiskFull::Refuse), ("remove", WhenDiskFull::Remove)]);
     #[doc = "Largest accepted record batch, for channels without the setting `max.message.bytes`. The default is Kafka's."]
     batch_bytes: u64 = "limits.batch_bytes", "1048588", Bytes { min: 1 << 10, max: 16 << 20 };
-    #[doc = "Most native connections at a time. Further ones are refused."]
-    connections: u64 = "limits.connections", "1024", Number { min: 1, max: 100_000 };
+    #[doc = "Resident memory that the node plans with. All its budgets and the number of connections follow from it. Empty: three quarters of the container's limit, or of the machine's RAM."]
+    memory: Option<u64> = "limits.memory", "", Optional(Bytes { min: MEMORY_BYTES_MIN, max: MEMORY_BYTES_MAX });
+    #[doc = "Most Kafka connections at a time, and most native ones. Further ones are refused. Empty: as many as `limits.memory` and the limit of open files allow."]
+    connections: Option<u64> = "limits.connections", "", Optional(Number { min: 1, max: CONNECTIONS_MAX });
     #[doc = "Most unanswered requests of one connection. The node reads no further request until one is answered."]
     in_flight: u64 = "limits.in_flight", "256", Number { min: 1, max: 10_000 };
-    #[doc = "Most bytes of unanswered batches of one connection. The node reads no further request until one is answered. The requests of all connections together may have 8 times as many bytes, and those of one principal 4 times."]
-    in_flight_bytes: u64 = "limits.in_flight_bytes", "32MiB", Bytes { min: 16 << 20, max: 1 << 30 };
-    #[doc = "Most bytes of batches in the response to a fetch. A single larger batch is still served."]
-    fetch_bytes: u64 = "limits.fetch_bytes", "8MiB", Bytes { min: 1 << 10, max: 16 << 20 };
+    #[doc = "Most bytes of unanswered batches of one connection. The node reads no further request until one is answered. The large requests of all connections together may have 8 times as many bytes, and those of one principal 4 times. Empty: 32MiB for one connection, and the limit for all follows from `limits.memory`."]
+    in_flight_bytes: Option<u64> = "limits.in_flight_bytes", "", Optional(Bytes { min: 16 << 20, max: 1 << 30 });
+    #[doc = "Most bytes of batches in the response to a fetch. A single larger batch is still served. Empty: 8MiB, and less if `limits.memory` is below 2GiB."]
+    fetch_bytes: Option<u64> = "limits.fetch_bytes", "", Optional(Bytes { min: 1 << 10, max: 16 << 20 });
     #[doc = "Longest wait of a fetch for new records, in milliseconds."]
     fetch_wait_ms: u64 = "limits.fetch_wait_ms", "30000", Number { min: 0, max: 600_000 };
     #[doc = "Longest wait of a write for its quorum, in milliseconds. Then the client learns that the outcome is unknown."]

@@ -16,7 +16,7 @@ fn run(flags: &[&str], variables: &[(&str, &str)], file: &str) -> Result<Configu
     let variables = variables.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
     match load(arguments.into_iter(), variables, |_| Ok(file.to_owned()))? {
         Invocation::Run { configuration, .. } => Ok(*configuration),
-        Invocation::Print(text) => panic!("unexpected text: {text}"),
+        other @ (Invocation::Check(_) | Invocation::Print(_)) => panic!("no run: {other:?}"),
     }
 }
 
@@ -362,7 +362,8 @@ fn the_printed_configuration_has_the_same_effect_as_the_original() {
     assert_eq!(first.settings, second.settings);
     let arguments = ["--check-config", "--node", "7"].map(OsString::from);
     let printed = load(arguments.into_iter(), std::iter::empty(), |_| Ok(String::new())).unwrap();
-    let Invocation::Print(text) = printed else { panic!("--check-config prints") };
+    let Invocation::Check(checked) = printed else { panic!("--check-config starts nothing") };
+    let text = checked.effective();
     assert!(text.contains("node = 7 # flag --node\n"), "{text}");
 }
 

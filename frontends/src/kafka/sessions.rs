@@ -10,7 +10,7 @@
 //!
 //! | limit | beyond it |
 //! |---|---|
-//! | [`PARTITIONS_MAX`] partitions in all sessions of a node, about 500 bytes each, or a principal's share of them | a fetch gets no session, or its session ends |
+//! | the partitions in all sessions that the memory of the node allows, about 500 bytes each, or a principal's share of them | a fetch gets no session, or its session ends |
 //! | [`FAILED_MAX`] partitions with errors in one response | the session ends. So a client without permissions holds little |
 
 use std::collections::btree_map::Entry;
@@ -26,7 +26,6 @@ use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use super::partitions::{isolation, offset};
 
-const PARTITIONS_MAX: u64 = 200_000;
 pub(super) const FAILED_MAX: usize = 1_000;
 /// A request with fewer partitions gets no implicit session: reading all of them costs little.
 const IMPLICIT_PARTITIONS_MIN: u64 = 64;
@@ -65,6 +64,7 @@ pub(super) fn named(request: &FetchRequest) -> Vec<(Key, FetchPartition)> {
 #[derive(Debug)]
 pub(super) struct Sessions {
     places: Arc<Budget>,
+    places_max: u64,
     opened: AtomicU32,
 }
 
@@ -119,8 +119,9 @@ impl Sessions {
     pub(super) fn new(broker: &Broker) -> Self {
         let task = "Find the consumers of this principal that follow many partitions. Its further consumers get no session \
                     meanwhile, so their fetches cost more.";
-        let places = broker.budget("partitions in fetch sessions", PARTITIONS_MAX, task);
-        Self { places, opened: AtomicU32::new(0) }
+        let places_max = wide(broker.limits().memory.session_partitions());
+        let places = broker.budget("partitions in fetch sessions", places_max, task);
+        Self { places, places_max, opened: AtomicU32::new(0) }
     }
 
     /// Opens a session with the partitions of a request, unless that exceeds a limit.
@@ -144,7 +145,7 @@ impl Sessions {
         let held = last.as_ref().map_or(0, |last| last.places.amount());
         let named: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
         // Half of the places stay for the clients that ask for a session.
-        let free = (PARTITIONS_MAX / 2).saturating_sub(self.places.used());
+        let free = (self.places_max / 2).saturating_sub(self.places.used());
         if !(IMPLICIT_PARTITIONS_MIN..=held + free).contains(&wide(named)) {
             return None;
         }

@@ -29,7 +29,7 @@ use tokio::time::timeout;
 use super::stream::{self, FrameReader, StreamEnd};
 use super::{
     CLOSE_CERTIFICATE, CLOSE_NOT_GREETED, CLOSE_PROTOCOL, CLOSE_STALLED, FRAME_BYTES_MAX, Shared,
-    WRITER_WINDOW_BYTES,
+    WRITER_WINDOW_STREAMS, window,
 };
 use crate::budget::{ConnectionBudget, ConnectionRequests};
 use crate::thread_shares::ThreadShare;
@@ -90,7 +90,7 @@ impl Peer {
     pub(super) fn widen_window(&self) {
         if !self.is_writer.load(Ordering::Relaxed) && self.broker.may_write() {
             self.is_writer.store(true, Ordering::Relaxed);
-            self.connection.set_receive_window(VarInt::from_u32(WRITER_WINDOW_BYTES));
+            self.connection.set_receive_window(window(&self.broker, WRITER_WINDOW_STREAMS));
         }
     }
 }

@@ -52,6 +52,7 @@ async fn serve() -> Served {
 
 async fn serve_with(limits: NativeLimits) -> Served {
     let broker_limits = Limits {
+        memory: tidelog_broker::MemoryLimit::FULL,
         batch_bytes: 64 << 10,
         fetch_bytes: 1 << 20,
         fetch_wait: Duration::from_secs(30),

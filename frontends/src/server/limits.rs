@@ -1,4 +1,4 @@
-//! The limits of requests and connections, from the configuration.
+//! The limits of requests and connections, from the configuration and the capacity of the node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,15 +8,14 @@ use tidelog_node::runtime::{CheckpointPace, NodeTuning, ScrubPace};
 use tidelog_state::versions::{APPLY_VERSION, TEST_APPLY_VERSION};
 use tidelog_wire::lengths::narrow;
 
+use super::capacity::Capacity;
 use crate::budget::RequestBudget;
 use crate::config::Settings;
 use crate::native::NativeLimits;
-use tidelog_broker::{Broker, GroupSettings, Limits};
+use tidelog_broker::{Broker, GroupSettings, Limits, MemoryLimit};
 
-/// Most bytes of responses of all clients together, beyond the memory that each connection has for itself.
-const ALL_ANSWER_BYTES_MAX: usize = 512 << 20;
-/// The requests of all clients together may have as many bytes as those of this many connections.
-const FULL_CONNECTIONS_MAX: usize = 8;
+/// The default of `limits.in_flight_bytes`. It is also the size of the largest request, so it is the same on each machine.
+const IN_FLIGHT_BYTES_DEFAULT: usize = 32 << 20;
 /// The node disconnects a client that sends no hello for this long. On a busy machine the hello may
 /// come seconds after the handshake.
 const HELLO_MAX: Duration = Duration::from_secs(10);
@@ -25,50 +24,56 @@ const ANSWER_STALL: Duration = Duration::from_secs(30);
 /// It also disconnects a client that reads its responses more slowly than this.
 const ANSWER_BYTES_PER_SECOND_MIN: usize = 256 << 10;
 
-pub(super) fn of_requests(settings: &Settings) -> Limits {
+pub(super) fn of_requests(settings: &Settings, memory: MemoryLimit) -> Limits {
     let offsets_kept = Duration::from_secs(settings.kafka_offsets_hours.saturating_mul(3_600));
     Limits {
+        memory,
         batch_bytes: narrow(settings.batch_bytes),
-        fetch_bytes: narrow(settings.fetch_bytes),
+        fetch_bytes: settings.fetch_bytes.map_or(memory.fetch_bytes(), narrow),
         fetch_wait: Duration::from_millis(settings.fetch_wait_ms),
         request: Duration::from_millis(settings.request_ms),
         segment_bytes: settings.segment_bytes,
         groups: GroupSettings { offsets_kept, ..GroupSettings::DEFAULT },
         transaction_timeout: Duration::from_millis(settings.kafka_transaction_timeout_ms_max),
-        delayed_cached: tidelog_broker::DELAYED_CACHED,
+        delayed_cached: memory.delayed_cached(),
         unfinished_records: tidelog_broker::UNFINISHED_MAX,
         admins_when_cut_off: settings.access_admins_when_cut_off,
     }
 }
 
-/// The limits of native clients. Kafka clients have the same ones for themselves.
-pub(super) fn of_connections(settings: &Settings) -> NativeLimits {
-    let protocols = if settings.kafka_listen.is_empty() { 1 } else { 2 };
-    NativeLimits {
-        connections: narrow(settings.connections),
+/// The limits of native clients, and those of Kafka clients.
+pub(super) fn of_connections(settings: &Settings, capacity: &Capacity) -> [NativeLimits; 2] {
+    [capacity.native_connections, capacity.kafka_connections].map(|connections| NativeLimits {
+        connections,
         requests: narrow(settings.in_flight),
-        bytes: narrow(settings.in_flight_bytes),
-        all_answer_bytes: ALL_ANSWER_BYTES_MAX / protocols,
+        bytes: settings.in_flight_bytes.map_or(IN_FLIGHT_BYTES_DEFAULT, narrow),
+        all_answer_bytes: capacity.response_bytes,
         stall: ANSWER_STALL,
         hello: HELLO_MAX,
         answer_bytes_per_second_min: ANSWER_BYTES_PER_SECOND_MIN,
-    }
+    })
 }
 
 /// The memory for the requests of all listeners.
-pub(super) fn request_budget(broker: &Broker, settings: &Settings) -> Arc<RequestBudget> {
-    let budget = RequestBudget::new(narrow(settings.in_flight_bytes).saturating_mul(FULL_CONNECTIONS_MAX));
-    let task = "Its large requests wait. Set a quota with `tidelog quota set`, or raise `limits.in_flight_bytes` and restart \
-                the node.";
+pub(super) fn request_budget(broker: &Broker, capacity: &Capacity) -> Arc<RequestBudget> {
+    let budget = RequestBudget::new(capacity.request_bytes);
+    let task = "Its large requests wait. Set a quota with `tidelog quota set`, or raise `limits.memory` up to 2GiB, or \
+                `limits.in_flight_bytes`, and restart the node.";
     let watched = Arc::clone(&budget);
     broker.report_limit("bytes of requests", move || watched.at_limit(), task);
     budget
 }
 
-/// The timing of consensus and of maintenance.
-pub(super) fn tuning(settings: &Settings) -> NodeTuning {
-    let ticks = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
+/// The newest apply version that the node supports.
+pub(super) fn apply_version_max(settings: &Settings) -> u16 {
     let known = settings.apply_version_max.and_then(|version| u16::try_from(version).ok());
+    known.unwrap_or(APPLY_VERSION).min(TEST_APPLY_VERSION)
+}
+
+/// The timing and the budgets of consensus and of maintenance.
+pub(super) fn tuning(settings: &Settings, memory: MemoryLimit) -> NodeTuning {
+    let ticks = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
+    let fitted = memory.tuning();
     NodeTuning {
         tick: Duration::from_millis(settings.tick_ms),
         ticks: Ticks {
@@ -77,18 +82,18 @@ pub(super) fn tuning(settings: &Settings) -> NodeTuning {
             election_max: ticks(settings.election_ticks_max),
             ..Ticks::default()
         },
-        limits: CoreLimits { write_ahead_bytes: settings.write_ahead_bytes, ..CoreLimits::default() },
+        limits: CoreLimits { write_ahead_bytes: settings.write_ahead_bytes, ..fitted.limits },
         checkpoints: CheckpointPace {
-            bytes: settings.checkpoint_bytes,
+            bytes: settings.checkpoint_bytes.unwrap_or(fitted.checkpoints.bytes),
             interval: Duration::from_secs(settings.checkpoint_seconds),
         },
-        apply_version_max: known.unwrap_or(APPLY_VERSION).min(TEST_APPLY_VERSION),
+        apply_version_max: apply_version_max(settings),
         retention_pause: Duration::from_millis(settings.maintenance_interval_ms),
         scrub_interval: Duration::from_secs(settings.scrub_days.saturating_mul(86_400)),
         scrub_pace: ScrubPace {
             bytes_per_second_max: settings.scrub_bandwidth,
             busy_percent_max: u32::try_from(settings.scrub_busy_percent).unwrap_or(u32::MAX),
         },
-        ..NodeTuning::default()
+        ..fitted
     }
 }

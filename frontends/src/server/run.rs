@@ -22,7 +22,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use rustix::process::{Resource, getrlimit, setrlimit};
 use tidelog_archive::remote;
 use tidelog_consensus::raft_log::open_engine_log;
 use tidelog_engine::directory::lock::{self, LockError};
@@ -37,10 +36,12 @@ use tidelog_tls::{Credentials, HostCredentials};
 use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId};
 use tokio::task::JoinHandle;
 
+use super::capacity::Capacity;
 use super::credentials::{self, PemPaths};
 use super::directory;
 use super::error::ServerError;
 use super::kafka::{self, HostFiles};
+use super::machine::Machine;
 use super::ports::{self, Claimed};
 use super::profile::ProfileWriter;
 use super::renewal::{Renewal, Renewed};
@@ -52,7 +53,7 @@ use crate::config::{Configuration, Endpoints, Settings, StartMode};
 use crate::kafka::KafkaFrontEnd;
 use crate::log_lines::LOG_LINES;
 use crate::native::NativeFrontEnd;
-use tidelog_broker::Broker;
+use tidelog_broker::{Broker, MemoryLimit};
 
 /// Longest time for a front-end to send its last answers. Consensus has stopped by then, so every
 /// request has an answer, and a client that does not read it must not delay the exit.
@@ -93,14 +94,18 @@ pub(crate) fn run(configuration: &Configuration, mode: StartMode, advice: &str) 
 }
 
 fn run_logged(configuration: &Configuration, mode: StartMode) -> Result<u8, ServerError> {
-    raise_open_files();
+    let capacity = Capacity::of(configuration, Machine::claim());
+    tracing::info!("limits: {capacity}");
+    for excess in capacity.excesses(&configuration.settings) {
+        tracing::warn!("{excess}");
+    }
     let built = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .worker_threads(workers())
         .thread_name("front-ends")
         .build();
     let runtime = built.map_err(|source| ServerError::System { action: "start threads", source })?;
-    let code = runtime.block_on(run_node(configuration, mode));
+    let code = runtime.block_on(run_node(configuration, &capacity, mode));
     // A read that hangs on a broken disk must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
     code
@@ -110,16 +115,6 @@ fn run_logged(configuration: &Configuration, mode: StartMode) -> Result<u8, Serv
 /// need the rest. Waking a task on the same thread costs a tenth of waking another thread.
 fn workers() -> usize {
     std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
-}
-
-/// Raises the limit of open files to the maximum of the process. Each log with recent appends keeps
-/// a file open, and many shells set a limit of 1024.
-fn raise_open_files() {
-    let mut limit = getrlimit(Resource::Nofile);
-    let before = std::mem::replace(&mut limit.current, limit.maximum);
-    if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::warn!(?before, %error, "the limit of open files could not be raised");
-    }
 }
 
 /// A running node with its front-ends.
@@ -135,12 +130,16 @@ struct Serving {
     _traces: Option<super::traces::Traces>,
 }
 
-async fn run_node(configuration: &Configuration, mode: StartMode) -> Result<u8, ServerError> {
+async fn run_node(
+    configuration: &Configuration,
+    capacity: &Capacity,
+    mode: StartMode,
+) -> Result<u8, ServerError> {
     let mut signals = EndSignals::listen()?;
     let systemd = Systemd::connect()?;
     let mut again = None;
     loop {
-        let starting = Box::pin(start(configuration, mode, again.take(), &systemd));
+        let starting = Box::pin(start(configuration, capacity, mode, again.take(), &systemd));
         let mut serving = tokio::select! {
             serving = starting => serving?,
             signal = signals.next() => {
@@ -226,7 +225,7 @@ fn prepare(configuration: &Configuration, mode: StartMode) -> Result<Prepared, S
     let (node, data_dir) = (NodeId(settings.node), &settings.data_dir);
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let owner = directory::owner(storage.as_ref(), data_dir)?;
-    tidelog_node::downgrade::check(storage.as_ref(), data_dir, limits::tuning(settings).apply_version_max)?;
+    tidelog_node::downgrade::check(storage.as_ref(), data_dir, limits::apply_version_max(settings))?;
     let start = directory::decide(configuration, mode, owner)?;
     tidelog_engine::directory::raft_volume::check(storage.as_ref(), data_dir, settings.raft_dir.as_deref())?;
     let (paths, client) = match credentials::given(settings) {
@@ -253,6 +252,7 @@ fn prepare(configuration: &Configuration, mode: StartMode) -> Result<Prepared, S
 /// Starts the node. `again` is set for a restart within this process.
 async fn start(
     configuration: &Configuration,
+    capacity: &Capacity,
     mode: StartMode,
     again: Option<Start>,
     systemd: &Systemd,
@@ -276,16 +276,17 @@ async fn start(
     let admins = settings.access_admins.clone();
     let broker = Broker::new(
         NodeId(settings.node),
-        limits::of_requests(settings),
+        limits::of_requests(settings, capacity.memory),
         admins,
         Arc::clone(&metrics),
         tidelog_broker::Effects::system(),
     );
     let broker = Arc::new(broker);
+    capacity.publish(broker.counts());
     broker.access().attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
     let admin = admin::start(&broker, configuration, &endpoints, http, prepared.admin_credentials.clone())?;
 
-    let config = node_config(configuration, &prepared, &endpoints, metrics)?;
+    let config = node_config(configuration, capacity.memory, &prepared, &endpoints, metrics)?;
     systemd.enter(Phase::Recovering(Arc::downgrade(&broker)));
     let handle = Node::start(config).await?;
     for note in handle.recovery_notes() {
@@ -297,16 +298,17 @@ async fn start(
     let traces = super::traces::Traces::start(&broker, settings)?;
     let watching = Arc::clone(&broker);
     tokio::spawn(async move { watching.monitoring().watch_health().await }.boxed());
-    let (limits, requests) = (limits::of_connections(settings), limits::request_budget(&broker, settings));
+    let [of_native, of_kafka] = limits::of_connections(settings, capacity);
+    let requests = limits::request_budget(&broker, capacity);
     let native = NativeFrontEnd::start(
         Arc::clone(&broker),
         native,
         &prepared.credentials,
-        limits,
+        of_native,
         Arc::clone(&requests),
     )?;
     let kafka =
-        kafka::start(&broker, configuration, kafka, prepared.host_credentials.as_ref(), limits, requests)?;
+        kafka::start(&broker, configuration, kafka, prepared.host_credentials.as_ref(), of_kafka, requests)?;
     announce(configuration, &handle, &endpoints, &prepared)?;
     let renewal = tokio::spawn(renewal(configuration, prepared, &endpoints, &broker).run(hangups).boxed());
     Ok(Serving {
@@ -411,6 +413,7 @@ async fn stop(serving: Serving) {
 
 fn node_config(
     configuration: &Configuration,
+    memory: MemoryLimit,
     prepared: &Prepared,
     endpoints: &Endpoints,
     metrics: Arc<NodeMetrics>,
@@ -446,7 +449,7 @@ fn node_config(
             zone: settings.zone.clone(),
             zones: settings.zones.clone(),
         },
-        tuning: limits::tuning(settings),
+        tuning: limits::tuning(settings, memory),
         session: random_u64()?,
         seed: random_u64()?,
         clock: Arc::new(SystemClock::default()),

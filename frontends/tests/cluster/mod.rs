@@ -70,6 +70,8 @@ impl Node {
             .args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_tidelogd"), "--data-dir"])
             .arg(data)
             .args(arguments)
+            // So the budgets do not depend on this machine. A flag overrides the variable.
+            .env("TIDELOG_LIMITS_MEMORY", "2GiB")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(out)

@@ -153,6 +153,8 @@ pub struct NodeTuning {
     pub ticks: Ticks,
     /// Limits of the core.
     pub limits: CoreLimits,
+    /// Most bytes of messages and proposals that wait for the core. A single larger one is still taken.
+    pub input_bytes_max: usize,
     /// When to take checkpoints.
     pub checkpoints: CheckpointPace,
     /// Options of the raft log.
@@ -201,6 +203,7 @@ impl Default for NodeTuning {
             tick: Duration::from_millis(25),
             ticks: Ticks::default(),
             limits: CoreLimits::default(),
+            input_bytes_max: 256 << 20,
             checkpoints: CheckpointPace::default(),
             raft_log: EngineLogOptions::default(),
             transport: TransportTuning::default(),

@@ -106,7 +106,7 @@ impl Wiring {
         }
         Self {
             published: Arc::new(published),
-            inbox: Arc::new(Inbox::new(Arc::clone(executor))),
+            inbox: Arc::new(Inbox::with_limit(Arc::clone(executor), config.tuning.input_bytes_max)),
             recent_peers: Arc::new(RecentPeers::new(Arc::clone(clock))),
             full_disks: Arc::new(FullDisks::new(here, Arc::clone(clock))),
             time: Arc::new(ClusterTime::new(Arc::clone(clock), memory)),

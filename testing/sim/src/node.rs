@@ -57,6 +57,7 @@ pub(crate) const FREE_BYTES: u64 = 1 << 40;
 
 /// The limits of the broker. Times are short, so that runs reach them.
 pub(crate) const LIMITS: Limits = Limits {
+    memory: tidelog_broker::MemoryLimit::FULL,
     transaction_timeout: Duration::from_secs(3600),
     // So few that short logs need searches.
     delayed_cached: 8,

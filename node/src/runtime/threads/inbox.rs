@@ -18,8 +18,6 @@ use crate::runtime::executor::Executor;
 
 /// Maximum number of messages and proposals that wait for the core.
 const INPUTS_MAX: usize = 16_384;
-/// Their maximum size in bytes.
-const INPUT_BYTES_MAX: usize = 256 << 20;
 /// Rounds that a thread processes the queue before it wakes the raft thread.
 const ROUNDS_MAX: u32 = 8;
 
@@ -38,8 +36,14 @@ pub(in crate::runtime) struct Inbox {
 }
 
 impl Inbox {
+    #[cfg(test)]
     pub(in crate::runtime) fn new(executor: Arc<dyn Executor>) -> Self {
-        let queue = CombiningQueue::new(INPUTS_MAX, INPUT_BYTES_MAX);
+        Self::with_limit(executor, crate::runtime::NodeTuning::default().input_bytes_max)
+    }
+
+    /// An inbox in which messages and proposals of `bytes_max` may wait.
+    pub(in crate::runtime) fn with_limit(executor: Arc<dyn Executor>, bytes_max: usize) -> Self {
+        let queue = CombiningQueue::new(INPUTS_MAX, bytes_max);
         Self { queue, executor, scheduled: AtomicBool::new(false) }
     }
 
