@@ -11,9 +11,9 @@
 //!   channel, and the leader once for each group.
 //!
 //! The front-end bounds the memory of all responses with a [`ResponseBudget`]. A fetch reserves
-//! budget before each read, and keeps what it has read. Each connection has [`RESPONSE_BYTES_OWN`] for itself.
+//! budget before each read, and keeps what it has read. It waits for [`RESPONSE_BYTES_OWN`].
 //! A fetch takes more only if that is free at once, and holds no more while it waits for records or for the archive. So
-//! clients that stall make the responses of others smaller, and never stop them.
+//! clients that stall first make the responses of others smaller. Only many of them make others wait.
 //!
 //! A channel may have larger batches. A fetch keeps such a batch only if the budget has the difference at once.
 //! Otherwise it drops the batch, and waits until the budget covers the largest one.
@@ -44,7 +44,7 @@ use crate::effects::{Deadline, Later};
 use crate::error::{BrokerError, not_ready};
 use crate::place;
 
-/// Memory for responses that each connection has for itself: one batch of Kafka's largest default size.
+/// Memory that a fetch waits for, and that large responses cannot take from it: one batch of Kafka's largest default size.
 pub const RESPONSE_BYTES_OWN: usize = (1 << 20) + (4 << 10);
 /// Time in which the cache of the archive answers.
 pub(super) const CACHE_WAIT: Duration = Duration::from_millis(100);

@@ -476,10 +476,7 @@ async fn write_answers<W: AsyncWrite + Unpin>(
         }
         let must_leave = || is_misdirected.load(Ordering::Relaxed) || *shared.draining.borrow();
         match reply {
-            Reply::Send(answer, budget) => {
-                out.put(answer).await?;
-                drop(budget);
-            }
+            Reply::Send(answer, budget) => out.put(answer, budget).await?,
             Reply::Nothing if must_leave() => out.close().await?,
             Reply::Nothing => {}
             Reply::CloseSending(broken) => {

@@ -18,7 +18,7 @@ use tokio::io::{
 use tokio::time::timeout;
 
 use super::connection::{Broken, End};
-use crate::budget::RequestShare;
+use crate::budget::{RequestShare, ResponseBudget};
 use crate::native::NativeLimits;
 
 /// Size of the read buffer. Larger parts of a frame are read directly into the frame.
@@ -100,6 +100,8 @@ pub(super) struct Outbox<W> {
     write: W,
     limits: NativeLimits,
     collected: BytesMut,
+    /// The budgets of the collected answers.
+    budgets: Vec<ResponseBudget>,
     /// Whether the first byte of the next answer is sent.
     is_begun: bool,
     /// Whether the answers for a client that has gone are discarded, so that the node reads its remaining requests.
@@ -108,7 +110,14 @@ pub(super) struct Outbox<W> {
 
 impl<W: AsyncWrite + Unpin> Outbox<W> {
     pub(super) fn new(write: W, limits: NativeLimits) -> Self {
-        Self { write, limits, collected: BytesMut::new(), is_begun: false, outlives_client: false }
+        Self {
+            write,
+            limits,
+            collected: BytesMut::new(),
+            budgets: Vec::new(),
+            is_begun: false,
+            outlives_client: false,
+        }
     }
 
     /// Sends the first byte of the next answer. It is the highest one of the size, and so 0 below 16 MiB.
@@ -129,23 +138,34 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         }
     }
 
-    /// Adds an answer, and sends it unless it is small.
-    pub(super) async fn put(&mut self, mut answer: Vec<Bytes>) -> Result<(), End> {
+    /// Adds an answer, and sends it unless it is small. Keeps its `budget` until the socket has taken it.
+    pub(super) async fn put(
+        &mut self,
+        mut answer: Vec<Bytes>,
+        budget: Option<ResponseBudget>,
+    ) -> Result<(), End> {
         if std::mem::take(&mut self.is_begun) {
             answer.first_mut().filter(|first| first.starts_with(&[0])).ok_or(End::Gone)?.advance(1);
         }
         let bytes: usize = answer.iter().map(Bytes::len).sum();
         if self.collected.len() + bytes <= COLLECTED_BYTES_MAX {
             answer.iter().for_each(|part| self.collected.extend_from_slice(part));
+            self.budgets.extend(budget);
             return Ok(());
         }
         self.flush().await?;
-        self.send(Parts(answer.into())).await
+        self.send(Parts(answer.into())).await?;
+        drop(budget);
+        Ok(())
     }
 
     pub(super) async fn flush(&mut self) -> Result<(), End> {
         let collected = self.collected.split().freeze();
-        if collected.is_empty() { Ok(()) } else { self.send(Parts([collected].into())).await }
+        if !collected.is_empty() {
+            self.send(Parts([collected].into())).await?;
+        }
+        self.budgets.clear();
+        Ok(())
     }
 
     /// Closes the sending side. The client then connects anew, and the node can still read all that it has sent.
@@ -223,7 +243,7 @@ mod tests {
         };
         let ((write, _client), mut has_ended) = (tokio::io::duplex(1), false);
         let mut out = Outbox::new(write, limits);
-        out.put(vec![Bytes::from_static(b"an earlier answer")]).await.unwrap();
+        out.put(vec![Bytes::from_static(b"an earlier answer")], None).await.unwrap();
         let next = tokio::task::yield_now().map(|()| has_ended = true);
         assert!(matches!(out.flush_unless_ready(next).await, Err(End::Broken(Broken::Stalled))));
         assert!(has_ended);

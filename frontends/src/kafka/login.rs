@@ -234,7 +234,7 @@ async fn send<W: AsyncWrite + Unpin>(
     header: &RequestHeader,
     response: &Response,
 ) -> Result<(), End> {
-    out.put(encode_response_parts(header.api, header.version, header.correlation_id, response)).await?;
+    out.put(encode_response_parts(header.api, header.version, header.correlation_id, response), None).await?;
     out.flush().await
 }
 

@@ -188,17 +188,20 @@ struct Response {
     /// When its last byte must be written. Earlier responses take their part of the time.
     deadline: Instant,
     _request: UnderWay,
-    _budget: Option<ResponseBudget>,
 }
 
 impl Answers {
     /// Writes a complete response, or leaves that to the task of an earlier one. If the client has
     /// disconnected, the reader of the stream notices.
     async fn put(&self, request: UnderWay, correlation: u64, reply: Reply, budget: Option<ResponseBudget>) {
-        let Some(chunks) = encoded(correlation, reply) else { return };
+        let Some(mut chunks) = encoded(correlation, reply) else { return };
+        // QUIC keeps the chunks until the client has acknowledged them, and drops them in order.
+        if let Some((budget, last)) = budget.zip(chunks.last_mut()) {
+            *last = budget.attach_to(std::mem::take(last));
+        }
         let is_only = request.is_only();
         let deadline = Instant::now() + self.longest;
-        if !self.add(Response { chunks, deadline, _request: request, _budget: budget }) {
+        if !self.add(Response { chunks, deadline, _request: request }) {
             return;
         }
         if !is_only {
