@@ -6,6 +6,7 @@
 //! 2. Each connection has a reserve for small requests. A small request waits only if its own
 //!    connection has used up that reserve. So heartbeats, commits and most fetches go on while the budget
 //!    is full. A fetch of some thousand partitions is large, and holds its part while it waits for records.
+//!    The reserves in use have at most a quarter of the size of the budget. Beyond that, small requests use the budget.
 //! 3. One principal gets at most half of the budget, however many connections it opens. One that may
 //!    not write gets one eighth, and all of those together a quarter. So they cannot keep a writer waiting.
 //! 4. Waiting requests are served by fair queuing: a smaller one may overtake, but none starves.
@@ -63,6 +64,8 @@ impl Owner {
 #[derive(Debug)]
 pub(crate) struct RequestBudget {
     bytes: usize,
+    /// The bytes that the reserves of all connections may have together.
+    reserves: Arc<Semaphore>,
     state: Mutex<State>,
 }
 
@@ -97,7 +100,7 @@ struct Waiter {
 impl RequestBudget {
     /// Creates a budget of `bytes`. A request above the part of its owner counts as that part.
     pub(crate) fn new(bytes: usize) -> Arc<Self> {
-        Arc::new(Self { bytes, state: Mutex::default() })
+        Arc::new(Self { bytes, reserves: Arc::new(Semaphore::new(bytes / 4)), state: Mutex::default() })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -229,7 +232,7 @@ pub(crate) struct RequestShare {
 
 #[derive(Debug)]
 enum Source {
-    Reserve { _permit: OwnedSemaphorePermit },
+    Reserve { _permits: [OwnedSemaphorePermit; 2] },
     Node(Arc<Holder>),
 }
 
@@ -264,11 +267,13 @@ impl ConnectionRequests {
         let of_connection = Arc::clone(&self.bytes).acquire_many_owned(permits).await.ok();
         let is_small = bytes <= SMALL_BYTES_MAX;
         let owner = Owner { is_reader: !may_write, client: Arc::clone(&self.client) };
+        let of_reserve = async {
+            let own = Arc::clone(&self.reserve).acquire_many_owned(permits).await.ok()?;
+            Some([own, Arc::clone(&self.node.reserves).try_acquire_many_owned(permits).ok()?])
+        };
         let source = tokio::select! {
             biased;
-            Ok(permit) = Arc::clone(&self.reserve).acquire_many_owned(permits), if is_small => {
-                Source::Reserve { _permit: permit }
-            }
+            Some(both) = of_reserve, if is_small => Source::Reserve { _permits: both },
             claim = self.node.claim(owner, bytes) => Source::Node(self.hold(claim, bytes)),
         };
         RequestShare { _of_connection: of_connection, source }

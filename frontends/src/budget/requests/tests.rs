@@ -60,6 +60,20 @@ async fn small_requests_wait_only_for_their_own_connection() {
     assert!(at_once(small.take(SMALL_BYTES_MAX, true)).await.is_some());
 }
 
+/// Regression: the reserves had no common limit, so ten thousand connections could hold more than a GiB.
+#[tokio::test(start_paused = true)]
+async fn small_requests_on_many_connections_have_a_limit_and_leave_space_for_other_users() {
+    let node = RequestBudget::new(8 * MIB);
+    let flood: Vec<_> = (0..200).map(|_| connection(&node, "eve")).collect();
+    let mut held = Vec::new();
+    for one in &flood {
+        held.extend(at_once(one.take(SMALL_BYTES_MAX, true)).await);
+    }
+    assert_eq!(held.len() * SMALL_BYTES_MAX, 2 * MIB + 4 * MIB, "the reserves, and her half of the budget");
+    let bob = connection(&node, "bob");
+    assert!(at_once(bob.take(SMALL_BYTES_MAX, true)).await.is_some());
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_smaller_request_overtakes_but_no_request_starves() {
     let node = RequestBudget::new(8 * MIB);
