@@ -11,7 +11,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `connection` | order of answers, slow and hostile clients |
-//! | `frames`, `socket` | reads requests, and writes answers; notices a reset |
+//! | `frames`, `read_buffer`, `socket` | reads requests, and writes answers; notices a reset |
 //! | `login` | users and their passwords |
 //! | `apis` | one file for each API |
 //! | `brokers`, `partitions` | what several APIs share |
@@ -31,6 +31,7 @@ mod errors;
 mod frames;
 mod login;
 mod partitions;
+mod read_buffer;
 mod sessions;
 mod share_sessions;
 mod socket;

@@ -219,7 +219,8 @@ pub(super) async fn serve(mut stream: TcpStream, arrival: Arrival) {
             Some(credentials) => Box::pin(serve_encrypted(stream, &credentials, arrival)).await,
             None => {
                 let (read, write) = stream.split();
-                converse(read, write, arrival, None).await
+                // Boxed, so that a connection with TLS does not pay for this state too.
+                Box::pin(converse(read, write, arrival, None)).await
             }
         }
     };
@@ -258,7 +259,8 @@ async fn serve_encrypted(
     arrival: Arrival,
 ) -> Result<(), End> {
     let broker = Arc::clone(&arrival.shared.broker);
-    let handshake = async {
+    // Boxed, as the login is: the connection would keep the space of their states.
+    let handshake = Box::pin(async {
         match arrival.listener.security {
             Security::Tls => {
                 let broker = Arc::clone(&broker);
@@ -269,7 +271,7 @@ async fn serve_encrypted(
                 Ok((credentials.accept(stream).await?, None))
             }
         }
-    };
+    });
     let accepting = async {
         handshake.await.map_err(|error: HandshakeError| match error {
             HandshakeError::Certificate(reason) => End::Denied(Denied::Certificate(reason)),
@@ -320,7 +322,7 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
     let mut software = String::new();
     let (principal, login_ended): (Principal, Later<()>) = if arrival.listener.security.has_passwords() {
         let User { name, keys } =
-            enter(&arrival, login(&arrival, &mut read, &mut out, &mut software)).await?;
+            enter(&arrival, Box::pin(login(&arrival, &mut read, &mut out, &mut software))).await?;
         (Principal::User(name.clone()), arrival.shared.broker.access().login_ended(name, keys))
     } else {
         // The cluster does not know the users who have certificates.

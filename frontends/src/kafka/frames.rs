@@ -3,7 +3,7 @@
 //! Both work on any stream. So plain TCP keeps its vectored writes, and costs nothing for TLS.
 
 use std::collections::VecDeque;
-use std::future::ready;
+use std::future::{poll_fn, ready};
 use std::io::{self, IoSlice};
 use std::pin::pin;
 use std::time::Duration;
@@ -12,23 +12,20 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use futures_util::future::try_join;
 use tidelog_wire::kafka::frame_bytes;
-use tokio::io::{
-    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
-};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::connection::{Broken, End};
+use super::read_buffer::{KEPT_BYTES_MAX, ReadBuffer};
 use crate::budget::{RequestShare, ResponseBudget};
 use crate::native::NativeLimits;
 
-/// Size of the read buffer. Larger parts of a frame are read directly into the frame.
-const READ_BYTES: usize = 8 << 10;
 /// Answers are collected up to this size if they are ready at the same time.
 const COLLECTED_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(super) struct FrameReader<R> {
-    read: BufReader<R>,
+    read: ReadBuffer<R>,
     stall: Duration,
     /// The first bytes of the current frame, after [`FrameReader::peek`].
     peeked: Vec<u8>,
@@ -37,16 +34,16 @@ pub(super) struct FrameReader<R> {
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// The reader gives up if no byte arrives within a frame for `stall`.
     pub(super) fn new(read: R, stall: Duration) -> Self {
-        Self { read: BufReader::with_capacity(READ_BYTES, read), stall, peeked: Vec::new() }
+        Self { read: ReadBuffer::new(read), stall, peeked: Vec::new() }
     }
 
     pub(super) fn socket(&self) -> &R {
-        self.read.get_ref()
+        self.read.source()
     }
 
     /// Waits for the next frame. Returns `false` if the client has closed its side.
     pub(super) async fn is_next(&mut self) -> io::Result<bool> {
-        Ok(!self.read.fill_buf().await?.is_empty())
+        poll_fn(|context| self.read.poll_fill(context)).await
     }
 
     /// Reads the size of a frame. Fails above `bytes_max`, before memory is allocated for the frame.
@@ -160,9 +157,11 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     }
 
     pub(super) async fn flush(&mut self) -> Result<(), End> {
-        let collected = self.collected.split().freeze();
+        // `split` would keep the whole buffer for the next answers, which may never come.
+        let is_kept = self.collected.len() <= KEPT_BYTES_MAX;
+        let collected = if is_kept { self.collected.split() } else { std::mem::take(&mut self.collected) };
         if !collected.is_empty() {
-            self.send(Parts([collected].into())).await?;
+            self.send(Parts([collected.freeze()].into())).await?;
         }
         self.budgets.clear();
         Ok(())
@@ -227,22 +226,44 @@ impl Buf for Parts {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use tidelog_broker::{Broker, Effects, ResponseBudget as _, test_node};
+    use tidelog_wire::ids::NodeId;
+
     use super::*;
+    use crate::budget::{ConnectionBudget, TotalBudget};
+
+    const LIMITS: NativeLimits = NativeLimits {
+        connections: 1,
+        requests: 2,
+        bytes: 100,
+        all_answer_bytes: 100,
+        stall: Duration::from_secs(30),
+        hello: Duration::ZERO,
+        answer_bytes_per_second_min: 1,
+    };
+
+    #[tokio::test]
+    async fn a_collected_answer_keeps_its_budget_until_it_is_sent_and_leaves_no_buffer() {
+        let broker = Broker::new(NodeId(0), test_node::LIMITS, [].into(), Arc::default(), Effects::system());
+        let total = TotalBudget::new(&broker, "bytes", 2 * 5_000);
+        let [mut held, mut next] =
+            [(); 2].map(|()| ResponseBudget::new(ConnectionBudget::new(5_000, &total, None)));
+        held.grow(5_000).await;
+        let mut out = Outbox::new(tokio::io::sink(), LIMITS);
+        out.put(vec![Bytes::from(vec![0_u8; 5_000])], Some(held)).await.unwrap();
+        assert!(next.grow(1).now_or_never().is_none());
+        out.flush().await.unwrap();
+        assert!(next.grow(1).now_or_never().is_some());
+        assert!(!out.collected.try_reclaim(5_000));
+    }
 
     /// Regression: the next request of a client that did not read stood still, and kept its principal's turn.
     #[tokio::test(start_paused = true)]
     async fn the_next_request_continues_while_the_client_does_not_read() {
-        let limits = NativeLimits {
-            connections: 1,
-            requests: 2,
-            bytes: 100,
-            all_answer_bytes: 100,
-            stall: Duration::from_secs(30),
-            hello: Duration::ZERO,
-            answer_bytes_per_second_min: 1,
-        };
         let ((write, _client), mut has_ended) = (tokio::io::duplex(1), false);
-        let mut out = Outbox::new(write, limits);
+        let mut out = Outbox::new(write, LIMITS);
         out.put(vec![Bytes::from_static(b"an earlier answer")], None).await.unwrap();
         let next = tokio::task::yield_now().map(|()| has_ended = true);
         assert!(matches!(out.flush_unless_ready(next).await, Err(End::Broken(Broken::Stalled))));
