@@ -1,6 +1,7 @@
 //! Reads consecutive batches of a segment file with one call, and verifies each.
 //!
-//! The returned batches are slices of the bytes that were read.
+//! The returned batches are slices of the bytes that were read, or copies if they are only a small part of these. So they
+//! keep at most twice their size in memory, and a caller can budget by their lengths.
 //!
 //! Not here: where the frame of an offset begins.
 
@@ -59,11 +60,24 @@ pub(crate) fn read_batches(
     let left = narrow(positions.end.get().saturating_sub(positions.start.get()));
     let mut wanted = span.max_bytes.max(READ_BYTES_MIN).max(first_len);
     loop {
-        let bytes = file.read(positions.start, left.min(wanted))?;
-        let taken = take_batches(&Bytes::from(bytes), positions.start, tag, span);
+        let bytes = Bytes::from(file.read(positions.start, left.min(wanted))?);
+        let mut taken = take_batches(&bytes, positions.start, tag, span);
         match taken.longer {
             Some(longer) if taken.batches.is_empty() && longer > wanted => wanted = longer,
-            Some(_) | None => return Ok(taken),
+            Some(_) | None => {
+                copy_if_sparse(&mut taken.batches, bytes.len());
+                return Ok(taken);
+            }
+        }
+    }
+}
+
+/// Replaces slices of a read of `read_bytes` by copies, if they have less than half of it. That happens if a large batch
+/// that does not fit follows small ones.
+fn copy_if_sparse(batches: &mut [Bytes], read_bytes: usize) {
+    if read_bytes > READ_BYTES_MIN && batches.iter().map(Bytes::len).sum::<usize>() < read_bytes / 2 {
+        for batch in batches {
+            *batch = Bytes::copy_from_slice(batch);
         }
     }
 }
@@ -127,4 +141,20 @@ pub(crate) fn take_batches(bytes: &Bytes, position: Position, tag: LogTag, span:
         taken.position = Position(position.get().saturating_add(wide(at)));
     }
     taken
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a batch of 100 bytes kept a read of 1 MiB in memory, for each partition of a fetch.
+    #[test]
+    fn a_small_part_of_a_read_does_not_keep_the_rest() {
+        for (batch_bytes, is_freed) in [(100, true), (600 << 10, false)] {
+            let read = Bytes::from(vec![7_u8; 1 << 20]);
+            let mut batches = [read.slice(..batch_bytes)];
+            copy_if_sparse(&mut batches, read.len());
+            assert_eq!((read.is_unique(), batches[0].len()), (is_freed, batch_bytes));
+        }
+    }
 }
