@@ -24,7 +24,9 @@ use crate::commands::segment::arguments::Segment;
 use crate::commands::transaction::Transaction;
 use crate::doctor::Doctor;
 use crate::profiles::command::ProfileCommand;
-use crate::values::{Retention, Server, channel_name, channel_pattern, delimiter, setting, size, start};
+use crate::values::{
+    Retention, Server, channel_name, channel_pattern, delimiter, memory, setting, size, start,
+};
 
 /// tidelog: a durable, replicated stream log.
 ///
@@ -265,6 +267,10 @@ pub(crate) struct Up {
     /// `file:///DIRECTORY`. Credentials come from the environment.
     #[arg(long, value_name = "URL")]
     pub(crate) archive: Option<String>,
+    /// Memory of each node of a new cluster, such as 512MiB. Its budgets and its number of connections follow from it.
+    /// Default: three quarters of this machine's or container's memory.
+    #[arg(long, value_name = "SIZE", value_parser = memory)]
+    pub(crate) memory: Option<u64>,
 }
 
 #[derive(Debug, Args)]

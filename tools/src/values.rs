@@ -8,7 +8,7 @@ use clap::{Args, ValueHint};
 use tidelog_client::Start;
 use tidelog_operations::restore::Until;
 use tidelog_wire::ids::Offset;
-use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
+use tidelog_wire::limits::{CHANNEL_NAME_BYTES_MAX, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 
 use crate::times;
 
@@ -186,6 +186,18 @@ pub(crate) fn size(text: &str) -> Result<u64, &'static str> {
     bytes.ok_or("expected a number of bytes, such as 65536, 64KiB or 16MiB")
 }
 
+/// The memory of a node.
+pub(crate) fn memory(text: &str) -> Result<u64, String> {
+    let allowed = size(text).ok().filter(|bytes| (MEMORY_BYTES_MIN..=MEMORY_BYTES_MAX).contains(bytes));
+    allowed.ok_or_else(|| {
+        format!(
+            "expected {}MiB to {}GiB, such as 512MiB or 4GiB",
+            MEMORY_BYTES_MIN >> 20,
+            MEMORY_BYTES_MAX >> 30
+        )
+    })
+}
+
 /// A setting of a channel and its value. Nodes check both.
 pub(crate) fn setting(text: &str) -> Result<(String, String), &'static str> {
     let (name, value) = text
@@ -258,6 +270,12 @@ mod tests {
         assert_eq!(size("7"), Ok(7));
         assert!(size("99999999999GiB").is_err());
         assert!(size("1KB").is_err());
+    }
+
+    #[test]
+    fn too_little_memory_is_refused_before_a_cluster_is_created_with_it() {
+        assert_eq!(memory("256MiB"), Ok(256 << 20));
+        assert!(memory("255MiB").unwrap_err().contains("256MiB to"));
     }
 
     #[test]

@@ -31,8 +31,8 @@ pub(crate) async fn up(up: Up, output: &Output) -> Result<()> {
         let probed = progress::during("testing the archive", remote::probe(url, fastrand::u64(..))).await;
         probed.map_err(|source| CliError::StoreUnusable { source })?;
     }
-    let Up { nodes, base_port, groups, kafka_tls, archive, .. } = up;
-    let shape = Shape { nodes, base_port, groups, kafka_tls, archive, ..Shape::default() };
+    let Up { nodes, base_port, groups, kafka_tls, archive, memory, .. } = up;
+    let shape = Shape { nodes, base_port, groups, kafka_tls, archive, memory, ..Shape::default() };
     let starting = local::start(&up.local.dir, shape, &server, up.local.server.wait_seconds);
     let brought = progress::during("waiting until all nodes are ready", starting).await?;
     show_nodes(&brought.layout, &brought.started, output)

@@ -103,7 +103,7 @@ impl Contents {
         let settings = start.settings().ok();
         let name = format!("{folder}/config.toml");
         match (&settings, &start.config) {
-            (Some(Settings(keys)), _) => self.add(&name, toml::to_string(keys)),
+            (Some(Settings(keys, _)), _) => self.add(&name, toml::to_string(keys)),
             // A refused file may have any key, and so any secret. The report has its error.
             (None, Some(_)) => self.missing.push(format!("{name}: tidelogd has not accepted it")),
             (None, None) => self.missing.push(format!("{name}: give --config")),

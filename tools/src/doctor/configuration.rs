@@ -18,6 +18,8 @@ use crate::local::{self, Layout};
 const CONFIG: &str = "config.toml";
 /// The flag with which `tidelogd` only prints its settings.
 const CHECK: &str = "--check-config";
+/// How a line of that output begins that describes the limits of the node.
+const LIMITS: &str = "# limits: ";
 /// Flags that let a start format an empty data directory.
 const FORMATTING: [&str; 3] = ["--bootstrap", "--join", "--rejoin"];
 
@@ -158,13 +160,15 @@ pub(super) enum Transport {
     Tcp,
 }
 
-/// The keys of a configuration.
+/// The keys of a configuration, and the lines in which `tidelogd` describes the limits that follow from them.
 #[derive(Clone, Debug)]
-pub(super) struct Settings(pub(super) Table);
+pub(super) struct Settings(pub(super) Table, pub(super) Vec<String>);
 
 impl Settings {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        text.parse().map(Self).map_err(|error: toml::de::Error| error.message().to_owned())
+        let keys = text.parse::<Table>().map_err(|error| error.message().to_owned())?;
+        let limits = text.lines().filter_map(|line| line.strip_prefix(LIMITS));
+        Ok(Self(keys, limits.map(str::to_owned).collect()))
     }
 
     fn value(&self, key: &str) -> Option<&Value> {

@@ -86,6 +86,10 @@ fn check_configuration(start: &Start, report: &mut Report) -> Option<Settings> {
     let why = match start.settings() {
         Ok(settings) => {
             report.checked.push("configuration");
+            // A service may have another control group and another limit of open files.
+            report
+                .notes
+                .extend(settings.1.iter().map(|line| format!("limits of a node in this shell: {line}")));
             return Some(settings);
         }
         Err(Unknown::NotGiven) => "give --config FILE".to_owned(),

@@ -35,6 +35,8 @@ pub struct Shape {
     pub kafka_tls: bool,
     /// URL of the archive.
     pub archive: Option<String>,
+    /// Bytes of memory of each node; `None` uses the node's default.
+    pub memory: Option<u64>,
     /// Whether node i has an address of its own, `127.0.1.(i + 1)`. A proxy between the nodes needs that.
     pub has_own_hosts: bool,
 }
@@ -70,6 +72,9 @@ struct Facts {
     /// URL of the archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     archive: Option<String>,
+    /// Bytes of memory of each node, unless it is the node's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    memory: Option<u64>,
     /// Whether each node has an address of its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_own_hosts: bool,
@@ -183,6 +188,7 @@ impl Layout {
             checkpoint_seconds: shape.checkpoint_seconds,
             kafka_tls: shape.kafka_tls,
             archive: shape.archive,
+            memory: shape.memory,
             has_own_hosts: shape.has_own_hosts,
             formed: false,
             tidelogd: None,
@@ -278,11 +284,13 @@ impl Layout {
         let checkpoint = checkpoint.map(|seconds| format!("\n[checkpoint]\nseconds = {seconds}\n"));
         let kafka = kafka::section(host, self.facts.kafka_tls);
         let archive = self.facts.archive.as_ref().map(|url| format!("\n[archive]\nurl = {url:?}\n"));
+        let memory = self.facts.memory.map(|bytes| format!("\n[limits]\nmemory = {bytes}\n"));
         let text = format!(
-            "{CONFIG_HEAD} Every key: `tidelogd --print-config-reference`.\nhost = \"{host}\"\n{needed}{kafka}\n[raft]\ndata_groups = {}\n{}{}",
+            "{CONFIG_HEAD} Every key: `tidelogd --print-config-reference`.\nhost = \"{host}\"\n{needed}{kafka}\n[raft]\ndata_groups = {}\n{}{}{}",
             self.facts.groups,
             checkpoint.unwrap_or_default(),
-            archive.unwrap_or_default()
+            archive.unwrap_or_default(),
+            memory.unwrap_or_default()
         );
         files::replace(&path, &text, Access::Public)
     }
@@ -319,6 +327,10 @@ impl Layout {
         if shape.archive.is_some() && shape.archive != self.facts.archive {
             let found = self.facts.archive.clone().unwrap_or_else(|| "off".to_owned());
             return differs("archive", found, shape.archive.clone().unwrap_or_default());
+        }
+        if let Some(memory) = shape.memory.filter(|memory| Some(*memory) != self.facts.memory) {
+            let found = self.facts.memory.map_or_else(|| "unset".to_owned(), |bytes| bytes.to_string());
+            return differs("memory", found, memory.to_string());
         }
         let nodes = u64::try_from(self.facts.nodes.len()).unwrap_or(u64::MAX);
         asked("nodes", nodes, shape.nodes)?;
