@@ -223,7 +223,8 @@ mod tests {
         let mut unread: Vec<_> = (0..100).map_while(|_| response(&total, "eve", MIB)).collect();
         assert_eq!(unread.len(), 6);
         assert!(response(&total, "bob", MIB).is_some());
-        assert!(response(&total, "bob", 12 * MIB).is_none());
+        let mut refused = response(&total, "bob", 0).unwrap();
+        assert!(refused.grow(12 * MIB).now_or_never().is_none());
         assert_eq!(total.first.used(), 6 << 20, "a refused response keeps nothing");
 
         let mut sent = unread.remove(0).attach_to(Bytes::from_static(b"a batch"));

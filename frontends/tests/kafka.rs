@@ -10,6 +10,7 @@ mod cluster;
 mod isolation;
 mod kafka_client;
 mod management;
+mod memory;
 mod producers;
 mod quotas;
 mod refusals;

@@ -76,6 +76,7 @@ fn long(seed: NonZeroU32) -> Vec<Step> {
         Step::task("transaction-speed").needs(PYTHON),
         Step::task("request-cost").needs(&[debian::PYTHON, debian::VALGRIND]),
         Step::task("quotas").needs(JAVA),
+        Step::task("memory").needs(PYTHON),
         Step::task("monitoring-cost").needs(PYTHON),
         Step::task("catch-up"),
         Step::task("after-kill"),

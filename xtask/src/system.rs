@@ -71,6 +71,7 @@ pub(crate) const TASKS: &[Task] = &[
     task("transaction-speed", Kind::Measurement, "transactions/test_speed.py", "measure what transactions cost"),
     task("request-cost", Kind::Measurement, "kafka/test_request_cost.py", "count instructions, allocations and system calls"),
     task("quotas", Kind::Measurement, "kafka/test_quotas.py", "check that quotas hold within 10 %"),
+    task("memory", Kind::Measurement, "kafka/test_memory.py", "hold 10,000 connections and 60 consumers in 512 MiB"),
     task("monitoring-cost", Kind::Measurement, "monitoring/test_cost.py", "watch 10,000 partitions"),
     task("package-check", Kind::Packages, "package", "install and run the packages and the image"),
     task("release-sample", Kind::Module, "release.sample", "record a release: its data, and checksums of golden files"),
