@@ -84,6 +84,8 @@ serviceAccount:
   # For example the role that may write the archive.
   annotations: {}
 
+# A node sizes its budgets for three quarters of `limits.memory` here, or else of the machine. It does not see the request.
+# For another amount, add the key `limits.memory` to `settings`.
 resources:
   requests: { cpu: "1", memory: 2Gi }
 
