@@ -1,7 +1,7 @@
 """Checks that a node stays within `limits.memory` with many idle connections, and with consumers that catch up.
 
-A node with 512 MiB gets 10,000 Kafka connections, which are idle after one request. Then 60 consumers of librdkafka, with
-its default fetch sizes, each read a quarter of a backlog of 2 GiB. The test fails if
+A node with 512 MiB gets 10,000 Kafka connections, which are idle after one request. Then 60 consumers of librdkafka,
+with its default fetch sizes, each read a quarter of a backlog of 2 GiB. The test fails if
 
 - the peak of the node's resident set reaches the setting;
 - an idle connection takes more than its allowance in `docs/reference/limits.md`;
