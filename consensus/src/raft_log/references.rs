@@ -35,9 +35,11 @@ const CONTEXT: [u8; 4] = [1, 0, 255, 0];
 /// Length of an encoded [`BatchPlace`].
 const PLACE_BYTES: usize = 32;
 /// Most bytes that [`store_batches`] writes: several times what a group applies between two checkpoints by default.
-const STORED_BYTES_MAX: u64 = 256 << 20;
+pub const STORED_BYTES_MAX: u64 = 256 << 20;
 
-pub(super) fn is_reference(entry: &Entry) -> bool {
+/// Whether a stored entry has its batch in a segment.
+#[must_use]
+pub fn is_reference(entry: &Entry) -> bool {
     entry.context == CONTEXT.as_slice() && entry.get_entry_type() == EntryType::EntryNormal
 }
 
@@ -142,6 +144,41 @@ pub fn store_batches(
     }
 }
 
+/// The whole entry for a stored one. The batch of a reference is read from the segments in `data_dir`. Those of any
+/// replica will do, because the reference has the CRC of the batch.
+///
+/// # Errors
+/// [`RaftLogError::Damaged`] if the batch is missing or does not verify, [`RaftLogError::Io`] if the disk refuses.
+pub fn resolve(
+    storage: &dyn Storage,
+    data_dir: &Path,
+    group: GroupId,
+    entry: Entry,
+) -> Result<Entry, RaftLogError> {
+    if !is_reference(&entry) {
+        return Ok(entry);
+    }
+    let damaged = |path, found: String| RaftLogError::Damaged {
+        path,
+        place: format!("the batch of group {group}, entry {}", entry.index),
+        expected: "the batch that the raft log refers to".to_owned(),
+        found,
+    };
+    let Some((place, prefix, context)) = decode(&entry.data) else {
+        return Err(damaged(data_dir.to_path_buf(), format!("a reference of {} bytes", entry.data.len())));
+    };
+    let path = place.path(data_dir);
+    let data = match place.read(storage, data_dir, prefix) {
+        Ok(batch) => Bytes::from(batch),
+        Err(error) if is_gone(&error) || error.kind() == ErrorKind::UnexpectedEof => {
+            return Err(damaged(path, error.to_string()));
+        }
+        Err(source) => return Err(RaftLogError::Io { path, action: "read a batch", source }),
+    };
+    AnyBatch::parse(data.clone(), BatchLimits::CAP).map_err(|error| damaged(path, error.to_string()))?;
+    Ok(Entry { context: Bytes::copy_from_slice(context), data, ..entry.clone() })
+}
+
 /// A raft log that returns whole entries for its references.
 #[derive(Debug)]
 pub struct Resolved {
@@ -155,31 +192,6 @@ impl Resolved {
     #[must_use]
     pub fn new(stored: Arc<dyn RaftLog>, storage: Arc<dyn Storage>, data_dir: &Path) -> Self {
         Self { stored, storage, data_dir: data_dir.to_path_buf() }
-    }
-
-    fn resolve(&self, group: GroupId, entry: Entry) -> Result<Entry, RaftLogError> {
-        if !is_reference(&entry) {
-            return Ok(entry);
-        }
-        let damaged = |path, found: String| RaftLogError::Damaged {
-            path,
-            place: format!("the batch of group {group}, entry {}", entry.index),
-            expected: "the batch that the raft log refers to".to_owned(),
-            found,
-        };
-        let Some((place, prefix, context)) = decode(&entry.data) else {
-            return Err(damaged(self.data_dir.clone(), format!("a reference of {} bytes", entry.data.len())));
-        };
-        let path = place.path(&self.data_dir);
-        let data = match place.read(self.storage.as_ref(), &self.data_dir, prefix) {
-            Ok(batch) => Bytes::from(batch),
-            Err(error) if is_gone(&error) || error.kind() == ErrorKind::UnexpectedEof => {
-                return Err(damaged(path, error.to_string()));
-            }
-            Err(source) => return Err(RaftLogError::Io { path, action: "read a batch", source }),
-        };
-        AnyBatch::parse(data.clone(), BatchLimits::CAP).map_err(|error| damaged(path, error.to_string()))?;
-        Ok(Entry { context: Bytes::copy_from_slice(context), data, ..entry.clone() })
     }
 }
 
@@ -209,7 +221,7 @@ impl RaftLog for Resolved {
         let stored = self.stored.entries(group, low, high, bytes_max)?;
         let (mut entries, mut bytes) = (Vec::with_capacity(stored.len()), 0_u64);
         for entry in stored {
-            let entry = self.resolve(group, entry)?;
+            let entry = resolve(self.storage.as_ref(), &self.data_dir, group, entry)?;
             bytes = bytes.saturating_add(wide(entry.data.len()));
             if bytes > bytes_max && !entries.is_empty() {
                 break;

@@ -13,6 +13,7 @@
 //! each read of a group first opens the file `group-GROUP-REPLICA` beside the log. Normally there is
 //! none. If there is one, the data counts as damaged until the log belongs to another replica.
 //! The file `entries-GROUP-REPLICA` lists single damaged entries, each as a little-endian index of 8 bytes.
+//! A write that replaces an entry removes it from that list.
 //! The file `spare` stands for the space that raft-engine allocates in advance. Writes to a full disk use it up.
 //!
 //! Deterministic: the same calls on the same disk give the same bytes.
@@ -169,9 +170,26 @@ impl SimLog {
 
     /// The indexes of the entries that the simulator has damaged.
     fn damaged_entries(&self, group: GroupId, held: &Held) -> Vec<u64> {
-        let marks = parent(&self.path).join(format!("entries-{group}-{}", held.replica.unwrap_or_default()));
-        let bytes = read_whole(self.storage.as_ref(), &marks, FILE_BYTES_MAX).unwrap_or_default();
+        let bytes =
+            read_whole(self.storage.as_ref(), &self.marks(group, held), FILE_BYTES_MAX).unwrap_or_default();
         bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect()
+    }
+
+    fn marks(&self, group: GroupId, held: &Held) -> PathBuf {
+        parent(&self.path).join(format!("entries-{group}-{}", held.replica.unwrap_or_default()))
+    }
+
+    /// Ends the damage of the entries from `first` on. No entry has the index 0.
+    fn heal(&self, group: GroupId, held: &Held, first: u64) -> io::Result<()> {
+        let damaged = self.damaged_entries(group, held);
+        if damaged.iter().all(|index| *index < first) {
+            return Ok(());
+        }
+        let left = damaged.into_iter().map(|index| if index < first { index } else { 0 });
+        let bytes: Vec<u8> = left.flat_map(u64::to_le_bytes).collect();
+        let file = self.storage.open(&self.marks(group, held), OpenMode::ReadWrite)?;
+        file.write_at(Position::ZERO, &[&bytes])?;
+        file.sync()
     }
 
     fn damaged_entry(&self, group: GroupId, index: u64) -> RaftLogError {
@@ -323,7 +341,7 @@ impl RaftLog for SimLog {
     fn write(&self, writes: &[GroupWrite], sync: bool) -> Result<(), RaftLogError> {
         let mut state = self.locked();
         let mut spans = BTreeMap::new();
-        let mut changes = Vec::new();
+        let (mut changes, mut replaced) = (Vec::new(), Vec::new());
         for write in writes {
             let held = match spans.get(&write.group) {
                 _ if write.clear => None,
@@ -332,8 +350,17 @@ impl RaftLog for SimLog {
             };
             spans.insert(write.group, span_after(write.group, held, &write.entries)?);
             changes.extend(changes_of(write));
+            let first = write.entries.first().map(|entry| entry.index);
+            let first = first.filter(|first| held.is_some_and(|held| *first <= held.last.get()));
+            replaced.extend(write.clear.then_some(1).or(first).map(|first| (write.group, first)));
         }
-        self.append(&mut state, changes, sync)
+        self.append(&mut state, changes, sync)?;
+        for (group, first) in replaced {
+            if let Some(Err(error)) = state.groups.get(&group).map(|held| self.heal(group, held, first)) {
+                tracing::warn!(%group, %error, "replaced entries stay damaged");
+            }
+        }
+        Ok(())
     }
 
     fn load(&self, group: GroupId) -> Result<GroupLog, RaftLogError> {
