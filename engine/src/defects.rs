@@ -247,6 +247,10 @@ defects! {
     WriteAheadOfAnything,
     /// A repair replaces files that the raft log refers to.
     RepairOverReferences,
+    /// Any entry with the same index replaces a damaged one.
+    RepairByIndexAlone,
+    /// A start opens the logs of a replica whose entries are not repaired yet.
+    OpenLogsBeforeRepair,
     /// A checkpoint omits the waiting records of a queue.
     CheckpointWithoutWaiting,
     /// Apply takes a change of a queue that was decided for another state.

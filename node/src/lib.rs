@@ -14,6 +14,7 @@
 //! | [`runtime`] | start, threads, membership, snapshots, and the handle |
 //! | `maintenance` | retention, compaction, archiving and scrubs |
 //! | [`placement`] | pure rules: where replicas and leaders should be, and when a node is ready |
+//! | `entry_repair` | rules: which copies from other replicas repair damaged raft entries |
 //! | [`unsafe_recovery`] | continues from the files of a stopped node after a loss |
 //! | [`downgrade`] | refuses a data directory that a newer release has taken over |
 //! | [`metrics`] | the metrics of a node below its broker |
@@ -22,6 +23,7 @@
 //! (`tidelog-broker`).
 
 pub mod downgrade;
+mod entry_repair;
 mod maintenance;
 pub mod metrics;
 mod mutex;

@@ -29,6 +29,10 @@ metrics! {
         raft_log_writes: Counter = "tidelog_raft_log_writes_total",
         /// Bytes of batches that were written only into a segment, and not into the raft log.
         written_once_bytes: Counter = "tidelog_written_once_bytes_total",
+        /// Damaged raft entries that this node replaced by copies from other nodes.
+        repaired_entries: Counter = "tidelog_raft_entries_repaired_total",
+        /// Uncommitted raft entries that this node discarded, because the first of them was damaged.
+        discarded_entries: Counter = "tidelog_raft_entries_discarded_total",
         /// Bytes written to the disk, by `kind`: `raft_log`, its `rewrites`, appends to `segments`, and `checkpoints`.
         written_bytes: Counters = "tidelog_disk_written_bytes_total",
         /// Rejected messages from other nodes.

@@ -124,6 +124,12 @@ pub enum HaltReason {
          there is none, see `tidelog cluster recover`"
     )]
     LogUnreadable { group: GroupId, low: RaftIndex, message: String },
+    /// Entries after the checkpoint are damaged. The replica has lost nothing that other replicas cannot supply.
+    #[error(
+        "E1298 group {group}: entry {index} of the raft log is damaged: {message}; the replica is halted \
+         until another node supplies its damaged entries: start all nodes of the group, and check the disk"
+    )]
+    AwaitsRepair { group: GroupId, index: RaftIndex, message: String },
     /// The installation of a snapshot was started and must be finished first.
     #[error(
         "E1227 group {group}: the installation of the snapshot at entry {index} is not finished; the \
@@ -189,9 +195,12 @@ impl HaltReason {
             | Self::LogUnreadable { .. }
             | Self::OthersLog { .. }
             | Self::BadMembers { .. } => true,
-            // An unfinished installation is retried. An operator must choose between two committed
-            // histories.
-            Self::InstallUnfinished { .. } | Self::CommittedConflict { .. } | Self::Retired => false,
+            // An unfinished installation and a repair are retried. An operator must choose between two
+            // committed histories.
+            Self::InstallUnfinished { .. }
+            | Self::AwaitsRepair { .. }
+            | Self::CommittedConflict { .. }
+            | Self::Retired => false,
             Self::Outside { remedy, .. } => matches!(remedy, Remedy::Replace),
         }
     }

@@ -164,12 +164,11 @@ impl ReplicaStore {
         let unreadable =
             |message| HaltReason::LogUnreadable { group: self.group, low: RaftIndex(low), message };
         let entries = found.map_err(|error| match *error {
-            // The disk may accept the read later, and nothing is lost.
-            RaftLogError::Io { .. } => {
+            // The disk may accept the read later. A restart finds all damage, and decides about its repair.
+            RaftLogError::Io { .. } | RaftLogError::Damaged { .. } => {
                 HaltReason::Outside { group: self.group, remedy: Remedy::Restart, message: error.to_string() }
             }
             RaftLogError::Full { .. }
-            | RaftLogError::Damaged { .. }
             | RaftLogError::Compacted { .. }
             | RaftLogError::Missing { .. }
             | RaftLogError::Gap { .. } => unreadable(error.to_string()),

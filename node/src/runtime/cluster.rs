@@ -9,6 +9,7 @@
 //! | `retirement` | stops a directory that the cluster has retired |
 //! | `membership` | brings replicas and members of groups closer to the catalogue's intent |
 //! | `lost_replicas` | shows what replicas that have lost state still have, and requests their replacement |
+//! | `entry_repairs` | asks other nodes for the damaged raft entries of replicas |
 //! | `question` | the format of requests to other nodes |
 //! | `meta_requests` | requests to the leader of the meta group, and its answers |
 //! | `confirmation` | confirms that the catalogue is current, or finds that the node is cut off |
@@ -23,6 +24,7 @@
 
 pub(super) mod cluster_time;
 pub(super) mod confirmation;
+mod entry_repairs;
 mod founding_rounds;
 pub(super) mod lost_replicas;
 pub(super) mod member_state;

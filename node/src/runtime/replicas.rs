@@ -11,7 +11,7 @@
 //! **Restart.** A replica that a disk error has halted restarts as it would with the node: a
 //! started installation of a snapshot is finished, the logs are recovered, and the entries after
 //! the checkpoint are applied again. If the replica has lost segments, it first gets them from
-//! another node.
+//! another node. If entries after its checkpoint are damaged, it stays halted until they are repaired.
 //!
 //! **Removal.** The caller has checked that the group no longer needs the replica. It is stopped,
 //! and its state machine is closed. Then its checkpoints, its logs and its raft log are removed, in
@@ -22,6 +22,7 @@
 //! | `beginning` | with which data a replica starts |
 //! | `resuming` | when a halted replica restarts |
 //! | `repair` | when a damaged replica is repaired |
+//! | `damaged_entries` | rewrites a raft log with damaged entries |
 //! | `scrubbing` | finds all damage in a damaged log |
 //! | `error` | why an operation failed, and whether a restart can help |
 //!
@@ -29,6 +30,7 @@
 //! (`super::cluster::membership`).
 
 pub(super) mod beginning;
+mod damaged_entries;
 pub(super) mod error;
 pub(super) mod repair;
 pub(super) mod resuming;
@@ -130,6 +132,11 @@ impl Replicas {
 
     async fn run(&self, start: ReplicaStart) -> Result<(), ReplicaError> {
         let (group, replica, blank) = (start.group, start.replica, start.is_blank());
+        if let Some(halted) = self.closed_status(&start).await? {
+            self.published.publish([halted]);
+            return Ok(());
+        }
+        self.store_batches(group, &start.log, start.checkpoint.applied.index).await?;
         if !blank {
             self.ask_apply(|done| ApplyInput::Open(group, done)).await??;
         }
@@ -158,11 +165,7 @@ impl Replicas {
         self.snapshots.run(move |snapshots| async move { snapshots.finish(group) }).await?;
         let held = self.held(group, replica).await?;
         match held.log.replica {
-            Some(named) if named == replica => {
-                let start = held.start_of(group, replica);
-                self.store_batches(group, &start.log, start.checkpoint.applied.index).await?;
-                self.run(start).await
-            }
+            Some(named) if named == replica => self.run(held.start_of(group, replica)).await,
             found => Err(ReplicaError::OtherReplica { group, expected: replica, found }),
         }
     }
@@ -188,6 +191,8 @@ impl Replicas {
             if held.log.replica != Some(replica)
                 || held.log.install.is_some()
                 || !held.continues_from(staged.snapshot)
+                // The raft log may refer to frames before that entry, and cannot store them yet.
+                || held.log.damaged.as_ref().is_some_and(|(index, _)| *index > staged.snapshot.index)
                 || !self.store_batches(group, &held.log, staged.snapshot.index).await?
             {
                 let last = held.log.span.map_or(RaftIndex::ZERO, |span| span.last);

@@ -139,8 +139,29 @@ async fn a_follower_gets_a_snapshot_instead_of_damaged_entries() {
     assert_eq!(cluster.voters_are(&ALL).await, before);
 }
 
-/// Node 0 is down while the others acknowledge records. They are killed, and an entry that no checkpoint
-/// covers is damaged on both. All nodes run again, and the two replicas are halted.
+/// All replicas halted, although two of them had each entry intact.
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_with_different_damaged_entries_repair_each_other() {
+    let mut cluster = Cluster::bootstrap(3).await;
+    let log = cluster.create_channel("flights", 1).await;
+    let before = cluster.voters_are(&ALL).await;
+    fill(&cluster, log, &ALL).await;
+    for node in ALL {
+        cluster.kill(node).await;
+    }
+    for node in ALL {
+        cluster.damage_entry(node, &text(2 + 3 * node));
+    }
+    for node in ALL {
+        cluster.start(node).await;
+    }
+    commits(&cluster, log, &ALL).await;
+    assert_eq!(cluster.voters_are(&ALL).await, before);
+    cluster.has_event("repaired the raft log").await;
+}
+
+/// Node 0 is down while the others acknowledge records. They are killed, and the same entry after the checkpoint
+/// is damaged on both. All nodes run again, and the two replicas have given up their repair.
 async fn two_halted_replicas_have_more() -> (Cluster, LogId, GroupId) {
     let mut cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
@@ -150,7 +171,7 @@ async fn two_halted_replicas_have_more() -> (Cluster, LogId, GroupId) {
     fill(&cluster, log, &[1, 2]).await;
     for node in [1, 2] {
         cluster.kill(node).await;
-        cluster.damage_entry(node, &text(2 * node));
+        cluster.damage_entry(node, &text(2));
     }
     for node in ALL {
         cluster.start(node).await;
@@ -158,8 +179,10 @@ async fn two_halted_replicas_have_more() -> (Cluster, LogId, GroupId) {
     for node in [1, 2] {
         // Only the segments have the entries after the damaged one.
         let shows_more = || {
-            let own = cluster.node(node).status(group).unwrap();
-            own.role == Role::Halted && own.durable.index >= RaftIndex(opened.get() + 12)
+            let own = cluster.node(node).status(group);
+            own.is_some_and(|own| {
+                own.role == Role::Halted && own.durable.index >= RaftIndex(opened.get() + 12)
+            })
         };
         cluster.until("the halted replica shows its records", shows_more).await;
     }

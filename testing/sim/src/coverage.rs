@@ -53,6 +53,8 @@ counted! {
     LongCut "fault.long_cut" "Links were cut for longer than a confirmation is valid.",
     RaftLogDamaged "operator.raft_log_damaged" "The raft log of one replica was damaged.",
     EntriesDamaged "fault.entries_damaged_together" "Entries that checkpoints cover were damaged on several nodes at once.",
+    UncoveredEntriesDamaged "fault.uncovered_entries_damaged" "Entries after the checkpoints were damaged on several nodes at once.",
+    EntriesRepaired "raft_log.entries_repaired" "A node replaced damaged entries by copies from other nodes.",
     EntriesScrubbed "scrub.damaged_entries_found" "A scrub has found damaged entries.",
     StartDamaged "start.covered_damage" "A replica started although entries in its checkpoint were damaged.",
     MajorityDamaged "fault.majority_damaged" "A majority of a group lost its raft logs at once.",

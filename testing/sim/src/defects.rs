@@ -73,6 +73,7 @@ pub const fn catcher(defect: Defect) -> Catcher {
         DeleteUnusedJobs => Test("testing/sim/tests/nodes/queues.rs"),
         ForgetFetch | KeepCancelledFetch => Test("testing/sim/tests/nodes/staging.rs"),
         RepairOverReferences => Test("testing/sim/tests/nodes/write_once.rs"),
+        RepairByIndexAlone | OpenLogsBeforeRepair => Test("testing/sim/tests/nodes/entry_repair.rs"),
     }
 }
 

@@ -419,6 +419,7 @@ impl Settings {
         let seed = self.seed;
         self.with_limits()
             .focused(Chance::new(seed).fork(2))
+            .with_damaged_entries(Chance::new(seed).fork(61))
             .with_backups(Chance::new(seed).fork(572))
             .with_queues(Chance::new(seed).fork(132))
             .with_zones(Chance::new(seed).fork(7))
@@ -446,10 +447,11 @@ impl Settings {
         self
     }
 
-    /// A third of the runs writes some batches only once, or all of them.
+    /// A third of the runs writes some batches only once, or all of them. So do most runs that damage entries.
     fn with_write_ahead(self, mut chance: Chance) -> Self {
         let bytes = if chance.one_in(2) { 1 } else { chance.between(200, 600) };
-        Self { write_ahead_bytes: chance.one_in(3).then_some(bytes), ..self }
+        let is_on = chance.one_in(3) || self.focus == Some(Focus::DamagedEntries) && chance.one_in(2);
+        Self { write_ahead_bytes: is_on.then_some(bytes), ..self }
     }
 
     /// A quarter of the runs without a focus has zones.

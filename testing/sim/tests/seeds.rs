@@ -59,6 +59,11 @@ fn transactions_of_a_run_with_faults_are_atomic() {
 }
 
 #[test]
+fn groups_of_a_run_with_damaged_entries_heal() {
+    play_until(Focus::DamagedEntries, &[Seen::UncoveredEntriesDamaged, Seen::EntriesRepaired]);
+}
+
+#[test]
 #[expect(clippy::disallowed_methods, reason = "reads the sources of tests")]
 fn each_defect_that_no_search_covers_is_in_its_test() {
     for defect in Defect::ALL {

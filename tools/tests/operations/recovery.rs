@@ -177,6 +177,10 @@ fn the_command_refuses_if_halted_replicas_have_more_and_continues_with_their_rec
     }
     let start_all = || output(&mut cluster.command(&["up", "--dir", cluster.text(), "--wait-seconds", "1"]));
     start_all();
+    cluster.wait_for(&["health"], "both replicas have given up their repair", |status| {
+        let shown = status.to_string();
+        shown.contains("E1226") && !shown.contains("E1298")
+    });
 
     let recover = |node: u64, what: &str, condition: fn(&Value) -> bool| {
         cluster.kill(node);

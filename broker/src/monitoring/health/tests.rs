@@ -191,6 +191,19 @@ fn the_only_node_is_not_said_to_refuse_clients_while_its_apply_hangs() {
     assert_eq!(health.level, Level::Unavailable);
 }
 
+/// A restart of the node would only delay the repair.
+#[test]
+fn a_replica_that_waits_for_its_damaged_entries_needs_no_operator() {
+    let mut world = World::new(None);
+    world.node(2).replicas[0].halted = Some("E1298 group 0: entry 7 of the raft log is damaged".to_owned());
+    let findings = world.judge().0.findings;
+    let halted = findings.iter().find(|finding| finding.kind == FindingKind::ReplicaHalted).unwrap();
+    assert!(
+        matches!(&halted.next, NextStep::Wait { until } if until.contains("damaged entries")),
+        "{halted:?}"
+    );
+}
+
 /// Regression: a node with the only replica of a partition joined with an empty disk, and all tools said "ready".
 #[test]
 fn the_lost_disk_of_an_only_replica_is_a_loss_and_names_its_partitions() {

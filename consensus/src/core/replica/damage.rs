@@ -7,7 +7,8 @@
 //!
 //! The older checkpoint may not be usable afterwards, until the next checkpoint replaces it.
 //!
-//! Not here: damaged entries that are not applied. Reading them halts the replica (`crate::core::store`).
+//! Not here: damaged entries that are not applied. Reading them halts the replica (`crate::core::store`), and the
+//! node repairs them from other replicas.
 
 use raft::eraftpb::HardState;
 use tidelog_wire::ids::RaftIndex;

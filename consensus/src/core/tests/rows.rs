@@ -64,6 +64,7 @@ fn decided_by(name: &str, mut cluster: Cluster) {
         HaltReason::OthersLog { .. } => StartAction::KeepApart,
         other @ (HaltReason::LeaderKnowsMore { .. }
         | HaltReason::CommittedConflict { .. }
+        | HaltReason::AwaitsRepair { .. }
         | HaltReason::Retired
         | HaltReason::BadMembers { .. }
         | HaltReason::Outside { .. }) => panic!("{other}"),

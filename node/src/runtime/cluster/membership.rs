@@ -6,7 +6,7 @@
 //! 2. It starts the replicas that this node should have, and stops others.
 //! 3. It restarts replicas that a disk error has halted (`crate::runtime::replicas::resuming`),
 //!    requests a replacement for those that have lost state (`super::lost_replicas`), and repairs
-//!    damaged segments (`crate::runtime::replicas::repair`).
+//!    damaged segments (`crate::runtime::replicas::repair`) and entries (`super::entry_repairs`).
 //! 4. For each group that this node leads, it takes the next step. If its disk is full
 //!    (`crate::runtime::full_disks`), it transfers the leadership. Otherwise it changes members or
 //!    sends a report. At last it transfers the leadership to the preferred leader, once that node has
@@ -34,6 +34,7 @@ use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, RaftIndex, ReplicaId};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
+use super::entry_repairs::EntryRepairs;
 use super::lost_replicas::LostReplicas;
 use super::meta_requests::ask_leader;
 use super::question::Question;
@@ -94,6 +95,7 @@ pub(in crate::runtime) struct State {
     stopped: Stopped,
     lost: LostReplicas,
     repairs: Repairs,
+    entry_repairs: EntryRepairs,
 }
 
 /// A step that this node has taken.
@@ -152,6 +154,7 @@ impl Membership {
         }
         self.change_replicas().await;
         self.resume_stopped().await;
+        self.state.entry_repairs.start_due(&self.node, &self.replicas);
         self.state.lost.replace(&self.node, &catalogue, &statuses);
         let (now, readers) = (self.node.clock().now(), &self.node.shared.readers);
         self.state.repairs.start_due(

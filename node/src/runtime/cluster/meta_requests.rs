@@ -291,6 +291,8 @@ impl AskSource for Answers {
                 {
                     return Ok(Bytes::new());
                 }
+                Question::Copies(_) if !peer.member => return Ok(Bytes::new()),
+                Question::Copies(request) => return Ok(node.answer_copies(request).await),
                 Question::CatalogueIndex => return Ok(or_empty(node.own_catalogue_index().await)),
                 Question::View(groups) => return Ok(node.view_for(peer.hello.node, groups).to_bytes()),
                 Question::Broker(request) => return Ok(node.answer_broker(request.0).await),

@@ -19,6 +19,7 @@ use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::member_state::{BrokerService, LISTED_MAX};
+use crate::entry_repair::copies::CopyRequest;
 use crate::mutex::locked;
 use crate::runtime::handle::NodeHandle;
 
@@ -80,6 +81,9 @@ encode_enum! {
         14 = IsRetired,
         /// Which groups have records that you cannot read? The answer is a set of groups.
         17 = DamagedGroups,
+        /// Send copies of these raft entries. The answer is `Copies`, or empty if the disk refuses a read. Release 0.1
+        /// does not know this question.
+        18 = Copies(request: CopyRequest),
     }
 }
 

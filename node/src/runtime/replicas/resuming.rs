@@ -9,6 +9,7 @@
 //! A restart cannot help in these cases:
 //! - The replica may have lost votes or entries. It is replaced
 //!   (`crate::runtime::cluster::membership`).
+//! - It waits for copies of its damaged entries (`crate::entry_repair`).
 //! - Two committed histories differ. An operator must decide.
 //! - A sync has failed. That ends the process.
 //!
@@ -97,6 +98,7 @@ fn is_transient(reason: &HaltReason) -> bool {
         | HaltReason::HardStateMismatch { .. }
         | HaltReason::LeaderKnowsMore { .. }
         | HaltReason::LogUnreadable { .. }
+        | HaltReason::AwaitsRepair { .. }
         | HaltReason::OthersLog { .. }
         | HaltReason::Retired
         | HaltReason::BadMembers { .. } => false,

@@ -4,7 +4,7 @@
 //! The raft log shows which replicas there are. It names this node's replica of each group, in the
 //! batch that cleared the data of the previous one. So there are four cases for a group:
 //! - **The raft log names a replica that is a member in the checkpoint.** The replica continues,
-//!   unless the core finds evidence of a loss.
+//!   unless the core finds evidence of a loss. Damaged entries are repaired first (`crate::entry_repair`).
 //! - **The raft log names a replica that is not in the checkpoint.** The replica is blank and gets
 //!   a snapshot, which can reuse existing files. If it is an initial member of the group and a
 //!   crash prevented its first checkpoint, it writes that checkpoint now.
@@ -47,6 +47,7 @@ use tidelog_state::machine::{Catalogue, Machines};
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, ReplicaId, Term};
 
 use super::{directory, raft_log};
+use crate::entry_repair::{awaits_repair, closed_status};
 use crate::runtime::cluster::retirement;
 use crate::runtime::config::{NodeConfig, Start, StartError};
 use crate::runtime::founding::{self, Founding, Stage};
@@ -94,6 +95,8 @@ pub(super) enum GroupStart {
     Replica(Box<ReplicaStart>),
     /// A replica that must not run, and the reason. The cluster can replace it.
     Lost(ReplicaId, HaltReason),
+    /// A replica with damaged entries, whose logs stay closed.
+    Damaged(Box<GroupStatus>),
     /// A replica that the raft log no longer names. Votes and entries of the other replicas may be
     /// lost too, so no replica of this directory may run.
     Forgotten(ReplicaId, String),
@@ -121,6 +124,7 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
         match disk.find(&mut machines, *group) {
             GroupStart::Replica(start) => starts.push(*start),
             GroupStart::Lost(replica, reason) => absent.push(GroupStatus::halted(*group, replica, reason)),
+            GroupStart::Damaged(status) => absent.push(*status),
             GroupStart::Forgotten(replica, message) => {
                 loss.get_or_insert_with(|| message.clone());
                 absent.push(lost_status(*group, replica, message));
@@ -131,12 +135,11 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
     }
     votes.record(&votes_behind(&starts))?;
     if let Some(why) = &loss {
-        let others = std::mem::take(&mut starts).into_iter();
-        absent.extend(others.map(|start| lost_status(start.group, start.replica, why.clone())));
+        halt_all(&mut starts, &mut absent, |group, replica| lost_status(group, replica, why.clone()));
     }
     if retirement::is_noted(&engine)? {
-        let all = std::mem::take(&mut starts).into_iter();
-        absent.extend(all.map(|start| GroupStatus::halted(start.group, start.replica, HaltReason::Retired)));
+        let retired = |group, replica| GroupStatus::halted(group, replica, HaltReason::Retired);
+        halt_all(&mut starts, &mut absent, retired);
     }
     notes.extend(engine.report().notes());
     engine.keep_report();
@@ -157,6 +160,18 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
     }
     let found = found.votes;
     Ok(Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes, founding })
+}
+
+/// Halts the replicas that would start, now or after their repair.
+fn halt_all(
+    starts: &mut Vec<ReplicaStart>,
+    absent: &mut Vec<GroupStatus>,
+    halted: impl Fn(GroupId, ReplicaId) -> GroupStatus,
+) {
+    for status in absent.iter_mut().filter(|status| awaits_repair(status)) {
+        *status = halted(status.group, status.replica);
+    }
+    absent.extend(starts.drain(..).map(|start| halted(start.group, start.replica)));
 }
 
 /// Writes what a node of a new cluster needs before its replicas start.
@@ -357,15 +372,25 @@ impl Disk<'_> {
             // then.
             return GroupStart::Nothing;
         }
-        if let Err(error) = store_batches(self.raft_log, group, &start.log, start.checkpoint.applied.index) {
-            return GroupStart::Lost(replica, halted(group, &error.into(), ""));
+        self.open(machines, start)
+            .unwrap_or_else(|error| GroupStart::Lost(replica, halted(group, &error, "")))
+    }
+
+    /// Restores the machine of a replica, and opens its logs.
+    fn open(&self, machines: &mut Machines, start: ReplicaStart) -> Result<GroupStart, ReplicaError> {
+        let group = start.group;
+        if let Some(status) = closed_status(self.raft_log, &start)? {
+            // The node needs its catalogue, and the meta group has no logs.
+            if group == GroupId::META || seeded!(OpenLogsBeforeRepair) {
+                machines.reopen(group)?;
+            }
+            return Ok(GroupStart::Damaged(Box::new(status)));
         }
-        if !start.is_blank()
-            && let Err(error) = machines.reopen(group)
-        {
-            return GroupStart::Lost(replica, halted(group, &error.into(), ""));
+        store_batches(self.raft_log, group, &start.log, start.checkpoint.applied.index)?;
+        if !start.is_blank() {
+            machines.reopen(group)?;
         }
-        GroupStart::Replica(Box::new(start))
+        Ok(GroupStart::Replica(Box::new(start)))
     }
 
     /// Whether the node may have a replica of the group, according to the catalogue known so far.

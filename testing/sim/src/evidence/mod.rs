@@ -23,6 +23,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use tidelog_consensus::core::{
     Committed, GroupStatus, HaltReason, Input, LeaderChange, Members, MessageRefusal, ReplicaStart, Staged,
+    vouch,
 };
 use tidelog_consensus::raft_log::{RaftLog, Resolved};
 use tidelog_node::runtime::NodeHandle;
@@ -198,6 +199,11 @@ impl World {
         let (group, replica) = (start.group, start.replica);
         let fields = [("node", node.get()), ("group", group.get()), ("replica", replica.get())];
         self.trace.note(self.schedule.now(), "begin_replica", &fields);
+        let was_damaged = self.focused.damaged.contains(&(group, replica));
+        if was_damaged && vouch(start).is_err() {
+            // It has given up its repair, and halts at once.
+            return Ok(());
+        }
         let is_known = self.oracles.raft_logs.of(node, group).is_some_and(|held| held.replica == replica);
         if let Some(state) = self.nodes.get_mut(&node).filter(|_| is_known) {
             state.forgot.remove(&(group, replica));
@@ -209,14 +215,20 @@ impl World {
         });
         if !is_known {
             let logs = &self.oracles.raft_logs;
-            if let Some(before) = logs.of(node, group).map(|held| held.replica) {
+            let before = logs.of(node, group).map(|held| held.replica);
+            if let Some(before) = before.filter(|before| !self.focused.damaged.contains(&(group, *before))) {
                 self.oracles.safe_removal.replaced(node, group, before, replica, logs)?;
             }
             self.oracles.raft_logs.left(node, group);
         }
         let (base, members) = (start.checkpoint.applied.index, &start.checkpoint.members);
         let raft_log = self.nodes.get(&node).and_then(SimNode::raft_log);
-        self.record_replica(node, group, replica, base, members, raft_log.as_ref())
+        self.record_replica(node, group, replica, base, members, raft_log.as_ref())?;
+        if was_damaged {
+            // The start of the node has synced its entries, and the repair has synced its own write.
+            self.oracles.raft_logs.synced_groups(node, |synced| synced == group);
+        }
+        Ok(())
     }
 
     /// Everything up to persist `number` is on the disk of a node, according to the node.
@@ -335,7 +347,9 @@ impl World {
             is_unknown || state.forgot.contains(&(group, replica)) || is_refused && !why.lost_state()
         });
         let is_retired = *why == HaltReason::Retired && self.may_be_retired(node);
-        if expected || is_retired || self.death_in_operation(node).is_some() {
+        let is_damaged = matches!(why, HaltReason::AwaitsRepair { .. } | HaltReason::LogUnreadable { .. })
+            && self.focused.damaged.contains(&(group, replica));
+        if expected || is_retired || is_damaged || self.death_in_operation(node).is_some() {
             return Ok(());
         }
         Err(Violation::of("no replica loses durable state", seen))

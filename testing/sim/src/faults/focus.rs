@@ -34,6 +34,8 @@ pub(crate) struct Focused {
     pub(super) kept_files: BTreeSet<(NodeId, PathBuf)>,
     /// The replicas of that group that must not give themselves up.
     pub(super) needed: Vec<(GroupId, ReplicaId)>,
+    /// Replicas whose entries after the checkpoint were damaged. They may halt, and the last of a group may be replaced.
+    pub(crate) damaged: BTreeSet<(GroupId, ReplicaId)>,
     /// Time of the last request for a channel with one replica.
     pub(crate) one_replica_asked: Micros,
     /// The zone that is down.
@@ -51,6 +53,10 @@ impl World {
             }
             Focus::SingleNode => return self.lose_part_of_single_node(),
             Focus::LostMajority => return self.damage_majority(),
+            Focus::DamagedEntries => match self.damage_uncovered_entries() {
+                true => self.chance.between(2_000_000, 5_000_000),
+                false => 200_000,
+            },
             Focus::Zones => {
                 self.lose_zones_in_turn()?;
                 100_000

@@ -2,20 +2,62 @@
 //!
 //! - Entries that a checkpoint covers are damaged on any number of nodes. That must cost nothing: no replica
 //!   halts, and all usual checks apply. A start, a read for a follower or a scrub finds the damage.
+//! - Entries after the checkpoints are damaged on several nodes, but each on one node only. The group must heal
+//!   without an operator, and all usual checks apply.
 //! - A majority of a group loses its raft logs. The group then waits for an operator, so its replicas must
 //!   keep their files and their places in the catalogue. Such a run ends without the usual checks.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use tidelog_consensus::raft_log::RaftLog;
+use tidelog_consensus::raft_log::{GroupLog, RaftLog, is_reference};
+use tidelog_engine::log::BatchPlace;
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_engine::storage::{OpenMode, Position};
-use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::fields::FieldReader;
+use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
+use tidelog_wire::lengths::{narrow, wide};
 
 use crate::coverage::Seen;
 use crate::node::{DATA, SimNode};
 use crate::oracle::Violation;
 use crate::world::{Event, World};
+
+/// Where a reference has the position and the length of its frame (`docs/formats/raft-log.md`).
+const FRAME_AT: usize = 20;
+
+impl SimNode {
+    /// Damages an intact entry of the raft log. If it is a reference, a bit of its batch flips in the segment.
+    /// Returns the replica, or `None` if there is no such entry.
+    #[must_use]
+    pub fn damage_entry(&self, group: GroupId, index: RaftIndex) -> Option<ReplicaId> {
+        let raft_log = self.raft_log()?;
+        let replica = raft_log.replica(group).ok()??;
+        let stored = raft_log.stored_entries(group, index, RaftIndex(index.get() + 1), 0).ok()?.pop()?;
+        if !is_reference(&stored) {
+            return self.mark_entry(group, replica, index.get()).map(|()| replica);
+        }
+        let place: BatchPlace = FieldReader::new(&stored.data).get("place").ok()?;
+        let (position, length): (u64, u32) =
+            FieldReader::new(stored.data.get(FRAME_AT..)?).get("frame").ok()?;
+        self.disk
+            .flip_bit(&place.path(Path::new(DATA)), Position(position + u64::from(length) - 2), 0)
+            .ok()?;
+        self.disk.drop_caches();
+        Some(replica)
+    }
+
+    /// Damages what the raft log itself has of an entry.
+    fn mark_entry(&self, group: GroupId, replica: ReplicaId, index: u64) -> Option<()> {
+        let (storage, dir) = (self.disk.storage(), PathBuf::from(DATA).join("raft"));
+        let path = dir.join(format!("entries-{group}-{replica}"));
+        let marks = storage
+            .open(&path, OpenMode::ReadWrite)
+            .or_else(|_| storage.open(&path, OpenMode::CreateNew))
+            .ok()?;
+        marks.write_at(Position(marks.len().ok()?), &[&index.to_le_bytes()]).ok()?;
+        marks.sync().and_then(|()| storage.sync_dir(&dir)).ok()
+    }
+}
 
 impl World {
     /// Damages a covered entry of one group on most of its nodes, and schedules the next damage.
@@ -54,17 +96,55 @@ impl World {
         } else {
             self.chance.between(span.first.get(), last.get())
         };
-        let (storage, dir) = (state.disk.storage(), PathBuf::from(DATA).join("raft"));
-        let path = dir.join(format!("entries-{group}-{replica}"));
-        let marks = storage
-            .open(&path, OpenMode::ReadWrite)
-            .or_else(|_| storage.open(&path, OpenMode::CreateNew))
-            .ok()?;
-        marks.write_at(Position(marks.len().ok()?), &[&index.to_le_bytes()]).ok()?;
-        marks.sync().and_then(|()| storage.sync_dir(&dir)).ok()?;
+        state.mark_entry(group, replica, index)?;
         let fields = [("node", node.get()), ("group", group.get()), ("index", index)];
         self.trace.note(self.schedule.now(), "damage_entry", &fields);
         Some(())
+    }
+
+    /// Cuts the power of all nodes, and damages entries after the checkpoints of one group on several of them. Returns
+    /// false, and does nothing, while a node is down or a replica is halted or being replaced.
+    pub(super) fn damage_uncovered_entries(&mut self) -> bool {
+        let group = GroupId(self.chance.below(self.settings.data_groups.saturating_add(1)));
+        let is_whole = |state: &SimNode| {
+            let statuses = state.statuses();
+            statuses.iter().all(|status| status.halted.is_none() && status.members.learners.is_empty())
+                && statuses.iter().any(|status| status.group == group && status.members.voters.len() == 3)
+        };
+        if !self.nodes.values().all(is_whole) {
+            return false;
+        }
+        self.cut_all_power();
+        let (mut entries, nodes) = (self.repairable_entries(group).unwrap_or_default(), self.node_ids());
+        let (first, count) = (narrow(self.chance.below(3)), narrow(self.chance.between(2, 6)));
+        let count = count.min(entries.len());
+        for node in nodes.iter().cycle().skip(first).take(count) {
+            let index = entries.swap_remove(narrow(self.chance.below(wide(entries.len()))));
+            let replica = self.nodes.get(node).and_then(|state| state.damage_entry(group, index));
+            self.focused.damaged.extend(replica.map(|replica| (group, replica)));
+            let fields = [("node", node.get()), ("group", group.get()), ("index", index.get())];
+            self.trace.note(self.schedule.now(), "damage_uncovered_entry", &fields);
+        }
+        self.coverage.add(Seen::UncoveredEntriesDamaged, u64::from(count > 1));
+        true
+    }
+
+    /// The entries that all nodes have after their checkpoints, and whose term they can tell after damage. A halted
+    /// replica compacts nothing, so such an entry stays on some node until the group has a majority again.
+    fn repairable_entries(&self, group: GroupId) -> Option<Vec<RaftIndex>> {
+        let read = |state: &SimNode| -> Option<(RaftIndex, GroupLog)> {
+            let log = state.raft_log()?.load(group).ok().filter(|log| log.install.is_none())?;
+            let checkpoint = state.checkpoints(false).remove(&group)?;
+            checkpoint.members.contains(log.replica?).then_some((checkpoint.applied.index, log))
+        };
+        let logs = self.nodes.values().map(read).collect::<Option<Vec<_>>>()?;
+        let (covered, (_, any)) = (logs.iter().map(|(covered, _)| *covered).max()?, logs.first()?);
+        let is_repairable = |index: &RaftIndex| {
+            let (term, after) = (any.term(*index), RaftIndex(index.get() + 1));
+            let tells_term = |log: &GroupLog| log.references.contains(index) || log.term(after) == term;
+            term.is_some() && logs.iter().all(|(_, log)| log.term(*index) == term && tells_term(log))
+        };
+        Some((covered.get() + 1..=any.span?.last.get()).map(RaftIndex).filter(is_repairable).collect())
     }
 
     /// Lets two or three of three replicas lose their raft logs. Tries again later if they have no files yet.

@@ -57,11 +57,13 @@ pub enum Focus {
     Queues,
     /// One backup follows the other, while transactions commit and leaders change.
     Backups,
+    /// The power of all machines fails, and entries after the checkpoints are damaged on several of them.
+    DamagedEntries,
 }
 
 impl Focus {
     /// All kinds.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::RefusedOperations,
         Self::NewGroups,
         Self::OnlyReplicas,
@@ -84,6 +86,7 @@ impl Focus {
         Self::Transactions,
         Self::Queues,
         Self::Backups,
+        Self::DamagedEntries,
     ];
 }
 
@@ -91,7 +94,7 @@ impl Settings {
     /// Gives most runs a focus. Those with backups or work queues are chosen among the others.
     pub(super) fn focused(self, mut chance: Chance) -> Self {
         // Those about the broker are for one of five of the other runs.
-        let [of_nodes @ .., _, _, _, _, _, _, _, _] = Focus::ALL;
+        let [of_nodes @ .., _, _, _, _, _, _, _, _, _] = Focus::ALL;
         let of_broker = [Focus::Groups, Focus::Groups, Focus::CutOff, Focus::FullDisks, Focus::Recreation];
         let focus = match chance.one_in(3) {
             true => chance.pick(&of_nodes),
@@ -101,6 +104,15 @@ impl Settings {
         let focus = focus.or_else(|| chance.one_in(6).then_some(Focus::Transactions));
         let Some(focus) = focus else { return self };
         self.only(focus, &mut chance)
+    }
+
+    /// Gives one of twelve runs without a focus the focus [`Focus::DamagedEntries`].
+    pub(super) fn with_damaged_entries(self, mut chance: Chance) -> Self {
+        if chance.one_in(12) && self.focus.is_none() {
+            self.only(Focus::DamagedEntries, &mut chance)
+        } else {
+            self
+        }
     }
 
     /// Gives one of seven runs without a focus the focus [`Focus::Backups`]. Half of the others take one backup, if they
@@ -198,6 +210,7 @@ impl Settings {
                 // A hold on checkpoints expires after a minute.
                 self.calm_micros = 90_000_000;
             }
+            Focus::DamagedEntries => self.damage_entries(chance),
             Focus::Zones => self.spread_over_zones(chance),
             Focus::Transactions => self.run_transactions(chance),
             Focus::Backups => self.take_backups(chance),
@@ -295,6 +308,15 @@ impl Settings {
             stall_one_in: 50,
             clocks_race: false,
         };
+    }
+
+    /// Many entries after the checkpoints, and crashes that may interrupt their repair.
+    fn damage_entries(&mut self, chance: &mut Chance) {
+        self.faults =
+            vec![(FaultKind::DieInOperation, 2), (FaultKind::CutPower, 1), (FaultKind::Transfer, 1)];
+        self.fault_micros = chance.between(1_500_000, 4_000_000);
+        self.checkpoint_bytes = chance.between(4_000, 50_000);
+        (self.storm_micros, self.expiry_micros) = (chance.between(10_000_000, 14_000_000), 3_600_000_000);
     }
 
     /// Three to six nodes in three zones, also in zones of different sizes. No channel is deleted or has one replica.

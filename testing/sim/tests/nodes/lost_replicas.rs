@@ -14,12 +14,10 @@ use tidelog_state::logs::LogCommand;
 use super::*;
 
 impl Cluster {
-    /// Damages the last entry of a replica on a stopped node.
-    fn damage_last_entry(&self, number: usize, status: &GroupStatus) {
-        let (storage, dir) = (self.nodes[number].disk.storage(), Path::new(DATA).join("raft"));
-        let path = dir.join(format!("entries-{}-{}", status.group, status.replica));
-        let marks = storage.open(&path, OpenMode::CreateNew).unwrap();
-        marks.write_at(Position::ZERO, &[&status.durable.index.get().to_le_bytes()]).unwrap();
+    /// Damages the raft log of a replica on a stopped node, beyond repair.
+    fn damage_raft_log(&self, number: usize, status: &GroupStatus) {
+        let path = Path::new(DATA).join("raft").join(format!("group-{}-{}", status.group, status.replica));
+        self.nodes[number].disk.storage().open(&path, OpenMode::CreateNew).unwrap();
     }
 
     /// Changes a bit in the footer of the first segment on a node.
@@ -68,7 +66,7 @@ impl Cluster {
     }
 }
 
-/// Story: a replica with a damaged entry asked for its replacement as soon as the meta group had a leader.
+/// Story: a replica with a damaged raft log asked for its replacement as soon as the meta group had a leader.
 /// Its own group had no majority without it, so it gave up what may have been the only copy of records.
 #[test]
 fn a_replica_gives_itself_up_only_once_its_group_has_a_majority_without_it() {
@@ -79,7 +77,7 @@ fn a_replica_gives_itself_up_only_once_its_group_has_a_majority_without_it() {
         cluster.wait_for_records(log, 4).await;
         let damaged = cluster.node(0).status(group).unwrap();
         cluster.kill(0);
-        cluster.damage_last_entry(0, &damaged);
+        cluster.damage_raft_log(0, &damaged);
         cluster.start(0).await;
 
         let own = |cluster: &Cluster| cluster.node(0).status(group);
@@ -116,16 +114,13 @@ fn a_replica_is_replaced_if_a_reused_segment_is_damaged_before_the_installation(
             cluster.pause(Duration::from_millis(500)).await;
             end += 1;
         }
-        // Damage in an entry that a checkpoint covers would cost nothing.
-        let process = cluster.nodes[0].running.as_ref().unwrap().process.number;
-        cluster.processes.hang(process, "checkpointer", 60_000_000);
         cluster.append(group, log, end).await;
         cluster.wait_for_records(log, end + 1).await;
         // A node publishes its status with a delay.
         cluster.pause(Duration::from_secs(1)).await;
         let lost = own(cluster).unwrap();
         cluster.kill(0);
-        cluster.damage_last_entry(0, &lost);
+        cluster.damage_raft_log(0, &lost);
         cluster.start(0).await;
 
         let metrics = Arc::clone(&cluster.nodes[0].running.as_ref().unwrap().metrics);

@@ -9,6 +9,7 @@ mod backups;
 mod broker;
 mod bugs;
 mod clocks;
+mod entry_repair;
 mod events;
 mod forwarding;
 mod founding;

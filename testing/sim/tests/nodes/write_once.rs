@@ -2,16 +2,16 @@
 
 use tidelog_consensus::raft_log::RaftLog;
 use tidelog_engine::defects::{Defect, play};
-use tidelog_engine::storage::{OpenMode, Position, read_whole};
+use tidelog_engine::storage::{Position, read_whole};
 use tidelog_wire::ids::ReplicaId;
 use tidelog_wire::lengths::wide;
 
 use super::*;
 
-const LOGS: &str = "/data/logs";
+pub(crate) const LOGS: &str = "/data/logs";
 
 /// Nodes that write each batch once if they can. They take few checkpoints, but an early one for a new segment.
-fn cluster(seed: u64) -> Cluster {
+pub(crate) fn cluster(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(seed);
     let settings = &mut cluster.settings;
     (settings.write_ahead_bytes, settings.archived_beyond) = (Some(1), None);
@@ -20,15 +20,15 @@ fn cluster(seed: u64) -> Cluster {
 }
 
 /// The only log of a test. Its acknowledged records have the values below `end`.
-struct Written {
-    group: GroupId,
-    log: LogId,
-    end: u64,
+pub(crate) struct Written {
+    pub(crate) group: GroupId,
+    pub(crate) log: LogId,
+    pub(crate) end: u64,
 }
 
 impl Cluster {
     /// Appends until each node has written a batch once. Then node 1 leads the data group.
-    async fn begin_writing_once(&mut self) -> Written {
+    pub(crate) async fn begin_writing_once(&mut self) -> Written {
         let (group, log) = self.begin().await;
         let mut written = Written { group, log, end: 3 };
         while self.written_once().contains(&0) {
@@ -40,17 +40,21 @@ impl Cluster {
         written
     }
 
-    async fn append_next(&self, written: &mut Written) {
+    pub(crate) async fn append_next(&self, written: &mut Written) {
         self.append(written.group, written.log, written.end).await;
         written.end += 1;
     }
 
-    /// Appends five batches, which each node writes once. The nodes in `hung` take no more checkpoints.
-    async fn append_above_checkpoints(&self, written: &mut Written, hung: &[usize]) {
-        for number in hung {
+    pub(crate) fn hang_checkpoints(&self, numbers: &[usize]) {
+        for number in numbers {
             let process = self.nodes[*number].running.as_ref().unwrap().process.number;
             self.processes.hang(process, "checkpointer", 600_000_000);
         }
+    }
+
+    /// Appends five batches, which each node writes once. The nodes in `hung` take no more checkpoints.
+    async fn append_above_checkpoints(&self, written: &mut Written, hung: &[usize]) {
+        self.hang_checkpoints(hung);
         let before = self.written_once();
         for _ in 0..5 {
             self.append_next(written).await;
@@ -68,7 +72,7 @@ impl Cluster {
     }
 
     /// Whether the next start of a node needs batches that only a segment has.
-    fn needs_references(&self, number: usize, group: GroupId) -> bool {
+    pub(crate) fn needs_references(&self, number: usize, group: GroupId) -> bool {
         let node = &self.nodes[number];
         let covered = node.checkpoints(true)[&group].applied.index;
         let references = node.raft_log().unwrap().load(group).unwrap().references;
@@ -76,17 +80,20 @@ impl Cluster {
     }
 
     /// The replica of each node. `None` if it does not run.
-    fn running_replicas(&self, group: GroupId) -> Vec<Option<ReplicaId>> {
-        let status = |number| self.node(number).status(group).filter(|status| status.halted.is_none());
-        (0..NODES).map(|number| status(number).map(|status| status.replica)).collect()
+    pub(crate) fn running_replicas(&self, group: GroupId) -> Vec<Option<ReplicaId>> {
+        (0..NODES).map(|number| self.running_replica(number, group)).collect()
     }
 
-    fn have_equal_segments(&self) -> bool {
+    pub(crate) fn running_replica(&self, number: u64, group: GroupId) -> Option<ReplicaId> {
+        self.node(number).status(group).filter(|status| status.halted.is_none()).map(|status| status.replica)
+    }
+
+    pub(crate) fn have_equal_segments(&self) -> bool {
         let of_logs = |node: &SimNode| node.disk.fingerprint_of(&|path| path.starts_with(LOGS));
         self.nodes.iter().all(|node| of_logs(node) == of_logs(&self.nodes[0]))
     }
 
-    async fn wait_for_values(&self, written: &Written) {
+    pub(crate) async fn wait_for_values(&self, written: &Written) {
         let expected = Some((0..written.end).collect::<Vec<_>>());
         self.wait("each node has exactly the acknowledged records", |cluster| {
             cluster.handles().iter().all(|node| values(node, written.log) == expected)
@@ -94,7 +101,7 @@ impl Cluster {
         .await;
     }
 
-    fn cut_power(&mut self, number: u64, crash: Crash) {
+    pub(crate) fn cut_power(&mut self, number: u64, crash: Crash) {
         self.kill(number);
         self.nodes[usize::try_from(number).unwrap()].disk.crash(crash);
     }
@@ -147,30 +154,6 @@ fn batches_that_were_written_once_survive_a_power_cut_of_all_nodes() {
     }
 }
 
-/// The frame looks like a torn tail. Only the reference shows that it was durable.
-#[test]
-fn a_replica_is_replaced_if_a_bit_flips_in_a_frame_that_its_raft_log_refers_to() {
-    cluster(1).play(async |cluster| {
-        let mut written = cluster.begin_writing_once().await;
-        cluster.append_above_checkpoints(&mut written, &[0]).await;
-        let (group, before) = (written.group, cluster.running_replicas(written.group));
-        cluster.kill(0);
-        assert!(cluster.needs_references(0, group));
-        let disk = &cluster.nodes[0].disk;
-        let path = disk.files().into_iter().filter(|path| path.starts_with(LOGS)).max().unwrap();
-        let length = disk.storage().open(&path, OpenMode::Read).unwrap().len().unwrap();
-        disk.flip_bit(&path, Position(length - 2), 0).unwrap();
-        disk.drop_caches();
-        cluster.start(0).await;
-
-        let is_replaced = |cluster: &Cluster| cluster.running_replicas(group)[0] > before[0];
-        cluster.wait("a new replica runs on the node", is_replaced).await;
-        cluster.wait_for_values(&written).await;
-        cluster.wait("the segments are equal", Cluster::have_equal_segments).await;
-        assert_eq!(cluster.running_replicas(group)[1..], before[1..]);
-    });
-}
-
 /// A repair installs the segment as far as the checkpoint of another node covers it. That removes the later frames.
 #[test]
 fn a_replica_survives_the_repair_of_a_segment_that_its_raft_log_refers_to() {
@@ -191,7 +174,8 @@ fn a_replica_survives_the_repair_of_a_segment_that_its_raft_log_refers_to() {
             assert_eq!(values(&cluster.node(0), written.log), None);
 
             cluster.wait_for_values(&written).await;
-            assert_eq!(cluster.running_replicas(group) == before, defect.is_none(), "{defect:?}");
+            assert_eq!(cluster.running_replicas(group), before);
+            assert_eq!(cluster.repaired_entries(0) == 0, defect.is_none(), "entries were lost: {defect:?}");
         });
     }
     play(None);

@@ -183,6 +183,11 @@ fn apply_hangs(replica: &ReplicaReport) -> bool {
     replica.halted.as_ref().is_some_and(|reason| reason.starts_with("E1274"))
 }
 
+/// Such a replica continues as soon as another node supplies its damaged entries.
+fn awaits_repair(replica: &ReplicaReport) -> bool {
+    replica.halted.as_ref().is_some_and(|reason| reason.starts_with("E1298"))
+}
+
 fn halted(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     // Nobody needs a group without partitions.
     let needed = report.replicas.iter().filter(|replica| survey.group(replica.group).is_some());
@@ -192,10 +197,12 @@ fn halted(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     let only_hangs = halted.iter().all(|replica| apply_hangs(replica));
     let next = if only_hangs {
         person(format!("Check the disk of node {node}. It continues by itself once the disk has finished."))
-    } else if !halted.iter().all(|replica| replica.lost_state) {
+    } else if !halted.iter().all(|replica| replica.lost_state || awaits_repair(replica)) {
         person(format!(
             "Remove the cause that the error names, then restart node {node}. Keep its data directory."
         ))
+    } else if halted.iter().any(|replica| awaits_repair(replica)) {
+        wait("another node has supplied its damaged entries. Start all nodes, and keep the data directory")
     } else if groups.iter().all(|group| survey.is_served(*group)) {
         wait("the cluster has replaced it with a copy from the other replicas")
     } else {

@@ -112,7 +112,14 @@ impl RaftLogs {
 
     /// Records that the disk of `node` has no unsynced bytes of the raft log.
     pub(crate) fn synced(&mut self, node: NodeId) {
-        for ((group, _), held) in self.held.iter_mut().filter(|((_, of), _)| *of == node) {
+        self.synced_groups(node, |_| true);
+    }
+
+    /// Records that the entries of some groups are durable on `node`.
+    pub(crate) fn synced_groups(&mut self, node: NodeId, includes: impl Fn(GroupId) -> bool) {
+        for ((group, _), held) in
+            self.held.iter_mut().filter(|((group, of), _)| *of == node && includes(*group))
+        {
             let last = held.last();
             if held.durable < last {
                 let replica_evidence = self.replica_evidence.entry(*group).or_default();
