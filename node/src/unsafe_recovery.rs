@@ -156,6 +156,12 @@ pub enum RecoverError {
          --compare-with"
     )]
     Unexamined { dir: PathBuf, group: GroupId, node: NodeId },
+    /// Replicas on other nodes may repair their entries, and then have a majority without this node.
+    #[error(
+        "E1168 {dir}: other replicas of group {group} have damaged entries, but may still repair them and continue the group: \
+         nothing was changed; start all nodes that are left; repeat the command only if the group stays without a leader"
+    )]
+    MayRepair { dir: PathBuf, group: GroupId },
     /// The catalogue here lacks a group or a log of this node, and the meta group continues elsewhere.
     #[error(
         "E1165 {dir}: {newer} is newer than this node's catalogue, so its records would be lost: nothing was changed; stop \

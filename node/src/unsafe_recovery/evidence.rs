@@ -57,6 +57,8 @@ pub enum Condition {
     Intact,
     /// It has lost votes or entries, and never votes again.
     Lost,
+    /// It has damaged entries, and votes again if other replicas supply them. Its files count like those of a lost one.
+    Damaged,
     /// It is halted, and its entries are unknown. It may run again.
     Unknown,
 }
@@ -139,7 +141,7 @@ impl Remaining {
         }
         // The last entry of a replica that has lost state may be committed. A log that ends before it or in an earlier
         // term does not have it.
-        match (self.is_whole, other.condition == Condition::Lost) {
+        match (self.is_whole, matches!(other.condition, Condition::Lost | Condition::Damaged)) {
             (true, false) => length(theirs) > length(own),
             (true, true) => theirs.index > own.index || theirs.term > own.term,
             (false, _) => {

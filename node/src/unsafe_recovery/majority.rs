@@ -7,7 +7,8 @@
 //!
 //! 1. **Which groups**: those without a majority in every configuration that may be committed
 //!    (`evidence`). A voter is lost if the operator names its node, if the catalogue has retired its
-//!    data directory, or if it is halted because it has lost state.
+//!    data directory, or if it is halted because it has lost state. One with damaged entries counts as lost too,
+//!    unless their repair could give the other nodes a majority. The group would then continue twice.
 //! 2. All entries in their raft logs are applied, and a checkpoint is taken. If the replica here has lost
 //!    state, it keeps what its files still have (`remains`).
 //! 3. If the meta group is one of them, the catalogue removes the lost nodes, and their data
@@ -48,6 +49,8 @@ use super::evidence::{Condition, Remaining, ReplicaEvidence, has_majority};
 use super::intact::{self, IntactGroup, Reach, unless_damaged};
 use super::state::State;
 use super::{RecoverError, Remains, gather, open_engine, open_raft_log, unreported};
+use crate::entry_repair::DamagedLog;
+use crate::runtime::Held;
 
 /// Maximum size of entries read in one step, in bytes.
 const BYTES_AT_ONCE: u64 = 16 << 20;
@@ -105,12 +108,8 @@ pub fn replica_evidence(
                 Some(known) => (known.replica, known.last, known.commit, Condition::Intact),
                 None => {
                     let Remains { last, committed, .. } = opened.remains(group)?;
-                    let log =
-                        opened.raft_log().map(|raft_log| unless_damaged(raft_log.load(group))).transpose()?;
-                    // Its next start may finish the installation of a snapshot.
-                    let installs = log.flatten().is_some_and(|log| log.install.is_some());
-                    let condition = if installs { Condition::Unknown } else { Condition::Lost };
-                    (opened.replica(group)?.unwrap_or_default(), last, committed, condition)
+                    let replica = opened.replica(group)?.unwrap_or_default();
+                    (replica, last, committed, opened.condition(group, replica)?)
                 }
             };
         evidence.push(ReplicaEvidence { node, group, replica, last, committed, condition });
@@ -280,6 +279,20 @@ impl Opened {
         Remains::of(&self.engine, self.raft_log(), &self.state.catalogue, group)
     }
 
+    /// Whether a replica that is not intact may run again.
+    fn condition(&self, group: GroupId, replica: ReplicaId) -> Result<Condition, RaftLogError> {
+        let Some(raft_log) = self.raft_log() else { return Ok(Condition::Lost) };
+        let held = Held::load(&self.engine, raft_log, self.votes.get(&group), group, replica);
+        let Some(held) = unless_damaged(held)? else { return Ok(Condition::Lost) };
+        // Its next start may finish the installation of a snapshot.
+        if held.log.install.is_some() {
+            return Ok(Condition::Unknown);
+        }
+        let is_repairable = !intact::lacks_replicas(raft_log, &self.state.checkpoints)?
+            && DamagedLog::read(raft_log, &held.start_of(group, replica))?.is_some();
+        Ok(if is_repairable { Condition::Damaged } else { Condition::Lost })
+    }
+
     /// The newest replica of the group that the raft log or the checkpoint names for this node.
     fn replica(&self, group: GroupId) -> Result<Option<ReplicaId>, RaftLogError> {
         let named = self.raft_log().map(|raft_log| unless_damaged(raft_log.replica(group))).transpose()?;
@@ -368,14 +381,19 @@ impl Opened {
             }
             let configurations = &remaining.configurations;
             let node_of = |voter| configurations.iter().find_map(|members| members.node_of(voter));
-            let is_halted = |on: NodeId| match on == node {
-                true => !remaining.is_whole,
-                false => with(Condition::Lost).any(|other| other.node == on),
-            };
-            let given_up = |voter| catalogue.is_lost(*group, voter) || node_of(voter).is_some_and(is_halted);
+            let is = |voter, condition| with(condition).any(|other| Some(other.node) == node_of(voter));
+            let is_here = |voter| node_of(voter) == Some(node);
+            let is_lost =
+                |voter| catalogue.is_lost(*group, voter) || !is_here(voter) && is(voter, Condition::Lost);
+            let is_damaged =
+                |voter| if is_here(voter) { !remaining.is_whole } else { is(voter, Condition::Damaged) };
+            let given_up = |voter| is_lost(voter) || is_damaged(voter);
             let named = |voter| node_of(voter).is_some_and(|node| lost.contains(&node));
             if has_majority(configurations, |voter| given_up(voter) || named(voter)) {
                 continue;
+            }
+            if has_majority(configurations, |voter| is_here(voter) || is_lost(voter) || named(voter)) {
+                return Err(RecoverError::MayRepair { dir: dir(), group: *group });
             }
             if has_majority(configurations, given_up) {
                 still_counted.get_or_insert(*group);

@@ -166,6 +166,9 @@ fn halted_replicas_count_as_lost_only_if_they_tell_what_they_have() {
     assert_eq!(with([Condition::Lost, Condition::Lost]), Ok(vec![GROUP]));
     assert_eq!(with([Condition::Lost, Condition::Unknown]), Err("E1161".to_owned()));
     assert_eq!(with([Condition::Lost, Condition::Intact]), Err("E1142".to_owned()));
+    // These two could repair each other, and continue the group a second time.
+    assert_eq!(with([Condition::Damaged, Condition::Damaged]), Err("E1168".to_owned()));
+    assert_eq!(with([Condition::Lost, Condition::Damaged]), Ok(vec![GROUP]));
 }
 
 #[test]
