@@ -87,6 +87,12 @@ impl WrittenAhead {
         }
     }
 
+    /// Whether a log of `group` has written ahead.
+    #[must_use]
+    pub fn has_frames_of(&self, group: GroupId) -> bool {
+        self.places.keys().any(|(of, ..)| *of == group)
+    }
+
     /// Whether `log` is among at most `logs_max` logs, if it is added.
     #[must_use]
     pub fn admits(&self, log: LogId, logs_max: usize) -> bool {
@@ -107,6 +113,7 @@ impl WrittenAhead {
                 let place = self.places.get(&(write.group, RaftIndex(entry.index), Term(entry.term)));
                 if let Some(reference) = place.and_then(|place| reference(entry, *place)) {
                     bytes = bytes.saturating_add(wide(entry.data.len()));
+                    engine.keep_referred(write.group, RaftIndex(entry.index));
                     *entry = reference;
                 }
             }
@@ -117,16 +124,20 @@ impl WrittenAhead {
 
 /// Makes the entries after `covered` independent of segments, in one durable write. `log` is what `raft_log` has of
 /// the group, whose replica does not run. Returns false, and changes nothing, if that is too much for one
-/// write or for the disk.
+/// write or for the disk. In any case, `engine` keeps the segments of all references.
 ///
 /// # Errors
 /// The entries cannot be read or written.
 pub fn store_batches(
+    engine: &Engine,
     raft_log: &dyn RaftLog,
     group: GroupId,
     log: &GroupLog,
     covered: RaftIndex,
 ) -> Result<bool, RaftLogError> {
+    if let Some(last) = log.references.last() {
+        engine.keep_referred(group, *last);
+    }
     let (Some(first), Some(span)) = (log.references.iter().find(|index| **index > covered), log.span) else {
         return Ok(true);
     };

@@ -6,6 +6,9 @@
 //! them, since a fallback to that checkpoint would read them. After a restart the same follows from
 //! the checkpoints and the directories.
 //!
+//! A start from a checkpoint also needs the later frames that the raft log refers to. So a checkpoint before the last
+//! reference of its group names all files of its logs from their start on.
+//!
 //! Files are never unlinked with the lock held. They are first recorded as being unlinked.
 //! Operations that rely on the existing files (opening a log, a pin, an adoption) wait until these
 //! are gone. Appends, reads, trims and checkpoints do not wait.
@@ -17,7 +20,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{RangeBounds, RangeInclusive};
 
-use tidelog_wire::ids::{GroupId, LogId, Offset};
+use tidelog_wire::ids::{GroupId, LogId, Offset, RaftIndex};
 
 use crate::checkpoint::store::KEPT;
 use crate::checkpoint::{Checkpoint, EntryId};
@@ -80,6 +83,8 @@ fn reaches_into(logs: &BTreeMap<LogId, (Offset, Offset)>, (log, base): SegmentKe
 struct RetentionState {
     /// Kept checkpoints of each group, newest first.
     named: BTreeMap<GroupId, Vec<Named>>,
+    /// The last entry of each group whose batch only a segment has.
+    referred: BTreeMap<GroupId, RaftIndex>,
     pins: BTreeMap<u64, Pinned>,
     next_pin: u64,
     /// Files to unlink as soon as nothing names them, with their end offset.
@@ -140,12 +145,17 @@ impl FileRetention {
         locked(&self.state).sealed_end(log)
     }
 
-    /// Whether the newest checkpoint of a log has frames in this segment, and has it as the active one.
-    pub(crate) fn is_active_in_newest(&self, (log, base): SegmentKey) -> bool {
-        let has_frames = |named: &Named| named.logs.get(&log).is_some_and(|(_, end)| base < *end);
+    /// The offset below which the newest checkpoint has only sealed segments of the log. `None` if it lacks the log.
+    pub(crate) fn newest_sealed_end(&self, log: LogId) -> Option<Offset> {
         let state = locked(&self.state);
-        let mut newest = state.named.values().filter_map(|kept| kept.first());
-        newest.any(|named| named.sealed.get(&log) == Some(&base) && has_frames(named))
+        state.named.values().find_map(|kept| kept.first()?.sealed.get(&log).copied())
+    }
+
+    /// Registers that the raft log of `group` refers to the frame of this entry.
+    pub(crate) fn refer(&self, group: GroupId, index: RaftIndex) {
+        let mut state = locked(&self.state);
+        let last = state.referred.entry(group).or_default();
+        *last = index.max(*last);
     }
 
     /// Begins to replace a segment by a compacted one. `None` if a pin names it, or if a kept checkpoint has it
@@ -167,6 +177,7 @@ impl FileRetention {
     pub(crate) fn forget(&self, group: GroupId) {
         let mut state = locked(&self.state);
         state.named.remove(&group);
+        state.referred.remove(&group);
         state.writes_in_doubt.remove(&group);
     }
 
@@ -348,6 +359,16 @@ impl RetentionState {
         !self.writes_in_doubt.is_empty()
             || self.named.values().flatten().any(|named| reaches_into(&named.logs, key, end))
             || self.pins.values().any(|pinned| pinned.names(key, end))
+            || self.may_be_referred(key.0, end)
+    }
+
+    /// Whether a kept checkpoint may need a file of `log` that ends at `end`, for a later reference.
+    fn may_be_referred(&self, log: LogId, end: Offset) -> bool {
+        self.referred.iter().any(|(group, last)| {
+            let mut before =
+                self.named.get(group).into_iter().flatten().filter(|named| named.entry.index < *last);
+            before.any(|named| named.logs.get(&log).is_some_and(|(start, _)| *start < end))
+        })
     }
 }
 

@@ -164,6 +164,12 @@ impl Engine {
         self.core.retention.hold_unopened(held);
     }
 
+    /// Keeps the segments that the raft log of `group` refers to, until both checkpoints cover the entry `index`. Call
+    /// it before that entry is applied, and again at each start before the logs are opened.
+    pub fn keep_referred(&self, group: GroupId, index: RaftIndex) {
+        self.core.retention.refer(group, index);
+    }
+
     /// Keeps the files of all logs that are not open until the next start. For a lost checkpoint
     /// that named some of them.
     pub fn keep_unopened(&self) {

@@ -295,8 +295,8 @@ impl Replicas {
         if log.references.is_empty() {
             return Ok(true);
         }
-        let (raft_log, log) = (Arc::clone(&self.raft_log), log.clone());
-        self.blocking(move || Ok(store_batches(raft_log.as_ref(), group, &log, covered)?)).await
+        let (engine, raft_log, log) = (Arc::clone(&self.engine), Arc::clone(&self.raft_log), log.clone());
+        self.blocking(move || Ok(store_batches(&engine, raft_log.as_ref(), group, &log, covered)?)).await
     }
 
     /// What the files of a halted replica still have. `None` if they show no loss, so that the replica may run

@@ -4,9 +4,10 @@
 //! 2. The owner syncs the log, and then stores in its raft log where the batches are ([`BatchPlace`]).
 //! 3. An append finds its frame, and only makes it visible. If another leader has replaced the entry, the frame is cut.
 //!
-//! **The file stays as long as a start may need it.** Frames are written ahead only into the segment that the newest
-//! checkpoint has as the active one. Each checkpoint before their entries then has that segment as the active one too.
-//! The engine neither deletes nor compacts such a file.
+//! **The file stays as long as a start may need it.** Frames are written ahead only if the newest checkpoint has the
+//! log, and no segment since that checkpoint was removed. So recovery reaches them without a gap. From step 2 on, the
+//! engine deletes none of these files ([`Engine::keep_referred`](crate::replica::Engine::keep_referred)). It compacts only
+//! segments that both checkpoints have as sealed.
 //!
 //! After a restart these frames are like all others above the checkpoint (`super::replay`).
 //!
@@ -91,7 +92,7 @@ pub struct FrameAhead {
 pub enum SpaceAhead {
     /// These.
     Now(u64),
-    /// These, once a checkpoint has the active segment.
+    /// These, after the next checkpoint. The newest one lacks the log, or ends in a segment that was removed.
     AfterCheckpoint(u64),
     /// None: the log has no active segment, has damage or frames of an earlier run, or the disk is full.
     None,
@@ -113,7 +114,8 @@ impl LogWriter {
             return SpaceAhead::None;
         };
         let bytes = self.config.segment_bytes.saturating_sub(self.place_ahead().position.get());
-        if core.retention.is_active_in_newest((self.shared.id, active.segment.base)) {
+        let checkpointed = core.retention.newest_sealed_end(self.shared.id);
+        if checkpointed.is_some_and(|end| self.shared.view().segments.base_before(end.plus(1)).is_some()) {
             SpaceAhead::Now(bytes)
         } else {
             SpaceAhead::AfterCheckpoint(bytes)

@@ -386,7 +386,7 @@ impl Disk<'_> {
             }
             return Ok(GroupStart::Damaged(Box::new(status)));
         }
-        store_batches(self.raft_log, group, &start.log, start.checkpoint.applied.index)?;
+        store_batches(self.engine, self.raft_log, group, &start.log, start.checkpoint.applied.index)?;
         if !start.is_blank() {
             machines.reopen(group)?;
         }

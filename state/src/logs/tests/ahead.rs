@@ -2,6 +2,7 @@
 
 use tidelog_consensus::core::WriteAhead;
 use tidelog_consensus::raft_log::{GroupWrite, WrittenAhead};
+use tidelog_engine::segment::file_name;
 use tidelog_wire::ids::{NodeId, Offset};
 
 use super::owners;
@@ -14,7 +15,7 @@ use crate::versions::APPLY_VERSION;
 
 const VOTERS: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
-/// Two logs. The first one has one record of producer 7, and no checkpoint has its segment yet.
+/// Two logs. The first one has one record of producer 7, and no checkpoint has it yet.
 fn with_one_record(apply_version: u16, voters: &[NodeId]) -> World {
     let mut world = World::of_voters(1, apply_version, voters);
     for command in [open(1), open(2), append(1, 7, 0, 0, 1)] {
@@ -106,7 +107,7 @@ fn the_first_entry_of_a_new_leader_cuts_the_frames_of_replaced_entries() {
 }
 
 #[test]
-fn writing_ahead_needs_apply_version_2_another_voter_and_a_checkpoint_with_the_segment() {
+fn writing_ahead_needs_apply_version_2_another_voter_and_a_checkpoint_with_the_log() {
     for (apply_version, voters, has_checkpoint, references) in
         [(2, 2, true, 1), (1, 3, true, 0), (2, 1, true, 0), (2, 3, false, 0)]
     {
@@ -119,6 +120,38 @@ fn writing_ahead_needs_apply_version_2_another_voter_and_a_checkpoint_with_the_s
         assert_eq!(write_ahead(&mut world, &[plain(1, 1, 9)]).len(), references, "{what}");
         assert_eq!(world.state_bytes() == before, references == 0, "{what}");
     }
+}
+
+/// Each new segment waited for a checkpoint, and its first batches were written twice.
+#[test]
+fn a_new_segment_is_written_ahead_and_stays_until_both_checkpoints_cover_its_references() {
+    let [mut world, _] = twins();
+    for command in [of_log(1, LogCommand::EndSegment { base: Offset(0) }), plain(1, 1, 9)] {
+        world.apply(command);
+    }
+    assert_eq!(write_ahead(&mut world, &[plain(1, 1, 9)]), [0]);
+    world.apply(plain(1, 1, 9));
+    world.apply(of_log(1, LogCommand::SetLogStart { start: Offset(3) }));
+    let has_segment =
+        |world: &World| world.state_bytes().1.iter().any(|(path, _)| path.ends_with(&file_name(Offset(1))));
+    for _ in 0..2 {
+        assert!(has_segment(&world), "a start from a kept checkpoint needs its batch");
+        world.apply_nothing();
+        world.checkpoint();
+    }
+    assert!(!has_segment(&world));
+}
+
+/// Recovery would take the next segment for one behind a gap.
+#[test]
+fn nothing_is_written_ahead_behind_a_removed_segment_until_the_next_checkpoint() {
+    let [mut world, _] = twins();
+    for command in [of_log(1, LogCommand::SetLogStart { start: Offset(1) }), plain(1, 1, 9)] {
+        world.apply(command);
+    }
+    assert_eq!(write_ahead(&mut world, &[plain(1, 1, 9)]), Vec::<usize>::new());
+    world.checkpoint();
+    assert_eq!(write_ahead(&mut world, &[plain(1, 1, 9)]), [0]);
 }
 
 /// The raft log may have no other copy of the batch, so a wrong prediction must not cut it.

@@ -292,7 +292,7 @@ impl Running {
     fn store_batches(&self) -> Result<()> {
         let log = self.resolved();
         let held = log.load(GROUP).map_err(Broken::by("load the raft log"))?;
-        let stored = store_batches(&log, GROUP, &held, RaftIndex(self.applied));
+        let stored = store_batches(&self.engine, &log, GROUP, &held, RaftIndex(self.applied));
         holds(stored.map_err(Broken::by("store batches"))?, || "no space for the batches".to_owned())
     }
 

@@ -10,7 +10,7 @@ use super::*;
 
 pub(crate) const LOGS: &str = "/data/logs";
 
-/// Nodes that write each batch once if they can. They take few checkpoints, but an early one for a new segment.
+/// Nodes that write each batch once if they can. They take few checkpoints, but an early one for a new log.
 pub(crate) fn cluster(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(seed);
     let settings = &mut cluster.settings;
