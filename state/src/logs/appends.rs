@@ -307,7 +307,10 @@ impl OpenedLog {
             }
         };
         let producers = self.producers.view();
-        let removes_none = !producers.may_evict_unowned(together);
+        let removes_none = !producers.may_evict_unowned(together)
+            || earlier
+                .clone()
+                .all(|(owner, before)| owner.is_some() || producers.unowned.contains(before.id));
         let is_certain = match next.owner {
             Some(owner) => {
                 producers.at_share(in_group, owner, producer.id, pending).is_none()

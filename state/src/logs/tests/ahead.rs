@@ -2,6 +2,7 @@
 
 use tidelog_consensus::core::WriteAhead;
 use tidelog_consensus::raft_log::{GroupWrite, WrittenAhead};
+use tidelog_engine::replica::PRODUCERS_MAX;
 use tidelog_engine::segment::file_name;
 use tidelog_wire::ids::{NodeId, Offset};
 
@@ -179,4 +180,22 @@ fn no_new_producer_is_written_ahead_if_another_log_may_take_the_last_space_of_th
     let first = owners::append_as("user:bob", 8, 0, 0);
     let commands = [owners::in_log(2, first.clone()), first];
     assert_eq!(write_ahead(&mut world, &commands), Vec::<usize>::new());
+}
+
+/// A log with a full table wrote every batch without an owner twice.
+#[test]
+fn a_full_producer_table_ends_what_is_written_ahead_only_after_a_new_producer() {
+    let [mut world, _] = twins();
+    let others = (100..).take(PRODUCERS_MAX - 1).map(|producer| append(1, producer, 0, 0, 1));
+    let task = world.task_of(DATA_GROUP, others.collect());
+    assert!(world.try_task(task).stopped.is_none());
+    // This batch needs a segment of its own, so the next one begins an empty one.
+    world.apply(plain(1, 100, 9));
+    world.apply(plain(1, 1, 9));
+    let known = [append(1, 100, 0, 1, 1), append(1, 100, 0, 2, 1)];
+    // The new producer evicts producer 7.
+    let commands = [&known[..], &[append(1, 99, 0, 0, 1), append(1, 7, 0, 1, 1)]].concat();
+    assert_eq!(write_ahead(&mut world, &commands), [0, 1, 2]);
+    let task = world.task_of(DATA_GROUP, commands);
+    assert!(world.try_task(task).stopped.is_none());
 }
