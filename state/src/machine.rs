@@ -97,6 +97,8 @@ pub(crate) struct GroupMachine {
     pub(crate) restored_from: CheckpointFacts,
     /// The members of the group after the last applied entry that changed them.
     pub(crate) members: Members,
+    /// The last applied entry that changed the members or the apply version, or an earlier checkpoint.
+    reconfigured: RaftIndex,
     /// The newest checkpoint on disk.
     pub(crate) checkpointed: EntryId,
     /// The damaged logs when the last checkpoint was due.
@@ -213,6 +215,7 @@ impl Machines {
             apply_version: found,
             members: restored_from.members.clone(),
             restored_from,
+            reconfigured: applied.index,
             checkpointed: applied,
             damage: ClosedLogs::new(),
             has_stopped: false,
@@ -315,7 +318,7 @@ impl Machines {
             let voters = members.voters.len();
             check(voters > 0, GroupInvariant::HasVoter, 0, voters)
                 .map_err(|found| found.of(group, at.index))?;
-            state.members = members.clone();
+            (state.members, state.reconfigured) = (members.clone(), at.index);
             state.applied = at;
             return Ok(None);
         }
@@ -326,7 +329,7 @@ impl Machines {
         let outcome = match (command, &mut state.machine) {
             (None, Machine::Catalogue | Machine::Logs(_)) => None,
             (Some(Command::RaiseApplyVersion { version }), _) => {
-                state.apply_version = state.apply_version.max(version);
+                (state.apply_version, state.reconfigured) = (state.apply_version.max(version), at.index);
                 self.readers.publish_version(group, state.apply_version);
                 Some(Outcome::ApplyVersionRaised { version: state.apply_version })
             }
@@ -361,8 +364,12 @@ impl Machines {
         written: &mut WrittenAhead,
     ) -> Result<u64, ApplyError> {
         let WriteAhead { group, logs, unapplied } = request;
+        // The checkpoint must show version and voters. It keeps release 0.1 from starting, and warns offline tools.
         let is_able = |state: &&mut GroupMachine| {
-            !state.has_stopped && state.apply_version >= REFERENCES_VERSION && state.members.voters.len() > 1
+            !state.has_stopped
+                && state.apply_version >= REFERENCES_VERSION
+                && state.members.voters.len() > 1
+                && state.checkpointed.index >= state.reconfigured
         };
         let Some(state) = self.groups.get_mut(group).filter(is_able) else { return Ok(0) };
         let next = state.applied.index.get().saturating_add(1);

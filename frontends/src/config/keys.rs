@@ -192,8 +192,8 @@ settings! {
     data_groups: u64 = "raft.data_groups", "4", Number { min: 1, max: 1000 };
     #[doc = "Newest apply version that this node supports, as if it were an older release. Set it on all nodes during an upgrade to keep a downgrade possible. Empty: the newest version of the release."]
     apply_version_max: Option<u64> = "raft.apply_version_max", "", Optional(Number { min: 1, max: 65_535 });
-    #[doc = "If one write has at least this many bytes of batches for a partition, they go only into its segment, and not also into the raft log. That halves their load on the disk, but damage to the newest records then costs this node its replica. Empty: each batch is written twice."]
-    write_ahead_bytes: Option<u64> = "raft.write_ahead_bytes", "", Optional(Bytes { min: 1, max: 1 << 30 });
+    #[doc = "If one write has at least this many bytes of batches for a partition, they go only into its segment, and not also into the raft log. That halves their load on the disk. It applies to raft groups with several voters, because another node must supply a damaged batch. Empty: each batch is written twice."]
+    write_ahead_bytes: Option<u64> = "raft.write_ahead_bytes", "256KiB", Optional(Bytes { min: 1, max: 1 << 30 });
     #[doc = "Length of a raft tick in milliseconds."]
     tick_ms: u64 = "raft.tick_ms", "25", Number { min: 5, max: 1_000 };
     #[doc = "Ticks between two heartbeats of a leader."]

@@ -72,7 +72,7 @@ pub(crate) struct Setup {
     pub(crate) ports: Range<u16>,
     /// Flags of every node.
     pub(crate) flags: Vec<String>,
-    /// Whether nodes with an even id write batches only once. Older programs do not know the setting.
+    /// Whether nodes with an even id write small batches only once, too. Older programs do not know the setting.
     pub(crate) writes_once: bool,
 }
 

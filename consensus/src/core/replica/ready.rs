@@ -148,9 +148,15 @@ impl Replica {
         Ok(())
     }
 
-    /// The request to write ahead, if `write` has large batches.
+    /// The request to write ahead, if `write` has large batches and the group has several voters.
     fn write_ahead(&self, write: &GroupWrite) -> Option<WriteAhead> {
         let bytes_min = self.raft.limits.write_ahead_bytes?;
+        // A request makes the log writer wait for apply, so none is made in vain.
+        if write.entries.iter().map(entry_bytes).sum::<u64>() < bytes_min
+            || self.raft.members().voters.len() < 2
+        {
+            return None;
+        }
         let mut bytes: BTreeMap<LogId, u64> = BTreeMap::new();
         for entry in write.entries.iter().filter(|entry| entry.get_entry_type() == EntryType::EntryNormal) {
             if let Some(log) = (self.routed_log)(&entry.context) {

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 use tidelog_consensus::core::{ApplyTask, Committed, Input, InstallSnapshot, Token, WriteAhead};
-use tidelog_consensus::raft_log::WrittenAhead;
+use tidelog_consensus::raft_log::{STORED_BYTES_MAX, WrittenAhead};
 use tidelog_engine::directory::Clock;
 use tidelog_state::checkpoint::CheckpointDone;
 use tidelog_state::command::MetaCommand;
@@ -162,8 +162,12 @@ impl Applier for ApplyThread {
     fn write_ahead(&mut self, requests: &[WriteAhead]) -> WrittenAhead {
         let mut written = WrittenAhead::default();
         for request in requests {
-            match self.machines.write_ahead(request, &mut written) {
-                Ok(after_checkpoint) if after_checkpoint >= self.state.worth_a_checkpoint => {
+            let space = self.machines.write_ahead(request, &mut written);
+            // A start and a repair store all entries after the checkpoint in one write, whatever the pace is.
+            let is_long = written.has_frames_of(request.group)
+                && self.state.pacer.has_applied(request.group, STORED_BYTES_MAX / 2);
+            match space {
+                Ok(after_checkpoint) if is_long || after_checkpoint >= self.state.worth_a_checkpoint => {
                     self.state.pacer.soon(request.group);
                     self.mailbox.call();
                 }

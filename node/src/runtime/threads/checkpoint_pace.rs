@@ -83,6 +83,11 @@ impl Pacer {
         }
     }
 
+    /// Whether the group has applied at least `bytes` since its last checkpoint began.
+    pub(super) fn has_applied(&self, group: GroupId, bytes: u64) -> bool {
+        self.groups.get(&group).is_some_and(|progress| progress.bytes >= bytes)
+    }
+
     /// Prevents checkpoints of the group, or allows them again. The caller may fail to release a
     /// hold, and a group without checkpoints fills the disk. So a hold expires after [`HELD_MAX`].
     /// It does not prevent the last checkpoint before a stop.

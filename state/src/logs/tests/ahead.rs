@@ -123,6 +123,17 @@ fn writing_ahead_needs_apply_version_2_another_voter_and_a_checkpoint_with_the_l
     }
 }
 
+/// Release 0.1 cannot read a reference. It refuses the directory only once a checkpoint has the newer version.
+#[test]
+fn nothing_is_written_ahead_before_a_checkpoint_has_apply_version_2() {
+    let mut world = with_one_record(1, &VOTERS);
+    world.checkpoint();
+    world.apply(Command::RaiseApplyVersion { version: 2 });
+    assert_eq!(write_ahead(&mut world, &[plain(1, 1, 9)]), Vec::<usize>::new());
+    world.checkpoint();
+    assert_eq!(write_ahead(&mut world, &[plain(1, 1, 9)]), [0]);
+}
+
 /// Each new segment waited for a checkpoint, and its first batches were written twice.
 #[test]
 fn a_new_segment_is_written_ahead_and_stays_until_both_checkpoints_cover_its_references() {
