@@ -152,6 +152,11 @@ pub struct Checkpoint {
     pub state: Bytes,
 }
 
+impl Checkpoint {
+    /// From this apply version on, the raft log may refer to frames that are written ahead. Older releases cannot read that.
+    pub const REFERENCES_VERSION: u16 = 2;
+}
+
 impl LogCheckpoint {
     /// The checkpoint of an open log that has no producers and no damage, and was never compacted.
     #[must_use]

@@ -10,6 +10,9 @@
 //! Damage in the source stops the import unless it may be skipped. Then the offsets of lost records stay free,
 //! so that no consumer takes another record for one of them. The chain differs from there on, so
 //! that a later import from a better copy does not take this one for complete.
+//!
+//! A node that was killed may have frames whose entries were never committed, and only its raft log could tell. The
+//! import refuses such a source until the caller has [chosen](Unproven). Omitted records count as lost ones.
 
 mod reading;
 mod source;
@@ -39,6 +42,24 @@ const WITHOUT_SETTINGS: &str = "the source has no settings of this channel, so n
 const WITH_LETTERS: &str = "unless the source was stopped cleanly, a queue and its dead-letter channel may be of different \
      moments: recent letters may be missing, and a recent `group retry` may be lost; see docs/applications/queues.md";
 
+/// What an import does with a source that is not whole or not certain.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Choices {
+    /// Whether it skips damaged ranges and missing partitions.
+    pub skip_damaged: bool,
+    /// `None` refuses a source with such records.
+    pub unproven: Option<Unproven>,
+}
+
+/// What an import does with records whose commit the source cannot prove.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unproven {
+    /// It copies them. Some may never have been acknowledged.
+    Take,
+    /// It skips them. Some may have been acknowledged.
+    Omit,
+}
+
 /// The result of an import.
 #[derive(Debug, Serialize)]
 #[expect(missing_docs, reason = "the names explain the other fields")]
@@ -67,6 +88,9 @@ pub struct ImportedLog {
     pub offsets: [u64; 2],
     /// The end before this call, from an interrupted import.
     pub resumed_at: u64,
+    /// First offset and end of the copied records whose commit the source cannot prove.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unproven: Option<[u64; 2]>,
     /// Chain at the end, on all compared nodes. It is that of the source, unless records are lost.
     pub chain: String,
     pub compared: Vec<NodeId>,
@@ -76,18 +100,21 @@ pub struct ImportedLog {
 /// The result names the groups that were not copied.
 ///
 /// # Errors
-/// The source is damaged, the channel has other records, or the cluster does not answer. A repeated call continues.
+/// The source is damaged or needs a choice, the channel has other records, or the cluster does not answer. A repeated call continues.
 pub async fn run(
     client: &AdminClient,
     channel: String,
     source: Source,
     generation: Option<Generation>,
-    skip_damaged: bool,
+    choices: Choices,
     progress: &dyn Progress,
 ) -> Result<ImportedChannel> {
     let generation = source.generation(&channel, generation)?;
     let mut all = Contents::default();
-    let begins = source.begins(generation, skip_damaged, &mut all.skipped)?;
+    let begins = source.begins(generation, choices.skip_damaged, &mut all.skipped)?;
+    if choices.unproven.is_none() {
+        source.refuse_unproven(&begins)?;
+    }
     let catalogue = source.catalogue.as_ref();
     let template = Template::new(channel.clone(), catalogue, generation).for_cluster(client).await?;
     let at = begins.iter().map(|begin| (begin.offset, begin.chain)).collect();
@@ -104,7 +131,7 @@ pub async fn run(
             .as_ref()
             .map_or(Offset::ZERO, |files| files.compacted_to_max(source.storage.as_ref()));
         let (resumed_at, copied, contents) =
-            copy_log(&target, &source.storage, begin, skip_damaged, progress).await?;
+            copy_log(&target, &source.storage, begin, choices, progress).await?;
         let compared = target.prove(copied.end, copied.chain, Of::All).await?;
         let start = start.min(copied.end);
         client.trim(&channel, log, start).await?;
@@ -118,6 +145,7 @@ pub async fn run(
             log: log.to_string(),
             offsets: [start.get(), copied.end.get()],
             resumed_at: resumed_at.get(),
+            unproven: contents.unproven,
             chain: chain_text(copied.chain),
             compared,
         });
@@ -125,7 +153,7 @@ pub async fn run(
     progress.finish();
     let positions =
         copy::set_positions(client, catalogue, &source.positions, &logs, &[], Scope::default()).await?;
-    let Contents { skipped, aborted } = all;
+    let Contents { skipped, aborted, .. } = all;
     let is_unknown = catalogue.is_none_or(|known| known.channel_of(generation).is_none());
     let warnings =
         [is_unknown.then_some(WITHOUT_SETTINGS), positions.queues.has_letters.then_some(WITH_LETTERS)];
@@ -139,7 +167,7 @@ async fn copy_log(
     target: &Target,
     storage: &Arc<dyn Storage>,
     Begin { log, offset, chain, is_broken, known_end, files }: Begin,
-    skip_damaged: bool,
+    choices: Choices,
     progress: &dyn Progress,
 ) -> Result<(Offset, History, Contents)> {
     let (begin, resumed_at) = (History { end: offset, chain }, target.end().await?);
@@ -154,7 +182,7 @@ async fn copy_log(
     if let Some(files) = files {
         let storage = Arc::clone(storage);
         let read =
-            move |steps| read_all(storage.as_ref(), &files, begin, is_broken, known_end, skip_damaged, steps);
+            move |steps| read_all(storage.as_ref(), &files, begin, is_broken, known_end, choices, steps);
         let (copied, found) =
             copy::copy_batches(target, resumed_at, |bytes| progress.advance(bytes), read).await?;
         (last, contents) = (copied.unwrap_or(begin), found);

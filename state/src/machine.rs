@@ -58,8 +58,6 @@ pub use table_sizes::{COORDINATOR_BYTES_MAX, OWNED_PRODUCERS_MAX, SimulatedSizes
 const LOGS_AHEAD_MAX: usize = 4;
 /// A change of a work queue is quick up to this size of its entry.
 const QUICK_QUEUE_BYTES: u64 = 4096;
-/// From this apply version on, no release runs here that cannot read a reference.
-const REFERENCES_VERSION: u16 = 2;
 
 /// The state machines of all groups of one node.
 #[derive(Debug)]
@@ -367,7 +365,7 @@ impl Machines {
         // The checkpoint must show version and voters. It keeps release 0.1 from starting, and warns offline tools.
         let is_able = |state: &&mut GroupMachine| {
             !state.has_stopped
-                && state.apply_version >= REFERENCES_VERSION
+                && state.apply_version >= Checkpoint::REFERENCES_VERSION
                 && state.members.voters.len() > 1
                 && state.checkpointed.index >= state.reconfigured
         };

@@ -4,6 +4,10 @@
 //! The directory of a log is `<generation>/<partition>`. If it is below the `logs` of a data
 //! directory, the identity of that directory states the cluster, and its checkpoints state how far
 //! each log was durable. For a copy elsewhere, the majority of the segment headers states the log.
+//!
+//! A node may write frames before their entries are committed (`crate::log::LogWriter::write_ahead`). It does so only
+//! after a checkpoint with the log, several voters and an apply version that allows it. So only such a checkpoint, or
+//! the lack of any, leaves the commit of later frames unproven.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -79,6 +83,8 @@ pub struct LogFiles {
     pub known: Durability,
     /// Whether its frames came from a raft log.
     pub consensus: bool,
+    /// From this offset on, frames may be of entries that were never committed. `None` if there can be no such frame.
+    pub unproven_from: Option<Offset>,
     /// The segments, sorted by base offset.
     pub segments: Vec<SegmentPath>,
     /// Entries of the directory that are not named like a segment.
@@ -141,6 +147,12 @@ impl LogFiles {
     #[must_use]
     pub fn tag(&self) -> Option<LogTag> {
         Some(LogTag::of(self.cluster?, self.log?))
+    }
+
+    /// Whether the files cannot prove that the record at `offset` was committed.
+    #[must_use]
+    pub fn is_unproven(&self, offset: Offset) -> bool {
+        self.unproven_from.is_some_and(|from| offset >= from)
     }
 
     /// Whether a segment was requested.
@@ -307,6 +319,24 @@ impl Target {
         if self.is_complete { Durability::Unnamed } else { Durability::Nothing }
     }
 
+    /// Where the frames of a log under consensus may begin to be uncommitted.
+    fn unproven_from(&self, log: Option<LogId>, known: &Durability) -> Option<Offset> {
+        let may_write_ahead = |Checkpoint { apply_version, members, logs, .. }: &Checkpoint| {
+            // A damaged checkpoint may be newer, and a former voter keeps its frames.
+            let is_able = *apply_version >= Checkpoint::REFERENCES_VERSION || !self.is_complete;
+            let is_shared = members.voters.len() > 1
+                || self.identity.is_some_and(|identity| !members.count_only_on(identity.node));
+            is_able && is_shared && logs.iter().any(|found| Some(found.log) == log)
+        };
+        match known {
+            Durability::Nothing => Some(Offset::ZERO),
+            Durability::Unnamed => None,
+            Durability::Checkpoint { state, .. } => {
+                self.checkpoints.iter().any(may_write_ahead).then_some(state.end)
+            }
+        }
+    }
+
     fn log_files(
         &self,
         storage: &dyn Storage,
@@ -366,7 +396,19 @@ impl Target {
             let context = Context { cluster, log, base: Some(segment.base), ..Context::default() };
             segment.is_misplaced = header.is_some() && is_misplaced(storage, &segment.path, &context);
         }
-        Ok(LogFiles { dir, log, cluster, is_identified, known, consensus, segments, foreign, only: asked })
+        let (unproven_from, only) = (self.unproven_from(log, &known).filter(|_| consensus), asked);
+        Ok(LogFiles {
+            dir,
+            log,
+            cluster,
+            is_identified,
+            known,
+            consensus,
+            unproven_from,
+            segments,
+            foreign,
+            only,
+        })
     }
 
     /// Adds logs that a checkpoint contains but that have no files. Verification then reports all
@@ -388,6 +430,7 @@ impl Target {
                     is_identified: self.identity.is_some(),
                     known: Durability::Checkpoint { state: state.clone(), consensus },
                     consensus,
+                    unproven_from: None,
                     segments: Vec::new(),
                     foreign: Vec::new(),
                     only: None,

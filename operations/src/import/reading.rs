@@ -13,6 +13,7 @@ use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{Chain, LogId, Offset};
 
 use super::transactions::Aborted;
+use super::{Choices, Unproven};
 use crate::copy::{History, Step, pipe};
 use crate::error::{OperationError, Result};
 
@@ -33,6 +34,8 @@ pub(super) struct Contents {
     pub(super) skipped: Vec<Skipped>,
     /// Number of records of aborted and unfinished transactions.
     pub(super) aborted: u64,
+    /// First offset and end of the records whose commit the files cannot prove.
+    pub(super) unproven: Option<[u64; 2]>,
 }
 
 impl Contents {
@@ -49,7 +52,7 @@ impl Contents {
 struct Reading<'a> {
     storage: &'a dyn Storage,
     files: &'a LogFiles,
-    skip_damaged: bool,
+    choices: Choices,
     steps: pipe::Sender,
     history: History,
     /// Whether records before the next batch are lost.
@@ -66,12 +69,11 @@ pub(super) fn read_all(
     history: History,
     is_broken: bool,
     known_end: Offset,
-    skip_damaged: bool,
+    choices: Choices,
     steps: pipe::Sender,
 ) -> Result<Contents> {
     let (contents, wanted) = (Contents::default(), history.end..Offset(u64::MAX));
-    let mut reading =
-        Reading { storage, files, skip_damaged, steps, history, is_broken, aborted: None, contents };
+    let mut reading = Reading { storage, files, choices, steps, history, is_broken, aborted: None, contents };
     let mut failed = None;
     let mut take = |dumped: Dumped<'_>| {
         reading.take(dumped).unwrap_or_else(|error| {
@@ -82,6 +84,9 @@ pub(super) fn read_all(
     offline::dump(storage, files, &wanted, &mut |_| {}, &mut take)?;
     if let Some(failed) = failed {
         return Err(failed);
+    }
+    if let Some(omitted) = reading.contents.unproven.take_if(|_| choices.unproven != Some(Unproven::Take)) {
+        reading.skip(Some(omitted), files.dir.clone(), "their commit is not proven".to_owned());
     }
     // No other record may get the offset of a lost one.
     let lost = reading.contents.skipped.iter().filter_map(|skipped| skipped.offsets);
@@ -101,7 +106,7 @@ impl Reading<'_> {
                 self.lose(offsets.start)?;
                 self.leave_out(offsets.end, chain)
             }
-            Dumped::Damage(finding) if self.skip_damaged => {
+            Dumped::Damage(finding) if self.choices.skip_damaged => {
                 let offsets = finding.offsets.map(|lost| [lost.start.get(), lost.end.get()]);
                 self.skip(offsets, finding.path, finding.why.to_string());
                 Ok(ControlFlow::Continue(()))
@@ -134,7 +139,17 @@ impl Reading<'_> {
                 self.refused(format!("a batch begins at offset {start}, and the one before ends at {end}"))
             );
         }
-        self.lose(start)?;
+        let takes_unproven = self.choices.unproven == Some(Unproven::Take);
+        if takes_unproven || self.contents.unproven.is_none() {
+            self.lose(start)?;
+        }
+        if self.files.is_unproven(start) {
+            let first = self.contents.unproven.map_or(start.get(), |[first, _]| first);
+            self.contents.unproven = Some([first, last.plus(1).get()]);
+            if !takes_unproven {
+                return Ok(ControlFlow::Continue(()));
+            }
+        }
         if batch.is_control() {
             return self.leave_out(last.plus(1), chain);
         }
@@ -169,7 +184,7 @@ impl Reading<'_> {
         };
         if !self.contents.skipped.iter().any(is_listed) {
             // The power failed before the records were synced. Only the raft log or another node has them.
-            if !self.skip_damaged {
+            if !self.choices.skip_damaged {
                 let next = "name the directories of other nodes too, or skip them with --skip-damaged";
                 return Err(self.refused(format!("the records {from}..{end} are missing; {next}")));
             }
@@ -214,6 +229,7 @@ mod tests {
             is_identified: false,
             known: Durability::Nothing,
             consensus: true,
+            unproven_from: None,
             segments: Vec::new(),
             foreign: Vec::new(),
             only: None,
@@ -224,7 +240,7 @@ mod tests {
             let mut reading = Reading {
                 storage: &OsStorage,
                 files: &files,
-                skip_damaged,
+                choices: Choices { skip_damaged, unproven: None },
                 steps,
                 history,
                 is_broken: false,

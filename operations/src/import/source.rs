@@ -1,11 +1,12 @@
 //! The data directories from which a channel is imported.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use tidelog_engine::directory::lock;
-use tidelog_engine::offline::{self, Durability, LogFiles};
+use tidelog_engine::offline::{self, Dumped, Durability, LogFiles};
 use tidelog_engine::replica::{Checkpoint, LogState};
 use tidelog_engine::storage::{DirectoryLock, Storage};
 use tidelog_state::channels::ChannelState;
@@ -150,6 +151,34 @@ impl Source {
             begins.push(begin);
         }
         Ok(begins)
+    }
+
+    /// Refuses if one of these logs has a record whose commit its files cannot prove.
+    pub(super) fn refuse_unproven(&self, begins: &[Begin]) -> Result<()> {
+        let mut found = Vec::new();
+        for Begin { log, offset, files, .. } in begins {
+            let Some((files, from)) = files.as_ref().and_then(|files| Some((files, files.unproven_from?)))
+            else {
+                continue;
+            };
+            let from = from.max(*offset);
+            let mut take = |dumped: Dumped<'_>| match dumped {
+                Dumped::Batch { .. } => {
+                    found.push(format!("log {log} from offset {from} on"));
+                    ControlFlow::Break(())
+                }
+                Dumped::Removed { .. } | Dumped::Damage(_) => ControlFlow::Continue(()),
+            };
+            offline::dump(self.storage.as_ref(), files, &(from..Offset(u64::MAX)), &mut |_| {}, &mut take)?;
+        }
+        if found.is_empty() {
+            return Ok(());
+        }
+        Err(self.refused(format!(
+            "no checkpoint proves that its last records were committed ({}): stop the node cleanly before you copy it, \
+             or choose `--unproven take` or `--unproven omit`",
+            found.join(", ")
+        )))
     }
 
     /// Where a log begins, and which records before that are missing.

@@ -132,6 +132,7 @@ impl Reading {
             is_identified: true,
             known: Durability::Nothing,
             consensus: true,
+            unproven_from: None,
             segments: vec![file],
             foreign: Vec::new(),
             only: None,

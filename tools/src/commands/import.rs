@@ -16,11 +16,11 @@ mod stream;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use clap::{Args, ValueHint};
+use clap::{Args, ValueEnum, ValueHint};
 use serde::Serialize;
 use tidelog_client::{Client, ClientError};
 use tidelog_engine::storage::os::OsStorage;
-use tidelog_operations::import::{self, ImportedChannel, Skipped, Source};
+use tidelog_operations::import::{self, Choices, ImportedChannel, ImportedLog, Skipped, Source, Unproven};
 use tidelog_operations::{OperationError, Positioned};
 use tidelog_wire::ids::Generation;
 
@@ -48,6 +48,10 @@ pub(crate) struct Import {
     /// First check whether a copy can repair them (`tidelog segment repair`).
     #[arg(long, requires = "data_dirs")]
     skip_damaged: bool,
+    /// What to do with the last records of a killed node, whose commit no checkpoint proves. The result lists them.
+    /// Without this flag, they stop the import before it begins.
+    #[arg(long, value_name = "CHOICE", value_enum, requires = "data_dirs")]
+    unproven: Option<UnprovenChoice>,
     /// File with one record per line. Default, or `-`: standard input.
     #[arg(long, value_name = "F", value_hint = ValueHint::FilePath)]
     file: Option<PathBuf>,
@@ -62,8 +66,17 @@ pub(crate) struct Import {
     delimiter: u8,
 }
 
+/// The values of `--unproven`.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum UnprovenChoice {
+    /// Imports them. Some may never have been acknowledged.
+    Take,
+    /// Skips them. Some may have been acknowledged.
+    Omit,
+}
+
 pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Result<()> {
-    let Import { channel, data_dirs, generation, skip_damaged, .. } = import;
+    let Import { channel, data_dirs, generation, skip_damaged, unproven, .. } = import;
     if data_dirs.is_empty() {
         let key = import.key_column.map(|column| KeyColumn { column, delimiter: import.delimiter });
         output.print(
@@ -73,9 +86,13 @@ pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Res
     }
     let dirs = data_dirs.iter().map(|dir| files::absolute(dir)).collect::<Result<_>>()?;
     let (source, generation) = (Source::open(Arc::new(OsStorage), dirs)?, generation.map(Generation));
+    let unproven = unproven.map(|choice| match choice {
+        UnprovenChoice::Take => Unproven::Take,
+        UnprovenChoice::Omit => Unproven::Omit,
+    });
+    let choices = Choices { skip_damaged, unproven };
     let (admin, bar) = (online::admin(client), Bar(progress::bytes(0, "importing")));
-    let imported =
-        Box::pin(import::run(&admin, channel.clone(), source, generation, skip_damaged, &bar)).await;
+    let imported = Box::pin(import::run(&admin, channel.clone(), source, generation, choices, &bar)).await;
     // The error of a request speaks only of that request. An import creates its channel before any other change.
     if let Err(OperationError::Request(cause)) = &imported
         && (cause.refusal().is_none() || !is_missing(client, &channel).await)
@@ -116,7 +133,8 @@ impl Answer for Imported {
         let notes = queues.queue_notes.iter().map(|note| format!("\nnote: {note}"));
         let failed: String =
             failed_groups.iter().map(|failed| format!("\nnot copied: {failed}")).chain(notes).collect();
-        let skipped: String = skipped.iter().map(skipped_line).collect();
+        let skipped: String =
+            skipped.iter().map(skipped_line).chain(partitions.iter().filter_map(unproven_line)).collect();
         let aborted = match aborted {
             0 => String::new(),
             records => format!("\nomitted: {records} records of aborted or unfinished transactions"),
@@ -134,4 +152,9 @@ impl Answer for Imported {
 fn skipped_line(Skipped { log, offsets, file, why }: &Skipped) -> String {
     let lost = offsets.map(|[start, end]| format!(", offsets {start}..{end}")).unwrap_or_default();
     format!("\nskipped: log {log}{lost}: {}: {why}", file.display())
+}
+
+fn unproven_line(log: &ImportedLog) -> Option<String> {
+    let [start, end] = log.unproven?;
+    Some(format!("\ntaken: log {}, offsets {start}..{end}: their commit is not proven", log.from))
 }

@@ -14,7 +14,7 @@ use tidelog_wire::ids::{
 };
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
-use crate::cluster::{Cluster, flights, number, output, split_lines};
+use crate::cluster::{Cluster, flights, number, output, replicas_agree, split_lines, tidelog};
 
 const NOW: TimestampMs = TimestampMs(1_700_000_000_000);
 
@@ -114,6 +114,67 @@ fn an_import_of_a_trimmed_log_keeps_offsets_even_under_the_name_of_a_deleted_cha
     assert!(read.starts_with(b"550\n"), "{}", String::from_utf8_lossy(&read));
 }
 
+/// Three nodes that were killed. Their checkpoints have the first of four records.
+fn killed_with_three_records_after_the_checkpoint() -> (Cluster, [String; 2]) {
+    let cluster = Cluster::configured("[checkpoint]\nseconds = 3600\n");
+    cluster.create("flights", &[]);
+    cluster.send("flights", b"record one\n");
+    cluster.wait_until("all replicas have it", |status| replicas_agree(status, 1));
+    cluster.down();
+    cluster.up();
+    for line in ["record two\n", "record three\n", "record four\n"] {
+        cluster.send("flights", line.as_bytes());
+    }
+    cluster.wait_until("all replicas have them", |status| replicas_agree(status, 4));
+    (0..3).for_each(|node| cluster.kill(node));
+    let dirs = [0, 1].map(|node| format!("{}/node-{node}/data", cluster.text()));
+    (cluster, dirs)
+}
+
+/// Such frames may have been written ahead, and never committed.
+#[test]
+fn records_after_the_checkpoint_of_a_killed_node_are_imported_only_after_a_choice() {
+    let ((_old, [data, _]), new) = (killed_with_three_records_after_the_checkpoint(), Cluster::of(1));
+    let refused = new.refused(1, &["import", "flights", "--data-dir", &data]);
+    assert!(refused.contains("from offset 1 on") && refused.contains("--unproven"), "{refused}");
+
+    let import = |choice| new.json(&["import", "flights", "--data-dir", &data, "--unproven", choice]);
+    let omitted = import("omit");
+    new.delete("flights");
+    let taken = import("take");
+    let tail = Value::from([1, 4]);
+    assert_eq!(
+        (&omitted["skipped"][0]["offsets"], &omitted["partitions"][0]["offsets"][1]),
+        (&tail, &tail[1])
+    );
+    assert_eq!((&taken["partitions"][0]["unproven"], &taken["skipped"][0]), (&tail, &Value::Null));
+    assert_eq!(new.consume_from(0), b"record one\nrecord two\nrecord three\nrecord four\n");
+}
+
+/// The raft log may only refer to the frames behind the damaged one.
+#[test]
+fn offline_tools_mark_records_after_the_checkpoint_and_cut_none_of_them() {
+    let (_cluster, [data, other]) = killed_with_three_records_after_the_checkpoint();
+    let segment = |arguments: &[&str]| {
+        let done = output(tidelog().arg("segment").args(arguments));
+        (String::from_utf8(done.stdout).unwrap(), done.status.success())
+    };
+    let marked: Vec<_> = segment(&["dump", &data]).0.lines().map(|line| line.contains("unproven")).collect();
+    assert_eq!(marked, [false, true, true, true]);
+    assert!(segment(&["compare", &data, &other]).0.contains("offsets 1..4 is not proven"));
+
+    let inspected: Value = serde_json::from_str(&segment(&["inspect", &data, "--json"]).0).unwrap();
+    let file = inspected.pointer("/paths/0/logs/0/segments/0/file").and_then(Value::as_str).unwrap();
+    let intact = std::fs::read(file).unwrap();
+    let mut damaged = intact.clone();
+    damaged[intact.windows(5).position(|bytes| bytes == b"three").unwrap()] ^= 1;
+    std::fs::write(file, &damaged).unwrap();
+    assert!(!segment(&["repair", &data, "--apply"]).1 && std::fs::read(file).unwrap() == damaged);
+    let (repaired, is_whole) = segment(&["repair", &data, "--from", &other, "--apply"]);
+    assert!(is_whole && repaired.contains("their commit is not proven"), "{repaired}");
+    assert_eq!(std::fs::read(file).unwrap(), intact);
+}
+
 /// A channel lost its settings and its cursors, and each partition needed its own command.
 #[test]
 fn a_channel_of_a_node_is_imported_with_all_that_belongs_to_it() {
@@ -147,7 +208,7 @@ fn a_channel_of_a_node_is_imported_with_all_that_belongs_to_it() {
     assert_eq!(number(&partial, "/partitions/1/offsets/1"), ends[1], "lost offsets stay free: {partial}");
     // The other node is found. The incomplete copy must not pass for a whole one.
     let other = data.join("other");
-    let both = [&import[..], &["--data-dir", other.to_str().unwrap()]].concat();
+    let both = [&import[..], &["--data-dir", other.to_str().unwrap(), "--unproven", "take"]].concat();
     let refused = new.refused(1, &both);
     assert!(refused.contains("E3230"), "{refused}");
     new.delete("flights");

@@ -300,7 +300,7 @@ fn the_records_of_a_minority_are_imported_into_a_new_cluster() {
     assert!(String::from_utf8_lossy(&inspected.stdout).contains(&log), "the logs are listed");
 
     let cluster = Cluster::of(1);
-    let imported = cluster.json(&["import", "flights", "--data-dir", data]);
+    let imported = cluster.json(&["import", "flights", "--data-dir", data, "--unproven", "take"]);
     assert_eq!(imported.pointer("/partitions/0/from").and_then(Value::as_str), Some(&*log), "{imported}");
     assert_eq!(number(&imported, "/partitions/0/offsets/1"), 2_000, "{imported}");
     assert!(cluster.consume_from(0) == input, "it returns the input, byte for byte");

@@ -51,6 +51,8 @@ pub(super) struct Mending<'a> {
     pub(super) context: &'a Context,
     /// Required end offset and chain, if data after the file states them.
     pub(super) goal: Option<(Offset, Chain)>,
+    /// Whether a raft log may only refer to frames above the checkpoint, and so lack their batches.
+    pub(super) may_be_referred: bool,
     pub(super) patched: Patched,
     pub(super) map: SegmentMap,
     pub(super) actions: Vec<Action>,
@@ -64,11 +66,13 @@ pub(super) fn mend(
     context: &Context,
     map: &SegmentMap,
     goal: Option<(Offset, Chain)>,
+    may_be_referred: bool,
     other: Option<&Other>,
 ) -> io::Result<Mended> {
     let patched = Patched::new(file, map.len);
     let actions = Vec::new();
-    let mut mending = Mending { context, goal, patched, map: map.clone(), actions, undecided: None };
+    let mut mending =
+        Mending { context, goal, may_be_referred, patched, map: map.clone(), actions, undecided: None };
     mending.header(other)?;
     if let Some(other) = other {
         mending.fill(other)?;

@@ -339,10 +339,10 @@ impl Log<'_> {
         let context = Context { chain_start: context.chain_start.or(before), ..*context };
         let torn = map.parts.last().is_some_and(|part| matches!(part.label, Label::TornTail { .. }));
         let other = if torn || !map.is_sound() { self.other(segment.base) } else { None };
-        let mended = self
-            .storage
-            .open(&segment.path, OpenMode::Read)
-            .and_then(|file| mend(Arc::new(Salvage::new(file)), &context, &map, goal, other.as_ref()));
+        let may_be_referred = self.files.state().is_some() && self.files.unproven_from.is_some();
+        let mended = self.storage.open(&segment.path, OpenMode::Read).and_then(|file| {
+            mend(Arc::new(Salvage::new(file)), &context, &map, goal, may_be_referred, other.as_ref())
+        });
         let after = match mended {
             Ok(mended) => {
                 let step = |action| Step { path: path.clone(), log, action };

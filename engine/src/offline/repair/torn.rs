@@ -8,7 +8,7 @@
 //!    of a file has nothing after it. If its own header is still valid, it states the chain, and a
 //!    frame of the other copy with the same header is the same frame.
 //! 2. If a checkpoint shows that a raft log contains the whole tail, the tail is cut and reported
-//!    with its offsets.
+//!    with its offsets. A raft log that may only refer to these frames does not count.
 //! 3. Otherwise the tail is cut only if nothing valid follows its first bytes, and if the other
 //!    copy, if there is one, does not continue there. A tail that remains is reported.
 
@@ -35,7 +35,7 @@ impl Mending<'_> {
 
     /// Whether a raft log contains everything above the durable mark.
     const fn is_covered(&self) -> bool {
-        matches!(self.context.mark, DurableMark::Exactly(_))
+        matches!(self.context.mark, DurableMark::Exactly(_)) && !self.may_be_referred
     }
 
     /// The context for examining a torn tail: treats the whole file as durable.
@@ -52,6 +52,7 @@ impl Mending<'_> {
         let mut open = Mending {
             context: &context,
             goal: self.goal,
+            may_be_referred: self.may_be_referred,
             map: map(&self.patched, &context)?,
             patched: self.patched.clone(),
             actions: Vec::new(),
@@ -99,12 +100,16 @@ impl Mending<'_> {
     /// Cuts the torn tail, or reports why it remains.
     pub(super) fn tail(&mut self, other: Option<&Other>) -> io::Result<()> {
         let Some(bytes) = self.torn_tail() else { return Ok(()) };
-        if bytes.start == 0 {
+        if bytes.start == 0 && !self.may_be_referred {
             self.actions.push(Action::Quarantine);
             return Ok(());
         }
         let laid = map(&self.patched, &self.laid_open())?;
         let behind = records(&laid, bytes.start);
+        if bytes.start == 0 && behind.is_none() {
+            self.actions.push(Action::Quarantine);
+            return Ok(());
+        }
         if self.is_covered() {
             self.actions.push(Action::CutTail { bytes, offsets: behind });
             return Ok(());

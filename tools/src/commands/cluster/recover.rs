@@ -51,7 +51,7 @@ fn text(dir: &Path, loss: &Loss, is_accepted: bool) -> String {
     if let Some(piece) = &loss.moved_to {
         let piece = piece.display();
         lines.push(format!(
-            "these logs are in {piece}: `tidelog import NEW --data-dir {piece} --generation G` imports them"
+            "these logs are in {piece}: `tidelog import NEW --data-dir {piece} --generation G --unproven take` imports them"
         ));
     }
     let last = match (is_accepted, loss.kept.is_empty()) {

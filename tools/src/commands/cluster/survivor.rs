@@ -167,7 +167,7 @@ impl Case<'_> {
         }
         if let Some(piece) = &moved_to {
             lines.push(format!(
-                "the channels of logs {} are lost; the logs are in {piece}: `tidelog import NEW --data-dir {piece} --generation G` imports them",
+                "the channels of logs {} are lost; the logs are in {piece}: `tidelog import NEW --data-dir {piece} --generation G --unproven take` imports them",
                 unknown.join(", ")
             ));
         }

@@ -12,7 +12,7 @@ use tidelog_wire::ids::Offset;
 use super::find;
 use super::view::log_name;
 use crate::error::{CliError, Result};
-use crate::output::Output;
+use crate::output::{Output, with};
 use crate::progress;
 
 /// Compares every log that both sides have.
@@ -33,8 +33,18 @@ pub(crate) fn run(one: &Path, other: &Path, output: &Output) -> Result<()> {
                 let has_result = found.difference.is_some() || found.equal_to.is_some() || is_empty;
                 differ += usize::from(found.difference.is_some());
                 unknown += usize::from(!has_result);
+                let [own_range, other_range] = &found.ranges;
+                let unproven = [unproven(files, own_range), unproven(copy, other_range)];
                 lines.push(format!("log {name}: {}", text(&found)));
-                logs.push(json(&name, &found));
+                lines.extend([files, copy].into_iter().zip(unproven).filter_map(|(side, offsets)| {
+                    let [start, end] = offsets?;
+                    Some(format!(
+                        "  {}: the commit of offsets {start}..{end} is not proven",
+                        side.dir.display()
+                    ))
+                }));
+                let shown = unproven.iter().any(Option::is_some).then(|| json!(unproven));
+                logs.push(with(json(&name, &found), "unproven", shown));
             }
             None => only_in_one.push(name),
         }
@@ -50,6 +60,12 @@ pub(crate) fn run(one: &Path, other: &Path, output: &Output) -> Result<()> {
         (0, logs) => Err(CliError::NotCompared { logs }),
         (logs, _) => Err(CliError::LogsDiffer { logs }),
     }
+}
+
+/// The offsets of one copy that may never have been committed. Copies may differ there without any damage.
+fn unproven(files: &LogFiles, range: &Range<Offset>) -> Option<[u64; 2]> {
+    let start = files.unproven_from?.max(range.start);
+    (start < range.end).then_some([start.get(), range.end.get()])
 }
 
 fn text(found: &Comparison) -> String {

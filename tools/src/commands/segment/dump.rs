@@ -1,7 +1,8 @@
 //! `segment dump`: prints records as JSON lines.
 //!
 //! It prints every stored record, also an aborted one. The line of a record in a transaction says how that has ended.
-//! The records of control batches are not for applications, and are not printed.
+//! The records of control batches are not for applications, and are not printed. A line also says if the files cannot
+//! prove that raft has committed its record.
 
 use std::io::{self, BufWriter, IsTerminal as _, Write as _};
 use std::ops::{ControlFlow, Range};
@@ -31,6 +32,8 @@ struct Line<'a> {
     record: RecordLine<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     transaction: Option<Fate>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    unproven: bool,
 }
 
 /// The state of printing one log.
@@ -109,8 +112,13 @@ impl Dumping<'_> {
     }
 
     fn record(&mut self, record: &Record, transaction: Option<Fate>) -> io::Result<()> {
-        let line =
-            Line { log: &self.log, record: RecordLine { partition: self.partition, record }, transaction };
+        let unproven = self.files.is_unproven(record.offset);
+        let line = Line {
+            log: &self.log,
+            record: RecordLine { partition: self.partition, record },
+            transaction,
+            unproven,
+        };
         serde_json::to_writer(&mut self.out, &line)?;
         self.out.write_all(b"\n")
     }

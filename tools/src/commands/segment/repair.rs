@@ -15,7 +15,7 @@ use crate::output::{Output, with};
 use crate::times::now;
 
 /// A step of the plan, as text and as JSON.
-fn shown(step: &Step) -> (String, Value) {
+fn shown(step: &Step, target: &Target) -> (String, Value) {
     let range =
         |start: u64, len: usize| Some(start..start.saturating_add(u64::try_from(len).unwrap_or(u64::MAX)));
     // The bytes are those that the step writes or cuts.
@@ -42,16 +42,23 @@ fn shown(step: &Step) -> (String, Value) {
     line.extend(bytes.iter().map(|bytes| format!(", bytes {}..{}", bytes.start, bytes.end)));
     line.extend(offsets.iter().map(|offsets| format!(", offsets {}..{}", offsets.start, offsets.end)));
     line.extend(from.iter().map(|from| format!(", from {from}")));
+    let proven_to =
+        target.logs.iter().find(|files| files.log == step.log).and_then(|files| files.unproven_from);
+    let unproven =
+        offsets.as_ref().zip(proven_to).is_some_and(|(offsets, proven_to)| offsets.end > proven_to);
+    line.push_str(if unproven { "; their commit is not proven" } else { "" });
     let bytes = bytes.map(|bytes| [bytes.start, bytes.end]);
     let offsets = offsets.map(|offsets| [offsets.start.get(), offsets.end.get()]);
     let json = json!({ "file": file, "step": name, "bytes": bytes, "offsets": offsets });
+    let json = with(json, "unproven", unproven.then_some(true));
     (line, with(with(json, "from", from), "to", to))
 }
 
 /// Prints a plan, or what was done. `backups` are copies of everything that was overwritten, cut or
 /// moved.
-fn print(plan: &Plan, applied: bool, backups: &[PathBuf], output: &Output) {
-    let (mut lines, steps): (Vec<String>, Vec<Value>) = plan.steps.iter().map(shown).unzip();
+fn print(plan: &Plan, target: &Target, applied: bool, backups: &[PathBuf], output: &Output) {
+    let (mut lines, steps): (Vec<String>, Vec<Value>) =
+        plan.steps.iter().map(|step| shown(step, target)).unzip();
     let backups: Vec<String> = backups.iter().map(|path| path.display().to_string()).collect();
     lines.extend(backups.iter().map(|path| format!("backup: {path}")));
     lines.extend(plan.left.iter().map(|left| format!("remains: {}", finding_line(left))));
@@ -79,7 +86,7 @@ pub(crate) fn run(asked: &Repair, output: &Output) -> Result<()> {
     let planned = planned(asked, &target, from.as_ref(), &mut |bytes| bar.inc(bytes));
     bar.finish_and_clear();
     let (plan, backups) = planned?;
-    print(&plan, asked.apply, &backups, output);
+    print(&plan, &target, asked.apply, &backups, output);
     match plan.left.len() {
         0 => Ok(()),
         ranges => Err(CliError::NotRepaired { ranges }),
