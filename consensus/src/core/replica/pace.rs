@@ -23,6 +23,8 @@ use super::raft_node::RaftNode;
 const TRANSFER_PAUSE_FACTOR: u64 = 20;
 /// Equal disks under load differ by less than this factor.
 const SLOWER_FACTOR: u64 = 4;
+/// The time of the others counts up to this multiple of `slow_disk`. It may include a time without a quorum.
+const OTHERS_FACTOR_MAX: u64 = 2;
 /// The most commits that are remembered. Later ones count as later, which only delays a transfer.
 const OVERTAKEN_MAX: usize = 256;
 
@@ -83,7 +85,8 @@ impl Pace {
         let (Some(since), Some(commit)) = (oldest_write, self.overtaken.front()) else { return false };
         let (waits, others) = (raft.clock.saturating_sub(since), commit.at.saturating_sub(since));
         let slow_disk = u64::from(raft.ticks.slow_disk);
-        let is_slow = waits >= slow_disk.saturating_add(others.saturating_mul(SLOWER_FACTOR));
+        let usual = others.min(slow_disk * OTHERS_FACTOR_MAX);
+        let is_slow = waits.saturating_sub(others) >= slow_disk + usual * (SLOWER_FACTOR - 1);
         if !is_slow || raft.clock < self.next_transfer_at {
             return false;
         }

@@ -201,3 +201,9 @@ fn a_leader_steps_down_if_each_write_takes_much_longer_than_on_the_others() {
     assert!(leader_changes(30, 0));
     assert!(leader_changes(80, 8));
 }
+
+/// The others may be late because one of them was down. That is no reason to wait four times as long for a disk that hangs.
+#[test]
+fn a_leader_whose_disk_hangs_steps_down_soon_after_a_late_commit() {
+    assert!(leader_changes(usize::MAX / 2, 120));
+}
