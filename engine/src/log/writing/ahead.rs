@@ -110,9 +110,9 @@ impl LogWriter {
     pub fn space_ahead(&self) -> SpaceAhead {
         let core = &self.shared.core;
         let is_usual = self.replay.is_empty() && core.reserve.holds() && self.file_damage().is_empty();
-        let Some(active) = self.active.as_ref().filter(|active| is_usual && active.header.is_none()) else {
+        if !is_usual || self.active.as_ref().is_none_or(|active| active.header.is_some()) {
             return SpaceAhead::None;
-        };
+        }
         let bytes = self.config.segment_bytes.saturating_sub(self.place_ahead().position.get());
         let checkpointed = core.retention.newest_sealed_end(self.shared.id);
         if checkpointed.is_some_and(|end| self.shared.view().segments.base_before(end.plus(1)).is_some()) {

@@ -116,7 +116,7 @@ impl Attempts {
             match self.repair(&damaged).await {
                 Ok(()) => return Ok(()),
                 Err(reason) => {
-                    tracing::warn!(%group, %replica, "cannot repair damaged entries yet: {reason}")
+                    tracing::warn!(%group, %replica, "cannot repair damaged entries yet: {reason}");
                 }
             }
         }

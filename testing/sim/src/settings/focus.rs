@@ -167,8 +167,7 @@ impl Settings {
             }
             Focus::SecondMachine => self.storm_micros = chance.between(8_000_000, 14_000_000),
             Focus::Installations => {
-                self.nodes = chance.between(1, 2);
-                self.data_groups = chance.between(2, 5);
+                (self.nodes, self.data_groups) = (chance.between(1, 2), chance.between(2, 5));
                 self.operator = vec![OperatorKind::AddNode];
                 self.operator_micros = chance.between(1_000_000, 3_000_000);
             }
