@@ -107,7 +107,7 @@ pub use queues::{AcquiredRecords, PendingAcknowledgements, TakeLimits, TakenReco
 pub use records::Records;
 pub use records::batches::Checked;
 pub use records::committed::Isolation;
-pub use records::fetch::{FetchLimits, Fetched, LogFetch, RESPONSE_BYTES_OWN, ResponseBudget};
+pub use records::fetch::{FetchLimits, Fetched, LogFetch, ResponseBudget};
 pub use records::offsets::{FoundOffset, OffsetQuery};
 pub use records::pipeline::{InTransaction, PartitionBatch, ProducePipeline, Produced};
 pub use records::produce::Acknowledged;

@@ -77,20 +77,36 @@ struct Counted {
     bytes: usize,
     most: usize,
     full: bool,
-    /// A reservation of exactly this size never succeeds.
-    refused: Option<usize>,
+    /// So many of the first calls of `grow` never succeed.
+    refusals: usize,
+    /// Whether it has no spare memory, and another response waits.
+    is_scarce: bool,
 }
 
 impl ResponseBudget for Counted {
     async fn grow(&mut self, bytes: usize) {
-        if self.full || self.refused == Some(bytes) {
+        if self.full || self.refusals > 0 {
+            self.refusals = self.refusals.saturating_sub(1);
             std::future::pending::<()>().await;
         }
-        (self.bytes, self.most) = (bytes, self.most.max(bytes));
+        (self.bytes, self.most) = (self.bytes.max(bytes), self.most.max(bytes));
     }
 
     fn shrink(&mut self, bytes: usize) {
         self.bytes = self.bytes.min(bytes);
+    }
+
+    fn reserve_spare(&mut self, bytes: usize) -> usize {
+        if !self.full && !self.is_scarce {
+            (self.bytes, self.most) = (self.bytes.max(bytes), self.most.max(bytes));
+        }
+        self.bytes
+    }
+
+    async fn wanted(&mut self) {
+        if !self.is_scarce {
+            std::future::pending::<()>().await;
+        }
     }
 }
 
@@ -279,6 +295,21 @@ async fn a_fetch_keeps_to_its_bytes_but_always_gives_one_batch() {
     let two = FetchRequest { max_bytes: u32::try_from(2 * one).unwrap(), ..fetch(log, 0) };
     let found = fetched(&broker, two).await.unwrap();
     assert_eq!((found.batches.len(), found.next_offset), (2, Offset(2)));
+}
+
+/// Regression: a fetch waited for 1 MiB, however small its batch was. Then it kept that batch while it waited for more
+/// records, although other fetches had no memory.
+#[tokio::test]
+async fn with_scarce_memory_a_fetch_waits_only_for_its_first_batch_and_not_for_more_records() {
+    let (_node, broker, log) = node_with_channel("orders").await;
+    let batch = batch_of(&["x"]);
+    broker.records().produce(log, batch.clone()).await.unwrap();
+    let mut scarce = Counted { is_scarce: true, refusals: 1, ..Counted::default() };
+    let request = FetchRequest { min_bytes: 1 << 20, max_wait_ms: 30_000, ..fetch(log, 0) };
+    let fetching = broker.records().fetch(&request, Isolation::Uncommitted, &mut scarce);
+    let found = tokio::time::timeout(PROMPT, fetching).await.expect("the fetch waits for more").unwrap();
+    assert_eq!((scarce.most, scarce.bytes), (batch.len(), batch.len()));
+    assert_eq!(found.batches.len(), 1);
 }
 
 /// Story: a fetch that found no memory for its response waited without end, whatever time its

@@ -1,66 +1,144 @@
 //! The memory for responses: bytes of batches, from before their read until they have left the process.
 //!
-//! The budget of a front-end has two halves, and each principal has a share of both.
+//! 1. Each connection has [`OWN_BYTES`] for itself. So a consumer of small batches never waits for other clients. All
+//!    further bytes are part of its principal's share of one budget.
+//! 2. A read gets a sixteenth of what is free in that share. So responses become smaller long before the budget is full.
+//! 3. A first batch that is larger may take all that is free. Otherwise it waits in a fair queue: a smaller one may
+//!    overtake, but none starves. A response holds nothing while it waits, so there is no deadlock.
+//! 4. Meanwhile, memory is *wanted* from its principal. If the other principals leave too little for the batch, it is also
+//!    wanted from the largest of them.
+//! 5. Such a principal gets no new memory beside the queue. Its fetches stop waiting for more records, and its connections
+//!    that do not read must be closed ([`ConnectionBudget::stalled`]).
 //!
-//! 1. The first [`RESPONSE_BYTES_OWN`] of each connection come from one half. A fetch waits for them. So few clients that do
-//!    not read cannot stop the others, and many cannot exhaust the memory of the node.
-//! 2. The rest comes from the other half. A fetch takes that only if it is free. Only a larger batch waits for it.
-//! 3. While such a batch waits, other fetches take nothing of that half. Otherwise busy consumers would starve it.
+//! Locks are taken in this order: the queue, then a connection.
 //!
 //! The memory for requests is in `requests`.
 
 mod requests;
+#[cfg(test)]
+mod tests;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_broker::{Broker, Budget, Principal, RESPONSE_BYTES_OWN, Share};
-use tidelog_wire::lengths::wide;
-use tokio::sync::Notify;
+use tidelog_broker::{Broker, Budget, InUse, Principal, Share};
+use tidelog_wire::lengths::{narrow, wide};
+use tidelog_wire::limits::MIB;
+use tokio::sync::{Notify, oneshot};
 
-pub(crate) use requests::{ConnectionRequests, RequestBudget, RequestShare, Stalled};
+pub(crate) use requests::{ConnectionRequests, RequestBudget, RequestShare};
+
+/// The memory of each connection outside of the budget: one batch of the default size of Kafka's Java producer.
+const OWN_BYTES: usize = 16 << 10;
+/// A read gets one of so many parts of the free memory.
+const SPARE_PARTS: usize = 16;
+/// So many more bytes of a request, or of the responses of a connection, count as progress.
+const STEP_BYTES: usize = 256 << 10;
+/// The stall time in ticks. A node that is paused counts no ticks, so it does not blame its clients.
+const STALL_TICKS: u32 = 30;
+/// The same, if another client waits for the memory.
+const WANTED_STALL_TICKS: u32 = STALL_TICKS / 10;
+
+/// The place in a fair queue: the virtual time of the end, and the number of the arrival.
+type QueuePosition = (u64, u64);
+
+/// Why a connection must be closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Stalled {
+    #[error("a request holds memory of the node, and its rest arrives too slowly")]
+    Incomplete,
+    #[error("a request has held memory of the node for too long, while other requests wait for it")]
+    Unanswered,
+    #[error("a request has waited too long for memory of the node")]
+    Waiting,
+    #[error("the client reads its responses too slowly, while other fetches wait for their memory")]
+    Unread,
+    #[error("a response holds memory of the node, and the client has not received all of it in time")]
+    Overdue,
+}
 
 /// The budget of all connections of a front-end.
 #[derive(Debug)]
 pub(crate) struct TotalBudget {
-    /// For the first bytes of each connection.
-    first: Arc<Budget>,
-    /// For all further ones.
-    further: Arc<Budget>,
-    /// The large batches that wait for `further`.
-    waiting: AtomicUsize,
-    released: Notify,
+    bytes: Arc<Budget>,
+    queue: Mutex<Queue>,
+    /// Reports that memory is wanted from a further principal.
+    wanted: Notify,
+}
+
+/// The batches that wait for memory. The principal `None` stands for the administrators.
+#[derive(Debug, Default)]
+struct Queue {
+    /// A line for each principal, so that a release costs little however many batches wait.
+    lines: BTreeMap<Option<Principal>, BTreeMap<QueuePosition, Waiter>>,
+    /// The virtual time of fair queuing.
+    clock: u64,
+    arrivals: u64,
+    wanted_from: BTreeSet<Option<Principal>>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    connection: Arc<ConnectionBudget>,
+    bytes: usize,
+    /// Dropping it ends the wait.
+    _granted: oneshot::Sender<()>,
+}
+
+/// The virtual time for a batch of `bytes`. It has a limit, so that a large batch gets its turn before its fetch gives up.
+fn cost(bytes: usize) -> u64 {
+    wide(bytes.min(MIB))
 }
 
 impl TotalBudget {
     /// `what` names the bytes for the health verdict.
     pub(crate) fn new(broker: &Broker, what: &'static str, bytes: usize) -> Arc<Self> {
-        let task = "Find the consumers of this principal that do not read their responses, or raise `limits.memory`. Its \
+        let task = "Find the consumers of this principal that read their responses slowly, or raise `limits.memory`. Its \
                     other consumers get smaller responses meanwhile, or wait.";
-        let half = || broker.budget(what, wide(bytes / 2), task);
-        Arc::new(Self {
-            first: half(),
-            further: half(),
-            waiting: AtomicUsize::new(0),
-            released: Notify::new(),
-        })
+        let bytes = broker.budget(what, wide(bytes), task);
+        Arc::new(Self { bytes, queue: Mutex::default(), wanted: Notify::new() })
     }
-}
 
-/// Counts a large batch while it waits.
-struct WaitingBatch<'a>(&'a TotalBudget);
-
-impl<'a> WaitingBatch<'a> {
-    fn new(total: &'a TotalBudget) -> Self {
-        total.waiting.fetch_add(1, Ordering::Relaxed);
-        Self(total)
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-impl Drop for WaitingBatch<'_> {
-    fn drop(&mut self) {
-        self.0.waiting.fetch_sub(1, Ordering::Relaxed);
+    /// Serves waiting batches in order, as far as the shares allow. Notes from whom the others want memory.
+    fn grant(&self, queue: &mut Queue) {
+        let mut wanted_from: BTreeSet<Option<Principal>> = BTreeSet::new();
+        let mut lines: Vec<_> = queue.lines.iter_mut().collect();
+        lines.sort_unstable_by_key(|(_, line)| line.keys().next().copied());
+        for (owner, line) in lines {
+            if wanted_from.contains(owner) {
+                continue;
+            }
+            let mut granted = Vec::new();
+            for (place, Waiter { connection, bytes, .. }) in &*line {
+                let mut held = connection.held();
+                if !held.has_space(*bytes) {
+                    continue;
+                }
+                if let Err(InUse { max, .. }) = held.add(*bytes) {
+                    wanted_from.insert(owner.clone());
+                    if wide(*bytes) > max {
+                        wanted_from.extend(held.share.largest_other());
+                    }
+                    break;
+                }
+                queue.clock = queue.clock.saturating_add(cost(*bytes).div_ceil(wide(line.len())));
+                granted.push(*place);
+            }
+            for place in granted {
+                line.remove(&place);
+            }
+        }
+        queue.lines.retain(|_, line| !line.is_empty());
+        let before = std::mem::replace(&mut queue.wanted_from, wanted_from);
+        if !queue.wanted_from.is_subset(&before) {
+            self.wanted.notify_waiters();
+        }
     }
 }
 
@@ -68,45 +146,142 @@ impl Drop for WaitingBatch<'_> {
 #[derive(Debug)]
 pub(crate) struct ConnectionBudget {
     total: Arc<TotalBudget>,
-    /// Limit of several responses together.
-    bytes_max: usize,
+    owner: Option<Principal>,
     held: Mutex<Held>,
+    is_sending: Notify,
 }
 
-/// The bytes of the responses of a connection, and their parts in the two halves of the budget.
+/// The responses of a connection.
 #[derive(Debug)]
 struct Held {
     bytes: usize,
-    first: Share,
-    further: Share,
+    /// Limit of several responses together.
+    bytes_max: usize,
+    /// The bytes beyond [`OWN_BYTES`].
+    share: Share,
+    /// The finished responses that may have a part of `share`, by their numbers.
+    sending: BTreeMap<u64, Sending>,
+    last_number: u64,
+    /// The bytes that have left the process so far.
+    delivered: u64,
+}
+
+/// A finished response. It may be behind others, so each byte that leaves its connection is progress for it.
+#[derive(Debug)]
+struct Sending {
+    /// [`Held::delivered`] at its last progress.
+    delivered: u64,
+    /// Ticks since then.
+    ticks: u32,
+    age: Duration,
+}
+
+impl Held {
+    /// Whether the limit of the connection allows `more` bytes.
+    fn has_space(&self, more: usize) -> bool {
+        self.bytes <= OWN_BYTES || self.bytes + more <= self.bytes_max
+    }
+
+    fn add(&mut self, more: usize) -> Result<(), InUse> {
+        self.resize(self.bytes + more)
+    }
+
+    fn resize(&mut self, bytes: usize) -> Result<(), InUse> {
+        self.share.resize(wide(bytes.saturating_sub(OWN_BYTES)))?;
+        self.bytes = bytes;
+        Ok(())
+    }
 }
 
 impl ConnectionBudget {
     /// `client` is `None` for an administrator.
     pub(crate) fn new(bytes_max: usize, total: &Arc<TotalBudget>, client: Option<&Principal>) -> Arc<Self> {
-        let held = Mutex::new(Held {
-            bytes: 0,
-            first: total.first.share(client),
-            further: total.further.share(client),
-        });
-        Arc::new(Self { total: Arc::clone(total), bytes_max, held })
+        let share = total.bytes.share(client);
+        let held =
+            Held { bytes: 0, bytes_max, share, sending: BTreeMap::new(), last_number: 0, delivered: 0 };
+        Arc::new(Self {
+            total: Arc::clone(total),
+            owner: client.cloned(),
+            held: Mutex::new(held),
+            is_sending: Notify::new(),
+        })
     }
 
-    /// Changes the size of one response, if the limits allow that.
-    fn resize(&self, from: usize, to: usize) -> bool {
-        let Held { bytes, first, further } = &mut *self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        let after = *bytes - from + to;
-        let is_allowed = to <= from || after == to || after <= self.bytes_max;
-        let (own, before) = (after.min(RESPONSE_BYTES_OWN), first.amount());
-        let is_done =
-            is_allowed && first.resize(wide(own)).is_ok() && further.resize(wide(after - own)).is_ok();
-        if is_done {
-            *bytes = after;
-        } else {
-            // This never grows the share, so it succeeds.
-            drop(first.resize(before));
+    fn held(&self) -> MutexGuard<'_, Held> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.total.queue().wanted_from.contains(&self.owner)
+    }
+
+    /// Takes up to `bytes` for a read, and returns how many.
+    fn add_spare(&self, bytes: usize) -> usize {
+        let queue = self.total.queue();
+        let mut held = self.held();
+        let free = if queue.wanted_from.contains(&self.owner) { 0 } else { narrow(held.share.free()) };
+        let spare = OWN_BYTES.saturating_sub(held.bytes) + free / SPARE_PARTS;
+        let more = bytes.min(spare).min(held.bytes_max.saturating_sub(held.bytes));
+        held.add(more).map_or(0, |()| more)
+    }
+
+    /// Takes `bytes` for a batch, unless that has to enter the queue.
+    fn add_at_once(&self, bytes: usize) -> bool {
+        let queue = self.total.queue();
+        let mut held = self.held();
+        let may_pass = held.bytes + bytes <= OWN_BYTES || !queue.wanted_from.contains(&self.owner);
+        may_pass && held.has_space(bytes) && held.add(bytes).is_ok()
+    }
+
+    fn release(&self, bytes: usize) {
+        let mut held = self.held();
+        let before = held.bytes;
+        // A smaller size always succeeds.
+        drop(held.resize(before - bytes));
+        drop(held);
+        if before > OWN_BYTES {
+            self.total.grant(&mut self.total.queue());
         }
-        is_done
+    }
+
+    /// Completes when a finished response has kept a part of the budget for too long. The caller must then close the
+    /// connection. Runs no timer while the connection has no such response.
+    ///
+    /// A response must leave the process within `longest`. If its memory is wanted, the client must also receive
+    /// [`STEP_BYTES`] in each tenth of the time `stall`.
+    pub(crate) async fn stalled(&self, stall: Duration, longest: Duration) -> Stalled {
+        let tick = stall / STALL_TICKS;
+        loop {
+            let is_idle = self.held().sending.is_empty();
+            if is_idle {
+                self.is_sending.notified().await;
+            }
+            tokio::time::sleep(tick).await;
+            if let Some(stalled) = self.tick(tick, longest) {
+                return stalled;
+            }
+        }
+    }
+
+    fn tick(&self, tick: Duration, longest: Duration) -> Option<Stalled> {
+        let is_wanted = self.is_wanted();
+        let mut held = self.held();
+        let delivered = held.delivered;
+        for response in held.sending.values_mut() {
+            if delivered - response.delivered >= wide(STEP_BYTES) {
+                (response.delivered, response.ticks) = (delivered, 0);
+            }
+            if is_wanted && response.ticks >= WANTED_STALL_TICKS {
+                return Some(Stalled::Unread);
+            }
+            if response.age >= longest {
+                return Some(Stalled::Overdue);
+            }
+            // Last, because the first tick comes at any time.
+            response.ticks += 1;
+            response.age = response.age.saturating_add(tick);
+        }
+        None
     }
 }
 
@@ -115,22 +290,59 @@ impl ConnectionBudget {
 pub(crate) struct ResponseBudget {
     connection: Arc<ConnectionBudget>,
     bytes: usize,
+    /// Its key in [`Held::sending`].
+    number: Option<u64>,
 }
 
 impl ResponseBudget {
     pub(crate) const fn new(connection: Arc<ConnectionBudget>) -> Self {
-        Self { connection, bytes: 0 }
+        Self { connection, bytes: 0, number: None }
     }
 
-    /// Returns the same `bytes`. They keep this budget until their last part is dropped.
-    pub(crate) fn attach_to(self, bytes: Bytes) -> Bytes {
-        Bytes::from_owner(Charged { bytes, _budget: self })
+    /// Finishes the response, whose bytes are `chunks`. They keep this budget, and their drop counts as progress. So the
+    /// transport must drop them in order, once it no longer needs them. A caller that copies them keeps the result instead.
+    pub(crate) fn attach_to(mut self, chunks: &mut Vec<Bytes>) -> Option<Arc<Self>> {
+        if self.bytes == 0 {
+            return None;
+        }
+        let mut held = self.connection.held();
+        if held.bytes > OWN_BYTES {
+            held.last_number += 1;
+            let (number, delivered) = (held.last_number, held.delivered);
+            held.sending.insert(number, Sending { delivered, ticks: 0, age: Duration::ZERO });
+            self.number = Some(number);
+            self.connection.is_sending.notify_one();
+        }
+        drop(held);
+        let budget = Arc::new(self);
+        let charged = |bytes: Bytes, progress: usize| {
+            Bytes::from_owner(Charged { bytes, progress, budget: Arc::clone(&budget) })
+        };
+        let (mut pieces, mut uncounted) = (Vec::with_capacity(chunks.len()), 0_usize);
+        for mut chunk in std::mem::take(chunks).into_iter().filter(|chunk| !chunk.is_empty()) {
+            while uncounted + chunk.len() > STEP_BYTES {
+                // At least one byte, because a transport may drop an empty chunk early.
+                let piece = chunk.split_to(STEP_BYTES.saturating_sub(uncounted).max(1));
+                let progress = std::mem::take(&mut uncounted) + piece.len();
+                pieces.push(charged(piece, progress));
+            }
+            uncounted += chunk.len();
+            pieces.extend((!chunk.is_empty()).then_some(chunk));
+        }
+        if let Some(last) = pieces.last_mut() {
+            *last = charged(std::mem::take(last), uncounted);
+        }
+        *chunks = pieces;
+        Some(budget)
     }
 }
 
+/// The last bytes of a step of a response.
 struct Charged {
     bytes: Bytes,
-    _budget: ResponseBudget,
+    /// The size of the step.
+    progress: usize,
+    budget: Arc<ResponseBudget>,
 }
 
 impl AsRef<[u8]> for Charged {
@@ -139,114 +351,93 @@ impl AsRef<[u8]> for Charged {
     }
 }
 
+impl Drop for Charged {
+    fn drop(&mut self) {
+        self.budget.connection.held().delivered += wide(self.progress);
+    }
+}
+
+/// A place in the queue. Dropping it leaves the queue, or adds the granted bytes to the response.
+struct Claim<'a> {
+    response: &'a mut ResponseBudget,
+    bytes: usize,
+    place: QueuePosition,
+}
+
+impl<'a> Claim<'a> {
+    fn new(response: &'a mut ResponseBudget, bytes: usize, granted: oneshot::Sender<()>) -> Self {
+        let place = {
+            let connection = &response.connection;
+            let mut queue = connection.total.queue();
+            queue.arrivals += 1;
+            let place = (queue.clock.saturating_add(cost(bytes)), queue.arrivals);
+            let waiter = Waiter { connection: Arc::clone(connection), bytes, _granted: granted };
+            queue.lines.entry(connection.owner.clone()).or_default().insert(place, waiter);
+            connection.total.grant(&mut queue);
+            place
+        };
+        Self { response, bytes, place }
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        let ResponseBudget { connection, bytes, .. } = &mut *self.response;
+        let mut queue = connection.total.queue();
+        let waiter = queue.lines.get_mut(&connection.owner).and_then(|line| line.remove(&self.place));
+        if waiter.is_some() {
+            connection.total.grant(&mut queue);
+        } else {
+            *bytes += self.bytes;
+        }
+    }
+}
+
 impl tidelog_broker::ResponseBudget for ResponseBudget {
     async fn grow(&mut self, bytes: usize) {
-        let total = &self.connection.total;
-        let is_large = bytes > self.bytes.max(RESPONSE_BYTES_OWN);
-        if is_large && total.waiting.load(Ordering::Relaxed) > 0 {
-            // A fetch that takes only what is free at once gives up here.
-            tokio::task::yield_now().await;
+        let more = bytes.saturating_sub(self.bytes);
+        if more == 0 || self.connection.add_at_once(more) {
+            self.bytes += more;
+            return;
         }
-        let mut waiting = None;
-        while self.bytes < bytes {
-            // Created first, so that it misses no release.
-            let released = total.released.notified();
-            if self.connection.resize(self.bytes, bytes) {
-                self.bytes = bytes;
-            } else {
-                if is_large && waiting.is_none() {
-                    waiting = Some(WaitingBatch::new(total));
-                }
-                released.await;
-            }
-        }
+        let (granted, wait) = oneshot::channel();
+        let _claim = Claim::new(self, more, granted);
+        drop(wait.await);
+    }
+
+    fn reserve_spare(&mut self, bytes: usize) -> usize {
+        self.bytes += self.connection.add_spare(bytes.saturating_sub(self.bytes));
+        self.bytes
     }
 
     fn shrink(&mut self, bytes: usize) {
-        if bytes < self.bytes && self.connection.resize(self.bytes, bytes) {
+        if bytes < self.bytes {
+            self.connection.release(self.bytes - bytes);
             self.bytes = bytes;
-            self.connection.total.released.notify_waiters();
+        }
+    }
+
+    async fn wanted(&mut self) {
+        let has_only_own = self.connection.held().bytes <= OWN_BYTES;
+        if has_only_own {
+            std::future::pending::<()>().await;
+        }
+        loop {
+            // Created first, so that it misses no change.
+            let changed = self.connection.total.wanted.notified();
+            if self.connection.is_wanted() {
+                return;
+            }
+            changed.await;
         }
     }
 }
 
 impl Drop for ResponseBudget {
     fn drop(&mut self) {
+        if let Some(number) = self.number {
+            self.connection.held().sending.remove(&number);
+        }
         tidelog_broker::ResponseBudget::shrink(self, 0);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use futures_util::FutureExt as _;
-    use tidelog_broker::test_node::LIMITS;
-    use tidelog_broker::{Effects, MemoryLimit, ResponseBudget as _};
-    use tidelog_wire::ids::NodeId;
-    use tidelog_wire::limits::{BATCH_BYTES_CAP, MIB};
-
-    use super::*;
-
-    /// A response of `bytes` on a new connection of `user`, unless that has to wait.
-    fn response(total: &Arc<TotalBudget>, user: &str, bytes: usize) -> Option<ResponseBudget> {
-        let client = Principal::User(user.to_owned());
-        let mut response = ResponseBudget::new(ConnectionBudget::new(32 * MIB, total, Some(&client)));
-        response.grow(bytes).now_or_never().map(|()| response)
-    }
-
-    fn budget_of(bytes: usize) -> Arc<TotalBudget> {
-        let broker = Broker::new(NodeId(0), LIMITS, BTreeSet::new(), Arc::default(), Effects::system());
-        TotalBudget::new(&broker, "bytes", bytes)
-    }
-
-    /// Story: 64 connections that did not read their responses held the whole budget of a node. Every other consumer waited
-    /// for 30 s.
-    #[tokio::test]
-    async fn clients_that_do_not_read_leave_each_connection_its_own_memory_and_other_users_a_share() {
-        let total = budget_of(128 * MIB);
-        let unread: Vec<_> = (0..100).map_while(|_| response(&total, "eve", 8 * MIB)).collect();
-        assert_eq!(unread.len(), 6);
-        let mut small = response(&total, "eve", RESPONSE_BYTES_OWN).unwrap();
-        assert!(response(&total, "bob", 16 * MIB).is_some());
-
-        let mut large = Box::pin(small.grow(8 * MIB));
-        assert!(large.as_mut().now_or_never().is_none());
-        drop(unread);
-        assert!(large.now_or_never().is_some());
-    }
-
-    /// Regression: each connection had 1 MiB outside of the budget, so the memory grew with the number of consumers.
-    #[tokio::test]
-    async fn the_first_bytes_of_all_connections_have_a_limit_and_count_until_they_are_dropped() {
-        let total = budget_of(16 * MIB);
-        let mut unread: Vec<_> = (0..100).map_while(|_| response(&total, "eve", MIB)).collect();
-        assert_eq!(unread.len(), 6);
-        assert!(response(&total, "bob", MIB).is_some());
-        let mut refused = response(&total, "bob", 0).unwrap();
-        assert!(refused.grow(12 * MIB).now_or_never().is_none());
-        assert_eq!(total.first.used(), 6 << 20, "a refused response keeps nothing");
-
-        let mut sent = unread.remove(0).attach_to(Bytes::from_static(b"a batch"));
-        let end = sent.split_off(2);
-        drop(sent);
-        assert!(response(&total, "eve", MIB).is_none());
-        drop(end);
-        assert!(response(&total, "eve", MIB).is_some());
-    }
-
-    #[tokio::test]
-    async fn on_the_smallest_node_busy_consumers_do_not_starve_the_largest_batch() {
-        let total = budget_of(MemoryLimit::new(0).response_bytes(2));
-        let mut busy: Vec<_> = (0..100).map_while(|_| response(&total, "shop", 4 * MIB)).collect();
-        let mut large = response(&total, "shop", 0).unwrap();
-        let mut waiting = Box::pin(large.grow(BATCH_BYTES_CAP));
-        assert!(waiting.as_mut().now_or_never().is_none());
-        busy.pop();
-        assert!(response(&total, "shop", 4 * MIB).is_none(), "the freed memory is for the large batch");
-        assert!(response(&total, "shop", MIB).is_some());
-        drop(busy);
-        assert!(waiting.now_or_never().is_some());
-        assert!(response(&total, "bob", 2 * MIB).is_some());
     }
 }

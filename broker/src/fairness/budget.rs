@@ -247,6 +247,11 @@ impl Budget {
     }
 }
 
+/// What `owner` may have if the others leave `left`. Administrators have no share.
+const fn most_of(owner: Option<&Principal>, left: u64) -> u64 {
+    if owner.is_some() { share_of(left) } else { left }
+}
+
 /// What a principal may have if the others leave `left`.
 const fn share_of(left: u64) -> u64 {
     left - left / 4
@@ -257,6 +262,22 @@ impl Share {
     #[must_use]
     pub const fn amount(&self) -> u64 {
         self.amount
+    }
+
+    /// How much more its owner may take at the moment.
+    #[must_use]
+    pub fn free(&self) -> u64 {
+        let state = self.budget.state.lock();
+        let own = state.used_by.get(&self.owner).copied().unwrap_or(0);
+        most_of(self.owner.as_ref(), self.budget.total.saturating_sub(state.used - own)).saturating_sub(own)
+    }
+
+    /// The other owner that holds the most, if there is one. The inner `None` stands for the administrators.
+    #[must_use]
+    pub fn largest_other(&self) -> Option<Option<Principal>> {
+        let state = self.budget.state.lock();
+        let others = state.used_by.iter().filter(|(owner, _)| **owner != self.owner);
+        others.max_by_key(|(_, held)| **held).map(|(owner, _)| owner.clone())
     }
 
     /// Changes the amount. A smaller one always succeeds.
@@ -277,7 +298,7 @@ impl Share {
         let others = (state.used - own).saturating_add(stored.all.saturating_sub(stored.own));
         let (own, left) =
             ((own - self.amount).saturating_add(amount), self.budget.total.saturating_sub(others));
-        let max = if self.owner.is_some() { share_of(left) } else { left };
+        let max = most_of(self.owner.as_ref(), left);
         let used = own.saturating_add(stored.own);
         if amount > self.amount && used > max {
             return Err(InUse { owner: self.owner.clone(), used, max });

@@ -43,7 +43,7 @@ use super::{QueueLocation, WorkQueues};
 use crate::effects::Deadline;
 use crate::error::{BrokerError, not_ready};
 use crate::place;
-use crate::records::fetch::{RESPONSE_BYTES_OWN, ResponseBudget};
+use crate::records::fetch::{ResponseBudget, USUAL_BATCH_BYTES};
 
 /// Most logs from which one request takes records.
 const LOGS_MAX: usize = 64;
@@ -64,7 +64,7 @@ const NEGLECTED_MS: i64 = 60_000;
 pub struct TakeLimits {
     /// Most records. With 0, nothing is locked, and the result only tells whether there is work.
     pub records_max: usize,
-    /// Most bytes, at most [`RESPONSE_BYTES_OWN`]. One record may exceed it.
+    /// Most bytes, at most about 1 MiB. One record may exceed it.
     pub bytes_max: usize,
     /// Longest wait for a record. The limit of this node applies, too.
     pub wait: Duration,
@@ -321,22 +321,6 @@ impl WorkQueues<'_> {
         (looks, failed)
     }
 
-    /// Reserves memory for the response. If that takes time, the `pending` acknowledgements go ahead.
-    async fn reserve(
-        self,
-        budget: &mut impl ResponseBudget,
-        bytes: usize,
-        pending: &mut PendingAcknowledgements<'_>,
-    ) -> Result<(), BrokerError> {
-        let mut growing = std::pin::pin!(budget.grow(bytes));
-        if growing.as_mut().now_or_never().is_none() {
-            pending.send();
-            let no_memory = || not_ready!("memory for the response");
-            self.context.effects().by(self.context.deadline(), growing).await.ok_or_else(no_memory)?;
-        }
-        Ok(())
-    }
-
     /// Asks the first of the `busy` logs for records, and adds them to `taken`. Returns the logs that were asked.
     async fn take_from<'a>(
         self,
@@ -346,8 +330,8 @@ impl WorkQueues<'_> {
         taken: &mut TakenRecords,
     ) -> Result<Vec<&'a Look>, BrokerError> {
         let (is_probe, effects) = (limits.records_max == 0, self.context.effects());
-        let bytes_max = if is_probe { 0 } else { limits.bytes_max.min(RESPONSE_BYTES_OWN) };
-        self.reserve(budget, bytes_max, pending).await?;
+        let bytes_max = if is_probe { 0 } else { limits.bytes_max.min(USUAL_BATCH_BYTES) };
+        let bytes_max = budget.reserve_spare(bytes_max).min(bytes_max);
         let parts = divide(busy, if is_probe { LOGS_MAX } else { limits.records_max });
         let (records, is_alone) =
             (parts.iter().map(|(_, records)| records).sum::<usize>(), is_probe || parts.len() == 1);
@@ -387,6 +371,7 @@ impl WorkQueues<'_> {
         if let Some((look, needs, _)) =
             large.filter(|(_, needs, is_first)| !is_probe && fits(*needs, *is_first))
         {
+            budget.shrink(bytes);
             let growing = budget.grow(bytes + needs);
             let grown = if bytes == 0 {
                 effects.by(self.context.deadline(), growing).await
@@ -395,6 +380,7 @@ impl WorkQueues<'_> {
             };
             let result = match grown {
                 Some(()) => ask(look, (1, needs), bytes == 0, None).await,
+                None if bytes == 0 => return Err(not_ready!("memory for the response")),
                 None => Ok(AcquiredRecords::default()),
             };
             bytes += result.as_ref().map_or(0, AcquiredRecords::bytes);

@@ -10,13 +10,13 @@
 //! - A request may name thousands of idle logs. So the permission is checked once for the logs of a
 //!   channel, and the leader once for each group.
 //!
-//! The front-end bounds the memory of all responses with a [`ResponseBudget`]. A fetch reserves
-//! budget before each read, and keeps what it has read. It waits for [`RESPONSE_BYTES_OWN`].
-//! A fetch takes more only if that is free at once, and holds no more while it waits for records or for the archive. So
-//! clients that stall first make the responses of others smaller. Only many of them make others wait.
+//! The front-end bounds the memory of all responses with a [`ResponseBudget`]:
 //!
-//! A channel may have larger batches. A fetch keeps such a batch only if the budget has the difference at once.
-//! Otherwise it drops the batch, and waits until the budget covers the largest one.
+//! 1. A fetch reserves what the budget can spare, reads that much, and keeps what it has read.
+//! 2. Its first batch may be larger. The fetch keeps it if the budget has the difference at once. Otherwise it drops the
+//!    batch, waits for exactly that size, and reads again. So a fetch waits only for memory that it needs.
+//! 3. While it waits for records or for the archive, it holds only its batches. It stops waiting for more records if another
+//!    fetch needs their memory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,7 +34,6 @@ use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::protocol::{FetchRequest, Traffic};
 use tokio::sync::Notify;
 
@@ -44,8 +43,10 @@ use crate::effects::{Deadline, Later};
 use crate::error::{BrokerError, not_ready};
 use crate::place;
 
-/// Memory that a fetch waits for, and that large responses cannot take from it: one batch of Kafka's largest default size.
-pub const RESPONSE_BYTES_OWN: usize = (1 << 20) + (4 << 10);
+/// The largest batch with Kafka's defaults. It is also the most that a fetch holds while it waits.
+pub(crate) const USUAL_BATCH_BYTES: usize = (1 << 20) + (4 << 10);
+/// Most reads at a time whose reservation may be too small for their first batch.
+pub(super) const UNRESERVED_READS_MAX: usize = 8;
 /// Time in which the cache of the archive answers.
 pub(super) const CACHE_WAIT: Duration = Duration::from_millis(100);
 /// Longest search for the outcomes of old transactions in one fetch. The next fetch continues it.
@@ -72,11 +73,19 @@ pub struct Fetched {
 
 /// The memory of one response, taken from the budget that all responses share.
 pub trait ResponseBudget: Send {
-    /// Completes once `bytes` in total are reserved. If the caller stops waiting, it keeps its
-    /// earlier reservation.
+    /// Completes once `bytes` in total are reserved. If the caller stops waiting, it keeps at least its
+    /// earlier reservation. Callers that wait must hold nothing, or they could wait for each other.
     fn grow(&mut self, bytes: usize) -> impl Future<Output = ()> + Send;
     /// Releases everything beyond `bytes`.
     fn shrink(&mut self, bytes: usize);
+    /// Reserves up to `bytes` in total, as far as other responses can spare them at once. At least the result is reserved then.
+    fn reserve_spare(&mut self, bytes: usize) -> usize {
+        self.grow(bytes).now_or_never().map_or(0, |()| bytes)
+    }
+    /// Completes once another response waits for the reserved memory.
+    fn wanted(&mut self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
 }
 
 /// For a caller that bounds the memory of its reads itself.
@@ -106,7 +115,7 @@ pub struct LogFetch {
 /// The common limits of a fetch from several logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchLimits {
-    /// The fetch waits for so many bytes, or for [`RESPONSE_BYTES_OWN`].
+    /// The fetch waits for so many bytes, but for at most about 1 MiB.
     pub bytes_min: usize,
     /// Most bytes of batches.
     pub bytes_max: usize,
@@ -141,8 +150,8 @@ impl Records<'_> {
     /// trimmed: the response begins with the first record. So a consumer of the name's previous
     /// generation continues without a loss, also if it was behind.
     ///
-    /// Returns early, with fewer bytes or none, when the time is over, the node stops, or one of
-    /// the logs has an error.
+    /// Returns early, with fewer bytes or none, when the time is over, the node stops, one of
+    /// the logs has an error, or another fetch needs the memory of its batches.
     pub async fn fetch_many(
         self,
         requests: &[LogFetch],
@@ -255,7 +264,7 @@ impl Records<'_> {
     ) -> Vec<Result<Fetched, BrokerError>> {
         let deadline = self.context.effects().after(limits.wait.min(self.context.limits().fetch_wait));
         let bytes_max = limits.bytes_max.min(self.context.limits().fetch_bytes);
-        let bytes_min = limits.bytes_min.min(bytes_max).min(RESPONSE_BYTES_OWN);
+        let bytes_min = limits.bytes_min.min(bytes_max).min(USUAL_BATCH_BYTES);
         let mut deleted = self.deleted(parts.iter().flatten().map(|part| part.log).collect());
         let mut stopped = self.context.stopped();
         let mut gathering = Gathering { parts, bytes: 0, bytes_max, full: false };
@@ -263,7 +272,7 @@ impl Records<'_> {
         loop {
             if has_news {
                 let before = gathering.bytes;
-                gathering = self.read_more(gathering, deadline, budget).await;
+                gathering = self.read_more(gathering, bytes_max, deadline, budget).await;
                 if before > 0 && gathering.bytes == before {
                     // The news is not for this response: its part is full, or its log has an error.
                     break;
@@ -277,6 +286,7 @@ impl Records<'_> {
                 // Without more records, a log has become invalid, and a read says why.
                 () = gathering.advanced() => true,
                 () = &mut deleted => break,
+                () = budget.wanted(), if gathering.bytes > 0 => break,
                 () = self.context.effects().sleep_until(deadline) => break,
                 () = &mut stopped => break,
             };
@@ -285,10 +295,10 @@ impl Records<'_> {
         self.fetched(gathering.parts)
     }
 
-    /// A search may wait for the archive. So a response with common memory gives it only [`CACHE_WAIT`]. If that proves none
+    /// A search may wait for the archive. So a large response gives it only [`CACHE_WAIT`]. If that proves none
     /// of its batches, it frees the memory and searches on, for the next fetch.
     async fn hide_all_aborted(self, gathering: &mut Gathering, budget: &mut impl ResponseBudget) {
-        let (effects, is_large) = (self.context.effects(), gathering.bytes > RESPONSE_BYTES_OWN);
+        let (effects, is_large) = (self.context.effects(), gathering.bytes > USUAL_BATCH_BYTES);
         let deadline = effects.after(if is_large { CACHE_WAIT } else { SEARCH_MAX });
         let (mut waiting, mut is_empty) = (Vec::new(), true);
         for slot in &mut gathering.parts {
@@ -309,8 +319,10 @@ impl Records<'_> {
                 Err(error) => *slot = Err(error),
             }
         }
-        if is_large && is_empty {
+        if is_empty {
             budget.shrink(0);
+        }
+        if is_large && is_empty {
             let deadline = effects.after(SEARCH_MAX);
             for (reader, (producer, base), slot) in waiting {
                 if let Err(error) = self.search(&reader, producer, base, deadline).await {
@@ -384,70 +396,64 @@ impl Records<'_> {
         self.shared.traffic.count(log.generation, Traffic { records_out, bytes_out, ..Traffic::default() });
     }
 
-    /// Reads what is there, within the budget.
+    /// Reads what is there, up to `bytes_max` in all and within the budget. Waits for memory up to the request limit.
     async fn read_more(
         self,
-        gathering: Gathering,
+        mut gathering: Gathering,
+        bytes_max: usize,
         deadline: Deadline,
         budget: &mut impl ResponseBudget,
     ) -> Gathering {
         // A read returns at least one batch, even a larger one.
-        let least = gathering.bytes_max.max(self.context.limits().batch_bytes).min(RESPONSE_BYTES_OWN);
-        let mut read = self.read_reserved(gathering, least, deadline, budget).await;
-        let is_covered = read.bytes <= least || has_at_once(budget, read.bytes);
-        if !is_covered {
-            budget.shrink(0);
-            read = self.read_reserved(read.unread(), BATCH_BYTES_CAP, deadline, budget).await;
-        }
-        budget.shrink(read.bytes);
-        read
-    }
-
-    /// Reserves `bytes`, and what else the response may have if that is free. Then reads.
-    ///
-    /// A fetch without batches waits for the budget up to the request limit, and then fails: an
-    /// empty response would say that there are no records.
-    async fn read_reserved(
-        self,
-        mut gathering: Gathering,
-        bytes: usize,
-        deadline: Deadline,
-        budget: &mut impl ResponseBudget,
-    ) -> Gathering {
-        let has_some = gathering.bytes > 0;
-        let give_up_at = if has_some { deadline } else { self.context.deadline() };
-        let error = tokio::select! {
-            biased;
-            () = budget.grow(bytes) => None,
-            () = self.context.stopped() => Some(BrokerError::from(ProposeError::Stopping)),
-            () = self.context.effects().sleep_until(give_up_at) => {
-                Some(not_ready!("memory for the response"))
+        let batch_bytes = self.context.limits().batch_bytes.min(USUAL_BATCH_BYTES);
+        let (mut needed, mut give_up_at) = (gathering.bytes, None);
+        // Each further round has found a larger first batch than the one before.
+        loop {
+            let reserved = budget.reserve_spare(bytes_max.max(batch_bytes)).max(needed);
+            gathering.bytes_max = bytes_max.min(reserved);
+            gathering = self.read_local(gathering, reserved >= batch_bytes).await;
+            let local = gathering.bytes;
+            if local <= reserved || has_at_once(budget, local) {
+                budget.shrink(local.max(needed));
+                gathering =
+                    self.read_archived(gathering, deadline, |bytes| budget.reserve_spare(bytes)).await;
+                if gathering.bytes <= local.max(needed) || has_at_once(budget, gathering.bytes) {
+                    budget.shrink(gathering.bytes);
+                    return gathering;
+                }
             }
-        };
-        if let Some(error) = error {
-            let fail = |part: Result<Part, BrokerError>| part.and_then(|_| Err(error.clone()));
-            let parts = gathering.parts.into_iter();
-            let parts = if has_some { parts.collect() } else { parts.map(fail).collect() };
-            return Gathering { parts, full: true, ..gathering };
+            needed = gathering.bytes;
+            gathering = gathering.unread();
+            budget.shrink(0);
+            let until = *give_up_at.get_or_insert_with(|| self.context.deadline());
+            let error = tokio::select! {
+                biased;
+                () = budget.grow(needed) => continue,
+                () = self.context.stopped() => BrokerError::from(ProposeError::Stopping),
+                () = self.context.effects().sleep_until(until) => not_ready!("memory for the response"),
+            };
+            return gathering.give_up(&error);
         }
-        if gathering.bytes_max > bytes && !has_at_once(budget, gathering.bytes_max) {
-            gathering.bytes_max = bytes;
-        }
-        let read = self.read_local(gathering).await;
-        budget.shrink(read.bytes.max(bytes));
-        self.read_archived(read, deadline, |wanted| if has_at_once(budget, wanted) { wanted } else { bytes })
-            .await
     }
 
     /// Reads the segments. A change of the thread costs more than a small read. So this thread takes the newest batches of a
-    /// few logs from the page cache, and one task reads all the rest.
-    async fn read_local(self, mut gathering: Gathering) -> Gathering {
+    /// few logs from the page cache, and one task reads all the rest. That task takes a turn unless a whole batch
+    /// `is_reserved`.
+    async fn read_local(self, mut gathering: Gathering, is_reserved: bool) -> Gathering {
         let (count, bytes_max) = (gathering.parts.len(), gathering.bytes_max);
         if count <= CACHED_LOGS_MAX && gathering.read(|log, from, bytes| log.read_cached(from, bytes).map(Ok))
         {
             return gathering;
         }
+        let turn = if is_reserved {
+            None
+        } else {
+            let turn = self.context.turn(&self.shared.unreserved_reads, self.context.deadline()).await;
+            let Some(turn) = turn else { return gathering.give_up(&not_ready!("memory for the response")) };
+            Some(turn)
+        };
         let reading = async move {
+            let _turn = turn;
             gathering.read(|log, from, bytes| Some(log.read(from, bytes)));
             gathering
         };
@@ -497,6 +503,7 @@ pub(super) struct Part {
 pub(super) struct Gathering {
     pub(super) parts: Vec<Result<Part, BrokerError>>,
     pub(super) bytes: usize,
+    /// The limit of `bytes` for the current read.
     pub(super) bytes_max: usize,
     /// Whether a batch did not fit. Then there is nothing to wait for.
     pub(super) full: bool,
@@ -510,6 +517,16 @@ impl Gathering {
             part.next = part.first;
         }
         Self { bytes: 0, full: false, ..self }
+    }
+
+    /// Ends the fetch. Without batches it fails, because an empty response would say that there are no records.
+    fn give_up(mut self, error: &BrokerError) -> Self {
+        if self.bytes == 0 {
+            for slot in self.parts.iter_mut().filter(|slot| slot.is_ok()) {
+                *slot = Err(error.clone());
+            }
+        }
+        Self { full: true, ..self }
     }
 
     fn is_behind(&self) -> bool {

@@ -2,7 +2,6 @@
 
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
 use tidelog_wire::ids::{LogId, TimestampMs};
-use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
 
 use super::*;
@@ -192,12 +191,12 @@ async fn a_channel_raises_its_limit_for_batches_and_the_budget_covers_them() {
 
     // The batch stays when the limit falls again.
     set(&broker, "max.message.bytes", "100").await.unwrap();
-    for (refused, most) in [(None, large.len()), (Some(large.len()), BATCH_BYTES_CAP)] {
-        let mut budget = Counted { refused, ..Counted::default() };
+    for refusals in [0, 1] {
+        let mut budget = Counted { refusals, ..Counted::default() };
         let found =
             broker.records().fetch(&fetch(log, 0), Isolation::Uncommitted, &mut budget).await.unwrap();
         assert_eq!((found.batches.len(), found.next_offset), (1, Offset(1)));
-        assert_eq!((budget.most, budget.bytes), (most, large.len()));
+        assert_eq!((budget.most, budget.bytes), (large.len(), large.len()));
     }
 }
 

@@ -32,16 +32,13 @@ use std::time::Duration;
 use tidelog_wire::lengths::wide;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
+use super::{QueuePosition, STALL_TICKS, STEP_BYTES, Stalled, WANTED_STALL_TICKS};
 use tidelog_broker::{InUse, Principal};
 
 /// Largest request that counts as small.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 /// The reserve of each connection for small requests.
 const RESERVE_BYTES: usize = 2 * SMALL_BYTES_MAX;
-/// So many more bytes of a request count as progress.
-const STEP_BYTES: usize = 256 << 10;
-/// The stall time in ticks. A node that is paused counts no ticks, so it does not blame its clients.
-const STALL_TICKS: u32 = 30;
 /// Longest wait for memory, in stall times. A holder can keep it for two: before and after its last byte.
 const WAIT_STALLS: u32 = 3;
 
@@ -85,9 +82,6 @@ struct State {
     /// The owners with a request that waits because they have their part.
     at_limit: BTreeSet<Owner>,
 }
-
-/// The place of a request in the queue: the virtual time of its end, and the number of its arrival.
-type QueuePosition = (u64, u64);
 
 #[derive(Debug)]
 struct Waiter {
@@ -236,17 +230,6 @@ enum Source {
     Node(Arc<Holder>),
 }
 
-/// Why a connection must be closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Stalled {
-    #[error("a request holds memory of the node, and its rest arrives too slowly")]
-    Incomplete,
-    #[error("a request has held memory of the node for too long, while other requests wait for it")]
-    Unanswered,
-    #[error("a request has waited too long for memory of the node")]
-    Waiting,
-}
-
 impl ConnectionRequests {
     /// The unanswered requests of this connection of `client` may have `bytes` together.
     pub(crate) fn new(node: &Arc<RequestBudget>, client: Principal, bytes: usize) -> Self {
@@ -336,7 +319,7 @@ impl ConnectionRequests {
                 (_, false) => (ticks >= STALL_TICKS).then_some(Stalled::Incomplete),
                 (_, true) => {
                     let wanted = holder.wanted_ticks.fetch_add(1, Ordering::Relaxed);
-                    (ticks >= STALL_TICKS / 10 || wanted >= STALL_TICKS).then_some(Stalled::Incomplete)
+                    (ticks >= WANTED_STALL_TICKS || wanted >= STALL_TICKS).then_some(Stalled::Incomplete)
                 }
             }
         })

@@ -201,7 +201,8 @@ fn named(request: &Request) -> usize {
 }
 
 fn reply(header: &RequestHeader, response: &Response, budget: Option<ResponseBudget>) -> Reply {
-    let parts = encode_response_parts(header.api, header.version, header.correlation_id, response);
+    let mut parts = encode_response_parts(header.api, header.version, header.correlation_id, response);
+    let budget = budget.and_then(|budget| budget.attach_to(&mut parts));
     Reply::Send(parts, budget)
 }
 

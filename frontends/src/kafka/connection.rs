@@ -25,7 +25,7 @@
 //! | has such requests under a quota, and the node stops or no longer leads | closes its sending side, and appends or forwards all that arrive |
 //! | has such requests under a quota, and a batch fails | does the same, and counts the connection as broken once |
 //! | has a batch with `acks=0` that fails, and has had no quota or may write to no channel | closes the connection, and counts it as broken |
-//! | holds a part of that memory without progress | closes the connection, and counts it as broken |
+//! | holds a part of the memory for requests or responses without progress | closes the connection, and counts it as broken |
 
 use std::future::pending;
 use std::io;
@@ -111,7 +111,7 @@ impl Client {
 #[derive(Debug)]
 pub(super) enum Reply {
     /// Sends these bytes, and then releases the budget for them.
-    Send(Vec<Bytes>, Option<ResponseBudget>),
+    Send(Vec<Bytes>, Option<Arc<ResponseBudget>>),
     /// Sends nothing, because the client wants no answer.
     Nothing,
     /// Closes the connection.
@@ -365,18 +365,28 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
         }
     };
     let mut writing = pin!(write_answers(&client, out, unanswered));
+    let mut stalled = pin!(until_stalled(&client, &memory));
     tokio::select! {
         read = reading => match read {
             // Everything that arrived is answered.
             Ok(()) => tokio::select! {
                 written = writing => written,
-                stalled = memory.stalled(limits.stall) => Err(Broken::Holding(stalled).into()),
+                stalled = stalled => Err(Broken::Holding(stalled).into()),
             },
             Err(end) => Err(end),
         },
         written = &mut writing => written,
-        stalled = memory.stalled(limits.stall) => Err(Broken::Holding(stalled).into()),
+        stalled = &mut stalled => Err(Broken::Holding(stalled).into()),
         () = login_ended => Err(Broken::LoginEnded.into()),
+    }
+}
+
+/// Completes when a request or an answer holds memory of the node without progress.
+async fn until_stalled(client: &Client, memory: &ConnectionRequests) -> Stalled {
+    let limits = &client.shared.settings.limits;
+    tokio::select! {
+        stalled = memory.stalled(limits.stall) => stalled,
+        stalled = client.budget.stalled(limits.stall, limits.answer_longest()) => stalled,
     }
 }
 

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::future::{poll_fn, ready};
 use std::io::{self, IoSlice};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -98,7 +99,7 @@ pub(super) struct Outbox<W> {
     limits: NativeLimits,
     collected: BytesMut,
     /// The budgets of the collected answers.
-    budgets: Vec<ResponseBudget>,
+    budgets: Vec<Arc<ResponseBudget>>,
     /// Whether the first byte of the next answer is sent.
     is_begun: bool,
     /// Whether the answers for a client that has gone are discarded, so that the node reads its remaining requests.
@@ -139,7 +140,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     pub(super) async fn put(
         &mut self,
         mut answer: Vec<Bytes>,
-        budget: Option<ResponseBudget>,
+        budget: Option<Arc<ResponseBudget>>,
     ) -> Result<(), End> {
         if std::mem::take(&mut self.is_begun) {
             answer.first_mut().filter(|first| first.starts_with(&[0])).ok_or(End::Gone)?.advance(1);
@@ -226,8 +227,6 @@ impl Buf for Parts {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use tidelog_broker::{Broker, Effects, ResponseBudget as _, test_node};
     use tidelog_wire::ids::NodeId;
 
@@ -247,15 +246,16 @@ mod tests {
     #[tokio::test]
     async fn a_collected_answer_keeps_its_budget_until_it_is_sent_and_leaves_no_buffer() {
         let broker = Broker::new(NodeId(0), test_node::LIMITS, [].into(), Arc::default(), Effects::system());
-        let total = TotalBudget::new(&broker, "bytes", 2 * 5_000);
-        let [mut held, mut next] =
-            [(); 2].map(|()| ResponseBudget::new(ConnectionBudget::new(5_000, &total, None)));
+        let connection = ConnectionBudget::new(5_000, &TotalBudget::new(&broker, "bytes", 0), None);
+        let [mut held, mut next] = [(); 2].map(|()| ResponseBudget::new(Arc::clone(&connection)));
         held.grow(5_000).await;
+        let mut answer = vec![Bytes::from(vec![0_u8; 5_000])];
+        let held = held.attach_to(&mut answer);
         let mut out = Outbox::new(tokio::io::sink(), LIMITS);
-        out.put(vec![Bytes::from(vec![0_u8; 5_000])], Some(held)).await.unwrap();
-        assert!(next.grow(1).now_or_never().is_none());
+        out.put(answer, held).await.unwrap();
+        assert_eq!(next.reserve_spare(1), 0);
         out.flush().await.unwrap();
-        assert!(next.grow(1).now_or_never().is_some());
+        assert_eq!(next.reserve_spare(1), 1);
         assert!(!out.collected.try_reclaim(5_000));
     }
 

@@ -10,6 +10,7 @@
 //! | a hello without a common version | answers with its own versions, then closes with [`CLOSE_PROTOCOL`] |
 //! | a frame with impossible lengths | closes with [`CLOSE_PROTOCOL`] and the error as text |
 //! | a request that holds memory without progress | closes with [`CLOSE_STALLED`] |
+//! | too few acknowledgements for a response that holds memory | closes with [`CLOSE_STALLED`] |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +32,7 @@ use super::{
     CLOSE_CERTIFICATE, CLOSE_NOT_GREETED, CLOSE_PROTOCOL, CLOSE_STALLED, FRAME_BYTES_MAX, Shared,
     WRITER_WINDOW_STREAMS, window,
 };
-use crate::budget::{ConnectionBudget, ConnectionRequests};
+use crate::budget::{ConnectionBudget, ConnectionRequests, Stalled};
 use crate::thread_shares::ThreadShare;
 use tidelog_broker::{Broker, Meter, Principal};
 
@@ -84,6 +85,15 @@ impl Peer {
         let meter = broker.access().meter();
         let threads = shared.threads.of(broker.limited_client());
         Self { connection, shared, broker, meter, requests, memory, threads, is_writer, budget, origin }
+    }
+
+    /// Completes when a request or a response holds memory of the node without progress.
+    async fn stalled(&self) -> Stalled {
+        let limits = &self.shared.limits;
+        tokio::select! {
+            stalled = self.memory.stalled(limits.stall) => stalled,
+            stalled = self.budget.stalled(limits.stall, limits.answer_longest()) => stalled,
+        }
     }
 
     /// Widens the receive window once the client may write.
@@ -156,7 +166,7 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
             tracing::info!(%from, %holder, %error, "a native connection violated the protocol and is closed");
             close(&connection, CLOSE_PROTOCOL, &error.to_string());
         },
-        error = peer.memory.stalled(shared.limits.stall) => {
+        error = peer.stalled() => {
             counts.connections_broken.inc();
             tracing::info!(%from, %holder, %error, "a native connection is stalled and is closed");
             close(&connection, CLOSE_STALLED, &error.to_string());

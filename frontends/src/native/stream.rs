@@ -196,9 +196,7 @@ impl Answers {
     async fn put(&self, request: UnderWay, correlation: u64, reply: Reply, budget: Option<ResponseBudget>) {
         let Some(mut chunks) = encoded(correlation, reply) else { return };
         // QUIC keeps the chunks until the client has acknowledged them, and drops them in order.
-        if let Some((budget, last)) = budget.zip(chunks.last_mut()) {
-            *last = budget.attach_to(std::mem::take(last));
-        }
+        drop(budget.and_then(|budget| budget.attach_to(&mut chunks)));
         let is_only = request.is_only();
         let deadline = Instant::now() + self.longest;
         if !self.add(Response { chunks, deadline, _request: request }) {

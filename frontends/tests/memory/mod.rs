@@ -35,6 +35,17 @@ async fn the_smallest_nodes_show_their_limits_and_replicate_and_serve_the_larges
         (produced(response).error_code == ErrorCode::NONE).then_some(())
     })
     .await;
+    // Regression: three clients that did not read this batch kept the memory of all consumers until they timed out.
+    let mut deaf = Vec::new();
+    for _ in 0..3 {
+        let begun = until("the beginning of a response", || async {
+            let mut client = leader().await;
+            client.send(4, &Request::Fetch(fetch(&[(0, 0, 1 << 20)], 1, 0))).await;
+            let size = usize::try_from(client.stream.read_u32().await.ok()?).ok()?;
+            (size > BATCH_BYTES_CAP).then_some(client)
+        });
+        deaf.push(begun.await);
+    }
     let fetched = until("the batch", || async {
         let mut client = leader().await;
         let mut found = ask!(client, 4, Fetch, fetch(&[(0, 0, 1 << 20)], 1, 0));
@@ -42,4 +53,6 @@ async fn the_smallest_nodes_show_their_limits_and_replicate_and_serve_the_larges
     })
     .await;
     assert_eq!((fetched.0, fetched.1.len()), (0, BATCH_BYTES_CAP - overhead));
+    assert!(cluster.nodes.values().all(|node| !node.logged().contains("read no byte of an answer")));
+    drop(deaf);
 }

@@ -73,6 +73,22 @@ async fn a_client_that_reads_too_slowly_is_given_up() {
     assert_eq!(slow.closed().await.0, u64::from(CLOSE_STALLED));
 }
 
+/// Regression: unread responses kept the whole budget until their client timed out. The fetches of others failed meanwhile.
+#[tokio::test]
+async fn a_client_that_does_not_read_is_closed_once_its_memory_is_wanted() {
+    let (all_answer_bytes, stall) = (256 << 10, Duration::from_secs(30));
+    let served = serve_with(NativeLimits { all_answer_bytes, stall, ..LIMITS }).await;
+    let (deaf, client) = (Client::connect(&served).await, Client::connect(&served).await);
+    let mut pipeline = client.greet().await;
+    let (log, batch) = filled(&mut pipeline).await;
+    let mut unread = deaf.greet().await;
+    for number in 0..100 {
+        unread.send(number, &fetch(log, 0), &[]).await;
+    }
+    assert_eq!(deaf.closed().await, (u64::from(CLOSE_STALLED), crate::budget::Stalled::Unread.to_string()));
+    assert_eq!(pipeline.ask(fetch(log, 0), &[]).await.payload.len(), batch.len());
+}
+
 /// Story: a fetch that waited for more than one byte kept the budget of a whole response. After
 /// twenty of them, nothing else could be read on that connection until their time was over.
 #[tokio::test]

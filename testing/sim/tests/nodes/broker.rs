@@ -274,11 +274,22 @@ fn a_node_with_an_old_catalogue_does_not_change_a_list() {
 }
 
 /// Trims a log while a fetch waits for its memory.
-struct Trimming(Arc<Broker>, LogId);
+struct Trimming {
+    broker: Arc<Broker>,
+    log: LogId,
+    has_refused: bool,
+}
 
 impl ResponseBudget for Trimming {
     async fn grow(&mut self, _: usize) {
-        self.0.channels().trim(self.1, Offset(2)).await.unwrap();
+        if !std::mem::replace(&mut self.has_refused, true) {
+            std::future::pending::<()>().await;
+        }
+        self.broker.channels().trim(self.log, Offset(2)).await.unwrap();
+    }
+
+    fn reserve_spare(&mut self, _: usize) -> usize {
+        0
     }
 
     fn shrink(&mut self, _: usize) {}
@@ -295,10 +306,8 @@ fn a_fetch_that_a_trim_overtakes_is_out_of_range() {
             (broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap(), Offset(0));
         let request =
             FetchRequest { log, offset, max_bytes: 1_000, min_bytes: 1, max_wait_ms: 0, any_replica: false };
-        let fetched = broker
-            .records()
-            .fetch(&request, Isolation::Uncommitted, &mut Trimming(Arc::clone(&broker), log))
-            .await;
+        let mut budget = Trimming { broker: Arc::clone(&broker), log, has_refused: false };
+        let fetched = broker.records().fetch(&request, Isolation::Uncommitted, &mut budget).await;
         assert_eq!(
             fetched,
             Err(BrokerError::OffsetOutOfRange { log, asked: offset, start: Offset(2), end: Offset(3) })
@@ -419,6 +428,27 @@ impl ResponseBudget for Held {
     fn shrink(&mut self, bytes: usize) {
         self.0.fetch_min(bytes, Ordering::Relaxed);
     }
+}
+
+/// Regression: each fetch that waited for a silent store kept 1 MiB of the memory for responses. So 32 of them stopped all
+/// consumers of a small node.
+#[test]
+fn a_fetch_that_waits_for_a_silent_store_holds_no_memory() {
+    Cluster::with_archive().play(async |cluster| {
+        let ((_, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
+        cluster.store.as_ref().unwrap().fall_silent();
+        let (oldest, mut budget) = ([from(log, Offset(0), Isolation::Uncommitted)], Held::default());
+        let held = Arc::clone(&budget.0);
+        let meanwhile = async {
+            cluster.pause(Duration::from_secs(1)).await;
+            held.load(Ordering::Relaxed)
+        };
+        tokio::select! {
+            biased;
+            fetched = broker.records().fetch_many(&oldest, SOON, &mut budget) => panic!("{fetched:?}"),
+            held = meanwhile => assert_eq!(held, 0),
+        }
+    });
 }
 
 /// Commits a transaction with three records of 700 KiB, and aborts more small ones than a log lists.
