@@ -3,10 +3,10 @@
 //!
 //! 1. A request takes its whole size before the node reads its body. So a request that has begun to
 //!    arrive never waits for memory, and there is no deadlock.
-//! 2. Each connection has a reserve for small requests. A small request waits only if its own
-//!    connection has used up that reserve. So heartbeats, commits and most fetches go on while the budget
+//! 2. Each connection has a reserve for small requests. So heartbeats, commits and most fetches go on while the budget
 //!    is full. A fetch of some thousand partitions is large, and holds its part while it waits for records.
-//!    The reserves in use have at most a quarter of the size of the budget. Beyond that, small requests use the budget.
+//!    The first [`OWN_BYTES`] of a connection depend on nobody else. The further reserves in use have at most a quarter of the
+//!    size of the budget, and each principal has its share of that. Beyond it, small requests use the budget.
 //! 3. One principal gets at most half of the budget, however many connections it opens. One that may
 //!    not write gets one eighth, and all of those together a quarter. So they cannot keep a writer waiting.
 //! 4. Waiting requests are served by fair queuing: a smaller one may overtake, but none starves.
@@ -33,11 +33,13 @@ use tidelog_wire::lengths::wide;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::{QueuePosition, STALL_TICKS, STEP_BYTES, Stalled, WANTED_STALL_TICKS};
-use tidelog_broker::{InUse, Principal};
+use tidelog_broker::{Broker, Budget, InUse, Principal, Share};
 
 /// Largest request that counts as small.
 const SMALL_BYTES_MAX: usize = 64 << 10;
-/// The reserve of each connection for small requests.
+/// The memory of each connection outside of all common limits.
+const OWN_BYTES: usize = 4 << 10;
+/// The further reserve of each connection for small requests.
 const RESERVE_BYTES: usize = 2 * SMALL_BYTES_MAX;
 /// Longest wait for memory, in stall times. A holder can keep it for two: before and after its last byte.
 const WAIT_STALLS: u32 = 3;
@@ -62,7 +64,7 @@ impl Owner {
 pub(crate) struct RequestBudget {
     bytes: usize,
     /// The bytes that the reserves of all connections may have together.
-    reserves: Arc<Semaphore>,
+    reserves: Arc<Budget>,
     state: Mutex<State>,
 }
 
@@ -93,8 +95,11 @@ struct Waiter {
 
 impl RequestBudget {
     /// Creates a budget of `bytes`. A request above the part of its owner counts as that part.
-    pub(crate) fn new(bytes: usize) -> Arc<Self> {
-        Arc::new(Self { bytes, reserves: Arc::new(Semaphore::new(bytes / 4)), state: Mutex::default() })
+    pub(crate) fn new(broker: &Broker, bytes: usize) -> Arc<Self> {
+        let task = "Find the clients of this principal that leave requests unfinished, or raise `limits.memory` up to 2GiB. \
+                    Its small requests may wait for large ones meanwhile.";
+        let reserves = broker.budget("bytes of small requests", wide(bytes / 4), task);
+        Arc::new(Self { bytes, reserves, state: Mutex::default() })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -199,6 +204,7 @@ pub(crate) struct ConnectionRequests {
     client: Arc<Principal>,
     /// The limit of the connection, for requests of all sizes.
     bytes: Arc<Semaphore>,
+    own: Arc<Semaphore>,
     reserve: Arc<Semaphore>,
     /// Its requests in the budget of the node, and some that were.
     holders: Mutex<Vec<Weak<Holder>>>,
@@ -226,7 +232,9 @@ pub(crate) struct RequestShare {
 
 #[derive(Debug)]
 enum Source {
-    Reserve { _permits: [OwnedSemaphorePermit; 2] },
+    Own { _permit: OwnedSemaphorePermit },
+    // The box keeps the queue of each connection small.
+    Reserve { _permit: OwnedSemaphorePermit, _share: Box<Share> },
     Node(Arc<Holder>),
 }
 
@@ -237,6 +245,7 @@ impl ConnectionRequests {
             node: Arc::clone(node),
             client: Arc::new(client),
             bytes: Arc::new(Semaphore::new(bytes)),
+            own: Arc::new(Semaphore::new(OWN_BYTES)),
             reserve: Arc::new(Semaphore::new(RESERVE_BYTES)),
             holders: Mutex::default(),
             is_holding: Notify::new(),
@@ -248,15 +257,20 @@ impl ConnectionRequests {
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
         // The semaphores are never closed.
         let of_connection = Arc::clone(&self.bytes).acquire_many_owned(permits).await.ok();
+        if let Ok(permit) = Arc::clone(&self.own).try_acquire_many_owned(permits) {
+            return RequestShare { _of_connection: of_connection, source: Source::Own { _permit: permit } };
+        }
         let is_small = bytes <= SMALL_BYTES_MAX;
         let owner = Owner { is_reader: !may_write, client: Arc::clone(&self.client) };
         let of_reserve = async {
-            let own = Arc::clone(&self.reserve).acquire_many_owned(permits).await.ok()?;
-            Some([own, Arc::clone(&self.node.reserves).try_acquire_many_owned(permits).ok()?])
+            let permit = Arc::clone(&self.reserve).acquire_many_owned(permits).await.ok()?;
+            let mut share = self.node.reserves.share(Some(self.client.as_ref()));
+            share.resize(wide(bytes)).ok()?;
+            Some(Source::Reserve { _permit: permit, _share: Box::new(share) })
         };
         let source = tokio::select! {
             biased;
-            Some(both) = of_reserve, if is_small => Source::Reserve { _permits: both },
+            Some(source) = of_reserve, if is_small => source,
             claim = self.node.claim(owner, bytes) => Source::Node(self.hold(claim, bytes)),
         };
         RequestShare { _of_connection: of_connection, source }

@@ -68,7 +68,8 @@ async fn serve_with(limits: NativeLimits) -> Served {
     let broker = node.broker(broker_limits);
     let authority = Authority::create(CLUSTER).unwrap();
     let own = credentials(&authority, &authority.issue_node(NodeId(0)).unwrap());
-    let (socket, budget) = (UdpSocket::bind("127.0.0.1:0").unwrap(), RequestBudget::new(limits.bytes));
+    let (socket, budget) =
+        (UdpSocket::bind("127.0.0.1:0").unwrap(), RequestBudget::new(&broker, limits.bytes));
     let address = socket.local_addr().unwrap();
     let front_end = NativeFrontEnd::start(Arc::clone(&broker), socket, &own, limits, budget).unwrap();
     Served { front_end, address, authority, broker, _node: node }

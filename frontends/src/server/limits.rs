@@ -56,7 +56,7 @@ pub(super) fn of_connections(settings: &Settings, capacity: &Capacity) -> [Nativ
 
 /// The memory for the requests of all listeners.
 pub(super) fn request_budget(broker: &Broker, capacity: &Capacity) -> Arc<RequestBudget> {
-    let budget = RequestBudget::new(capacity.request_bytes);
+    let budget = RequestBudget::new(broker, capacity.request_bytes);
     let task = "Its large requests wait. Set a quota with `tidelog quota set`, or raise `limits.memory` up to 2GiB, or \
                 `limits.in_flight_bytes`, and restart the node.";
     let watched = Arc::clone(&budget);

@@ -4,6 +4,7 @@ use tidelog_wire::limits::MIB;
 use tokio::time::{Instant, timeout};
 
 use super::*;
+use crate::budget::tests::broker;
 
 const STALL: Duration = Duration::from_secs(30);
 
@@ -27,7 +28,7 @@ async fn waiting(of: &ConnectionRequests, bytes: usize) -> Pin<Box<impl Future<O
 /// connections. The node kept 31 MiB for each.
 #[tokio::test(start_paused = true)]
 async fn one_user_gets_half_of_the_budget_and_all_users_get_no_more_than_all() {
-    let node = RequestBudget::new(8 * MIB);
+    let node = RequestBudget::new(&broker(), 8 * MIB);
     let [eve, eve_again, bob, carol] = ["eve", "eve", "bob", "carol"].map(|user| connection(&node, user));
     let first = eve.take(4 * MIB, true).await;
     let second = waiting(&eve_again, MIB).await;
@@ -44,7 +45,7 @@ async fn one_user_gets_half_of_the_budget_and_all_users_get_no_more_than_all() {
 
 #[tokio::test(start_paused = true)]
 async fn small_requests_wait_only_for_their_own_connection() {
-    let node = RequestBudget::new(8 * MIB);
+    let node = RequestBudget::new(&broker(), 8 * MIB);
     let [large, small, other] = [(); 3].map(|()| connection(&node, "eve"));
     let all = large.take(4 * MIB, true).await;
     let _queued = waiting(&large, MIB).await;
@@ -60,23 +61,30 @@ async fn small_requests_wait_only_for_their_own_connection() {
     assert!(at_once(small.take(SMALL_BYTES_MAX, true)).await.is_some());
 }
 
-/// Regression: the reserves had no common limit, so ten thousand connections could hold more than a GiB.
+/// Regression: the reserves had no common limit, so ten thousand connections could hold more than a GiB. Then one user
+/// could take all of that limit, and the heartbeats of all clients waited for large requests.
 #[tokio::test(start_paused = true)]
 async fn small_requests_on_many_connections_have_a_limit_and_leave_space_for_other_users() {
-    let node = RequestBudget::new(8 * MIB);
+    let node = RequestBudget::new(&broker(), 8 * MIB);
     let flood: Vec<_> = (0..200).map(|_| connection(&node, "eve")).collect();
     let mut held = Vec::new();
     for one in &flood {
         held.extend(at_once(one.take(SMALL_BYTES_MAX, true)).await);
     }
-    assert_eq!(held.len() * SMALL_BYTES_MAX, 2 * MIB + 4 * MIB, "the reserves, and her half of the budget");
-    let bob = connection(&node, "bob");
+    assert_eq!(
+        held.len() * SMALL_BYTES_MAX,
+        3 * MIB / 2 + 4 * MIB,
+        "her share of the reserves, and of the budget"
+    );
+    let [bob, eve] = ["bob", "eve"].map(|user| connection(&node, user));
+    let _rest_of_budget = bob.take(4 * MIB, true).await;
     assert!(at_once(bob.take(SMALL_BYTES_MAX, true)).await.is_some());
+    assert!(at_once(eve.take(OWN_BYTES, true)).await.is_some(), "all clients may have one principal");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_smaller_request_overtakes_but_no_request_starves() {
-    let node = RequestBudget::new(8 * MIB);
+    let node = RequestBudget::new(&broker(), 8 * MIB);
     let [busy, large] = [(); 2].map(|()| connection(&node, "shop"));
     let mut held = busy.take(MIB, true).await;
     let mut queued = waiting(&large, 4 * MIB).await;
@@ -119,7 +127,7 @@ async fn a_trickling_holder_is_closed_and_sooner_if_its_memory_is_wanted() {
         // A user who has its half cannot have slow clients of other users closed.
         (32 << 10, Some("bob"), None),
     ] {
-        let node = RequestBudget::new(8 * MIB);
+        let node = RequestBudget::new(&broker(), 8 * MIB);
         let [holder, bob] = ["eve", "bob"].map(|user| connection(&node, user));
         let (share, _half) = (holder.take(4 * MIB, true).await, bob.take(4 * MIB, true).await);
         let other = connection(&node, waiter.unwrap_or_default());
@@ -131,7 +139,7 @@ async fn a_trickling_holder_is_closed_and_sooner_if_its_memory_is_wanted() {
 /// A complete request stays in memory, too, for example behind many fetches that wait for records.
 #[tokio::test(start_paused = true)]
 async fn a_complete_request_is_given_up_only_if_its_memory_is_wanted() {
-    let node = RequestBudget::new(8 * MIB);
+    let node = RequestBudget::new(&broker(), 8 * MIB);
     let [holder, bob, carol] = ["eve", "bob", "carol"].map(|user| connection(&node, user));
     let (share, _half) = (holder.take(4 * MIB, true).await, bob.take(4 * MIB, true).await);
     share.note_missing(0);
@@ -143,7 +151,7 @@ async fn a_complete_request_is_given_up_only_if_its_memory_is_wanted() {
 /// Story: two users without any right took the whole budget, and all producers waited.
 #[tokio::test(start_paused = true)]
 async fn clients_that_may_not_write_have_shares_of_one_small_part() {
-    let node = RequestBudget::new(8 * MIB);
+    let node = RequestBudget::new(&broker(), 8 * MIB);
     let [eve, mallory, reader, bob, carol] =
         ["eve", "mallory", "reader", "bob", "carol"].map(|user| connection(&node, user));
     let held = eve.take(4 * MIB, false).await;
@@ -160,7 +168,7 @@ async fn clients_that_may_not_write_have_shares_of_one_small_part() {
 /// Story: a connection waited for memory long after its client had left, and kept its place.
 #[tokio::test(start_paused = true)]
 async fn the_wait_for_memory_ends() {
-    let node = RequestBudget::new(8 * MIB);
+    let node = RequestBudget::new(&broker(), 8 * MIB);
     let [holder, late] = [(); 2].map(|()| connection(&node, "shop"));
     let _half = holder.take(4 * MIB, true).await;
     let started = Instant::now();
