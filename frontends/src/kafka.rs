@@ -72,9 +72,6 @@ const HELD_DRAIN_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for the beginning of a login. Clients give up after about that time.
 const QUEUE_MAX: Duration = Duration::from_secs(30);
 
-/// Most clients that wait for the beginning of their login. Each has an open file.
-pub(crate) const QUEUED_LOGINS_MAX: usize = 1024;
-
 /// How the node treats Kafka clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KafkaSettings {
@@ -84,6 +81,8 @@ pub(crate) struct KafkaSettings {
     pub(crate) default_partitions: u32,
     /// A client that asks for fewer replicas gets more.
     pub(crate) replicas_min: u32,
+    /// Most clients that wait for the beginning of their login. Each has an open file.
+    pub(crate) queued_logins: usize,
     pub(crate) limits: NativeLimits,
 }
 
@@ -194,7 +193,7 @@ impl KafkaFrontEnd {
             draining: watch::Sender::new(false),
             request_budget,
             login_limiter: LoginLimiter::new(logins),
-            queue: LoginLimiter::queue(connections.min(QUEUED_LOGINS_MAX)),
+            queue: LoginLimiter::queue(settings.queued_logins),
             lines: Lines::default(),
             denials: Lines::default(),
         });

@@ -21,11 +21,12 @@ use tidelog_wire::lengths::{narrow, wide};
 
 use super::machine::{Available, Machine};
 use crate::config::{CONNECTIONS_MAX, Configuration, Settings};
-use crate::kafka::QUEUED_LOGINS_MAX;
 use crate::listeners::Security;
 
 /// Files for the raft log, checkpoints, admin HTTP and the archive. They get at most a quarter of all.
 const OTHER_FILES: usize = 512;
+/// Files that Kafka connections leave for clients that wait for the beginning of their login.
+const QUEUED_LOGIN_FILES: usize = 1024;
 /// With `limits.in_flight_bytes`, all large requests together may have as many bytes as those of this many connections.
 const FULL_CONNECTIONS_MAX: usize = 8;
 
@@ -77,6 +78,12 @@ impl Capacity {
         }
     }
 
+    /// Most Kafka clients that wait for the beginning of their login: as many as connections, if files are left for them.
+    pub(super) fn queued_logins(&self) -> usize {
+        let left = sockets(self.machine).saturating_sub(self.kafka_connections);
+        self.kafka_connections.min(left.max(QUEUED_LOGIN_FILES))
+    }
+
     /// The limits that do not fit.
     pub(super) fn excesses(&self, settings: &Settings) -> Vec<Excess> {
         let (memory, fitting) = (self.memory.bytes(), self.fitting_connections);
@@ -113,14 +120,19 @@ impl Capacity {
     }
 }
 
+/// The files that segments and the rest of the node leave for Kafka clients.
+fn sockets(machine: Machine) -> usize {
+    let files = machine.open_files.map_or(usize::MAX, narrow);
+    files - segment_handles_max(files) - OTHER_FILES.min(files / 4)
+}
+
 /// The Kafka connections for which both the memory and the files suffice.
 fn kafka_connections(configuration: &Configuration, memory: MemoryLimit, machine: Machine) -> usize {
     let listeners = configuration.settings.kafka_listen.map(|name, _| configuration.kafka_security(name));
-    let files = machine.open_files.map_or(usize::MAX, narrow);
-    let sockets = files - segment_handles_max(files) - OTHER_FILES.min(files / 4);
+    let sockets = sockets(machine);
     // Clients that wait for their login have a socket, but no place among the connections.
     let has_logins = listeners.values().any(|security| *security != Security::Plaintext);
-    let queued = if has_logins { QUEUED_LOGINS_MAX.min(sockets.div_ceil(2)) } else { 0 };
+    let queued = if has_logins { QUEUED_LOGIN_FILES.min(sockets.div_ceil(2)) } else { 0 };
     let has_tls = listeners.values().any(|security| security.has_tls());
     memory.kafka_connections(has_tls).min(sockets - queued).max(1)
 }

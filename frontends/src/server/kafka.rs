@@ -114,6 +114,7 @@ pub(super) fn start(
     sockets: ByListener<TcpListener>,
     credentials: Option<&HostCredentials>,
     limits: NativeLimits,
+    queued_logins: usize,
     requests: Arc<RequestBudget>,
 ) -> Result<Option<KafkaFrontEnd>, StartError> {
     let sockets = sockets.0.into_iter().map(|(name, socket)| KafkaSocket {
@@ -128,6 +129,7 @@ pub(super) fn start(
         default_partitions: u32::try_from(configuration.settings.kafka_default_partitions)
             .unwrap_or(u32::MAX),
         replicas_min: u32::try_from(configuration.settings.kafka_replicas_min).unwrap_or(u32::MAX),
+        queued_logins,
         limits,
     };
     (!sockets.is_empty())

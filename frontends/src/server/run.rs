@@ -307,8 +307,8 @@ async fn start(
         of_native,
         Arc::clone(&requests),
     )?;
-    let kafka =
-        kafka::start(&broker, configuration, kafka, prepared.host_credentials.as_ref(), of_kafka, requests)?;
+    let (credentials, logins) = (prepared.host_credentials.as_ref(), capacity.queued_logins());
+    let kafka = kafka::start(&broker, configuration, kafka, credentials, of_kafka, logins, requests)?;
     announce(configuration, &handle, &endpoints, &prepared)?;
     let renewal = tokio::spawn(renewal(configuration, prepared, &endpoints, &broker).run(hangups).boxed());
     Ok(Serving {

@@ -43,6 +43,15 @@ fn connections_take_what_memory_and_files_allow_and_leave_files_for_segments() {
     assert_eq!(capacity(&[], 16_384, 1_024).0.kafka_connections, 256);
 }
 
+/// Regression: at most 1,024 clients could wait for their login, whatever `limits.connections` was.
+#[test]
+fn as_many_clients_may_wait_for_their_login_as_may_connect_if_the_files_suffice() {
+    let many = [&["--limits-connections", "20000"][..], &TLS].concat();
+    assert_eq!(capacity(&many, 16_384, 524_288).0.queued_logins(), 20_000);
+    assert_eq!(capacity(&TLS, 16_384, 8_192).0.queued_logins(), 1_024);
+    assert_eq!(capacity(&TLS, 16_384, 1_024).0.queued_logins(), 128);
+}
+
 #[test]
 fn the_keys_of_release_0_1_override_and_a_limit_that_does_not_fit_is_a_warning() {
     let flags = ["--limits-connections", "9000", "--limits-in-flight-bytes", "64MiB"];
