@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::arguments::{Kafka, Load, RECORD_BYTES};
 use super::chart;
 use super::producer::Tally;
-use super::round::Round;
+use super::round::{Figures, Round};
 use crate::error::{CliError, Result};
 use crate::measure::figures::{float, ratio};
 use crate::measure::report::Report;
@@ -17,6 +17,8 @@ use crate::output::Answer;
 const PERCENTILES: [(&str, u64); 3] = [("p50_us", 2), ("p99_us", 100), ("p999_us", 1000)];
 /// A percentile is reported only if at least this many requests rank above it.
 const ABOVE_MIN: u64 = 10;
+/// The benchmark has one thread. If that is busier, the brokers may be faster than the result.
+const CLIENT_CORES_MAX: f64 = 0.9;
 
 /// All rounds of one load on one cluster.
 pub(super) struct Summary {
@@ -24,6 +26,8 @@ pub(super) struct Summary {
     /// Records per second of each round that succeeded, lowest first.
     pub(super) rates: Vec<u64>,
     failed: usize,
+    /// Whether the benchmark has limited the rate of a round.
+    is_limited: bool,
     replicas: Option<usize>,
     /// Its median, divided by that of the first cluster.
     ratio: Option<f64>,
@@ -33,10 +37,12 @@ pub(super) struct Summary {
 impl Summary {
     fn new(cluster: &str, load: Load, rounds: &[Round]) -> Self {
         let (mut rates, mut failed, mut replicas, mut tally) = (Vec::new(), 0, None, Tally::empty());
+        let mut is_limited = false;
         for round in rounds.iter().filter(|round| round.load == load && round.cluster == cluster) {
             match &round.result {
                 Ok(figures) => {
                     rates.push(figures.records_per_s());
+                    is_limited |= client_cores(figures).is_some_and(|cores| cores > CLIENT_CORES_MAX);
                     replicas = Some(figures.replicas);
                     tally.merge(&figures.tally);
                 }
@@ -44,7 +50,7 @@ impl Summary {
             }
         }
         rates.sort_unstable();
-        Self { cluster: cluster.to_owned(), rates, failed, replicas, ratio: None, tally }
+        Self { cluster: cluster.to_owned(), rates, failed, is_limited, replicas, ratio: None, tally }
     }
 
     /// The rate of the middle round. Of two middle rounds, that of the slower.
@@ -52,7 +58,7 @@ impl Summary {
         self.rates.get(self.rates.len().saturating_sub(1) / 2).copied()
     }
 
-    /// The text of its bar. A chart travels without its report, so it names failures and quotas.
+    /// The text of its bar. A chart travels without its report, so it names failures, quotas and its own limit.
     pub(super) fn caption(&self) -> String {
         let rounds = self.failed + self.rates.len();
         let parts = [
@@ -61,6 +67,7 @@ impl Summary {
             self.replicas.map(|replicas| format!("replicas: {replicas}")),
             (self.failed > 0).then(|| format!("{} of {rounds} rounds failed", self.failed)),
             (self.tally.throttled > 0).then(|| "throttled".to_owned()),
+            self.is_limited.then(|| "limited by the benchmark".to_owned()),
         ];
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
     }
@@ -130,9 +137,13 @@ impl Measured {
             Some(requests) => format!("{requests} requests per connection"),
             None => format!("{} s", asked.seconds),
         };
-        let count = rounds.last().map_or(0, |round| round.number);
-        let title =
-            format!("Records of {RECORD_BYTES} bytes, acks=all; medians; rounds: {count} of {length} each");
+        // After a signal, only some loads or clusters may have the last round.
+        let each = (asked.loads.len() * asked.servers.len()).max(1);
+        let (count, rest) = (rounds.len() / each, rounds.len() % each);
+        let unfinished = if rest > 0 { ", and one unfinished" } else { "" };
+        let title = format!(
+            "Records of {RECORD_BYTES} bytes, acks=all; medians; rounds: {count} of {length} each{unfinished}"
+        );
         Self { report, title, loads }
     }
 }
@@ -143,9 +154,12 @@ impl Answer for Measured {
     }
 }
 
+fn client_cores(figures: &Figures) -> Option<f64> {
+    figures.cpu.map(|cpu| ratio(cpu.as_secs_f64(), figures.took.as_secs_f64()))
+}
+
 fn row(round: &Round) -> Report {
     let figures = round.result.as_ref().ok();
-    let cores = figures.and_then(|one| one.cpu.map(|cpu| ratio(cpu.as_secs_f64(), one.took.as_secs_f64())));
     Report::of("round", round.number)
         .with("load", round.load.name)
         .with("cluster", round.cluster.as_str())
@@ -153,7 +167,7 @@ fn row(round: &Round) -> Report {
         .with("records", figures.map(|one| one.tally.records))
         .with("requests", figures.map(|one| one.tally.latencies.len()))
         .with("throttled", figures.map(|one| one.tally.throttled))
-        .with("client_cores", cores)
+        .with("client_cores", figures.and_then(client_cores))
         .with("error", round.result.as_ref().err().map(ToString::to_string))
 }
 

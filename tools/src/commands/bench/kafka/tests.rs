@@ -342,6 +342,25 @@ fn a_summary_has_median_range_and_ratio_of_the_rounds_that_succeeded() {
 }
 
 #[test]
+fn a_chart_names_an_unfinished_round_and_a_result_that_the_benchmark_has_limited() {
+    let asked = flags("--servers a=h:1 --servers b=h:2 --loads single");
+    let rounds = [(1, "a", 900), (1, "b", 500), (2, "b", 950)].map(|(number, cluster, cpu_ms)| {
+        let (took, cpu) = (Duration::from_secs(1), Some(Duration::from_millis(cpu_ms)));
+        let result = Ok(Figures { tally: Tally { records: 10, ..Tally::empty() }, took, cpu, replicas: 3 });
+        Round { number, load: asked.loads[0], cluster: cluster.to_owned(), result }
+    });
+
+    let measured = Measured::new(&asked, &rounds);
+
+    let title = &measured.title;
+    assert!(title.contains("rounds: 1 of") && title.ends_with("each, and one unfinished"), "{title}");
+    assert!(Measured::new(&asked, &rounds[..2]).title.ends_with("each"));
+    for shown in [measured.text(), chart::svg(title, &measured.loads).unwrap()] {
+        assert_eq!(shown.matches("limited by the benchmark").count(), 1, "{shown}");
+    }
+}
+
+#[test]
 fn each_name_of_a_cluster_must_be_unique_and_known() {
     let wrong = |line: &str| flags(line).wrong_name();
     assert_eq!(wrong("--servers h:1,[::1]:2 --servers b=h:1 --set h:1:x=1 --set b:x=2"), None);
