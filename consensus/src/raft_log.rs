@@ -63,7 +63,9 @@ pub use engine_log::EngineLog;
 pub use engine_log::damaged_batches::begin_after_damage;
 pub use engine_options::EngineLogOptions;
 pub use placed::NotInPlace;
-pub use references::{Resolved, STORED_BYTES_MAX, WrittenAhead, is_reference, resolve, store_batches};
+pub use references::{
+    Resolved, STORED_BYTES_MAX, WrittenAhead, is_reference, protect_references, resolve, store_batches,
+};
 pub use sim_log::{SimLog, SimLogOptions};
 pub use watched_files::{AbortOnSyncFailure, SyncPolicy, sync_failed};
 

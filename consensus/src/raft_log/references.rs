@@ -6,7 +6,8 @@
 //!
 //! A reference is therefore durable only after its batch. If the batch does not verify, the entry is damaged, like any
 //! other. The engine keeps the file until both checkpoints cover the entry. Opening a log and repairing it may cut or
-//! replace frames above the checkpoint, so their batches go back into the raft log first ([`store_batches`]).
+//! replace frames above the checkpoint, so their batches go back into the raft log first ([`store_batches`]). If
+//! that is impossible, a log opens only if it loses none of them ([`protect_references`]).
 //!
 //! The idea is CockroachDB's "sideloading" of large payloads. `docs/design/write-once.md` has the reasons.
 //!
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
 use tidelog_engine::log::{BatchPlace, LogWriter, SyncError, SyncJob};
-use tidelog_engine::replica::Engine;
+use tidelog_engine::replica::{Engine, Pin};
 use tidelog_engine::seeded;
 use tidelog_engine::storage::{Storage, is_gone};
 use tidelog_wire::batch::{AnyBatch, BatchLimits, PREFIX_BYTES};
@@ -122,9 +123,35 @@ impl WrittenAhead {
     }
 }
 
-/// Makes the entries after `covered` independent of segments, in one durable write. `log` is what `raft_log` has of
-/// the group, whose replica does not run. Returns false, and changes nothing, if that is too much for one
-/// write or for the disk. In any case, `engine` keeps the segments of all references.
+/// Call this before the logs of `group` are opened at the checkpoint `covered`, and keep the pin until they are open.
+/// Then opening them destroys no batch that the raft log needs: either it has the batches now ([`store_batches`]),
+/// or the pin makes a log fail that would lose one.
+///
+/// # Errors
+/// The entries cannot be read or written. The logs must stay closed.
+pub fn protect_references(
+    engine: &Engine,
+    raft_log: &dyn RaftLog,
+    group: GroupId,
+    log: &GroupLog,
+    covered: RaftIndex,
+) -> Result<Option<Pin>, RaftLogError> {
+    if store_batches(engine, raft_log, group, log, covered)? {
+        return Ok(None);
+    }
+    let mut places = Vec::new();
+    for index in intact_references(raft_log, group, log, covered)? {
+        let stored = raft_log.stored_entries(group, index, next(index), 0)?;
+        let references = stored.iter().filter(|entry| is_reference(entry));
+        places.extend(references.filter_map(|entry| decode(&entry.data)).map(|(place, ..)| place));
+    }
+    Ok(Some(engine.pin_frames(&places)))
+}
+
+/// Makes the intact entries after `covered` independent of segments, in one durable write. `log` is what `raft_log`
+/// has of the group, whose replica does not run. Returns false, and changes nothing, if that is too much for one
+/// write or for the disk, or if the write would drop a damaged entry. In any case, `engine` keeps the segments of all
+/// references.
 ///
 /// # Errors
 /// The entries cannot be read or written.
@@ -135,24 +162,78 @@ pub fn store_batches(
     log: &GroupLog,
     covered: RaftIndex,
 ) -> Result<bool, RaftLogError> {
-    if let Some(last) = log.references.last() {
+    let references = intact_references(raft_log, group, log, covered)?;
+    if let Some(last) = references.last().or(log.references.last()) {
         engine.keep_referred(group, *last);
     }
-    let (Some(first), Some(span)) = (log.references.iter().find(|index| **index > covered), log.span) else {
-        return Ok(true);
-    };
+    let Some(first) = references.first() else { return Ok(true) };
     // A write replaces all later entries, so it must have them too.
-    let end = RaftIndex(span.last.get().saturating_add(1));
-    let entries = raft_log.entries(group, *first, end, STORED_BYTES_MAX)?;
-    let is_whole = entries.last().is_some_and(|last| last.index == span.last.get());
+    let write = entries_from(raft_log, group, log, *first)?
+        .map(|entries| GroupWrite { entries, ..GroupWrite::new(group) });
     // The write changes no entry. So after an error, it does not matter whether the disk has it.
-    match is_whole.then(|| raft_log.write(&[GroupWrite { entries, ..GroupWrite::new(group) }], true)) {
+    match write.map(|write| raft_log.write(&[write], true)) {
         None | Some(Err(RaftLogError::Full { .. })) => {
-            tracing::warn!(%group, "the raft log has no space for the batches that only segments have");
+            tracing::warn!(%group, "the raft log cannot store the batches that only segments have");
             Ok(false)
         }
         Some(written) => written.map(|()| true),
     }
+}
+
+/// The references after `covered` whose batches verify, in order. `log` lists only those after all damage.
+fn intact_references(
+    raft_log: &dyn RaftLog,
+    group: GroupId,
+    log: &GroupLog,
+    covered: RaftIndex,
+) -> Result<Vec<RaftIndex>, RaftLogError> {
+    let (mut found, damaged) = (Vec::new(), log.damaged.as_ref().map_or(0, |(index, _)| index.get()));
+    for index in (next(covered).get()..damaged).map(RaftIndex) {
+        let whole = raft_log.entries(group, index, next(index), 0);
+        match whole.and_then(|_| raft_log.stored_entries(group, index, next(index), 0)) {
+            Ok(stored) => found.extend(stored.iter().any(is_reference).then_some(index)),
+            Err(RaftLogError::Damaged { .. }) => {}
+            Err(RaftLogError::Compacted { .. } | RaftLogError::Missing { .. }) => break,
+            Err(error) => return Err(error),
+        }
+    }
+    found.extend(log.references.iter().copied().filter(|index| *index > covered));
+    Ok(found)
+}
+
+/// The entries from `first` to the end of `log`. A reference whose batch is damaged stays one, so the log stays as
+/// damaged as it is. `None` after other damage, or if they are too large for one write.
+fn entries_from(
+    raft_log: &dyn RaftLog,
+    group: GroupId,
+    log: &GroupLog,
+    first: RaftIndex,
+) -> Result<Option<Vec<Entry>>, RaftLogError> {
+    let damaged = log.damaged.as_ref().map(|(index, _)| *index);
+    let last = log.span.map(|span| span.last).or(damaged).unwrap_or(first);
+    let (mut entries, mut bytes) = (Vec::new(), 0_u64);
+    for index in (first.get()..=last.get()).map(RaftIndex) {
+        let read = match raft_log.entries(group, index, next(index), 0) {
+            Err(RaftLogError::Damaged { .. }) => raft_log.stored_entries(group, index, next(index), 0),
+            Ok(_) if Some(index) == damaged => return Ok(None),
+            read => read,
+        };
+        let entry = match read {
+            Ok(read) => read.into_iter().next(),
+            Err(
+                RaftLogError::Damaged { .. } | RaftLogError::Compacted { .. } | RaftLogError::Missing { .. },
+            ) => None,
+            Err(error) => return Err(error),
+        };
+        bytes = bytes.saturating_add(entry.as_ref().map_or(0, |entry| wide(entry.data.len())));
+        let Some(entry) = entry.filter(|_| bytes <= STORED_BYTES_MAX) else { return Ok(None) };
+        entries.push(entry);
+    }
+    Ok(Some(entries))
+}
+
+const fn next(index: RaftIndex) -> RaftIndex {
+    RaftIndex(index.0.saturating_add(1))
 }
 
 /// The whole entry for a stored one. The batch of a reference is read from the segments in `data_dir`. Those of any
@@ -211,7 +292,7 @@ impl RaftLog for Resolved {
     fn load(&self, group: GroupId) -> Result<GroupLog, RaftLogError> {
         let mut log = self.stored.load(group)?;
         let damaged = log.references.iter().rev().find_map(|index| {
-            match self.entries(group, *index, RaftIndex(index.get().saturating_add(1)), 0) {
+            match self.entries(group, *index, next(*index), 0) {
                 Err(error @ RaftLogError::Damaged { .. }) => Some((*index, error)),
                 Ok(_) | Err(_) => None,
             }

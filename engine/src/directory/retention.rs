@@ -25,6 +25,7 @@ use tidelog_wire::ids::{GroupId, LogId, Offset, RaftIndex};
 use crate::checkpoint::store::KEPT;
 use crate::checkpoint::{Checkpoint, EntryId};
 use crate::locks::{Condvar, Mutex, MutexGuard, PoisonError, locked};
+use crate::storage::Position;
 use crate::storage::open_files::SegmentKey;
 
 /// What one kept checkpoint names.
@@ -43,6 +44,8 @@ pub(crate) enum Pinned {
     Files(Vec<SegmentKey>),
     /// For each log, every file that overlaps this range.
     Ranges(BTreeMap<LogId, (Offset, Offset)>),
+    /// For each log, the segment and the position of the last frame that its recovery must keep.
+    Frames(BTreeMap<LogId, (Offset, Position)>),
 }
 
 impl Pinned {
@@ -55,6 +58,7 @@ impl Pinned {
         match self {
             Self::Files(keys) => keys.contains(&(log, base)),
             Self::Ranges(logs) => reaches_into(logs, (log, base), end),
+            Self::Frames(_) => false,
         }
     }
 
@@ -62,6 +66,14 @@ impl Pinned {
         match self {
             Self::Files(keys) => keys.iter().any(|(pinned, _)| *pinned == log),
             Self::Ranges(logs) => logs.contains_key(&log),
+            Self::Frames(logs) => logs.contains_key(&log),
+        }
+    }
+
+    fn frame_of(&self, log: LogId) -> Option<(Offset, Position)> {
+        match self {
+            Self::Files(_) | Self::Ranges(_) => None,
+            Self::Frames(logs) => logs.get(&log).copied(),
         }
     }
 }
@@ -253,6 +265,11 @@ impl FileRetention {
         state.next_pin = number.wrapping_add(1);
         state.pins.insert(number, pinned);
         number
+    }
+
+    /// The segment and the position of the last pinned frame of a log.
+    pub(crate) fn pinned_frame(&self, log: LogId) -> Option<(Offset, Position)> {
+        locked(&self.state).pins.values().filter_map(|pinned| pinned.frame_of(log)).max()
     }
 
     pub(super) fn unpin(&self, number: u64) {

@@ -11,7 +11,7 @@ use crate::core::Core;
 use crate::locks::Arc;
 use crate::storage::open_files::SegmentKey;
 
-/// Prevents files from being unlinked while it is held.
+/// Prevents files from being unlinked, or frames from being cut, while it is held.
 #[derive(Debug)]
 #[must_use = "the files may be unlinked once this is dropped"]
 pub struct Pin {

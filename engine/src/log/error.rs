@@ -58,6 +58,13 @@ pub enum LogError {
          move the files of the other cluster out of this directory, then restart the node"
     )]
     ForeignCluster { path: PathBuf, expected: ClusterId, found: ClusterId },
+    /// Recovery would cut frames whose batches the raft log lacks.
+    #[error(
+        "E0136 {path}: the data at byte {position} does not continue the log, and the raft log cannot store the batches \
+         behind it; nothing was cut, and the log is not open: free space on the disk of the raft log, or run \
+         `tidelog segment repair` with --from"
+    )]
+    FramesNeeded { path: PathBuf, position: Position },
     /// The log already has a writer.
     #[error("E0105 log {log} is already open; nothing was changed: close its writer first")]
     AlreadyOpen { log: LogId },

@@ -22,6 +22,7 @@ use crate::directory::raft_volume;
 use crate::directory::retention::Pinned;
 use crate::directory::unlinking::Pin;
 use crate::locks::Arc;
+use crate::log::BatchPlace;
 use crate::log::error::{LogError, SyncError};
 use crate::log::opening::OpenedLog;
 use crate::log::recovery::consensus::recover_under_consensus;
@@ -286,6 +287,12 @@ impl Engine {
             facts.is_err_and(|error| is_gone(&error))
         };
         (!files.into_iter().any(is_deleted)).then_some(pin)
+    }
+
+    /// While the pin is held, a log fails to open ([`LogError::FramesNeeded`]) rather than lose one of these frames.
+    /// The frames of each log must be in order.
+    pub fn pin_frames(&self, places: &[BatchPlace]) -> Pin {
+        Pin::new(&self.core, Pinned::Frames(places.iter().map(BatchPlace::frame).collect()))
     }
 
     /// Prevents the unlinking of every file that `checkpoint` names while the pin is held. Needed

@@ -20,6 +20,7 @@
 //! | file | content |
 //! |---|---|
 //! | `beginning` | with which data a replica starts |
+//! | `opening` | opens its logs, and keeps the frames that its raft log needs |
 //! | `resuming` | when a halted replica restarts |
 //! | `repair` | when a damaged replica is repaired |
 //! | `damaged_entries` | rewrites a raft log with damaged entries |
@@ -32,6 +33,7 @@
 pub(super) mod beginning;
 mod damaged_entries;
 pub(super) mod error;
+mod opening;
 pub(super) mod repair;
 pub(super) mod resuming;
 pub(super) mod scrubbing;
@@ -44,7 +46,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 use tidelog_consensus::core::{GroupStatus, Input, ReplicaStart, Role, vouch};
-use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, store_batches};
+use tidelog_consensus::raft_log::{GroupWrite, RaftLog};
 use tidelog_consensus::snapshot::forget_repair;
 use tidelog_consensus::votes::Vote;
 use tidelog_engine::replica::{Checkpoint, Engine};
@@ -136,9 +138,8 @@ impl Replicas {
             self.published.publish([halted]);
             return Ok(());
         }
-        self.store_batches(group, &start.log, start.checkpoint.applied.index).await?;
         if !blank {
-            self.ask_apply(|done| ApplyInput::Open(group, done)).await??;
+            self.open_logs(&start).await?;
         }
         tracing::info!(%group, %replica, blank, "starting a replica");
         self.inbox.push_input(Input::Start(Box::new(start)));
@@ -280,23 +281,6 @@ impl Replicas {
         let vote = self.votes.get(&group).copied();
         let load = move || Ok(Held::load(&engine, raft_log.as_ref(), vote.as_ref(), group, replica)?);
         self.blocking(load).await
-    }
-
-    /// Returns false if the raft log still refers to segments beyond the entry `covered`.
-    async fn store_batches(
-        &self,
-        group: GroupId,
-        log: &GroupLog,
-        covered: RaftIndex,
-    ) -> Result<bool, ReplicaError> {
-        if seeded!(RepairOverReferences) {
-            return Ok(true);
-        }
-        if log.references.is_empty() {
-            return Ok(true);
-        }
-        let (engine, raft_log, log) = (Arc::clone(&self.engine), Arc::clone(&self.raft_log), log.clone());
-        self.blocking(move || Ok(store_batches(&engine, raft_log.as_ref(), group, &log, covered)?)).await
     }
 
     /// What the files of a halted replica still have. `None` if they show no loss, so that the replica may run

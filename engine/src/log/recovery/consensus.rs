@@ -1,5 +1,8 @@
 //! Recovery under consensus. The checkpoint is the durable mark, and the raft log restores
-//! everything that is cut. So its owner must not open a log while the raft log only refers to frames above it.
+//! everything that is cut. If it only refers to frames above the mark, the owner pins them, and recovery fails
+//! rather than cut one.
+
+use std::path::Path;
 
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
 
@@ -168,6 +171,7 @@ impl Recovery<'_> {
             Examined::Found(found) => found,
             Examined::Gone => return Ok(None),
             Examined::Unread => {
+                self.may_cut(&listed.path, listed.base, Position::ZERO)?;
                 self.quarantine(&listed.path, "it cannot be read; the raft log restores it")?;
                 return Ok(None);
             }
@@ -178,6 +182,7 @@ impl Recovery<'_> {
             Some(_) => Seen::Valid,
         };
         if self.judge(&found.path, Position::ZERO, MarkSide::AboveMark, seen) != RecoveryAction::Intact {
+            self.may_cut(&found.path, found.base, Position::ZERO)?;
             self.quarantine(
                 &found.path,
                 "its header is torn or of another history; the raft log restores it",
@@ -223,13 +228,23 @@ impl Recovery<'_> {
             self.sync_kept(found, from, Position(found.len))?;
             return Ok(Some(Expected { offset: summary.end, chain: summary.chain }));
         };
+        self.may_cut(&found.path, found.base, Position(gap.bytes.start))?;
         self.cut(found, Position(gap.bytes.start))?;
         self.sync_kept(found, from, summary.end_position)?;
         Ok(None)
     }
 
+    /// Fails if the log would lose a pinned frame by ending at `position` of the segment `base`.
+    fn may_cut(&self, path: &Path, base: Offset, position: Position) -> Result<(), LogError> {
+        if self.core.retention.pinned_frame(self.id).is_some_and(|frame| (base, position) <= frame) {
+            return Err(LogError::FramesNeeded { path: path.to_path_buf(), position });
+        }
+        Ok(())
+    }
+
     /// Moves a segment after a cut to quarantine. The raft log restores it.
     fn beyond(&mut self, listed: &Listed) -> Result<(), LogError> {
+        self.may_cut(&listed.path, listed.base, Position::ZERO)?;
         let seen = Seen::BeyondCut;
         if self.judge(&listed.path, Position::ZERO, MarkSide::AboveMark, seen) == RecoveryAction::Quarantine {
             self.quarantine(&listed.path, "it follows bytes that were cut; the raft log restores it")?;

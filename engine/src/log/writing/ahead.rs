@@ -48,6 +48,11 @@ pub struct BatchPlace {
 encode_struct!(BatchPlace { log, base, position, frame_bytes });
 
 impl BatchPlace {
+    /// The log, and where in it the frame begins.
+    pub(crate) const fn frame(&self) -> (LogId, (Offset, Position)) {
+        (self.log, (self.base, Position(self.position)))
+    }
+
     /// The segment file in this data directory.
     #[must_use]
     pub fn path(&self, data_dir: &Path) -> PathBuf {

@@ -35,7 +35,7 @@ use raft::eraftpb::HardState;
 use tidelog_consensus::core::{
     CheckpointFacts, CoreConfig, GroupStatus, HaltReason, Members, NodeCore, Remedy, ReplicaStart,
 };
-use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, store_batches};
+use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, protect_references};
 use tidelog_consensus::votes::{Vote, Votes, VotesFound};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::{Checkpoint, Engine};
@@ -386,7 +386,8 @@ impl Disk<'_> {
             }
             return Ok(GroupStart::Damaged(Box::new(status)));
         }
-        store_batches(self.engine, self.raft_log, group, &start.log, start.checkpoint.applied.index)?;
+        let covered = start.checkpoint.applied.index;
+        let _pin = protect_references(self.engine, self.raft_log, group, &start.log, covered)?;
         if !start.is_blank() {
             machines.reopen(group)?;
         }
@@ -420,8 +421,13 @@ impl Disk<'_> {
         if !members.contains(replica) {
             return GroupStart::Lost(replica, halted(group, error, ""));
         }
-        // The group stays readable up to its checkpoint.
-        let opened = machines.reopen(group).map_or_else(|error| format!("; {error}"), |()| String::new());
+        // A restart may read the entries, and their references need frames that opening could cut.
+        let may_refer = group != GroupId::META
+            && error.remedy() == Remedy::Restart
+            && !members.count_only_on(self.identity.node);
+        // Otherwise the group stays readable up to its checkpoint.
+        let opened = if may_refer { Ok(()) } else { machines.reopen(group) };
+        let opened = opened.map_or_else(|error| format!("; {error}"), |()| String::new());
         let others = members.can_do_without(self.identity.node);
         let next = if others { REPLACED } else { ALONE };
         GroupStart::Lost(replica, halted(group, error, &format!("; {next}{opened}")))

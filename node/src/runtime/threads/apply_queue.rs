@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use tidelog_consensus::core::{ApplyTask, InstallSnapshot, WriteAhead};
 use tidelog_consensus::raft_log::WrittenAhead;
-use tidelog_engine::replica::Checkpoint;
+use tidelog_engine::replica::{Checkpoint, Pin};
 use tidelog_state::checkpoint::CheckpointDone;
 use tidelog_state::machine::ApplyError;
 use tidelog_wire::ids::{GroupId, LogId};
@@ -59,13 +59,20 @@ pub(in crate::runtime) enum ApplyInput {
     /// The result of installing the snapshot's files and checkpoint.
     Installed(InstallSnapshot, Result<(), ReplicaError>),
     /// Restore the state machine of a group whose replica starts.
-    Open(GroupId, oneshot::Sender<Result<(), ApplyError>>),
+    Open(Opening, oneshot::Sender<Result<(), ApplyError>>),
     /// Close the state machine and the logs of a group. The answer lists these logs.
     Close(GroupId, oneshot::Sender<Vec<LogId>>),
     /// Take a last checkpoint of every group, then answer.
     Finish(oneshot::Sender<()>),
     /// Do everything that is due.
     Round,
+}
+
+/// A group whose state machine is restored.
+pub(in crate::runtime) struct Opening {
+    pub(in crate::runtime) group: GroupId,
+    /// The frames that must not be cut. Apply has the pin, because the sender may stop waiting.
+    pub(in crate::runtime) pin: Option<Pin>,
 }
 
 /// Processes the inputs of apply.

@@ -36,7 +36,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use removals::Removals;
 
-use super::apply_queue::{Applier, ApplyBox, ApplyInput, ROUNDS_MAX};
+use super::apply_queue::{Applier, ApplyBox, ApplyInput, Opening, ROUNDS_MAX};
 use super::checkpoint_pace::Pacer;
 use super::checkpointer::CheckpointerInput;
 use super::combining_queue::{Worked, Worker};
@@ -247,7 +247,7 @@ impl ApplyThread {
             }
             ApplyInput::Install(install) => self.install(install),
             ApplyInput::Installed(install, result) => self.installed(&install, result),
-            ApplyInput::Open(group, done) => answer(done, self.open(group)),
+            ApplyInput::Open(opening, done) => answer(done, self.open(opening)),
             ApplyInput::Close(group, done) => match self.state.switching.get_mut(&group) {
                 Some(waiting) => waiting.push(done),
                 None => answer(done, self.close(group)),
@@ -260,8 +260,10 @@ impl ApplyThread {
         }
     }
 
-    fn open(&mut self, group: GroupId) -> Result<(), ApplyError> {
+    fn open(&mut self, opening: Opening) -> Result<(), ApplyError> {
+        let Opening { group, pin } = opening;
         self.machines.reopen(group)?;
+        drop(pin);
         self.begin(group);
         self.publish_catalogue();
         Ok(())

@@ -2,6 +2,7 @@
 
 use tidelog_consensus::raft_log::RaftLog;
 use tidelog_engine::defects::{Defect, play};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
 use tidelog_engine::storage::{Position, read_whole};
 use tidelog_wire::ids::ReplicaId;
 use tidelog_wire::lengths::wide;
@@ -63,6 +64,17 @@ impl Cluster {
         for (before, after) in before.into_iter().zip(self.written_once()) {
             assert!(after - before >= 5 * wide(batch(0).len()), "from {before} to {after} bytes");
         }
+    }
+
+    /// Flips a bit in the header of the frame with this value. Its batch stays intact, and so does its entry.
+    fn damage_frame_header(&self, number: usize, value: u64) {
+        let (disk, batch) = (&self.nodes[number].disk, batch(value));
+        let path = disk.files().into_iter().filter(|path| path.starts_with(LOGS)).max().unwrap();
+        let bytes = read_whole(disk.storage().as_ref(), &path, 1 << 20).unwrap();
+        let record = &batch[batch.len() - 16..];
+        let end = bytes.windows(record.len()).position(|found| found == record).unwrap() + record.len();
+        disk.flip_bit(&path, Position(wide(end - batch.len() - 20)), 0).unwrap();
+        disk.drop_caches();
     }
 
     /// The metric of each node that runs.
@@ -277,4 +289,41 @@ fn a_start_stores_the_batches_in_the_raft_log_before_it_opens_their_segments() {
         assert!(log.span.unwrap().last > covered && log.references.iter().all(|index| *index <= covered));
         cluster.wait_for_values(&written).await;
     });
+}
+
+/// Regression: a start opened the logs although the raft log had no space for the batches. One damaged frame then cost
+/// all later ones.
+#[test]
+fn a_start_with_a_full_disk_opens_a_log_unless_that_cuts_frames_of_the_raft_log() {
+    for is_damaged in [false, true] {
+        cluster(1).play(async |cluster| {
+            let mut written = cluster.begin_writing_once().await;
+            cluster.append_above_checkpoints(&mut written, &[0]).await;
+            let (group, replicas) = (written.group, cluster.running_replicas(written.group));
+            cluster.kill(0);
+            if is_damaged {
+                cluster.damage_frame_header(0, written.end - 4);
+            }
+            let segments =
+                |cluster: &Cluster| cluster.nodes[0].disk.fingerprint_of(&|path| path.starts_with(LOGS));
+            let before = segments(cluster);
+            // The first write only repeats what the file has.
+            let full = Fault::next(Operation::Write, Failure::NoSpace).on_path("sim.log");
+            cluster.nodes[0].disk.inject(Fault { after: 1, lasting: Lasting::Always, ..full });
+            cluster.start(0).await;
+
+            cluster.wait("the replica is shown", |cluster| cluster.node(0).status(group).is_some()).await;
+            assert!(cluster.needs_references(0, group) && segments(cluster) == before, "{is_damaged}");
+            let halted = cluster.node(0).status(group).unwrap().halted.clone();
+            let is_retried = halted.map(|why| why.to_string().contains("E0136") && !why.lost_state());
+            assert_eq!(is_retried, is_damaged.then_some(true));
+
+            cluster.nodes[0].disk.clear_faults();
+            cluster
+                .wait("the same replicas run", |cluster| cluster.running_replicas(group) == replicas)
+                .await;
+            cluster.wait_for_values(&written).await;
+            assert_eq!(cluster.repaired_entries(0), 0, "it needs no other node");
+        });
+    }
 }
