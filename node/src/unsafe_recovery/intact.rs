@@ -20,9 +20,9 @@ use raft::eraftpb::EntryType;
 use tidelog_consensus::core::{
     ApplyTask, CheckpointFacts, Committed, Members, lets_another_count, members_after, vouch,
 };
-use tidelog_consensus::raft_log::{RaftLog, RaftLogError, Span};
+use tidelog_consensus::raft_log::{RaftLog, RaftLogError, Span, protect_references};
 use tidelog_consensus::votes::Vote;
-use tidelog_engine::replica::{Checkpoint, Engine, EntryId};
+use tidelog_engine::replica::{Checkpoint, Engine, EntryId, Pin};
 use tidelog_state::machine::Machines;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId, Term};
 
@@ -156,6 +156,19 @@ pub(super) fn unless_damaged<T>(read: Result<T, RaftLogError>) -> Result<Option<
     }
 }
 
+/// Keeps the batches that the raft log of `group` refers to, as a start does. The caller has the pin while it opens
+/// the group's logs.
+pub(super) fn protect(
+    engine: &Engine,
+    raft_log: &dyn RaftLog,
+    group: GroupId,
+) -> Result<Option<Pin>, RecoverError> {
+    let Some(log) = unless_damaged(raft_log.load(group))? else { return Ok(None) };
+    let covered =
+        engine.load_checkpoint(group)?.map_or(RaftIndex::ZERO, |loaded| loaded.newest.applied.index);
+    Ok(protect_references(engine, raft_log, group, &log, covered)?)
+}
+
 /// Gives each group a checkpoint with all entries of its raft log.
 pub(super) fn keep(
     engine: &Arc<Engine>,
@@ -165,6 +178,7 @@ pub(super) fn keep(
     let mut machines = Machines::open(Arc::clone(engine), &[])?;
     for known in intact {
         let (group, Some(span)) = (known.group, known.span) else { continue };
+        let _pin = protect(engine, raft_log, group)?;
         machines.reopen(group)?;
         apply(engine.dir(), &mut machines, raft_log, known, span)?;
         let applied = machines.applied(group).unwrap_or_default();

@@ -120,7 +120,7 @@ pub fn replica_evidence(
 /// Dry run: returns the groups that would continue here if the nodes `lost` never return. `evidence`
 /// is that of the other nodes, and `stopped` has the data directories of those that do not run. Locks the
 /// directories and raises their boot epochs. Groups may get a checkpoint, and a raft log may begin after
-/// damage, as on a node that starts. Nothing else changes.
+/// damage or store batches, as on a node that starts. Nothing else changes.
 ///
 /// # Errors
 /// [`RecoverError`].

@@ -95,6 +95,7 @@ pub(super) fn salvage(
 ) -> Result<Checkpoint, RecoverError> {
     let (group, mut kept) = (checkpoint.group, checkpoint.clone());
     let (last, commit) = readable(raft_log, group, checkpoint.applied)?;
+    let _pin = raft_log.map(|raft_log| intact::protect(engine, raft_log, group)).transpose()?;
     if let Some(raft_log) = raft_log.filter(|_| last != checkpoint.applied) {
         let replica = raft_log.replica(group)?.unwrap_or(ReplicaId::ZERO);
         let (span, members) = (Span { first: last.index, last: last.index }, checkpoint.members.clone());

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use tidelog_consensus::core::Role;
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::Engine;
+use tidelog_engine::segment::file_name;
 use tidelog_engine::storage::os::OsStorage;
-use tidelog_engine::storage::{EntryKind, OpenMode, Position, Storage};
+use tidelog_engine::storage::{EntryKind, OpenMode, Position, Storage, read_whole};
 use tidelog_node::unsafe_recovery::evidence::{Condition, ReplicaEvidence};
 use tidelog_node::unsafe_recovery::majority::{self, Left};
 use tidelog_state::channels::NewChannel;
@@ -15,7 +16,7 @@ use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{
-    ChannelUuid, GroupId, LogId, Offset, Partition, ProducerId, RaftIndex, ReplicaId, TimestampMs,
+    ChannelUuid, GroupId, LogId, NodeId, Offset, Partition, ProducerId, RaftIndex, ReplicaId, TimestampMs,
 };
 
 use super::nodes::{Cluster, TIMEOUT};
@@ -398,4 +399,53 @@ async fn a_cluster_continues_from_checkpoints_and_segments_after_all_raft_logs_a
 
     cluster.start(first).await;
     commits(&cluster, log, &[first]).await;
+}
+
+/// Flips a bit in the first segment of a stopped node, `distance` bytes after the text of a record.
+fn flip_after(cluster: &Cluster, node: usize, log: LogId, record: usize, distance: usize) {
+    let path = cluster.data(node).join("logs").join(log.to_string()).join(file_name(Offset::ZERO));
+    let (bytes, text) = (read_whole(&OsStorage, &path, 64 << 20).unwrap(), text(record));
+    let at = bytes.windows(text.len()).position(|window| window == text.as_bytes()).unwrap() + distance;
+    let file = OsStorage.open(&path, OpenMode::ReadWrite).unwrap();
+    file.write_at(Position(at.try_into().unwrap()), &[&[bytes[at] ^ 1]]).unwrap();
+}
+
+/// Regression: the recovery opened the logs while the raft log only referred to their last frames. A damaged frame
+/// header then cost all later batches, even in a dry run.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_keeps_the_referenced_batches_behind_a_damaged_frame() {
+    // With a damaged batch, the replica has lost state, and keeps what precedes that batch.
+    for kept in [RECORDS, 8] {
+        let mut cluster =
+            Cluster::bootstrap_with(3, |config| config.tuning.limits.write_ahead_bytes = Some(1)).await;
+        let log = cluster.create_channel("flights", 1).await;
+        let written_once = |cluster: &Cluster| cluster.node(0).metrics().written_once_bytes.get();
+        let mut expected = Vec::new();
+        while written_once(&cluster) == 0 {
+            assert!(expected.len() < 2_000, "the node writes nothing once");
+            cluster.node(0).request_checkpoints();
+            cluster.append(log, "before").await;
+            expected.push("before".to_owned());
+        }
+        // A checkpoint that was under way could cover the later records.
+        until_settled(&cluster).await;
+        fill(&cluster, log, &ALL).await;
+        for node in ALL {
+            cluster.kill(node).await;
+        }
+        // That is in the header of the next frame.
+        flip_after(&cluster, 0, log, 2, 30);
+        if kept < RECORDS {
+            flip_after(&cluster, 0, log, kept, 0);
+        }
+
+        let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+        let lost = BTreeSet::from([NodeId(1), NodeId(2)]);
+        majority::examine(&storage, &cluster.data(0), NOW, &lost, &[], &[]).unwrap();
+        majority::accept(&storage, &cluster.data(0), NOW, &lost, &[], &[]).unwrap();
+        cluster.start(0).await;
+        cluster.append(log, "after").await;
+        expected.extend((0..kept).map(text).chain(["after".to_owned()]));
+        assert_eq!(cluster.records(log, &[0]).await, expected);
+    }
 }
