@@ -138,9 +138,12 @@ impl Replicas {
             self.published.publish([halted]);
             return Ok(());
         }
+        let halted = vouch(&start).err().map(|reason| GroupStatus::halted(group, replica, reason));
         if !blank {
-            self.open_logs(&start).await?;
+            self.open_logs(&start, halted.is_some()).await?;
         }
+        // The core shows that too, but later. Meanwhile `resume` would take all replicas for running.
+        self.published.publish(halted);
         tracing::info!(%group, %replica, blank, "starting a replica");
         self.inbox.push_input(Input::Start(Box::new(start)));
         Ok(())
@@ -155,7 +158,7 @@ impl Replicas {
         if let Err(error) = self.restart(group, replica).await {
             self.published.publish([GroupStatus::halted(group, replica, error.halt_reason(group))]);
         } else if self.published.statuses.borrow().iter().all(|status| status.halted.is_none()) {
-            // No installation is unfinished, so no file is needed that no checkpoint names.
+            // Only a halted replica needs files that no checkpoint names.
             self.engine.hold_unopened(false);
         }
     }

@@ -22,9 +22,9 @@ use super::error::ReplicaError;
 use crate::runtime::threads::apply_queue::{ApplyInput, Opening};
 
 impl Replicas {
-    /// Restores the state machine of a replica from its checkpoint.
-    pub(super) async fn open_logs(&self, start: &ReplicaStart) -> Result<(), ReplicaError> {
-        let opening = Opening { group: start.group, pin: self.protect_references(start).await? };
+    /// Restores the state machine of a replica from its checkpoint. `is_halted`: the replica will not run.
+    pub(super) async fn open_logs(&self, start: &ReplicaStart, is_halted: bool) -> Result<(), ReplicaError> {
+        let opening = Opening { group: start.group, is_halted, pin: self.protect_references(start).await? };
         let opened = self.ask_apply(|done| ApplyInput::Open(opening, done)).await?;
         if matches!(opened, Err(ApplyError::CannotChange { source: LogError::FramesNeeded { .. }, .. })) {
             self.store_in_reserve(start).await?;

@@ -71,6 +71,8 @@ pub(in crate::runtime) enum ApplyInput {
 /// A group whose state machine is restored.
 pub(in crate::runtime) struct Opening {
     pub(in crate::runtime) group: GroupId,
+    /// The replica will not run, so no entry creates the logs again that its checkpoint lacks.
+    pub(in crate::runtime) is_halted: bool,
     /// The frames that must not be cut. Apply has the pin, because the sender may stop waiting.
     pub(in crate::runtime) pin: Option<Pin>,
 }

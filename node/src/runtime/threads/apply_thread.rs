@@ -261,7 +261,11 @@ impl ApplyThread {
     }
 
     fn open(&mut self, opening: Opening) -> Result<(), ApplyError> {
-        let Opening { group, pin } = opening;
+        let Opening { group, is_halted, pin } = opening;
+        if is_halted && group != GroupId::META {
+            // Otherwise the machine deletes these logs, which may be the only copy of their records.
+            self.machines.forget(group);
+        }
         self.machines.reopen(group)?;
         drop(pin);
         self.begin(group);

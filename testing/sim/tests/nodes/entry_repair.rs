@@ -41,13 +41,17 @@ struct Tail {
 impl Cluster {
     /// Node 1 leads. The nodes in `hung` take no more checkpoints until they restart.
     async fn begin_with_tail(&mut self, hung: &[usize]) -> Tail {
-        let mut written = if self.settings.write_ahead_bytes.is_some() {
+        let written = if self.settings.write_ahead_bytes.is_some() {
             self.begin_writing_once().await
         } else {
             let (group, log) = self.begin().await;
             self.settle(group).await;
             Written { group, log, end: 3 }
         };
+        self.append_tail(written, hung).await
+    }
+
+    async fn append_tail(&self, mut written: Written, hung: &[usize]) -> Tail {
         self.hang_checkpoints(hung);
         let first = self.node(1).applied(written.group).get() + 1;
         for _ in 0..8 {
@@ -172,10 +176,56 @@ fn replicas_give_up_for_good_if_no_node_has_an_intact_copy() {
             cluster
                 .wait("all have given up", |cluster| (0..NODES).all(|number| is_lost(cluster, number)))
                 .await;
+            assert_eq!(segments(cluster), before, "{stored:?}");
             cluster.cut_power(0, Crash::LoseUnsynced);
             cluster.start(0).await;
             assert!(is_lost(cluster, 0), "{stored:?}");
+            // Only frames that were written ahead are synced.
             assert!(stored == Stored::Inline || segments(cluster) == before);
+        });
+    }
+}
+
+/// Regression: a replica gave up, and its node deleted the logs that no checkpoint had yet. No other replica could
+/// apply their entries either.
+#[test]
+fn a_replica_that_gives_up_keeps_the_logs_that_are_newer_than_its_checkpoint() {
+    for restarts_node in [true, false] {
+        cluster(Stored::Inline).play(async |cluster| {
+            cluster.start_these(&[0, 1, 2]).await;
+            // A new cluster raises its apply version, which takes a checkpoint.
+            cluster.pause(Duration::from_secs(10)).await;
+            let (group, log) = cluster.create_channel().await;
+            cluster.settle(group).await;
+            let mut tail = cluster.append_tail(Written { group, log, end: 0 }, &[1, 2]).await;
+            let checkpoints = cluster.nodes[0].checkpoints(false);
+            assert!(checkpoints[&group].logs.iter().all(|known| known.log != log));
+            if restarts_node {
+                cluster.kill_and_damage(&tail, [&[4], &[4], &[4]]);
+                cluster.start_these(&[0, 1, 2]).await;
+            } else {
+                ALL.iter().for_each(|number| cluster.damage_append(*number, &tail, 4));
+                cluster.nodes[0].disk.inject(Fault::next(Operation::Write, Failure::Io).on_path("logs/"));
+                cluster.append_next(&mut tail.written).await;
+                // Without a majority of the others, nothing replaces the replica.
+                cluster.kill(2);
+                cluster.start(2).await;
+            }
+            let is_lost =
+                |cluster: &Cluster| cluster.halt_reason(0, &tail).is_some_and(|why| why.lost_state());
+            cluster.wait("the replica has given up", is_lost).await;
+
+            let covered = |cluster: &Cluster| cluster.nodes[0].checkpoints(false)[&GroupId::META].applied;
+            let before = covered(cluster);
+            cluster.done(GroupId::META, Command::Meta(MetaCommand::MintProducer), |_| true).await;
+            let has_checkpoint = |cluster: &Cluster| {
+                cluster.node(0).request_checkpoints();
+                covered(cluster) > before
+            };
+            cluster.wait("another group takes a checkpoint", has_checkpoint).await;
+            let has_log =
+                |cluster: &Cluster| cluster.nodes[0].disk.files().iter().any(|path| path.starts_with(LOGS));
+            cluster.throughout(Duration::from_secs(5), "the log stays", has_log).await;
         });
     }
 }

@@ -369,7 +369,7 @@ fn a_restarted_replica_of_the_meta_group_shows_its_catalogue() {
     let thread = &mut world.thread;
     thread.published.catalogue.send_replace(Arc::new(Catalogue::genesis(&[], &[])));
     let (done, opened) = oneshot::channel();
-    thread.take(ApplyInput::Open(Opening { group: GroupId::META, pin: None }, done));
+    thread.take(ApplyInput::Open(Opening { group: GroupId::META, is_halted: false, pin: None }, done));
     assert!(opened.blocking_recv().unwrap().is_ok());
     assert_eq!(**thread.published.catalogue.borrow(), *thread.machines.catalogue());
     assert!(thread.machines.catalogue().group(GROUP).is_some());
