@@ -395,7 +395,10 @@ impl Opened {
             if has_majority(configurations, |voter| is_here(voter) || is_lost(voter) || named(voter)) {
                 return Err(RecoverError::MayRepair { dir: dir(), group: *group });
             }
-            if has_majority(configurations, given_up) {
+            // A damaged replica may repair its entries from a named node that returns.
+            if has_majority(configurations, given_up)
+                || has_majority(configurations, |voter| is_here(voter) || is_lost(voter))
+            {
                 still_counted.get_or_insert(*group);
             }
             left.groups.push(remaining);

@@ -171,6 +171,28 @@ fn halted_replicas_count_as_lost_only_if_they_tell_what_they_have() {
     assert_eq!(with([Condition::Lost, Condition::Damaged]), Ok(vec![GROUP]));
 }
 
+/// Regression: a damaged replica counted as lost, although the named node could return and repair it. These two then
+/// continued the group a second time.
+#[test]
+fn a_named_node_must_be_retired_if_it_has_a_majority_with_a_damaged_replica() {
+    let (_dir, data, storage) = left_alone(&THREE, |_| {});
+    let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
+    // The replica here has lost committed entries.
+    let hard_state = Some(HardState { term: 1, commit: 9, ..HardState::default() });
+    let write = GroupWrite { hard_state, ..GroupWrite::new(GROUP) };
+    open_raft_log(&storage, &engine).unwrap().write(&[write], true).unwrap();
+    drop(engine);
+    let with = |condition| {
+        let (node, replica, last) = (NodeId(1), ReplicaId(2), tidelog_engine::replica::EntryId::default());
+        let other =
+            ReplicaEvidence { node, group: GROUP, replica, last, committed: RaftIndex::ZERO, condition };
+        examine(&storage, &data, NOW, &lost(&[2]), &[other], &[])
+    };
+    assert_eq!(groups(&with(Condition::Lost).unwrap()), [GROUP]);
+    let refused = with(Condition::Damaged).unwrap_err().to_string();
+    assert!(refused.starts_with("E1146"), "{refused}");
+}
+
 #[test]
 fn members_that_are_neither_lost_nor_removed_are_listed() {
     let change = |catalogue: &mut Catalogue| {
