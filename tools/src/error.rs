@@ -195,8 +195,8 @@ pub enum CliError {
     )]
     DamagedReplicas { ranges: usize, log: String, node: NodeId },
     #[error(
-        "E3229 {logs} logs could not be verified completely: verify them in their data directory, where the checkpoints are, or \
-         compare them with another copy (`tidelog segment compare`)"
+        "E3229 {logs} logs could not be verified completely: verify them in their data directory, where the checkpoints are, \
+         run `tidelog doctor --data-dir`, or compare them with another copy (`tidelog segment compare`)"
     )]
     NotFullyVerified { logs: usize },
     #[error(

@@ -1,4 +1,7 @@
 //! Returns the batches of a log as stored in its files, and skips damage.
+//!
+//! A torn tail that verification cannot judge counts as damage here, and the valid frames behind it are returned.
+//! They may have been acknowledged.
 
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -42,6 +45,7 @@ pub fn dump(
     out: &mut dyn FnMut(Dumped<'_>) -> ControlFlow<()>,
 ) -> Result<(), OfflineError> {
     let mut look = Look::new(files);
+    look.reads_tails = true;
     let mut done = 0;
     for (at, segment) in files.segments.iter().enumerate() {
         let next = files.next_base(at);

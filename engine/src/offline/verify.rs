@@ -10,7 +10,9 @@
 //! Unreadable ranges are skipped, as in the engine. Findings below the log start are listed
 //! separately, because these records cannot be read any more.
 //!
-//! A torn tail is not damage. It is listed separately, and the next start moves it to quarantine.
+//! A torn tail is not damage. It is listed separately, and the next start moves it to quarantine. But if frames
+//! may have been written ahead, damage to an acknowledged one looks the same, and only the raft log can tell. Such a
+//! tail is not judged, unless the file just ends inside its last frame, as after a killed process.
 
 use std::io;
 use std::ops::Range;
@@ -25,10 +27,11 @@ use crate::classifier::label::{Label, SegmentMap, Why};
 use crate::classifier::map::map;
 use crate::classifier::{Context, Detail, DurableMark};
 use crate::segment;
+use crate::segment::frame::FrameFault;
 use crate::storage::salvage::Salvage;
 use crate::storage::{OpenMode, Position, Storage};
 
-/// The part of a log that could not be judged without a checkpoint.
+/// The part of a log that could not be judged without a checkpoint or the raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotJudged {
     /// How far a log under consensus was durable.
@@ -46,6 +49,14 @@ pub enum NotJudged {
     Start {
         /// Base offset of its first segment.
         first: Offset,
+    },
+    /// A tail above the checkpoint, whose frames the raft log may only refer to.
+    #[error(
+        "the bytes from {position} on do not verify, and follow the checkpoint: only the raft log shows whether a crash tore them or acknowledged records are damaged; `tidelog doctor --data-dir` reads it"
+    )]
+    Ahead {
+        /// Where the tail begins.
+        position: Position,
     },
 }
 
@@ -70,7 +81,7 @@ pub struct Verified {
     /// Findings in segments below the start of their log. Not damage, because these segments will
     /// be unlinked.
     pub below_start: Vec<Finding>,
-    /// Logs that could not be judged completely, because a checkpoint is missing.
+    /// Logs that could not be judged completely. The torn tails of a log with [`NotJudged::Ahead`] are only here.
     pub not_judged: Vec<Unjudged>,
     /// Number of files examined.
     pub files: u64,
@@ -99,7 +110,9 @@ pub fn verify(storage: &dyn Storage, target: &Target, progress: &mut dyn FnMut(u
     for files in &target.logs {
         let verdict = verify_log(storage, files, Detail::Runs, progress);
         verified.damage.extend(verdict.damage);
-        verified.torn.extend(verdict.torn);
+        if !matches!(verdict.not_judged, Some(Unjudged { what: NotJudged::Ahead { .. }, .. })) {
+            verified.torn.extend(verdict.torn);
+        }
         verified.below_start.extend(verdict.below_start);
         verified.not_judged.extend(verdict.not_judged);
     }
@@ -128,7 +141,8 @@ pub fn verify_log(
     verdict.torn.retain(|finding| is_asked(files, &finding.path));
     verdict.below_start.retain(|finding| is_asked(files, &finding.path));
     verdict.maps.retain(|(found, _, _)| files.is_asked(found.base));
-    verdict.not_judged = not_judged(files, verdict);
+    let ends = not_judged(files, verdict);
+    verdict.not_judged = ends.or(verdict.not_judged.take());
     look.verdict
 }
 
@@ -183,6 +197,8 @@ pub(super) struct Look<'a> {
     cursor: Option<Cursor>,
     /// Whether a segment above the log start was already examined.
     has_before: bool,
+    /// Whether a tail that is not judged counts as damage, so that the maps have the frames behind it.
+    pub(super) reads_tails: bool,
 }
 
 impl<'a> Look<'a> {
@@ -193,6 +209,7 @@ impl<'a> Look<'a> {
             verdict: LogVerdict::default(),
             cursor: None,
             has_before: false,
+            reads_tails: false,
         };
         for entry in &files.foreign {
             look.find(&files.dir.join(&entry.name), NOWHERE, None, Why::Name);
@@ -269,7 +286,7 @@ impl Look<'_> {
             split: self.state.and_then(|(state, _)| active_position(state)).map(|(_, position)| position),
             detail,
         };
-        let map = match mapped(storage, &found.path, &context) {
+        let map = match self.map_with_tail(storage, found, &context) {
             Ok(map) => map,
             Err(error) => {
                 let offsets = end.filter(|end| *end > found.base).map(|end| found.base..end);
@@ -285,6 +302,31 @@ impl Look<'_> {
         self.cursor = Some(behind(&map, end, mark));
         self.verdict.maps.push((found.clone(), context, map));
         self.has_before = true;
+    }
+
+    /// Labels a file, and notes a torn tail that may have the only copy of acknowledged records on this node.
+    fn map_with_tail(
+        &mut self,
+        storage: &dyn Storage,
+        found: &SegmentPath,
+        context: &Context,
+    ) -> io::Result<SegmentMap> {
+        let map = mapped(storage, &found.path, context)?;
+        let torn = map.parts.last().and_then(|part| Some((part.bytes.start, part.label.torn()?.clone())));
+        let Some((start, why)) = torn.filter(|_| self.files.unproven_from.is_some()) else { return Ok(map) };
+        let as_durable = Context { mark: DurableMark::WholeFile, end: None, ..*context };
+        let whole = mapped(storage, &found.path, &as_durable)?;
+        let has_frames =
+            whole.parts.iter().any(|part| part.bytes.end > start && part.label.frames().is_some());
+        let is_no_whole_frame = why.is_header() || why.is_seal() || why == Why::Frame(FrameFault::Short);
+        if is_no_whole_frame && !has_frames {
+            return Ok(map);
+        }
+        if self.verdict.not_judged.is_none() && self.files.is_asked(found.base) {
+            let what = NotJudged::Ahead { position: Position(start) };
+            self.verdict.not_judged = Some(Unjudged { path: found.path.clone(), log: self.files.log, what });
+        }
+        Ok(if self.reads_tails { whole } else { map })
     }
 
     /// Handles a segment below the log start. It will be unlinked and its records cannot be read

@@ -114,13 +114,17 @@ fn an_import_of_a_trimmed_log_keeps_offsets_even_under_the_name_of_a_deleted_cha
     assert!(read.starts_with(b"550\n"), "{}", String::from_utf8_lossy(&read));
 }
 
-/// Three nodes that were killed. Their checkpoints have the first of four records.
+/// Three nodes that were killed. Their checkpoints have the first of four records, and their raft logs refer to the others.
 fn killed_with_three_records_after_the_checkpoint() -> (Cluster, [String; 2]) {
     let cluster = Cluster::configured("[checkpoint]\nseconds = 3600\n");
     cluster.create("flights", &[]);
     cluster.send("flights", b"record one\n");
     cluster.wait_until("all replicas have it", |status| replicas_agree(status, 1));
     cluster.down();
+    for path in (0..3).map(|node| cluster.dir().join(format!("node-{node}/config.toml"))) {
+        let config = std::fs::read_to_string(&path).unwrap();
+        std::fs::write(&path, config.replace("[raft]\n", "[raft]\nwrite_ahead_bytes = \"1\"\n")).unwrap();
+    }
     cluster.up();
     for line in ["record two\n", "record three\n", "record four\n"] {
         cluster.send("flights", line.as_bytes());
@@ -129,6 +133,33 @@ fn killed_with_three_records_after_the_checkpoint() -> (Cluster, [String; 2]) {
     (0..3).for_each(|node| cluster.kill(node));
     let dirs = [0, 1].map(|node| format!("{}/node-{node}/data", cluster.text()));
     (cluster, dirs)
+}
+
+/// Flips a bit in the third record of such a node. Returns the segment, and its bytes before and after.
+fn damage_third_record(data: &str) -> (String, Vec<u8>, Vec<u8>) {
+    let inspected = output(tidelog().args(["segment", "inspect", data, "--json"]));
+    let inspected: Value = serde_json::from_slice(&inspected.stdout).unwrap();
+    let file = inspected.pointer("/paths/0/logs/0/segments/0/file").and_then(Value::as_str).unwrap();
+    let intact = std::fs::read(file).unwrap();
+    let mut damaged = intact.clone();
+    damaged[intact.windows(5).position(|bytes| bytes == b"three").unwrap()] ^= 1;
+    std::fs::write(file, &damaged).unwrap();
+    (file.to_owned(), intact, damaged)
+}
+
+/// Regression: the import took the damaged frame for a torn tail, and left out all later records without a word.
+#[test]
+fn an_import_stops_at_damage_after_the_checkpoint_or_lists_it_and_takes_the_rest() {
+    let ((_old, [data, _]), new) = (killed_with_three_records_after_the_checkpoint(), Cluster::of(1));
+    damage_third_record(&data);
+    let import = ["import", "flights", "--data-dir", &data, "--unproven", "take"];
+    let refused = new.refused(1, &import);
+    assert!(refused.contains("is damaged"), "{refused}");
+
+    new.delete("flights");
+    let imported = new.json(&[&import[..], &["--skip-damaged"]].concat());
+    assert_eq!(imported["skipped"][0]["offsets"], Value::from([2, 3]), "{imported}");
+    assert_eq!(imported["partitions"][0]["unproven"], Value::from([1, 4]), "{imported}");
 }
 
 /// Such frames may have been written ahead, and never committed.
@@ -163,12 +194,8 @@ fn offline_tools_mark_records_after_the_checkpoint_and_cut_none_of_them() {
     assert_eq!(marked, [false, true, true, true]);
     assert!(segment(&["compare", &data, &other]).0.contains("offsets 1..4 is not proven"));
 
-    let inspected: Value = serde_json::from_str(&segment(&["inspect", &data, "--json"]).0).unwrap();
-    let file = inspected.pointer("/paths/0/logs/0/segments/0/file").and_then(Value::as_str).unwrap();
-    let intact = std::fs::read(file).unwrap();
-    let mut damaged = intact.clone();
-    damaged[intact.windows(5).position(|bytes| bytes == b"three").unwrap()] ^= 1;
-    std::fs::write(file, &damaged).unwrap();
+    let (file, intact, damaged) = damage_third_record(&data);
+    let file = file.as_str();
     assert!(!segment(&["repair", &data, "--apply"]).1 && std::fs::read(file).unwrap() == damaged);
     let (repaired, is_whole) = segment(&["repair", &data, "--from", &other, "--apply"]);
     assert!(is_whole && repaired.contains("their commit is not proven"), "{repaired}");

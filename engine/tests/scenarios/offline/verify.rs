@@ -1,17 +1,20 @@
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 
 use proptest::prelude::*;
-use tidelog_engine::offline::{self, Context, Detail, Label, Part, SegmentMap, Target, Verified, Why};
+use tidelog_engine::offline::{
+    self, Context, Detail, Dumped, Label, NotJudged, Part, SegmentMap, Target, Verified, Why,
+};
+use tidelog_engine::replica::{Checkpoint, Members};
 use tidelog_engine::segment::header::HeaderFault;
 use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_engine::storage::{OpenMode, Position};
-use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
+use tidelog_wire::ids::{LogId, NodeId, Offset, Partition, ReplicaId, TimestampMs};
 
 use crate::offline::harm::{harm, inflict};
 use crate::world::{
-    CONFIG, LOG, append, append_durably, data, empty_embedded, engine, make_checkpoint, read_file,
-    replica_with, segment_path,
+    CONFIG, LOG, append, append_durably, checkpoint, data, empty_embedded, engine, make_checkpoint,
+    read_file, replica_with, segment_path,
 };
 
 /// The directory of a stopped node: sealed segments and an active one, all below the checkpoint.
@@ -268,6 +271,45 @@ fn above_the_checkpoint_nothing_is_damage() {
     let verified = verify(&disk);
     assert!(verified.damage.is_empty(), "{:#?}", verified.damage);
     assert_eq!(verified.torn.len(), 2);
+}
+
+/// Regression: a flipped bit in a frame that was written ahead counted as a torn tail. Verification found the log
+/// intact, and a dump left out all later records without a word.
+#[test]
+fn a_tail_that_may_be_written_ahead_is_torn_only_if_the_file_ends_inside_its_last_frame() {
+    // The damaged frame and the byte in it. Byte 6 is in its length. Without a byte, the file ends inside the frame.
+    for (nth, byte) in [(3, Some(100)), (3, Some(6)), (5, Some(100)), (5, None)] {
+        let (disk, engine, mut writer) = replica_with(1, 1..=2);
+        let members = Members::of_voters((0..3).map(|node| (ReplicaId(node + 1), NodeId(node))).collect());
+        let apply_version = Checkpoint::REFERENCES_VERSION;
+        engine.write_checkpoint(&Checkpoint { apply_version, members, ..checkpoint(2, &writer) }).unwrap();
+        append(&mut writer, 3..=6);
+        writer.sync_target().run().unwrap();
+        drop((writer, engine));
+        let path = segment_path(0);
+        let position = Position(frames(&disk, &path)[nth].0.start);
+        match byte {
+            Some(byte) => disk.flip_bit(&path, Position(position.get() + byte), 1).unwrap(),
+            None => truncate(&disk, &path, position.get() + 100),
+        }
+
+        let verified = verify(&disk);
+        let not_judged: Vec<_> = verified.not_judged.iter().map(|log| log.what).collect();
+        assert_eq!(
+            not_judged,
+            Vec::from_iter(byte.map(|_| NotJudged::Ahead { position })),
+            "{nth}, {byte:?}"
+        );
+        assert_eq!((verified.damage.len(), verified.torn.len()), (0, usize::from(byte.is_none())));
+        let (mut batches, mut damage, all) = (0, 0, Offset(0)..Offset(u64::MAX));
+        offline::dump(disk.storage().as_ref(), &target(&disk).logs[0], &all, &mut |_| {}, &mut |dumped| {
+            batches += usize::from(matches!(dumped, Dumped::Batch { .. }));
+            damage += usize::from(matches!(dumped, Dumped::Damage(_)));
+            ControlFlow::Continue(())
+        })
+        .unwrap();
+        assert_eq!((batches, damage), (5, usize::from(byte.is_some())), "{nth}, {byte:?}");
+    }
 }
 
 /// Regression, found by the fuzz target `offline`: after a power cut, a log that was created after
