@@ -332,6 +332,15 @@ fn open_engine(
 
 /// Opens the raft log as a start does: it may use the disk reserve, and may begin after damage.
 fn open_raft_log(storage: &Arc<dyn Storage>, engine: &Engine) -> Result<Resolved, RaftLogError> {
+    open_raft_log_with(storage, engine, engine.dir())
+}
+
+/// The same, but the batches of references come from the segments in `data_dir`.
+fn open_raft_log_with(
+    storage: &Arc<dyn Storage>,
+    engine: &Engine,
+    data_dir: &Path,
+) -> Result<Resolved, RaftLogError> {
     let dir = engine.raft_log_dir();
     let attempt =
         || EngineLog::open(Arc::clone(storage), &dir, EngineLogOptions::SERVER, Arc::new(AbortOnSyncFailure));
@@ -341,7 +350,7 @@ fn open_raft_log(storage: &Arc<dyn Storage>, engine: &Engine) -> Result<Resolved
             && begin_after_damage(engine, &dir, &error.to_string()).is_ok_and(|pieces| !pieces.is_empty());
         if is_shorter { open() } else { Err(error) }
     })?;
-    Ok(Resolved::new(Arc::new(stored), Arc::clone(storage), engine.dir()))
+    Ok(Resolved::new(Arc::new(stored), Arc::clone(storage), data_dir))
 }
 
 /// Opens the data directory. Before that, intact groups get a checkpoint with all their entries.

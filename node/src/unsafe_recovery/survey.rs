@@ -1,7 +1,7 @@
 //! Finds the replicas of a stopped node that have lost votes or entries, by the rules of a start.
 //!
 //! Opening a raft log writes to it. So the caller passes a copy of the [`SURVEYED`] parts of a data
-//! directory. The survey applies no entry, and therefore needs no segments.
+//! directory. The survey applies no entry. It reads the batches of references from the original segments.
 //!
 //! Not here: damage in segments (`tidelog_engine::offline`), and what a recovery would keep (`super`).
 
@@ -18,7 +18,7 @@ use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Generation, GroupId, TimestampMs};
 
 use super::rebuild::only_voter;
-use super::{RecoverError, intact, open_raft_log};
+use super::{RecoverError, intact, open_raft_log_with};
 
 /// The files and folders of a data directory that a survey reads. If the raft log has a volume,
 /// the copy needs the directory `raft` of that volume: with the binding, the survey would change the original.
@@ -46,11 +46,16 @@ pub struct SurveyedReplica {
     pub has_others: bool,
 }
 
-/// Surveys `copy`, and changes it as a start would.
+/// Surveys `copy`, and changes it as a start would. It only reads the data directory `original`.
 ///
 /// # Errors
 /// [`RecoverError`] if the copy cannot be opened or read. Damage is no error.
-pub fn survey(storage: &Arc<dyn Storage>, copy: &Path, now: TimestampMs) -> Result<Survey, RecoverError> {
+pub fn survey(
+    storage: &Arc<dyn Storage>,
+    copy: &Path,
+    original: &Path,
+    now: TimestampMs,
+) -> Result<Survey, RecoverError> {
     let engine = Engine::open(Arc::clone(storage), copy, Options { reserve_bytes: 0, ..Options::new(now) })?;
     let node = engine.identity().node;
     let (_, found) = Votes::open(storage.as_ref(), copy)?;
@@ -66,7 +71,7 @@ pub fn survey(storage: &Arc<dyn Storage>, copy: &Path, now: TimestampMs) -> Resu
             Err(error) => return Err(error.into()),
         }
     }
-    let intact = match open_raft_log(storage, &engine) {
+    let intact = match open_raft_log_with(storage, &engine, original) {
         Ok(raft_log) => intact::groups(&engine, &raft_log, &found.votes, &checkpoints)?,
         Err(error @ RaftLogError::Damaged { .. }) => {
             damage.push(error.to_string());

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tidelog_engine::directory::raft_volume;
-use tidelog_engine::offline::{self, Finding, Target};
+use tidelog_engine::offline::{self, Finding, NotJudged, Target, Unjudged, Verified};
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_node::unsafe_recovery::survey::{self, SURVEYED, Survey};
@@ -128,7 +128,8 @@ fn survey_copy(dir: &Path, volume: &Path) -> Result<Survey, String> {
             let text = text.replace(&*from.to_string_lossy(), &to.to_string_lossy());
             text.replace(&*copy.to_string_lossy(), &dir.to_string_lossy())
         };
-        let found = survey::survey(&storage, copy, now()).map_err(|error| original(&error.to_string()))?;
+        let found =
+            survey::survey(&storage, copy, dir, now()).map_err(|error| original(&error.to_string()))?;
         Ok(Survey { damage: found.damage.iter().map(|text| original(text)).collect(), ..found })
     })
 }
@@ -188,17 +189,7 @@ pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>,
     let verified = offline::verify(&OsStorage, &target, &mut |bytes| bar.inc(bytes));
     bar.finish_and_clear();
     report.checked.push("segments");
-    if !verified.torn.is_empty() {
-        let count = verified.torn.len();
-        report
-            .notes
-            .push(format!("{count} logs have a torn tail, which is no damage: the next start cuts it"));
-    }
-    let unjudged = verified.not_judged.iter();
-    report.not_checked.extend(unjudged.take(5).map(|log| format!("{}: {}", log.path.display(), log.what)));
-    if let Some(more) = verified.not_judged.len().checked_sub(5).filter(|more| *more > 0) {
-        report.skip(format!("{more} more logs: `tidelog segment verify` lists them"));
-    }
+    note_tails(&target, &verified, survey, report);
     let line = |found: &Finding| {
         let name = found.log.and_then(|log| Some((survey?.channels.get(&log.generation)?, log.partition)));
         let name = name.map(|(channel, partition)| format!("{channel}/{partition}: ")).unwrap_or_default();
@@ -245,6 +236,26 @@ pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>,
             let found = Diagnosis::new(Kind::DamagedFiles, Level::Degraded, summary, next);
             report.add(found.because(damage.into_iter().map(line)).risking("None so far. Check the disk."));
         }
+    }
+}
+
+/// Notes torn tails, and logs that are not judged. A tail is only torn if the raft log can read all of its entries.
+fn note_tails(target: &Target, verified: &Verified, survey: Option<&Survey>, report: &mut Report) {
+    let is_torn = |found: &&Unjudged| {
+        let replica = found.log.and_then(|log| survey?.replicas.get(&group_of(target, log)?));
+        matches!(found.what, NotJudged::Ahead { .. }) && replica.is_some_and(|replica| replica.is_intact)
+    };
+    let (torn, unjudged): (Vec<_>, Vec<_>) = verified.not_judged.iter().partition(is_torn);
+    let count = verified.torn.len() + torn.len();
+    if count > 0 {
+        report
+            .notes
+            .push(format!("{count} logs have a torn tail, which is no damage: the next start cuts it"));
+    }
+    let listed = unjudged.iter().take(5);
+    report.not_checked.extend(listed.map(|log| format!("{}: {}", log.path.display(), log.what)));
+    if let Some(more) = unjudged.len().checked_sub(5).filter(|more| *more > 0) {
+        report.skip(format!("{more} more logs: `tidelog segment verify` lists them"));
     }
 }
 

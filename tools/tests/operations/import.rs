@@ -162,6 +162,23 @@ fn an_import_stops_at_damage_after_the_checkpoint_or_lists_it_and_takes_the_rest
     assert_eq!(imported["partitions"][0]["unproven"], Value::from([1, 4]), "{imported}");
 }
 
+/// Regression: the doctor looked for the batches of references in a copy without segments. So it reported a loss after
+/// each crash, and called a damaged batch a torn tail.
+#[test]
+fn verification_and_the_doctor_tell_a_killed_node_from_one_with_a_damaged_batch() {
+    let (_cluster, [data, _]) = killed_with_three_records_after_the_checkpoint();
+    let judge = || {
+        let verified = output(tidelog().args(["segment", "verify", &data]));
+        let examined = output(tidelog().args(["doctor", "--json", "--data-dir", &data]));
+        let report = String::from_utf8(examined.stdout).unwrap();
+        assert!(report.contains("segments") && !report.contains("no damage"), "{report}");
+        (verified.status.code(), report.contains("lost_state"))
+    };
+    assert_eq!(judge(), (Some(0), false));
+    damage_third_record(&data);
+    assert_eq!(judge(), (Some(3), true));
+}
+
 /// Such frames may have been written ahead, and never committed.
 #[test]
 fn records_after_the_checkpoint_of_a_killed_node_are_imported_only_after_a_choice() {
