@@ -103,6 +103,11 @@ impl Reading<'_> {
                 self.batch(&batch.map_err(|error| self.refused(error.to_string()))?, chain)
             }
             Dumped::Removed { offsets, chain } => {
+                let omits = self.choices.unproven != Some(Unproven::Take);
+                if let Some([_, end]) = self.contents.unproven.as_mut().filter(|_| omits) {
+                    *end = offsets.end.get();
+                    return Ok(ControlFlow::Continue(()));
+                }
                 self.lose(offsets.start)?;
                 self.leave_out(offsets.end, chain)
             }
