@@ -155,6 +155,15 @@ pub struct GroupLog {
 }
 
 impl GroupLog {
+    /// The vote in the hard state of a replica that has given up the repair of its entries. No replica has this id.
+    pub const GIVEN_UP: u64 = u64::MAX;
+
+    /// Whether the replica has given up the repair of its entries. It counts as lost, even if they verify again.
+    #[must_use]
+    pub const fn has_given_up(&self) -> bool {
+        self.hard_state.vote == Self::GIVEN_UP
+    }
+
     /// Term of the entry at `index`, if the log holds it.
     #[must_use]
     pub fn term(&self, index: RaftIndex) -> Option<Term> {

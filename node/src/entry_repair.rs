@@ -54,9 +54,6 @@ use tidelog_wire::lengths::wide;
 
 use copies::{Copies, CopyRequest, SentEntry, WANTED_MAX};
 
-/// The vote in the hard state of a replica that has given up its repair. No replica has this id.
-const GIVEN_UP: u64 = u64::MAX;
-
 /// The raft log of a halted replica, whose damaged entries other replicas may supply.
 #[derive(Debug)]
 pub(crate) struct DamagedLog {
@@ -117,8 +114,7 @@ impl DamagedLog {
     /// # Errors
     /// The disk refuses a read.
     pub(crate) fn read(raft_log: &dyn RaftLog, start: &ReplicaStart) -> Result<Option<Self>, RaftLogError> {
-        let Some((damaged, _)) = shared_damage(start).filter(|_| start.log.hard_state.vote != GIVEN_UP)
-        else {
+        let Some((damaged, _)) = shared_damage(start).filter(|_| !start.log.has_given_up()) else {
             return Ok(None);
         };
         let last = start.log.span.map_or(*damaged, |span| span.last);
@@ -246,7 +242,7 @@ impl DamagedLog {
 
     /// The write after which the replica counts as lost. It keeps all entries.
     pub(crate) fn given_up(&self) -> GroupWrite {
-        let hard_state = Some(HardState { vote: GIVEN_UP, ..self.start.log.hard_state.clone() });
+        let hard_state = Some(HardState { vote: GroupLog::GIVEN_UP, ..self.start.log.hard_state.clone() });
         GroupWrite { hard_state, ..GroupWrite::new(self.start.group) }
     }
 }

@@ -135,7 +135,7 @@ fn join(start: &ReplicaStart, last: EntryId) -> Join {
     if damaged.is_some() && seeded!(HaltForCoveredDamage) {
         return Join::Damaged;
     }
-    if damaged.is_some_and(|damaged| damaged > applied.index) {
+    if damaged.is_some_and(|damaged| damaged > applied.index) || start.log.has_given_up() {
         return Join::Damaged;
     }
     let Some(span) = start.log.span else {
@@ -220,6 +220,14 @@ fn check(start: &ReplicaStart, terms: &Terms) -> Result<(), HaltReason> {
         StartAction::FinishInstall => {
             let index = log.install.map_or(RaftIndex::ZERO, |mark| mark.index);
             HaltReason::InstallUnfinished { group, index }
+        }
+        StartAction::EntryDamaged if damaged <= applied.index && log.has_given_up() => {
+            let message = "the replica has given up the repair of its entries".to_owned();
+            HaltReason::LogUnreadable {
+                group,
+                low: RaftIndex(applied.index.get().saturating_add(1)),
+                message,
+            }
         }
         StartAction::EntryDamaged => HaltReason::LogUnreadable { group, low: damaged, message },
         StartAction::GapBefore => {

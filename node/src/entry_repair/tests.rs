@@ -141,6 +141,11 @@ fn a_replica_that_has_given_up_or_lost_more_is_not_repaired() {
     assert!(awaits_repair(&status) && !status.halted.unwrap().lost_state());
     own.raft_log.write(&[own.damaged().unwrap().given_up()], true).unwrap();
     assert!(own.damaged().is_none() && vouch(&own.start()).is_err_and(|reason| reason.lost_state()));
+    // Its replacement may be under way, so it does not help if an operator restores the entry.
+    let restored = GroupWrite { entries: vec![entry(3, 2), entry(4, 2)], ..GroupWrite::new(GROUP) };
+    own.raft_log.write(&[restored], true).unwrap();
+    assert!(own.start().log.damaged.is_none());
+    assert!(matches!(vouch(&own.start()), Err(HaltReason::LogUnreadable { .. })));
 
     assert!(files(&[2, 2, 2], 9, &[3]).damaged().is_none(), "its log ends before its commit index");
     let compacted = files(&[2, 2, 2], 1, &[4]);

@@ -17,7 +17,7 @@ pub(in crate::core) enum Join {
     Marked,
     /// The replica has no data yet: neither a checkpoint nor entries.
     Blank,
-    /// An entry after the checkpoint is damaged. Damaged entries that the checkpoint covers do not count.
+    /// An entry after the checkpoint is damaged, or the replica has given up its repair. Damaged entries that the checkpoint covers do not count.
     Damaged,
     /// No entries, but the checkpoint records durable entries beyond its end.
     Emptied,
