@@ -245,6 +245,16 @@ pub trait RaftLog: fmt::Debug + Send + Sync + 'static {
         Ok(self.load(group)?.replica)
     }
 
+    /// The commit index in the hard state of `group`. `None` during the installation of a snapshot, when it belongs to
+    /// other entries. A server's log reads no entry for this.
+    ///
+    /// # Errors
+    /// [`RaftLogError::Damaged`] if a value does not verify.
+    fn commit_index(&self, group: GroupId) -> Result<Option<RaftIndex>, RaftLogError> {
+        let log = self.load(group)?;
+        Ok(log.install.is_none().then_some(RaftIndex(log.hard_state.commit)))
+    }
+
     /// The entries from `low` to `high` (exclusive): at least one, then as many as fit into
     /// `bytes_max` encoded bytes.
     ///

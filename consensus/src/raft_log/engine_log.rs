@@ -460,6 +460,12 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
         self.value(group, REPLICA, decode_replica)
     }
 
+    fn commit_index(&self, group: GroupId) -> Result<Option<RaftIndex>, RaftLogError> {
+        let hard_state = self.value(group, HARD_STATE, decode_hard_state)?.unwrap_or_default();
+        let install = self.value(group, INSTALL, decode_optional_mark)?.flatten();
+        Ok(install.is_none().then_some(RaftIndex(hard_state.commit)))
+    }
+
     fn entries(
         &self,
         group: GroupId,

@@ -341,6 +341,10 @@ impl RaftLog for Resolved {
         self.stored.replica(group)
     }
 
+    fn commit_index(&self, group: GroupId) -> Result<Option<RaftIndex>, RaftLogError> {
+        self.stored.commit_index(group)
+    }
+
     fn compact(&self, group: GroupId, first_kept: RaftIndex) -> Result<(), RaftLogError> {
         self.stored.compact(group, first_kept)
     }

@@ -143,11 +143,14 @@ impl CopyRequest {
 
 /// The commit index in the raft log, and the newest entry that the replica knows to be committed.
 fn committed(raft_log: &dyn RaftLog, status: &GroupStatus) -> Option<(RaftIndex, EntryId)> {
-    let log = raft_log.load(status.group).ok()?;
-    let commit = RaftIndex(log.hard_state.commit);
-    let stored = log.term(commit).map(|term| EntryId { index: commit, term });
+    let group = status.group;
+    if raft_log.replica(group).ok()? != Some(status.replica) {
+        return None;
+    }
+    let commit = raft_log.commit_index(group).ok()??;
+    let entries = raft_log.stored_entries(group, commit, next(commit), 0).unwrap_or_default();
+    let stored = entries.first().map(|entry| EntryId { index: commit, term: Term(entry.term) });
     // The raft log gets a new commit index only with the next entries.
     let in_memory = (status.durable.index <= status.committed).then_some(status.durable);
-    (log.replica == Some(status.replica) && log.install.is_none())
-        .then(|| (commit, stored.max(in_memory).unwrap_or_default()))
+    Some((commit, stored.max(in_memory).unwrap_or_default()))
 }
