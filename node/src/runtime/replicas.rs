@@ -57,8 +57,8 @@ use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId};
 use tokio::sync::oneshot;
 
 use super::executor::Executor;
-use super::snapshots::SnapshotManager;
 use super::snapshots::repair::Repair;
+use super::snapshots::{SnapshotManager, logs_named};
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::checkpointer::CheckpointerInput;
 use super::threads::inbox::Inbox;
@@ -240,6 +240,8 @@ impl Replicas {
         self.wait_for_disk(group).await?;
         let engine = Arc::clone(&self.engine);
         self.blocking(move || {
+            // Logs that have stayed closed since the start are only in the checkpoint.
+            let logs = if logs.is_empty() { logs_named(&engine, group) } else { logs };
             engine.forget_group(group)?;
             for log in logs {
                 engine.remove_log(log)?;

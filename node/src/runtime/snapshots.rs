@@ -298,7 +298,7 @@ impl BulkSource for SnapshotManager {
 }
 
 /// The logs in the group's newest checkpoint.
-fn logs_named(engine: &Engine, group: GroupId) -> Vec<LogId> {
+pub(super) fn logs_named(engine: &Engine, group: GroupId) -> Vec<LogId> {
     let loaded = engine.load_checkpoint(group).ok().flatten();
     loaded.map(|loaded| loaded.newest.logs.iter().map(|log| log.log).collect()).unwrap_or_default()
 }
