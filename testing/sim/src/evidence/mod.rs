@@ -72,6 +72,7 @@ impl World {
         members: &Members,
         raft_log: Option<&Resolved>,
     ) -> Result<(), Violation> {
+        self.focused.damaged.remove(&(group, replica));
         let Some(raft_log) = raft_log else { return Ok(()) };
         let unreadable = |error: &dyn std::fmt::Display| {
             Violation::of("recovered raft logs are readable", format!("node {node}: {error}"))
@@ -199,7 +200,7 @@ impl World {
         let (group, replica) = (start.group, start.replica);
         let fields = [("node", node.get()), ("group", group.get()), ("replica", replica.get())];
         self.trace.note(self.schedule.now(), "begin_replica", &fields);
-        let was_damaged = self.focused.damaged.contains(&(group, replica));
+        let was_damaged = self.focused.damaged.contains_key(&(group, replica));
         if was_damaged && vouch(start).is_err() {
             // It has given up its repair, and halts at once.
             return Ok(());
@@ -216,7 +217,9 @@ impl World {
         if !is_known {
             let logs = &self.oracles.raft_logs;
             let before = logs.of(node, group).map(|held| held.replica);
-            if let Some(before) = before.filter(|before| !self.focused.damaged.contains(&(group, *before))) {
+            if let Some(before) =
+                before.filter(|before| !self.focused.damaged.contains_key(&(group, *before)))
+            {
                 self.oracles.safe_removal.replaced(node, group, before, replica, logs)?;
             }
             self.oracles.raft_logs.left(node, group);
@@ -348,7 +351,7 @@ impl World {
         });
         let is_retired = *why == HaltReason::Retired && self.may_be_retired(node);
         let is_damaged = matches!(why, HaltReason::AwaitsRepair { .. } | HaltReason::LogUnreadable { .. })
-            && self.focused.damaged.contains(&(group, replica));
+            && self.focused.damaged.contains_key(&(group, replica));
         if expected || is_retired || is_damaged || self.death_in_operation(node).is_some() {
             return Ok(());
         }
@@ -493,6 +496,7 @@ impl World {
             self.record_open_transactions(node)?;
             self.record_stored_queues(node)?;
             let statuses = self.nodes.get(&node).map(SimNode::statuses).unwrap_or_default();
+            statuses.iter().try_for_each(|status| self.check_given_up(node, status))?;
             let asleep = statuses.iter().filter(|status| status.hibernated);
             let asleep: BTreeSet<GroupId> = asleep.map(|status| status.group).collect();
             let Some(running) = self.running(node) else { continue };

@@ -3,14 +3,14 @@
 //! Not here: a second machine with the id of a node ([`super::second_machine`]), and a cluster of one node
 //! that loses a part of its data ([`super::single_node`]).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
 use tidelog_node::placement::refuse_removal;
 use tidelog_state::cluster::{GroupPlacement, Want};
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::ids::{GroupId, LogId, NodeId, ReplicaId};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId};
 
 use super::FaultEnd;
 use super::second_machine::SecondMachine;
@@ -34,8 +34,8 @@ pub(crate) struct Focused {
     pub(super) kept_files: BTreeSet<(NodeId, PathBuf)>,
     /// The replicas of that group that must not give themselves up.
     pub(super) needed: Vec<(GroupId, ReplicaId)>,
-    /// Replicas whose entries after the checkpoint were damaged. They may halt, and the last of a group may be replaced.
-    pub(crate) damaged: BTreeSet<(GroupId, ReplicaId)>,
+    /// The damaged entries after the checkpoint of each replica, until it runs again. Meanwhile it may halt.
+    pub(crate) damaged: BTreeMap<(GroupId, ReplicaId), Vec<RaftIndex>>,
     /// Time of the last request for a channel with one replica.
     pub(crate) one_replica_asked: Micros,
     /// The zone that is down.

@@ -9,6 +9,7 @@
 
 use std::path::{Path, PathBuf};
 
+use tidelog_consensus::core::{GroupStatus, HaltReason};
 use tidelog_consensus::raft_log::{GroupLog, RaftLog, is_reference};
 use tidelog_engine::log::BatchPlace;
 use tidelog_engine::storage::sim_disk::Crash;
@@ -121,12 +122,33 @@ impl World {
         for node in nodes.iter().cycle().skip(first).take(count) {
             let index = entries.swap_remove(narrow(self.chance.below(wide(entries.len()))));
             let replica = self.nodes.get(node).and_then(|state| state.damage_entry(group, index));
-            self.focused.damaged.extend(replica.map(|replica| (group, replica)));
+            if let Some(replica) = replica {
+                self.focused.damaged.entry((group, replica)).or_default().push(index);
+            }
             let fields = [("node", node.get()), ("group", group.get()), ("index", index.get())];
             self.trace.note(self.schedule.now(), "damage_uncovered_entry", &fields);
         }
         self.coverage.add(Seen::UncoveredEntriesDamaged, u64::from(count > 1));
         true
+    }
+
+    /// Checks that a replica on `node` has given up its repair only if the other nodes lack one of its damaged entries.
+    pub(crate) fn check_given_up(&self, node: NodeId, status: &GroupStatus) -> Result<(), Violation> {
+        let (group, replica) = (status.group, status.replica);
+        let is_lost = status.halted.as_ref().is_some_and(HaltReason::lost_state);
+        let Some(damaged) = self.focused.damaged.get(&(group, replica)).filter(|_| is_lost) else {
+            return Ok(());
+        };
+        let others = self.nodes.iter().filter(|(other, _)| **other != node);
+        let logs: Vec<_> = others.filter_map(|(_, state)| state.raft_log()).collect();
+        let has_copy = |index: &RaftIndex| {
+            logs.iter().any(|log| log.entries(group, *index, RaftIndex(index.get() + 1), 0).is_ok())
+        };
+        if damaged.iter().all(has_copy) {
+            let seen = format!("node {node}, group {group}, replica {replica}: other nodes have {damaged:?}");
+            return Err(Violation::of("a replica gives up only a repair that cannot succeed", seen));
+        }
+        Ok(())
     }
 
     /// The entries that all nodes have after their checkpoints, and whose term they can tell after damage. A halted
