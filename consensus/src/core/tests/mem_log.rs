@@ -38,7 +38,7 @@ impl MemLog {
         self.0.lock().unwrap().entry(group).or_default().entries.split_off(&index);
     }
 
-    /// Makes a start find that this entry is damaged, as long as the log has it.
+    /// Makes a start and a read find that this entry is damaged, as long as the log has it.
     pub(super) fn damage(&self, group: GroupId, index: u64) {
         self.0.lock().unwrap().entry(group).or_default().damaged = Some(index);
     }
@@ -119,6 +119,11 @@ impl RaftLog for MemLog {
             bytes += u64::try_from(entry.data.len() + entry.context.len()).unwrap();
             if !entries.is_empty() && bytes > bytes_max {
                 break;
+            }
+            if held.is_some_and(|held| held.damaged == Some(entry.index)) {
+                let (place, expected) = (format!("entry {}", entry.index), "an entry".to_owned());
+                let found = "other bytes".to_owned();
+                return Err(RaftLogError::Damaged { path: "raft".into(), place, expected, found });
             }
             entries.push(entry.clone());
         }

@@ -35,6 +35,24 @@ fn a_durable_entry_replaced_by_a_later_term_is_no_evidence() {
     assert!(cluster.halts.is_empty());
 }
 
+/// Only a restart finds all damage, and other replicas may then supply the entries.
+#[test]
+fn a_damaged_entry_that_a_running_replica_has_not_applied_restarts_it() {
+    let mut cluster = stopped();
+    cluster.start(0);
+    cluster.input(0, Input::Stop { group: GROUP });
+    let machine = &mut cluster.machines[0];
+    machine.applied.clear();
+    let intact = machine.found(0).unwrap();
+    machine.log.damage(GROUP, intact.checkpoint.applied.index.get() + 1);
+    cluster.input(0, Input::Start(Box::new(intact)));
+
+    cluster.run_until("it halts", |cluster| !cluster.halts.is_empty());
+    let reason = &cluster.halts[0].reason;
+    assert!(matches!(reason, HaltReason::Outside { remedy: Remedy::Restart, .. }), "{reason}");
+    assert!(reason.to_string().contains("E1102") && !reason.lost_state(), "{reason}");
+}
+
 #[test]
 fn members_that_contradict_are_refused() {
     let mut cluster = stopped();
