@@ -151,6 +151,10 @@ impl AdminClient {
         ask!(self, Target::Node(node), Request::ChainAt { log, offset }, Answer::Chain { chain } => chain)
     }
 
+    pub(crate) async fn chain_of_leader(&self, channel: &str, log: LogId, offset: Offset) -> Result<Chain> {
+        ask!(self, Target::Leader(channel, log), Request::ChainAt { log, offset }, Answer::Chain { chain } => chain)
+    }
+
     /// Sends a `Copy` or an `Import` at its first poll.
     pub(crate) async fn append(
         &self,

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use tidelog_engine::storage::Storage;
 use tidelog_wire::ids::{Chain, Generation, LogId, NodeId, Offset};
-use tidelog_wire::protocol::OffsetSpec;
+use tidelog_wire::protocol::{ErrorCode, ErrorReply, OffsetSpec};
 
 use crate::Progress;
 use crate::client::AdminClient;
@@ -200,10 +200,11 @@ async fn copy_log(
 /// The leader does not answer.
 pub async fn first_offset(client: &AdminClient, channel: &str, log: LogId) -> Result<Offset> {
     let start = client.offset_at(channel, log, OffsetSpec::Earliest).await?;
-    let target = Target { client: client.clone(), channel: channel.to_owned(), log, is_restore: false };
-    // No record precedes the first offset, so the chain there is 0.
-    match target.prove(start, Chain(0), Of::Leader).await {
-        Err(OperationError::SourceMismatch { .. }) => Ok(Offset::ZERO),
-        proven => proven.map(|_| start),
+    // No record precedes the first offset, so the chain there is 0. A start inside a batch has no chain.
+    let is_inside_batch = |reply: &ErrorReply| reply.code == ErrorCode::InvalidRequest;
+    match client.chain_of_leader(channel, log, start).await {
+        Ok(chain) => Ok(if chain == Chain::ZERO { start } else { Offset::ZERO }),
+        Err(error) if error.refusal().is_some_and(is_inside_batch) => Ok(Offset::ZERO),
+        Err(error) => Err(error.into()),
     }
 }

@@ -85,6 +85,11 @@ impl Receiver {
         if end == first {
             return Ok(());
         }
+        let start = self.client.offset_at(&self.channel, log, OffsetSpec::Earliest).await?;
+        if start > first {
+            let why = format!("the records before offset {start} are removed, so they cannot be compared");
+            return Err(OperationError::SourceMismatch { log, offset: first, why }.into());
+        }
         let options = ConsumerOptions { uncommitted: true, ..ConsumerOptions::default() };
         let mut consumer =
             self.client.consumer(&self.channel, log.partition.get(), Start::Offset(first), options).await?;
