@@ -27,8 +27,9 @@ CHECKPOINT_BYTES_MAX = 16 * MIB + 2 * MIB
 IDS_UNTIL_FULL = 200_000
 GROWTH_MAX = 1.25
 PRODUCE, FIND_COORDINATOR, INIT_PRODUCER_ID, ADD_PARTITIONS_TO_TXN, END_TXN = 0, 10, 22, 24, 26
-# A leader or a coordinator has moved or is not ready, or a request has timed out.
-RETRIABLE = {5, 6, 7, 14, 15, 16, 19, 20, 51}
+NETWORK_EXCEPTION = 13
+# A leader or a coordinator has moved or is not ready, a request has timed out, or its connection was closed.
+RETRIABLE = {5, 6, 7, NETWORK_EXCEPTION, 14, 15, 16, 19, 20, 51}
 
 
 def crc_of_byte(value):
@@ -59,15 +60,20 @@ class Client:
     """A connection to each node. It finds a leader by asking one node after the other."""
 
     def __init__(self, servers):
-        self.nodes, self.leaders = [Connection(server) for server in servers.split(",")], {}
+        self.servers, self.leaders = servers.split(","), {}
+        self.nodes = [Connection(server) for server in self.servers]
 
     def succeed(self, subject, request, error_at):
         """Repeats a request until the leader of `subject` accepts it. `error_at` is the place of the error code."""
         for _ in during(SECONDS_MAX):
             node = self.leaders.get(subject, 0)
-            self.nodes[node].send(*request)
-            answer = self.nodes[node].receive()
-            [error] = struct.unpack_from(">h", answer, error_at)
+            try:
+                self.nodes[node].send(*request)
+                answer = self.nodes[node].receive()
+                [error] = struct.unpack_from(">h", answer, error_at)
+            except (ConnectionError, struct.error):
+                # A node closes connections that are idle, and all after a pause of the machine.
+                self.nodes[node], error = Connection(self.servers[node]), NETWORK_EXCEPTION
             if error == 0:
                 return answer
             assert error in RETRIABLE, f"API {request[0]}: error {error}"
