@@ -118,7 +118,7 @@ fn an_import_of_a_trimmed_log_keeps_offsets_even_under_the_name_of_a_deleted_cha
 fn killed_with_three_records_after_the_checkpoint() -> (Cluster, [String; 2]) {
     let cluster = Cluster::configured("[checkpoint]\nseconds = 3600\n");
     cluster.create("flights", &[]);
-    cluster.send("flights", b"record one\n");
+    cluster.send_with(&["flights"], b"record one\n");
     cluster.wait_until("all replicas have it", |status| replicas_agree(status, 1));
     cluster.down();
     for path in (0..3).map(|node| cluster.dir().join(format!("node-{node}/config.toml"))) {
@@ -127,7 +127,7 @@ fn killed_with_three_records_after_the_checkpoint() -> (Cluster, [String; 2]) {
     }
     cluster.up();
     for line in ["record two\n", "record three\n", "record four\n"] {
-        cluster.send("flights", line.as_bytes());
+        cluster.send_with(&["flights"], line.as_bytes());
     }
     cluster.wait_until("all replicas have them", |status| replicas_agree(status, 4));
     (0..3).for_each(|node| cluster.kill(node));
@@ -324,4 +324,20 @@ fn a_stream_is_imported_resumed_and_compared() {
     assert_eq!((number(&done, "/resumed_at"), number(&done, "/appended")), (700, 1300), "{done}");
     let refused = cluster.refused(1, &["import", "stream", "--file", &wrong]);
     assert!(refused.contains("E3230"), "{refused}");
+}
+
+/// Regression: after a trim into a batch, a repeated import waited for 60 s, and then blamed replicas that were complete.
+#[test]
+fn an_import_of_lines_into_a_trimmed_partition_says_that_it_cannot_compare() {
+    let (cluster, dir) = (Cluster::shared(), tempfile::tempdir().unwrap());
+    let file = dir.path().join("lines");
+    std::fs::write(&file, "line\n".repeat(10)).unwrap();
+    let import = ["import", "shortened", "--file", file.to_str().unwrap()];
+    cluster.create("shortened", &[]);
+    cluster.json(&import);
+    for to in ["3", "10"] {
+        cluster.json(&["channel", "trim", "shortened", "--partition", "0", "--to", to]);
+        let refused = cluster.refused(1, &import);
+        assert!(refused.contains("E3230") && refused.contains(&format!("before offset {to} ")), "{refused}");
+    }
 }

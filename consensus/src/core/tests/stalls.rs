@@ -163,8 +163,8 @@ fn an_isolated_node_that_returns_disrupts_nobody() {
 }
 
 /// Proposes a record in each of 300 ticks. A write takes `of_leader` ticks on the first leader, and `of_others` on the other
-/// nodes. Returns whether the leader has changed.
-fn leader_changes(of_leader: usize, of_others: usize) -> bool {
+/// nodes, which finish none before the tick `others_from`. Returns whether the leader has changed.
+fn leader_changes(of_leader: usize, of_others: usize, others_from: usize) -> bool {
     let (mut cluster, leader, _) = three(7);
     cluster.auto_persist = false;
     // For each node, the tick at which each of its writes began.
@@ -174,8 +174,8 @@ fn leader_changes(of_leader: usize, of_others: usize) -> bool {
         for (at, begun) in begun.iter_mut().enumerate() {
             cluster.settle();
             begun.resize(cluster.machines[at].persists.len(), tick);
-            let takes = if at == leader { of_leader } else { of_others };
-            while begun.pop_front_if(|since| *since + takes <= tick).is_some() {
+            let (takes, from) = if at == leader { (of_leader, 0) } else { (of_others, others_from) };
+            while begun.pop_front_if(|since| from.max(*since + takes) <= tick).is_some() {
                 cluster.persist(at);
             }
         }
@@ -192,18 +192,18 @@ fn leader_changes(of_leader: usize, of_others: usize) -> bool {
 /// others, and stepped down. Its producers got errors.
 #[test]
 fn a_leader_stays_if_the_other_disks_are_busy_too() {
-    assert!(!leader_changes(26, 22));
-    assert!(!leader_changes(30, 8));
+    assert!(!leader_changes(26, 22, 0));
+    assert!(!leader_changes(30, 8, 0));
 }
 
 #[test]
 fn a_leader_steps_down_if_each_write_takes_much_longer_than_on_the_others() {
-    assert!(leader_changes(30, 0));
-    assert!(leader_changes(80, 8));
+    assert!(leader_changes(30, 0, 0));
+    assert!(leader_changes(80, 8, 0));
 }
 
 /// The others may be late because one of them was down. That is no reason to wait four times as long for a disk that hangs.
 #[test]
 fn a_leader_whose_disk_hangs_steps_down_soon_after_a_late_commit() {
-    assert!(leader_changes(usize::MAX / 2, 120));
+    assert!(leader_changes(1_000, 0, 120));
 }

@@ -196,7 +196,8 @@ fn a_replica_that_gives_up_keeps_the_logs_that_are_newer_than_its_checkpoint() {
             // A new cluster raises its apply version, which takes a checkpoint.
             cluster.pause(Duration::from_secs(10)).await;
             let (group, log) = cluster.create_channel().await;
-            cluster.settle(group).await;
+            cluster.wait_for_records(log, 0).await;
+            cluster.pause(Duration::from_secs(10)).await;
             let mut tail = cluster.append_tail(Written { group, log, end: 0 }, &[1, 2]).await;
             let checkpoints = cluster.nodes[0].checkpoints(false);
             assert!(checkpoints[&group].logs.iter().all(|known| known.log != log));
