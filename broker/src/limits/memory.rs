@@ -50,7 +50,7 @@ impl MemoryLimit {
     /// Most Kafka connections: a third of the limit, divided by an allowance for an idle one.
     #[must_use]
     pub fn kafka_connections(self, has_tls: bool) -> usize {
-        self.part(3) / if has_tls { 32 * KIB } else { 12 * KIB }
+        self.part(3) / if has_tls { 32 * KIB } else { 17 * KIB }
     }
 
     /// Most Kafka clients that log in at a time. Each may have a handshake and a request in memory.

@@ -23,7 +23,7 @@ from system.harness.processes import MIB, during, in_parallel, memory
 TOPIC = "backlog"
 MEMORY = 512 * MIB
 IDLE = 10_000
-CONNECTION_BYTES_MAX = 12 << 10
+CONNECTION_BYTES_MAX = 17 << 10
 FILES_MIN = 16_384
 CONSUMERS = 60
 PARTITIONS = 32

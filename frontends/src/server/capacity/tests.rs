@@ -26,7 +26,7 @@ fn the_default_follows_the_container_and_the_text_says_so() {
     let (found, warnings) = capacity(&[], 1024, 524_288);
     assert_eq!(
         found.to_string(),
-        "768 MiB of memory (the container's limit is 1024 MiB), 524288 open files, 21845 Kafka connections, 384 native \
+        "768 MiB of memory (the container's limit is 1024 MiB), 524288 open files, 15420 Kafka connections, 384 native \
          connections, 96 MiB for large requests, 96 MiB for the responses of each protocol"
     );
     assert!(warnings.is_empty(), "{warnings:?}");
@@ -36,7 +36,7 @@ fn the_default_follows_the_container_and_the_text_says_so() {
 #[test]
 fn connections_take_what_memory_and_files_allow_and_leave_files_for_segments() {
     let small = ["--limits-memory", "512MiB"];
-    assert_eq!(capacity(&small, 16_384, 524_288).0.kafka_connections, 14_563);
+    assert_eq!(capacity(&small, 16_384, 524_288).0.kafka_connections, 10_280);
     assert_eq!(capacity(&[&small[..], &TLS].concat(), 16_384, 524_288).0.kafka_connections, 5_461);
     assert_eq!(capacity(&[], 16_384, 8_192).0.kafka_connections, 8_192 - 2_048 - 512 - 512);
     assert_eq!(capacity(&TLS, 16_384, 8_192).0.kafka_connections, 4_096);
