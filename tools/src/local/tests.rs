@@ -319,15 +319,24 @@ fn a_new_cluster_never_replaces_an_existing_authority() {
 
 /// A new node got ports that a node of another cluster used. It could not start, `up` failed from
 /// then on, and no command removed the node.
-#[test]
-fn a_new_node_is_refused_if_its_ports_are_in_use() {
+#[tokio::test]
+async fn a_new_node_is_refused_if_its_ports_are_in_use() {
     let (dir, ports) = (folder(), Ports::reserve());
     let mut layout = Layout::make(dir.path(), single_node(&ports)).unwrap();
     let taken = std::net::UdpSocket::bind(layout.addresses(1).unwrap().peers).unwrap();
     assert!(matches!(layout.begin_node(NodeId(0)), Err(CliError::PortsTaken { node: 1, .. })));
     assert_eq!(Layout::existing(dir.path()).unwrap().nodes().collect::<Vec<_>>(), [0]);
     drop(taken);
-    assert_eq!(layout.begin_node(NodeId(0)).unwrap(), 1);
+    // A child process of another test has a copy of the socket until it executes its program.
+    let begun = async {
+        loop {
+            match layout.begin_node(NodeId(0)) {
+                Err(CliError::PortsTaken { .. }) => tokio::time::sleep(Duration::from_millis(10)).await,
+                begun => return begun.unwrap(),
+            }
+        }
+    };
+    assert_eq!(tokio::time::timeout(LONG, begun).await.unwrap(), 1);
 }
 
 /// A node with a folder of its own joined a cluster of `tidelog up`. The next node in the cluster's
