@@ -76,8 +76,8 @@ pub enum CliError {
     )]
     RecordsMissing { due: u64, unacknowledged: u64, unreceived: u64, cause: String },
     #[error(
-        "E3450 cluster `{cluster}`: {cause}; nothing was measured: check --servers, and that all brokers advertise a \
-         reachable listener without TLS and SASL"
+        "E3450 cluster `{cluster}`: {cause}; nothing was measured: check --servers, that all brokers advertise a \
+         reachable listener, and that --command-config has its settings for TLS and SASL"
     )]
     BrokersUnusable { cluster: String, cause: String },
     #[error(
@@ -88,6 +88,8 @@ pub enum CliError {
         "E3452 cluster `{cluster}`: the topic `{topic}` may remain, so the benchmark has stopped: delete the topic; cause: {cause}"
     )]
     TopicRemains { cluster: String, topic: String, cause: String },
+    #[error("E3453 {}: {problem}", path.display())]
+    ClientProperties { path: PathBuf, problem: String },
     #[error(
         "E3209 nodes still run after {seconds} s: {nodes}; wait and repeat `tidelog down`, or kill them with --force, which \
          loses no acknowledged record"

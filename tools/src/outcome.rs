@@ -111,6 +111,7 @@ impl CliError {
             | Self::CopyOfRunning { .. }
             | Self::InMemory { .. }
             | Self::BrokersUnusable { .. }
+            | Self::ClientProperties { .. }
             | Self::DirectoryBusy { .. }
             | Self::NoCluster { .. }
             | Self::NotLocal { .. }

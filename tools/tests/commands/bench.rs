@@ -76,6 +76,43 @@ fn bench_kafka_runs_all_loads_draws_a_chart_and_deletes_only_its_topics() {
 }
 
 #[test]
+fn bench_kafka_logs_in_over_tls_with_the_properties_of_librdkafka_and_of_java() {
+    let cluster = Cluster::with(1, &["--kafka-tls"]);
+    let password = cluster.dir().join("password");
+    std::fs::write(&password, "open sesame\n").unwrap();
+    cluster.json(&["user", "set", "shop", "--password-file", password.to_str().unwrap()]);
+    cluster.json(&["acl", "add", "user:shop", "all", "channel:tidelog-bench-*"]);
+    let written = std::fs::read_to_string(cluster.dir().join("kafka.properties")).unwrap();
+    let own = format!("{written}sasl.username=shop\nsasl.password=open sesame\n");
+    let java = "security.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-256\nssl.truststore.type=PEM\n\
+                ssl.truststore.location=kafka-tls/ca.pem\n\
+                sasl.jaas.config=ScramLoginModule required \\\n  username=\"shop\" password=\"open sesame\";\n";
+    let run = |properties: &str| {
+        std::fs::write(cluster.dir().join("bench.properties"), properties).unwrap();
+        let line = "--servers BROKER --command-config bench.properties --loads large --rounds 1 --requests 2";
+        let done = output(&mut bench_kafka(&cluster, line));
+        let printed = [done.stdout, done.stderr].map(|bytes| String::from_utf8(bytes).unwrap()).concat();
+        assert!(!printed.contains("sesame"), "{printed}");
+        (done.status.success(), printed)
+    };
+
+    let plain = format!("{own}sasl.mechanism=PLAIN\nlinger.ms=5\n");
+    for properties in [own.as_str(), java, plain.as_str()] {
+        let (succeeded, printed) = run(properties);
+        assert!(succeeded, "{properties}{printed}{}", cluster.logs());
+        assert_eq!(printed.contains("ignores linger.ms"), properties.contains("linger.ms"), "{printed}");
+    }
+    let wrong = format!("{own}sasl.password=shut sesame\n");
+    for (properties, cause) in
+        [(wrong.as_str(), "SASL_AUTHENTICATION_FAILED"), (written.as_str(), "E3453"), ("", "E3450")]
+    {
+        let (succeeded, printed) = run(properties);
+        assert!(!succeeded && printed.contains(cause), "{printed}");
+    }
+    wait_for_channels(&cluster, 0);
+}
+
+#[test]
 fn bench_kafka_finds_the_leaders_of_three_nodes_through_one_of_them() {
     /// An election fails a round, and may happen at any time on a busy machine.
     const ATTEMPTS_MAX: usize = 5;

@@ -1,21 +1,25 @@
 //! `tidelog bench kafka`: measures the rate of acknowledged writes of any Kafka brokers, and compares
 //! clusters.
 //!
-//! 1. It connects to each broker of each cluster, so that a wrong address costs no time.
+//! 1. It connects to each broker of each cluster, so that a wrong address or password costs no time.
+//!    `security` has the settings for TLS and SASL.
 //! 2. It runs each load on each cluster, in several rounds. The clusters follow each other directly, and
 //!    every second round reverses their order. So a change of the machine affects all of them.
 //! 3. Each round has a new topic, see `topic`. It counts only if the brokers have exactly the acknowledged
 //!    records, see `round`. The topic is deleted after each round, also after a failure or a signal.
 //! 4. It prints the figures, see `report`, and draws them, see `chart`.
 //!
-//! Not here: TLS, SASL and consumers.
+//! Not here: consumers.
 
 mod arguments;
 mod chart;
 mod connection;
+mod login;
 mod producer;
+mod properties;
 mod report;
 mod round;
+mod security;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -31,6 +35,7 @@ use crate::progress::{self, interrupted_or};
 pub(crate) use arguments::Kafka;
 use report::Measured;
 use round::Round;
+use security::Security;
 use topic::{Cluster, Topic};
 
 /// Fails if a round has failed, or if a topic may remain.
@@ -78,7 +83,8 @@ async fn compare(asked: &Kafka, output: &Output) -> Result<()> {
 async fn reach(asked: &Kafka) -> Result<Vec<Cluster>> {
     let mut clusters = Vec::new();
     for servers in &asked.servers {
-        match Cluster::reach(servers, asked).await {
+        let security = asked.properties(&servers.name).map(Security::read).transpose()?.unwrap_or_default();
+        match Cluster::reach(servers, security, asked).await {
             Ok(cluster) => clusters.push(cluster),
             Err(fault) => {
                 let (cluster, cause) = (servers.name.clone(), fault.to_string());

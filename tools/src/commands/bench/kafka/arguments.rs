@@ -1,6 +1,6 @@
 //! The flags of `tidelog bench kafka`, and its loads.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
 use tidelog_wire::address::Address;
@@ -17,6 +17,10 @@ pub(crate) struct Kafka {
     /// with the first one.
     #[arg(long, value_name = "[NAME=]HOST:PORT,...", required = true, value_parser = servers)]
     pub(super) servers: Vec<Servers>,
+    /// A properties file of a Kafka client, with the settings for TLS and SASL. With a NAME, only for that
+    /// cluster. Repeat the flag for further clusters.
+    #[arg(long, value_name = "[NAME=]FILE", value_hint = ValueHint::FilePath)]
+    command_config: Vec<String>,
     /// The loads to run, separated by commas.
     #[arg(long, value_name = "LOAD", value_delimiter = ',', value_parser = load, default_value = "single,services,keyed,spread,large")]
     pub(super) loads: Vec<Load>,
@@ -54,9 +58,28 @@ impl Kafka {
         if let Some(Servers { name, .. }) = self.servers.iter().find(|servers| uses(&servers.name) > 1) {
             return Some(format!("two clusters have the name `{name}`: write --servers NAME=HOST:PORT"));
         }
+        if let Some(name) = self.files().filter_map(|(name, _)| name).find(|name| uses(name) == 0) {
+            return Some(format!(
+                "--command-config names the cluster `{name}`, but no --servers has this name"
+            ));
+        }
         let mut named = self.set.iter().filter_map(|(key, _)| key.rsplit_once(':'));
         let (name, _) = named.find(|(name, _)| uses(name) == 0)?;
         Some(format!("--set names the cluster `{name}`, but no --servers has this name"))
+    }
+
+    /// The properties file of a cluster: the last one with its name, or else the last one without a name.
+    pub(super) fn properties(&self, cluster: &str) -> Option<&Path> {
+        let last = |wanted: Option<&str>| self.files().rfind(|(name, _)| *name == wanted);
+        last(Some(cluster)).or_else(|| last(None)).map(|(_, path)| path)
+    }
+
+    /// Each `--command-config` with the name of its cluster. A name has no slash, so `./a=b` is a file.
+    fn files(&self) -> impl DoubleEndedIterator<Item = (Option<&str>, &Path)> {
+        self.command_config.iter().map(|text| match text.split_once('=') {
+            Some((name, path)) if !name.contains('/') => (Some(name), Path::new(path)),
+            Some(_) | None => (None, Path::new(text)),
+        })
     }
 
     /// The settings for the topics of a cluster. The last value of a key holds.

@@ -1,24 +1,28 @@
-//! A plaintext connection to a Kafka broker, and everything that can go wrong with brokers.
+//! A connection to a Kafka broker, and everything that can go wrong with brokers.
 //!
-//! A new connection asks for the broker's versions. Each request then has the highest version that both
-//! sides know.
+//! A new connection starts TLS, asks for the broker's versions, and logs in, as far as `security` says so.
+//! Each request has the highest version that both sides know.
 //!
 //! A broker is not trusted. The size of a response has a limit, the codec checks each length, and each
 //! wait ends. Its texts cannot control a terminal.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use rustls::pki_types::ServerName;
 use tidelog_wire::kafka::{
     ApiKey, ApiVersion, ApiVersionsRequest, DecodeError, ErrorCode, Request, Response, decode_response,
     encode_request, frame_bytes,
 };
 use tidelog_wire::limits::{KIB, MIB};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::TlsConnector;
 
+use super::security::Security;
 use crate::output::printable;
 
 pub(super) const CLIENT_ID: &str = "tidelog-bench";
@@ -32,12 +36,13 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RESPONSE_BYTES_MAX: usize = 4 * MIB;
 const READ_BYTES: usize = 4 * KIB;
-/// Codes of a cluster that elects leaders, or spreads the news of a topic.
-const TRANSIENT: [ErrorCode; 11] = [
+/// Codes of a cluster that elects leaders, spreads the news of a topic, or prepares its first producer ids.
+const TRANSIENT: [ErrorCode; 12] = [
     ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
     ErrorCode::LEADER_NOT_AVAILABLE,
     ErrorCode::NOT_LEADER_OR_FOLLOWER,
     ErrorCode::REQUEST_TIMED_OUT,
+    ErrorCode::BROKER_NOT_AVAILABLE,
     ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
     ErrorCode::COORDINATOR_NOT_AVAILABLE,
     ErrorCode::NOT_COORDINATOR,
@@ -47,13 +52,26 @@ const TRANSIENT: [ErrorCode; 11] = [
     ErrorCode::THROTTLING_QUOTA_EXCEEDED,
 ];
 
+/// The content of the response to a request. Returns from the function after a fault.
+macro_rules! ask {
+    ($connection:ident, $api:ident, $request:ident) => {{
+        let Response::$api(response) = $connection.ask(&Request::$api($request)).await? else {
+            unreachable!("the decoder gets the API of the request");
+        };
+        response
+    }};
+}
+pub(super) use ask;
+
 /// Why a step has failed. It becomes the cause in an error with a code.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Fault {
     #[error("the connection to {address} failed: {source}")]
     Connection { address: String, source: io::Error },
-    #[error("{address} sent {found}, expected a Kafka response in plaintext")]
+    #[error("{address} sent {found}, expected a Kafka response")]
     Malformed { address: String, found: String },
+    #[error("the login at {address} failed: the broker sent no {expected}")]
+    Unproven { address: String, expected: String },
     #[error("{address} supports {} in none of the versions {first} to {last}", api.name())]
     Version { address: String, api: ApiKey, first: i16, last: i16 },
     #[error("{address} answered {} with {code}{message}", api.name())]
@@ -76,7 +94,10 @@ impl Fault {
             | Self::NoLeader { .. }
             | Self::NotInSync { .. }
             | Self::LeaderChanged { .. } => true,
-            Self::Malformed { .. } | Self::Version { .. } | Self::EndOffset { .. } => false,
+            Self::Malformed { .. }
+            | Self::Unproven { .. }
+            | Self::Version { .. }
+            | Self::EndOffset { .. } => false,
         }
     }
 }
@@ -103,10 +124,42 @@ pub(super) enum Step {
     Received(Bytes),
 }
 
+type Reader = Box<dyn AsyncRead + Send + Unpin>;
+type Writer = Box<dyn AsyncWrite + Send + Unpin>;
+
+async fn connect(address: &str, security: &Security) -> io::Result<(Reader, Writer)> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    let Some(config) = &security.tls else {
+        let (reader, writer) = stream.into_split();
+        let halves: (Reader, Writer) = (Box::new(reader), Box::new(writer));
+        return Ok(halves);
+    };
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+    let secured = TlsConnector::from(Arc::clone(config)).connect(name, stream).await;
+    // The message may have names from the broker's certificate.
+    let secured = secured.map_err(|error| io::Error::other(printable(&format!("TLS handshake: {error}"))))?;
+    let (reader, writer) = tokio::io::split(secured);
+    let halves: (Reader, Writer) = (Box::new(reader), Box::new(writer));
+    Ok(halves)
+}
+
+/// Writes a part of `unsent`. If that is empty, it only flushes and never succeeds: TLS keeps the end of a
+/// request while the socket is full.
+async fn write(writer: &mut Writer, unsent: &[u8]) -> io::Result<usize> {
+    if unsent.is_empty() {
+        writer.flush().await?;
+        return std::future::pending().await;
+    }
+    writer.write(unsent).await
+}
+
 /// Do not use a connection after a fault.
 pub(super) struct Connection {
     address: String,
-    stream: TcpStream,
+    reader: Reader,
+    writer: Writer,
     versions: Vec<ApiVersion>,
     input: BytesMut,
     /// Correlation id of the last request.
@@ -116,13 +169,22 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn open(address: &str) -> Result<Self, Fault> {
+    pub(super) async fn open(address: &str, security: &Security) -> Result<Self, Fault> {
         let failed = |source: io::Error| Fault::Connection { address: address.to_owned(), source };
-        let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-        let stream = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(failed)?;
-        stream.set_nodelay(true).map_err(failed)?;
+        let connected = timeout(CONNECT_TIMEOUT, Box::pin(connect(address, security))).await;
+        let (reader, writer) =
+            connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(failed)?;
+        let mut connection = Box::pin(Self::over(address, reader, writer)).await?;
+        if let Some(login) = &security.login {
+            Box::pin(login.run(&mut connection)).await?;
+        }
+        Ok(connection)
+    }
+
+    /// Asks for the versions of the broker at the other end of a stream.
+    pub(super) async fn over(address: &str, reader: Reader, writer: Writer) -> Result<Self, Fault> {
         let (address, versions, input) = (address.to_owned(), Vec::new(), BytesMut::new());
-        let mut connection = Self { address, stream, versions, input, asked: 0, answered: 0 };
+        let mut connection = Self { address, reader, writer, versions, input, asked: 0, answered: 0 };
         let request = Request::ApiVersions(ApiVersionsRequest::default());
         if let Response::ApiVersions(response) = connection.ask(&request).await? {
             connection.check(ApiKey::ApiVersions, response.error_code, None)?;
@@ -137,7 +199,14 @@ impl Connection {
             return Ok(0);
         }
         // An older `Metadata` may create the topic that it asks for. A newer `Produce` needs the topic's id.
-        let first = if api == ApiKey::Metadata { 4 } else { *api.versions().start() };
+        // After an older `SaslHandshake`, the messages of the login have no Kafka frames.
+        let first = if api == ApiKey::Metadata {
+            4
+        } else if api == ApiKey::SaslHandshake {
+            1
+        } else {
+            *api.versions().start()
+        };
         let last = if api == ApiKey::Produce { 12 } else { *api.versions().end() };
         let offered = self.versions.iter().find(|offered| offered.api_key == api.number());
         match offered.filter(|offered| offered.min_version <= last && first <= offered.max_version) {
@@ -179,11 +248,10 @@ impl Connection {
                 }
             }
             self.input.reserve(READ_BYTES);
-            let (mut reader, mut writer) = self.stream.split();
             let (moved, is_write) = tokio::select! {
                 biased;
-                read = reader.read_buf(&mut self.input) => (read, false),
-                written = writer.write(unsent), if !unsent.is_empty() => (written, true),
+                read = self.reader.read_buf(&mut self.input) => (read, false),
+                written = write(&mut self.writer, unsent) => (written, true),
             };
             match moved.map_err(|source| self.failed(source))? {
                 0 => return Err(self.failed(io::Error::other("the broker closed it"))),
@@ -216,12 +284,16 @@ impl Connection {
         Fault::Malformed { address: self.address.clone(), found }
     }
 
+    pub(super) fn unproven(&self, expected: String) -> Fault {
+        Fault::Unproven { address: self.address.clone(), expected }
+    }
+
     /// The fault after [`RESPONSE_TIMEOUT`].
     pub(super) fn silent(&self) -> Fault {
         self.failed(io::Error::other(format!("no response within {} s", RESPONSE_TIMEOUT.as_secs())))
     }
 
-    fn failed(&self, source: io::Error) -> Fault {
+    pub(super) fn failed(&self, source: io::Error) -> Fault {
         Fault::Connection { address: self.address.clone(), source }
     }
 

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
@@ -19,6 +20,9 @@ use super::connection::{Connection, Fault, RESPONSE_TIMEOUT, Step};
 use super::template::Template;
 use super::topic::Topic;
 use crate::times;
+
+/// The longest throttle time that extends the wait for a response.
+const THROTTLE_MAX: Duration = Duration::from_secs(600);
 
 /// When a connection starts no further request.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +62,8 @@ pub(super) struct Producer {
     pub(super) partitions: Vec<i32>,
     /// The acknowledged records in each of these partitions, from the first request on.
     pub(super) acknowledged: u64,
+    /// The time of the last response plus its throttle time. Until then, a broker may read no request.
+    muted_until: Instant,
 }
 
 impl Producer {
@@ -68,10 +74,18 @@ impl Producer {
         address: &str,
         partitions: Vec<i32>,
     ) -> Result<Self, Fault> {
-        let connection = Connection::open(address).await?;
+        let connection = Connection::open(address, &topic.cluster.security).await?;
         let version = connection.version(ApiKey::Produce)?;
         let template = Template::new(version, &topic.name, &partitions, topic.load.records, id);
-        Ok(Self { connection, version, template, load: topic.load, partitions, acknowledged: 0 })
+        Ok(Self {
+            connection,
+            version,
+            template,
+            load: topic.load,
+            partitions,
+            acknowledged: 0,
+            muted_until: Instant::now(),
+        })
     }
 
     /// Returns when all of its requests are acknowledged.
@@ -103,25 +117,33 @@ impl Producer {
             match step {
                 Some(Step::Sent(bytes)) => written += bytes,
                 Some(Step::Received(frame)) => {
-                    tally.latencies += u64::try_from(oldest.elapsed().as_micros()).unwrap_or(u64::MAX);
+                    let now = Instant::now();
+                    tally.latencies += u64::try_from((now - oldest).as_micros()).unwrap_or(u64::MAX);
                     in_flight.pop_front();
-                    self.count(frame, &mut tally)?;
+                    self.muted_until = now + self.count(frame, &mut tally)?;
                 }
-                None if oldest.elapsed() >= RESPONSE_TIMEOUT => return Err(self.connection.silent()),
-                None => watchdog.as_mut().reset(oldest + RESPONSE_TIMEOUT),
+                None => {
+                    // Under a quota, the oldest request also waits for the throttle times of those before it.
+                    let deadline = oldest.max(self.muted_until) + RESPONSE_TIMEOUT;
+                    if Instant::now() >= deadline {
+                        return Err(self.connection.silent());
+                    }
+                    watchdog.as_mut().reset(deadline);
+                }
             }
         }
     }
 
-    /// Counts the records of a request, if its response acknowledges all of them.
-    fn count(&mut self, frame: Bytes, tally: &mut Tally) -> Result<(), Fault> {
-        let mut batches = 0;
+    /// Counts the records of a request, if its response acknowledges all of them. Returns its throttle time.
+    fn count(&mut self, frame: Bytes, tally: &mut Tally) -> Result<Duration, Fault> {
+        let (mut batches, mut throttle_ms) = (0, 0);
         if let Response::Produce(response) = self.connection.decode(ApiKey::Produce, self.version, frame)? {
             for result in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
                 self.connection.check(ApiKey::Produce, result.error_code, result.error_message.as_deref())?;
                 batches += 1;
             }
-            tally.throttled += u64::from(response.throttle_time_ms > 0);
+            throttle_ms = u64::try_from(response.throttle_time_ms).unwrap_or(0);
+            tally.throttled += u64::from(throttle_ms > 0);
         }
         let expected = self.partitions.len();
         if batches != expected {
@@ -129,7 +151,7 @@ impl Producer {
         }
         self.acknowledged += self.load.records;
         tally.records += self.load.records * wide(batches);
-        Ok(())
+        Ok(Duration::from_millis(throttle_ms).min(THROTTLE_MAX))
     }
 }
 

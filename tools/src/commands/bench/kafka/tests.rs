@@ -1,22 +1,26 @@
 //! Rounds against a small broker with one defect. `tools/tests` has those against real nodes.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Parser as _;
+use tidelog_tls::{HostAuthority, HostCredentials, PemFile};
 use tidelog_wire::batch::{Batch, BatchLimits};
 use tidelog_wire::ids::{ProducerEpoch, ProducerId, TimestampMs};
 use tidelog_wire::kafka::{self as wire, ErrorCode, Request, Response};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufWriter};
+use tokio::net::TcpListener;
 
 use super::arguments::Kafka;
-use super::connection::Fault;
+use super::connection::{Connection, Fault};
 use super::producer::Tally;
+use super::properties::Properties;
 use super::report::{Measured, verdict};
 use super::round::{Figures, Round};
+use super::security::Security;
 use super::template::Template;
 use super::{chart, reach, run_rounds};
 use crate::arguments::{Arguments, Command};
@@ -33,6 +37,10 @@ enum Defect {
     Healthy,
     /// Stores the first request, but answers with an error.
     NewLeader,
+    /// Needs several attempts for the first producer id, and for the leaders of a new topic.
+    Starting,
+    /// Accepts each password, but cannot sign a login.
+    Impostor,
     Refusal,
     LostBatch,
     Election,
@@ -49,6 +57,8 @@ struct Broker {
     deleted: Vec<String>,
     producers: i64,
     requests: u64,
+    /// Requests for the metadata of a topic.
+    lookups: u64,
     /// The next sequence of each producer and partition.
     sequences: BTreeMap<(i64, i32), i32>,
     ends: BTreeMap<i32, i64>,
@@ -63,7 +73,23 @@ impl Broker {
                 response.api_keys.iter_mut().for_each(|api| api.max_version = api.max_version.min(7));
                 Response::ApiVersions(response)
             }
-            Request::Metadata(request) => Response::Metadata(self.metadata(request)),
+            Request::SaslHandshake(_) => Response::SaslHandshake(wire::SaslHandshakeResponse::default()),
+            Request::SaslAuthenticate(request) => {
+                assert_eq!(self.defect, Defect::Impostor);
+                let message = String::from_utf8_lossy(&request.auth_bytes.0);
+                let nonce = message.strip_prefix("n,,n=u,r=");
+                let answer =
+                    nonce.map_or_else(|| "v=AAAA".to_owned(), |nonce| format!("r={nonce}x,s=AAAA,i=4096"));
+                let auth_bytes = Bytes::from(answer);
+                Response::SaslAuthenticate(wire::SaslAuthenticateResponse {
+                    auth_bytes,
+                    ..Default::default()
+                })
+            }
+            Request::Metadata(request) => {
+                self.lookups += u64::from(request.topics.as_ref().is_some_and(|topics| !topics.is_empty()));
+                Response::Metadata(self.metadata(request))
+            }
             Request::Produce(request) => Response::Produce(self.produce(&request)),
             Request::CreateTopics(request) => {
                 self.created.extend(request.topics);
@@ -81,8 +107,17 @@ impl Broker {
             Request::InitProducerId(_) => {
                 self.producers += 1;
                 let (producer_id, producer_epoch) = (self.producers, 0);
-                let given =
-                    wire::InitProducerIdResponse { producer_id, producer_epoch, ..Default::default() };
+                let error_code = match (self.defect, producer_id) {
+                    (Defect::Starting, 1) => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+                    (Defect::Starting, 2) => ErrorCode::BROKER_NOT_AVAILABLE,
+                    _ => ErrorCode::NONE,
+                };
+                let given = wire::InitProducerIdResponse {
+                    producer_id,
+                    producer_epoch,
+                    error_code,
+                    throttle_time_ms: 0,
+                };
                 Response::InitProducerId(given)
             }
             Request::ListOffsets(_) => {
@@ -102,15 +137,17 @@ impl Broker {
     fn metadata(&self, request: wire::MetadataRequest) -> wire::MetadataResponse {
         assert!(!request.allow_auto_topic_creation);
         let shows = |defect: Defect| self.defect == defect && self.requests >= FAULTY_REQUEST;
+        let starts = |lookup: u64| self.defect == Defect::Starting && self.lookups == lookup;
         let partition = |partition_index: i32| wire::MetadataResponsePartition {
             partition_index,
-            leader_id: 1,
+            leader_id: if starts(2) { -1 } else { 1 },
             leader_epoch: i32::from(shows(Defect::Election)),
             replica_nodes: vec![1, 2],
             isr_nodes: if shows(Defect::ReplicaBehind) { vec![1] } else { vec![1, 2] },
             ..Default::default()
         };
         let topics = request.topics.unwrap().into_iter().map(|topic| wire::MetadataResponseTopic {
+            error_code: code(starts(1), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
             name: topic.name,
             partitions: (0..self.created.last().unwrap().num_partitions).map(partition).collect(),
             ..Default::default()
@@ -152,8 +189,10 @@ fn code(fails: bool, error: ErrorCode) -> ErrorCode {
     if fails { error } else { ErrorCode::NONE }
 }
 
-async fn serve(mut stream: TcpStream, broker: Arc<Mutex<Broker>>) -> std::io::Result<()> {
-    stream.set_nodelay(true)?;
+async fn serve(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    broker: Arc<Mutex<Broker>>,
+) -> std::io::Result<()> {
     loop {
         let mut frame = vec![0_u8; usize::try_from(stream.read_u32().await?).unwrap()];
         stream.read_exact(&mut frame).await?;
@@ -162,6 +201,7 @@ async fn serve(mut stream: TcpStream, broker: Arc<Mutex<Broker>>) -> std::io::Re
         assert!(version <= 7, "the broker does not offer version {version} of {api:?}");
         let response = broker.lock().unwrap().answer(version, wire::decode_request(frame).unwrap());
         stream.write_all(&wire::encode_response(api, version, correlation_id, &response)).await?;
+        stream.flush().await?;
     }
 }
 
@@ -174,18 +214,41 @@ fn flags(line: &str) -> Kafka {
     asked
 }
 
-/// Runs rounds of 10 requests on each connection. In `line`, `BROKER` stands for the address.
-async fn bench(defect: Defect, line: &str) -> (Result<()>, Vec<Round>, Broker) {
+/// Starts a broker, and returns its address. With `tls`, it demands the certificate of a user.
+async fn listen(defect: Defect, tls: Option<HostCredentials>) -> (String, Arc<Mutex<Broker>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let broker = Arc::new(Mutex::new(Broker { defect, port: address.port(), ..Broker::default() }));
     let shared = Arc::clone(&broker);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(serve(stream, Arc::clone(&shared)));
+            stream.set_nodelay(true).unwrap();
+            let Some(tls) = &tls else {
+                tokio::spawn(serve(stream, Arc::clone(&shared)));
+                continue;
+            };
+            if let Ok((stream, _)) = Box::pin(tls.accept_user(stream, |_| false)).await {
+                tokio::spawn(serve(stream, Arc::clone(&shared)));
+            }
         }
     });
-    let line = line.replace("BROKER", &address.to_string());
+    (address.to_string(), broker)
+}
+
+fn security(properties: &str) -> Result<Security, String> {
+    Security::of(&mut Properties::parse(properties))
+}
+
+/// Why a connection with these properties fails.
+async fn refusal(address: &str, properties: &str) -> Option<String> {
+    let security = security(properties).unwrap();
+    Box::pin(Connection::open(address, &security)).await.err().map(|fault| fault.to_string())
+}
+
+/// Runs rounds of 10 requests on each connection. In `line`, `BROKER` stands for the address.
+async fn bench(defect: Defect, line: &str) -> (Result<()>, Vec<Round>, Broker) {
+    let (address, broker) = listen(defect, None).await;
+    let line = line.replace("BROKER", &address);
     let asked = flags(&format!("--requests 10 --warm-up-seconds 0 --pause-seconds 0 {line}"));
     let clusters = Box::pin(reach(&asked)).await.unwrap();
     let (mut rounds, mut current) = (Vec::new(), None);
@@ -219,6 +282,112 @@ async fn the_first_request_is_repeated_without_a_duplicate() {
 
     done.and(verdict(&rounds)).unwrap();
     assert_eq!((broker.requests, broker.ends[&0]), (12, 11));
+}
+
+/// Regression: `BROKER_NOT_AVAILABLE` for a producer id failed the round. Redpanda sends it when it
+/// cannot allocate an id yet.
+#[tokio::test]
+async fn a_round_waits_for_producer_ids_and_for_the_leaders_of_its_topic() {
+    let (done, rounds, broker) = bench(Defect::Starting, ONE_ROUND).await;
+
+    done.and(verdict(&rounds)).unwrap();
+    assert_eq!((broker.producers, broker.ends[&0]), (3, 11));
+}
+
+#[tokio::test]
+async fn tls_shows_the_client_certificate_and_checks_the_authority_and_the_host() {
+    fn file(text: &str) -> PemFile<'_> {
+        PemFile { path: Path::new("test.pem"), text }
+    }
+    let (authority, stranger) = (HostAuthority::create().unwrap(), HostAuthority::create().unwrap());
+    let server = authority.issue_server(&["localhost".parse().unwrap()]).unwrap();
+    let user = authority.issue_user("shop").unwrap();
+    let tls =
+        HostCredentials::parse(&file(&server.cert), &file(&server.key), Some(&file(authority.cert_pem())));
+    let (by_ip, _broker) = listen(Defect::Healthy, Some(tls.unwrap())).await;
+    let by_name = by_ip.replace("127.0.0.1", "localhost");
+    let set = |key: &str, pem: &str| format!("{key}={}\n", pem.trim().replace('\n', " \\\n  "));
+    let anonymous =
+        format!("security.protocol=ssl\n{}", set("ssl.truststore.certificates", authority.cert_pem()));
+    let (chain, key) =
+        (set("ssl.keystore.certificate.chain", &user.cert), set("ssl.keystore.key", &user.key));
+    let strict = format!("{anonymous}{chain}{key}");
+    let any_host = format!("{strict}ssl.endpoint.identification.algorithm=\n");
+    let foreign = format!("{any_host}{}", set("ssl.truststore.certificates", stranger.cert_pem()));
+
+    assert_eq!(refusal(&by_name, &strict).await, None);
+    assert_eq!(refusal(&by_ip, &any_host).await, None);
+    assert!(refusal(&by_name, &anonymous).await.is_some());
+    assert!(refusal(&by_ip, &strict).await.unwrap().contains("not valid for name"));
+    assert!(refusal(&by_ip, &foreign).await.unwrap().contains("invalid peer certificate"));
+}
+
+#[tokio::test]
+async fn a_request_reaches_the_broker_through_a_stream_that_keeps_bytes_as_tls_does() {
+    let (ours, theirs) = tokio::io::duplex(64);
+    tokio::spawn(serve(theirs, Arc::default()));
+    let (reader, writer) = tokio::io::split(ours);
+
+    let opened = Connection::over("broker", Box::new(reader), Box::new(BufWriter::new(writer))).await;
+
+    assert_eq!(opened.unwrap().version(wire::ApiKey::Produce).unwrap(), 7);
+}
+
+#[tokio::test]
+async fn a_broker_that_cannot_sign_the_login_is_refused() {
+    let (address, _broker) = listen(Defect::Impostor, None).await;
+    let properties =
+        "security.protocol=SASL_PLAINTEXT\nsasl.mechanisms=SCRAM-SHA-256\nsasl.username=u\nsasl.password=p";
+
+    let refused = refusal(&address, properties).await.unwrap();
+
+    assert!(refused.contains("sent no signature"), "{refused}");
+}
+
+#[test]
+fn a_setting_that_is_not_supported_is_refused_with_the_next_step() {
+    let authority = HostAuthority::create().unwrap();
+    let pem = authority.cert_pem().replace('\n', "\\n");
+    let key_alone = format!("SSL\nssl.ca.pem={pem}\nssl.key.pem=sesame");
+    let no_key = format!("{key_alone}\nssl.certificate.pem={pem}");
+    for (properties, expected) in [
+        ("TLS", "write PLAINTEXT, SSL"),
+        ("SSL\nssl.truststore.location=a.jks", "set `ssl.truststore.type=PEM`"),
+        ("SSL\nenable.ssl.certificate.verification=false", "always verifies"),
+        ("SSL\nssl.ca.pem=sesame", "`ssl.ca.pem` has no valid"),
+        (key_alone.as_str(), "`ssl.key.pem` is alone"),
+        (no_key.as_str(), "no unencrypted private key"),
+        ("SASL_PLAINTEXT", "GSSAPI, the default: use PLAIN"),
+        ("SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.password=sesame", "add `sasl.username`"),
+    ] {
+        let Err(problem) = security(&format!("security.protocol={properties}")) else { panic!("{expected}") };
+
+        assert!(problem.contains(expected) && !problem.contains("sesame"), "{problem}");
+    }
+}
+
+#[test]
+fn the_properties_with_the_name_of_a_cluster_replace_those_for_all() {
+    let asked = flags("--servers a=h:1 --servers b=h:2 --command-config b=own --command-config ./a=all");
+
+    assert_eq!(asked.wrong_name(), None);
+    assert_eq!(asked.properties("a"), Some(Path::new("./a=all")));
+    assert_eq!(asked.properties("b"), Some(Path::new("own")));
+    assert!(flags("--servers a=h:1 --command-config c=file").wrong_name().unwrap().contains("`c`"));
+}
+
+#[test]
+fn a_request_of_each_load_fits_the_default_limits_of_brokers() {
+    /// librdkafka's limit of a request. Apache Kafka and Redpanda accept batches of 1 MiB.
+    const BYTES_MAX: usize = 1_000_000;
+    for load in flags("--servers h:1").loads {
+        let partitions = Vec::from_iter((0..load.partitions).take(load.width));
+        let id = ProducerEpoch { id: ProducerId(7), epoch: 0 };
+
+        let bytes = Template::new(7, "t", &partitions, load.records, id).bytes().len();
+
+        assert!(bytes <= BYTES_MAX, "{}: {bytes}", load.name);
+    }
 }
 
 #[tokio::test]

@@ -14,41 +14,34 @@ use tidelog_wire::kafka::{
 };
 
 use super::arguments::{Kafka, Load, Servers};
-use super::connection::{CLIENT_ID, Connection, Fault, TIMEOUT_MS, retried};
+use super::connection::{CLIENT_ID, Connection, Fault, TIMEOUT_MS, ask, retried};
+use super::security::Security;
 use crate::error::{CliError, Result};
 use crate::output::printable;
 
 /// The time in `ListOffsets` that asks for the end offset.
 const LATEST: i64 = -1;
 
-/// The content of the response to a request. Returns from the function after a fault.
-macro_rules! ask {
-    ($connection:ident, $api:ident, $request:ident) => {{
-        let Response::$api(response) = $connection.ask(&Request::$api($request)).await? else {
-            unreachable!("the decoder gets the API of the request");
-        };
-        response
-    }};
-}
-
 /// A cluster, and how it gets its topics.
 pub(super) struct Cluster {
     pub(super) name: String,
     servers: Vec<String>,
+    pub(super) security: Security,
     replicas: i16,
     settings: Vec<(String, String)>,
 }
 
 impl Cluster {
     /// Fails unless each broker answers at its advertised address.
-    pub(super) async fn reach(servers: &Servers, asked: &Kafka) -> Result<Self, Fault> {
-        let brokers = metadata(&mut any_of(&servers.addresses).await?, None).await?.brokers;
+    pub(super) async fn reach(servers: &Servers, security: Security, asked: &Kafka) -> Result<Self, Fault> {
+        let brokers = metadata(&mut any_of(&servers.addresses, &security).await?, None).await?.brokers;
         for broker in &brokers {
-            Connection::open(&address_of(broker)).await?.version(ApiKey::Produce)?;
+            Connection::open(&address_of(broker), &security).await?.version(ApiKey::Produce)?;
         }
         Ok(Self {
             name: servers.name.clone(),
             servers: servers.addresses.clone(),
+            security,
             // The defaults of brokers differ, and would spoil a comparison.
             replicas: asked.replicas.unwrap_or(if brokers.len() < 3 { 1 } else { 3 }),
             settings: asked.settings(&servers.name),
@@ -57,7 +50,7 @@ impl Cluster {
 
     /// Ids for `count` new idempotent producers.
     pub(super) async fn producer_ids(&self, count: usize) -> Result<Vec<ProducerEpoch>, Fault> {
-        let mut connection = any_of(&self.servers).await?;
+        let mut connection = any_of(&self.servers, &self.security).await?;
         let mut ids = Vec::new();
         for _ in 0..count {
             let request = InitProducerIdRequest { transaction_timeout_ms: TIMEOUT_MS, ..Default::default() };
@@ -74,21 +67,21 @@ impl Cluster {
 
     /// A connection to the broker that creates and deletes topics.
     async fn controller(&self) -> Result<Connection, Fault> {
-        let mut connection = any_of(&self.servers).await?;
+        let mut connection = any_of(&self.servers, &self.security).await?;
         let found = metadata(&mut connection, None).await?;
         match found.brokers.iter().find(|broker| broker.node_id == found.controller_id) {
-            Some(broker) => Connection::open(&address_of(broker)).await,
+            Some(broker) => Connection::open(&address_of(broker), &self.security).await,
             None => Ok(connection),
         }
     }
 }
 
 /// A connection to the first of `servers` that answers.
-async fn any_of(servers: &[String]) -> Result<Connection, Fault> {
-    let mut opened = Connection::open(servers.first().map_or("", String::as_str)).await;
+async fn any_of(servers: &[String], security: &Security) -> Result<Connection, Fault> {
+    let mut opened = Connection::open(servers.first().map_or("", String::as_str), security).await;
     for server in servers.iter().skip(1) {
         if opened.is_err() {
-            opened = Connection::open(server).await;
+            opened = Connection::open(server, security).await;
         }
     }
     opened
@@ -201,13 +194,14 @@ impl<'a> Topic<'a> {
     /// A bootstrap server may be behind, or have no replica of a partition. So the broker that it names has
     /// the last word.
     pub(super) async fn leaders(&self) -> Result<Vec<Leader>, Fault> {
-        let first = metadata(&mut any_of(&self.cluster.servers).await?, Some(&self.name)).await?;
+        let Cluster { servers, security, .. } = self.cluster;
+        let first = metadata(&mut any_of(servers, security).await?, Some(&self.name)).await?;
         let mut leaders = Vec::new();
         for partition in 0..self.load.partitions {
             leaders.push(leader(&first, partition)?);
         }
         for (address, partitions) in by_broker(&leaders) {
-            let own = metadata(&mut Connection::open(&address).await?, Some(&self.name)).await?;
+            let own = metadata(&mut Connection::open(&address, security).await?, Some(&self.name)).await?;
             for named in leaders.iter_mut().filter(|named| partitions.contains(&named.partition)) {
                 *named = leader(&own, named.partition)?;
             }
@@ -227,7 +221,7 @@ impl<'a> Topic<'a> {
             let asked = partitions.iter().map(latest).collect();
             let topics = vec![ListOffsetsTopic { name: self.name.clone(), partitions: asked }];
             let request = ListOffsetsRequest { topics, timeout_ms: TIMEOUT_MS, ..Default::default() };
-            let mut connection = Connection::open(&address).await?;
+            let mut connection = Connection::open(&address, &self.cluster.security).await?;
             let response = ask!(connection, ListOffsets, request);
             let results =
                 response.topics.first().map(|topic| topic.partitions.as_slice()).unwrap_or_default();
