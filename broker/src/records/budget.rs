@@ -7,6 +7,10 @@
 //! A wide request may have more batches than the share. Their number refuses none of them: each waits for
 //! space. So a request is never too wide, and the queue stays short for other principals.
 //!
+//! Kafka clients cannot be told to pause, and some give up after a few errors. So a narrow request of theirs waits, too, if
+//! the node would refuse it. That stops its connection, and TCP slows the producer down. It is refused only when half of
+//! the time for a request is left, which its commit may need.
+//!
 //! A client that takes no answers cannot retry. Its batches wait for space and for bytes, however long that takes.
 
 use std::collections::BTreeMap;
@@ -19,6 +23,7 @@ use tidelog_state::machine::OWNED_PRODUCERS_MAX;
 use tidelog_wire::access::Principal;
 use tidelog_wire::ids::GroupId;
 use tidelog_wire::lengths::wide;
+use tidelog_wire::limits::KIB;
 
 use super::Records;
 use crate::effects::Deadline;
@@ -29,6 +34,8 @@ use crate::mutex::Mutex;
 const SPACE_INTERVAL: Duration = Duration::from_millis(1);
 /// So many of these intervals count like one refusal for the health verdict. A short wait on an idle node is normal.
 const INTERVALS_NOTED: u32 = 250;
+/// Smaller batches of administrators take no share of the bytes. On a slow disk, their number limits them first.
+const COUNTED_BYTES_MIN: usize = 64 * KIB;
 
 #[derive(Debug)]
 pub(crate) struct AppendBudgets {
@@ -38,6 +45,8 @@ pub(crate) struct AppendBudgets {
     pub(super) producers: Arc<Budget>,
     /// One request of each principal looks for space. Its others wait in line.
     line: FairSemaphore,
+    /// The same for requests that may use the whole share, and so must not wait behind the others.
+    full_line: FairSemaphore,
     /// The intervals for which each principal has waited since that was last noted.
     waited: Mutex<BTreeMap<Principal, u32>>,
 }
@@ -59,6 +68,7 @@ impl AppendBudgets {
                 "Find the application of this principal that creates ever new producers, and let it keep them.",
             ),
             line: FairSemaphore::with_share(tokio::sync::Semaphore::MAX_PERMITS, 1),
+            full_line: FairSemaphore::with_share(tokio::sync::Semaphore::MAX_PERMITS, 1),
             waited: Mutex::default(),
         }
     }
@@ -77,7 +87,7 @@ impl AppendBudgets {
 }
 
 impl Records<'_> {
-    /// Takes the shares for the next batch of a request. One that has waited for its bytes is not refused.
+    /// Takes the shares for the next batch of a request. One that has passed [`Records::wait_for_space`] is not refused.
     pub(super) fn reserve(
         self,
         node: &NodeHandle,
@@ -85,10 +95,13 @@ impl Records<'_> {
         group: GroupId,
         bytes: usize,
     ) -> Result<Option<Reservation>, ProposeError> {
-        if !progress.has_no_timeout() {
+        if progress.pace == Pace::AtOnce {
             return self.admit_append(node, &mut progress.admission, group, bytes);
         }
         let (shares, client) = (&self.shared.budgets, self.context.limited_client());
+        if client.is_none() && bytes < COUNTED_BYTES_MIN && !progress.has_no_timeout() {
+            return Ok(None);
+        }
         let of_appends = client.map(|client| shares.appends.overdraw(client, 1));
         Ok(Some(Box::new((shares.bytes.overdraw(client, wide(bytes)), of_appends))))
     }
@@ -128,9 +141,11 @@ pub(super) struct Progress {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pace {
-    /// They are few, and are admitted or refused at once.
+    /// They are admitted or refused at once.
+    AtOnce,
+    /// They are few. The first waits for a place, and each for its bytes, if the node would refuse them.
     Together,
-    /// Each waits for space.
+    /// Each waits for space and for bytes.
     Waiting,
     /// Each waits for space and for bytes, without a deadline.
     NoTimeout,
@@ -148,9 +163,9 @@ impl Progress {
         }
     }
 
-    /// For a request with one batch, whose client can retry.
+    /// For a request with one batch, whose client pauses after a refusal.
     pub(super) const fn single() -> Self {
-        Self::new(1, false)
+        Self { admission: Admission::Open, pace: Pace::AtOnce }
     }
 
     pub(super) fn has_no_timeout(&self) -> bool {
@@ -177,7 +192,81 @@ impl Records<'_> {
         {
             progress.pace = Pace::Late;
         }
+        if let (Ok(node), Pace::Together | Pace::Waiting) = (self.context.attached(), progress.pace) {
+            let admission = progress.admission;
+            if self.has_place(node, admission) && self.has_share_of_bytes(bytes) {
+                progress.admission = Admission::Admitted;
+            } else {
+                Box::pin(self.wait_for_share(node, progress, bytes, deadline)).await;
+            }
+        }
         progress.pace != Pace::Late
+    }
+
+    /// Waits until the node would admit the batch. If that takes too long, changes the pace.
+    async fn wait_for_share(
+        self,
+        node: &NodeHandle,
+        progress: &mut Progress,
+        bytes: usize,
+        deadline: Deadline,
+    ) {
+        let (shares, effects, admission) = (&self.shared.budgets, self.context.effects(), progress.admission);
+        let (latest, afterwards) = if progress.pace == Pace::Together {
+            (Deadline(deadline.0.saturating_sub(self.context.limits().request / 2)), Pace::AtOnce)
+        } else {
+            (deadline, Pace::Late)
+        };
+        let client = self.context.limited_client().cloned();
+        let admitted = async {
+            let _turn = shares.full_line.take(&client).await;
+            loop {
+                if !self.has_place(node, admission) {
+                    shares.appends.note_full(1, node.appends_max());
+                } else if !self.has_share_of_bytes(bytes) {
+                    shares.bytes.note_full(wide(bytes), u64::MAX);
+                } else {
+                    return;
+                }
+                effects.sleep(SPACE_INTERVAL).await;
+            }
+        };
+        match effects.by(latest, admitted).await {
+            Some(()) => progress.admission = Admission::Admitted,
+            None => progress.pace = afterwards,
+        }
+    }
+
+    /// Whether neither the share of the client nor the node refuses one more append for their number.
+    fn has_place(self, node: &NodeHandle, admission: Admission) -> bool {
+        if admission != Admission::Open {
+            return true;
+        }
+        let (appends, waiting, few) =
+            (&self.shared.budgets.appends, wide(node.waiting()), wide(APPENDS_ASSURED));
+        let space = node.appends_max();
+        let node_admits = waiting < space || waiting.saturating_sub(appends.used()) < few;
+        self.context.limited_client().map_or(node_admits, |client| {
+            let (own, share) = appends.queued(client, space);
+            own < few || (own < share && node_admits)
+        })
+    }
+
+    /// Administrators use half of what the others leave, so that the raft core rarely refuses one of their batches.
+    fn has_share_of_bytes(self, bytes: usize) -> bool {
+        let (budget, client) = (&self.shared.budgets.bytes, self.context.limited_client());
+        if client.is_none() && bytes < COUNTED_BYTES_MIN {
+            return true;
+        }
+        let (own, share) = client.map_or_else(
+            || {
+                let own = budget.used_by(client);
+                let of_users = budget.used().saturating_sub(own);
+                (own, self.context.limits().memory.append_bytes().saturating_sub(of_users) / 2)
+            },
+            |client| budget.queued(client, u64::MAX),
+        );
+        own == 0 || own.saturating_add(wide(bytes)) <= share
     }
 
     async fn space(self, node: &NodeHandle, bytes: Option<usize>) {

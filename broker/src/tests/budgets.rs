@@ -325,12 +325,34 @@ async fn a_client_that_cannot_retry_waits_for_space_where_another_one_is_refused
     let (_node, own) = TestNode::start_with_broker().await;
     let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
     let (pipeline, full) = (eve.records().pipeline(), stalled(&own, &eve, 258));
-    let send =
-        async || pipeline.produce(None, request_for(0..1, &batch_of(&["x"])), LIMITS.request).await.await;
+    // The time is too short for a wait.
+    let within = LIMITS.request / 2;
+    let send = async || pipeline.produce(None, request_for(0..1, &batch_of(&["x"])), within).await.await;
     assert!(matches!(send().await[0].result, Some(Err(BrokerError::Propose(ProposeError::Busy { .. })))));
     pipeline.client_cannot_retry();
     let (produced, ()) = tokio::join!(send(), async { drop(full) });
     produced[0].result.clone().unwrap().unwrap();
+}
+
+/// Regression: if the disks were slower than their load, Kafka producers got `NOT_ENOUGH_REPLICAS`.
+#[tokio::test]
+async fn a_narrow_request_waits_for_a_place_and_for_bytes() {
+    let (_node, own) = TestNode::start_with_broker().await;
+    let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
+    let pipeline = eve.records().pipeline();
+    for (count, bytes) in [(258, 1), (1, 60 << 20)] {
+        let admit = |_| {
+            eve.records()
+                .admit_append(own.open().unwrap(), &mut Admission::Admitted, GroupId(1), bytes)
+                .unwrap()
+        };
+        let full: Vec<_> = (0..count).map(admit).collect();
+        let mut proposed =
+            Box::pin(pipeline.produce(None, request_for(0..1, &batch_of(&["x"])), LIMITS.request));
+        assert!(futures_util::FutureExt::now_or_never(&mut proposed).is_none(), "{count} appends");
+        drop(full);
+        proposed.await.await[0].result.clone().unwrap().unwrap();
+    }
 }
 
 /// Regression: the limit of bytes and the deadline of the request refused batches with `acks=0`, and nobody sent them again.

@@ -21,6 +21,7 @@ mod merges;
 mod producers;
 mod queues;
 mod retention;
+mod slow_disks;
 mod staging;
 mod stopping_disks;
 mod volumes;
