@@ -15,6 +15,7 @@ use tidelog_state::channels::NewChannel;
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::Outcome;
+use tidelog_state::versions::APPLY_VERSION;
 use tidelog_wire::ids::{
     ChannelUuid, GroupId, LogId, NodeId, Offset, Partition, ProducerId, RaftIndex, ReplicaId, TimestampMs,
 };
@@ -35,6 +36,14 @@ async fn fill(cluster: &Cluster, log: LogId, nodes: &[usize]) {
         cluster.append(log, &text(number)).await;
     }
     cluster.records(log, nodes).await;
+}
+
+/// Waits until the group of `log` has the newest apply version on all nodes. That causes a checkpoint, which must not
+/// cover the entries that a test damages.
+async fn until_upgraded(cluster: &Cluster, log: LogId) {
+    let group = cluster.group_of(log);
+    let is_upgraded = |node: &usize| cluster.node(*node).readers().apply_version(group) == APPLY_VERSION;
+    cluster.until("the apply version is raised", || ALL.iter().all(is_upgraded)).await;
 }
 
 /// Waits until all entries are applied, and no new ones come. The meta group of a young cluster still gets reports.
@@ -146,6 +155,7 @@ async fn replicas_with_different_damaged_entries_repair_each_other() {
     let mut cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
     let before = cluster.voters_are(&ALL).await;
+    until_upgraded(&cluster, log).await;
     fill(&cluster, log, &ALL).await;
     for node in ALL {
         cluster.kill(node).await;
@@ -167,6 +177,7 @@ async fn two_halted_replicas_have_more() -> (Cluster, LogId, GroupId) {
     let mut cluster = Cluster::bootstrap(3).await;
     let log = cluster.create_channel("flights", 1).await;
     let group = cluster.group_of(log);
+    until_upgraded(&cluster, log).await;
     cluster.kill(0).await;
     let opened = cluster.node(1).read_index(group, TIMEOUT).await.unwrap();
     fill(&cluster, log, &[1, 2]).await;

@@ -65,13 +65,14 @@ impl Cluster {
         file.write_at(Position(position.try_into().unwrap()), &[bytes]).unwrap();
     }
 
-    /// Overwrites the middle of a node's oldest raft log file, like a failing disk.
+    /// Overwrites most of a node's oldest raft log file, like a failing disk. That includes its first batches, which
+    /// are small. So the damage is never only in the entries of one large batch.
     pub(crate) fn damage_raft_log(&self, number: usize) {
         let raft = self.data_dir(number).join("raft");
         let names = OsStorage.list(&raft).unwrap();
         let oldest = names.iter().find(|found| found.name.ends_with(".raftlog")).unwrap();
         let file = OsStorage.open(&raft.join(&oldest.name), OpenMode::ReadWrite).unwrap();
-        file.write_at(Position(2_000), &[&[0x5a; 4_000]]).unwrap();
+        file.write_at(Position(200), &[&[0x5a; 5_800]]).unwrap();
     }
 }
 

@@ -41,6 +41,7 @@ use tidelog_consensus::core::{ProposeError, Role};
 use tidelog_state::channels::NewChannel;
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::outcome::{Outcome, Refusal};
+use tidelog_state::versions::GENESIS_VERSION;
 use tidelog_wire::ids::{ChannelUuid, GroupId, NodeId, Offset, TimestampMs};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -260,6 +261,8 @@ async fn a_damaged_raft_log_is_quarantined_and_the_node_starts() {
     let mut cluster = Cluster::bootstrap_with(3, |config| {
         config.tuning.raft_log.file_bytes = 8 << 10;
         config.tuning.raft_log.purge_bytes = 4 << 20;
+        // A new version causes checkpoints. If the summary of one follows the damage, the log begins after it.
+        config.tuning.apply_version_max = GENESIS_VERSION;
     })
     .await;
     let log = cluster.create_channel("flights", 1).await;
@@ -271,10 +274,10 @@ async fn a_damaged_raft_log_is_quarantined_and_the_node_starts() {
     cluster.damage_raft_log(2);
     cluster.start(2).await;
     let node = cluster.node(2);
-    assert!(node.group_status().iter().all(|status| status.role == Role::Halted));
-    let notes = node.recovery_notes();
+    let (statuses, notes) = (node.group_status(), node.recovery_notes());
+    assert!(statuses.iter().all(|status| status.role == Role::Halted), "{statuses:?} {notes:?}");
     assert!(notes.iter().any(|note| note.starts_with("E1102")), "{notes:?}");
-    assert!(notes.iter().any(|note| note.contains("quarantine")), "{notes:?}");
+    assert!(notes.iter().any(|note| note.contains("moved the raft log to quarantine")), "{notes:?}");
     cluster.append(log, "after").await;
 }
 
