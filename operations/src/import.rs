@@ -111,7 +111,7 @@ pub async fn run(
 ) -> Result<ImportedChannel> {
     let generation = source.generation(&channel, generation)?;
     let mut all = Contents::default();
-    let begins = source.begins(generation, choices.skip_damaged, &mut all.skipped)?;
+    let begins = source.begins(generation, choices, &mut all.skipped)?;
     if choices.unproven.is_none() {
         source.refuse_unproven(&begins)?;
     }

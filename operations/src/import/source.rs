@@ -13,10 +13,12 @@ use tidelog_state::channels::ChannelState;
 use tidelog_state::checkpoint::Positions;
 use tidelog_state::command::LOGS_PER_ENTRY_MAX;
 use tidelog_state::machine::Catalogue;
+use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, Partition};
 use tidelog_wire::lengths::narrow;
 
 use super::reading::Skipped;
+use super::{Choices, Unproven};
 use crate::error::{OperationError, Result};
 
 /// Data directories that no process uses.
@@ -127,12 +129,12 @@ impl Source {
         }
     }
 
-    /// Where the partitions of a channel begin. With `skip_missing`, also those of which nothing is left, which
+    /// Where the partitions of a channel begin. If damage may be skipped, also those of which nothing is left, which
     /// it adds to `skipped`.
     pub(super) fn begins(
         &self,
         generation: Generation,
-        skip_missing: bool,
+        choices: Choices,
         skipped: &mut Vec<Skipped>,
     ) -> Result<Vec<Begin>> {
         let known = self.catalogue.as_ref().and_then(|catalogue| catalogue.channel_of(generation));
@@ -146,7 +148,7 @@ impl Source {
         let mut begins = Vec::with_capacity(partitions);
         for partition in (0_u32..).map(Partition).take(partitions) {
             let log = LogId { generation, partition };
-            let (begin, missing) = self.begin(log, skip_missing)?;
+            let (begin, missing) = self.begin(log, choices)?;
             skipped.extend(missing);
             begins.push(begin);
         }
@@ -182,7 +184,10 @@ impl Source {
     }
 
     /// Where a log begins, and which records before that are missing.
-    fn begin(&self, log: LogId, skip_missing: bool) -> Result<(Begin, Option<Skipped>)> {
+    fn begin(&self, log: LogId, choices: Choices) -> Result<(Begin, Option<Skipped>)> {
+        let skip_missing = choices.skip_damaged;
+        let files =
+            if choices.unproven == Some(Unproven::Omit) { self.newest(log) } else { self.longest(log)? };
         let state = self.states.get(&log).cloned().unwrap_or_default();
         let begin = Begin {
             log,
@@ -190,7 +195,7 @@ impl Source {
             chain: state.chain,
             is_broken: false,
             known_end: state.end,
-            files: self.newest(log).cloned(),
+            files: files.cloned(),
         };
         let Some(files) = &begin.files else {
             let is_known = self.states.contains_key(&log);
@@ -225,10 +230,55 @@ impl Source {
         Ok((Begin { offset, chain, ..begin }, missing))
     }
 
-    /// The copy of a log with the newest records.
+    fn copies(&self, log: LogId) -> impl Iterator<Item = &LogFiles> {
+        self.logs.iter().filter(move |files| files.log == Some(log))
+    }
+
+    /// The copy of a log with most records, including unproven ones. A node with an older checkpoint may have more.
+    ///
+    /// Fails if two copies have different unproven records. Only their raft logs could tell which are committed.
+    fn longest(&self, log: LogId) -> Result<Option<&LogFiles>> {
+        let Some(newest) = self.newest(log) else { return Ok(None) };
+        let Some(proven) = newest.unproven_from.filter(|_| self.copies(log).count() > 1) else {
+            return Ok(Some(newest));
+        };
+        let (mut longest, mut known) = (newest, self.tail(newest, proven)?);
+        for other in self.copies(log).filter(|other| other.dir != newest.dir) {
+            let tail = self.tail(other, proven)?;
+            match compare(&known, &tail, proven) {
+                Comparison::NothingNew => {}
+                Comparison::Longer => (longest, known) = (other, tail),
+                Comparison::Differs(offset) => {
+                    let (one, other) = (longest.dir.display(), other.dir.display());
+                    return Err(self.refused(format!(
+                        "{one} and {other} have different records at offset {offset}, and no checkpoint proves which \
+                         were committed: name only one of their nodes, or choose `--unproven omit`"
+                    )));
+                }
+            }
+        }
+        Ok(Some(longest))
+    }
+
+    /// The valid batches of a copy, from the last one before the offset `proven` on.
+    fn tail(&self, files: &LogFiles, proven: Offset) -> Result<Tail> {
+        let (mut tail, wanted) = (Tail::new(), Offset(proven.get().saturating_sub(1))..Offset(u64::MAX));
+        let mut take = |dumped: Dumped<'_>| {
+            if let Dumped::Batch { bytes, chain, .. } = dumped
+                && let Ok(batch) = AnyBatch::parse(bytes, BatchLimits::CAP)
+                && let Some(base) = batch.base_offset()
+            {
+                tail.insert(base, chain);
+            }
+            ControlFlow::Continue(())
+        };
+        offline::dump(self.storage.as_ref(), files, &wanted, &mut |_| {}, &mut take)?;
+        Ok(tail)
+    }
+
+    /// The copy of a log with the newest segment, and then with the newest checkpoint.
     fn newest(&self, log: LogId) -> Option<&LogFiles> {
-        let copies = self.logs.iter().filter(|files| files.log == Some(log));
-        copies.max_by_key(|files| {
+        self.copies(log).max_by_key(|files| {
             let known = match &files.known {
                 Durability::Checkpoint { state, .. } => state.end,
                 Durability::Nothing | Durability::Unnamed => Offset::ZERO,
@@ -249,5 +299,55 @@ impl Source {
     /// The log start, if a checkpoint has it. Older records may still be in the files.
     pub(super) fn start(&self, log: LogId) -> Option<Offset> {
         self.states.get(&log).map(|state| state.start)
+    }
+}
+
+/// The last batches of a copy: the base offset of each, and the chain behind it.
+type Tail = BTreeMap<Offset, Chain>;
+
+/// What another copy of a log adds to a known one.
+#[derive(Debug, PartialEq, Eq)]
+enum Comparison {
+    /// It has no further batch, or it contradicts a record that is proven.
+    NothingNew,
+    /// It continues the known one.
+    Longer,
+    /// It has another batch at this offset.
+    Differs(Offset),
+}
+
+/// Compares the tails of two copies. The records of `known` before the offset `proven` are committed.
+fn compare(known: &Tail, other: &Tail, proven: Offset) -> Comparison {
+    let last_proven = known.range(..proven).next_back().zip(other.range(..proven).next_back());
+    if last_proven.is_some_and(|(one, another)| one != another) {
+        return Comparison::NothingNew;
+    }
+    let differing = other.iter().find(|&(base, chain)| known.get(base).is_some_and(|found| found != chain));
+    match differing {
+        Some((base, _)) => Comparison::Differs(*base),
+        None if other.range(proven..).next_back().map(|(base, _)| base) > known.keys().next_back() => {
+            Comparison::Longer
+        }
+        None => Comparison::NothingNew,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The longest copy may be that of a replaced leader.
+    #[test]
+    fn a_longer_copy_counts_only_if_it_continues_the_known_one() {
+        let tail = |batches: &[(u64, u64)]| -> Tail {
+            batches.iter().map(|&(base, chain)| (Offset(base), Chain(chain))).collect()
+        };
+        let known = tail(&[(3, 30), (5, 50)]);
+        let with = |other: &[(u64, u64)]| compare(&known, &tail(other), Offset(5));
+        assert_eq!(with(&[(3, 30), (5, 50), (6, 60)]), Comparison::Longer);
+        assert_eq!(with(&[(3, 30), (5, 51), (7, 71)]), Comparison::Differs(Offset(5)));
+        assert_eq!(with(&[(4, 41), (7, 71)]), Comparison::NothingNew);
+        assert_eq!(with(&[(3, 30), (5, 50)]), Comparison::NothingNew);
+        assert_eq!(with(&[]), Comparison::NothingNew);
     }
 }

@@ -173,8 +173,13 @@ impl Cluster {
 
     /// Kills the process of `node`, like a crash. When it returns, the process holds no files.
     pub(crate) fn kill(&self, node: u64) {
+        self.end_with(node, Signal::KILL);
+    }
+
+    /// Signals the process of `node`, and waits until it has ended.
+    pub(crate) fn end_with(&self, node: u64, signal: Signal) {
         let process = procfs::process::Process::new(self.pid(node).as_raw_pid()).unwrap();
-        self.signal(node, Signal::KILL);
+        self.signal(node, signal);
         // A killed process is a zombie as soon as its first thread has ended. The others may still run.
         while process.stat().is_ok_and(|stat| stat.state != 'Z' || stat.num_threads != 1) {
             std::thread::yield_now();

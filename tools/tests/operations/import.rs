@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustix::process::Signal;
 use serde_json::Value;
 use tidelog_engine::directory::{NewIdentity, Options};
 use tidelog_engine::embedded::{Engine, LogConfig};
@@ -114,8 +115,8 @@ fn an_import_of_a_trimmed_log_keeps_offsets_even_under_the_name_of_a_deleted_cha
     assert!(read.starts_with(b"550\n"), "{}", String::from_utf8_lossy(&read));
 }
 
-/// Three nodes that were killed. Their checkpoints have the first of four records, and their raft logs refer to the others.
-fn killed_with_three_records_after_the_checkpoint() -> (Cluster, [String; 2]) {
+/// Three nodes. Their checkpoints have the first of four records, and their raft logs refer to the others.
+fn with_three_records_after_the_checkpoint() -> Cluster {
     let cluster = Cluster::configured("[checkpoint]\nseconds = 3600\n");
     cluster.create("flights", &[]);
     cluster.send_with(&["flights"], b"record one\n");
@@ -130,6 +131,12 @@ fn killed_with_three_records_after_the_checkpoint() -> (Cluster, [String; 2]) {
         cluster.send_with(&["flights"], line.as_bytes());
     }
     cluster.wait_until("all replicas have them", |status| replicas_agree(status, 4));
+    cluster
+}
+
+/// The same nodes after they were killed, and the data directories of two.
+fn killed_with_three_records_after_the_checkpoint() -> (Cluster, [String; 2]) {
+    let cluster = with_three_records_after_the_checkpoint();
     (0..3).for_each(|node| cluster.kill(node));
     let dirs = [0, 1].map(|node| format!("{}/node-{node}/data", cluster.text()));
     (cluster, dirs)
@@ -197,6 +204,24 @@ fn records_after_the_checkpoint_of_a_killed_node_are_imported_only_after_a_choic
     );
     assert_eq!((&taken["partitions"][0]["unproven"], &taken["skipped"][0]), (&tail, &Value::Null));
     assert_eq!(new.consume_from(0), b"record one\nrecord two\nrecord three\nrecord four\n");
+}
+
+/// Regression: the import read only the node with the newest checkpoint, and left out later records without a word.
+#[test]
+fn an_import_finds_records_that_only_nodes_with_older_checkpoints_have() {
+    let (old, new) = (with_three_records_after_the_checkpoint(), Cluster::of(1));
+    old.end_with(0, Signal::TERM);
+    old.send_with(&["flights"], b"record five\n");
+    (1..3).for_each(|node| old.kill(node));
+    let dirs = [0, 1, 2].map(|node| format!("{}/node-{node}/data", old.text()));
+    let mut import = vec!["import", "flights"];
+    import.extend(dirs.iter().flat_map(|dir| ["--data-dir", dir.as_str()]));
+    let refused = new.refused(1, &import);
+    assert!(refused.contains("--unproven take"), "{refused}");
+
+    import.extend(["--unproven", "take"]);
+    new.json(&import);
+    assert!(new.consume_from(0).ends_with(b"record four\nrecord five\n"));
 }
 
 /// The raft log may only refer to the frames behind the damaged one.
