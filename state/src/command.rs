@@ -252,11 +252,14 @@ pub fn encode(command: Command) -> (Vec<u8>, Bytes) {
     encoded.unwrap_or_default()
 }
 
+/// Space for the context of an append outside of a transaction.
+const APPEND_CONTEXT_BYTES: usize = 48;
+
 /// Encodes a command like [`encode`]. `None` if a text or a list is too long. Every replica would
 /// stop at such an entry.
 #[must_use]
 pub fn try_encode(mut command: Command) -> Option<(Vec<u8>, Bytes)> {
-    let mut context = FieldWriter::new();
+    let mut context = FieldWriter::with_capacity(APPEND_CONTEXT_BYTES);
     context.put(&ENTRY_VERSION).put(&command.number()).put(&0_u8);
     if let Some(batch) = command.batch_mut().map(std::mem::take) {
         command.write_fields(&mut context);

@@ -80,6 +80,12 @@ impl FieldWriter {
         Self { bytes: Vec::new(), exceeds: false }
     }
 
+    /// An empty writer that takes `bytes` without growing.
+    #[must_use]
+    pub fn with_capacity(bytes: usize) -> Self {
+        Self { bytes: Vec::with_capacity(bytes), exceeds: false }
+    }
+
     /// Writes a value.
     pub fn put(&mut self, value: &impl Field) -> &mut Self {
         value.write(self);
@@ -87,6 +93,7 @@ impl FieldWriter {
     }
 
     /// Writes bytes without their length.
+    #[inline]
     pub fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.bytes.extend_from_slice(bytes);
         self
@@ -186,6 +193,7 @@ impl<'a> FieldReader<'a> {
     }
 
     /// Reads `len` bytes.
+    #[inline]
     pub fn bytes(&mut self, field: &'static str, len: usize) -> Result<&'a [u8], MalformedField> {
         let parts = self.left.split_at_checked(len);
         let (bytes, left) = parts.ok_or(MalformedField { field, problem: "the bytes end inside it" })?;
@@ -275,10 +283,12 @@ fn ascending<T, K: PartialOrd>(
 macro_rules! numbers {
     ($($number:ty)+) => {$(
         impl Field for $number {
+            #[inline]
             fn write(&self, out: &mut FieldWriter) {
                 out.bytes(&self.to_le_bytes());
             }
 
+            #[inline]
             fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
                 from.get(field).map(Self::from_le_bytes)
             }

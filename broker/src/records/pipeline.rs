@@ -1,7 +1,6 @@
 //! Produce requests with batches for many partitions, on a connection that may have several of them in flight.
 //!
 //! 1. All batches of a request are verified, and then proposed as fast as the client's share allows ([`super::budget`]).
-//!    Once one is admitted, only a limit of bytes refuses others.
 //! 2. They share one deadline, and one wait for the name of a new leader.
 //! 3. If the sequence number of a batch does not fit, the result depends on the batches before it
 //!    ([`super::retries`]):
@@ -157,7 +156,7 @@ impl ProducePipeline {
     /// Verifies and proposes the batches of a request. The returned future gives a result for each, in order, after
     /// `within` at the latest. The limit of the node applies, too.
     ///
-    /// With more than 16 batches, the call itself waits for space in the client's share of the node's queue.
+    /// The call itself waits for space in the client's share of the node's queue.
     /// Complete each call before the next one, and the returned futures in the same order.
     /// Before the first batch of a transaction in a log, it waits for the transaction coordinator. So later batches
     /// of the connection wait, too.

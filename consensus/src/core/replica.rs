@@ -210,7 +210,6 @@ impl Replica {
             if self.pace.update(&self.raft, self.held.front().map(|oldest| oldest.since)) {
                 self.transfer(None);
             }
-            self.continue_transfer();
             self.consider_hibernation();
         } else {
             self.exports.forget_followers();
@@ -279,7 +278,6 @@ impl Replica {
                 self.hibernation.wake();
             }
         }
-        self.continue_transfer();
         if sleeps {
             self.hibernation = Hibernation::Asleep;
         }
@@ -438,7 +436,6 @@ impl Replica {
         if self.raft.is_leader() {
             self.hibernation.wake();
             self.leader_transfer = Some(LeaderTransfer::new(&self.raft, to));
-            self.continue_transfer();
         }
     }
 

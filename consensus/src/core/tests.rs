@@ -11,6 +11,7 @@ mod mem_log;
 mod members;
 mod memory;
 mod pace;
+mod rounds;
 mod rows;
 mod scenarios;
 mod schedules;

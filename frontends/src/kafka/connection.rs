@@ -36,12 +36,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use tidelog_tls::{CertifiedUser, HandshakeError, HostCredentials};
 use tidelog_wire::kafka::{ApiKey, DecodeError};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::frames::{FrameReader, Outbox};
 use super::login::{Denied, User, login};
@@ -227,7 +229,7 @@ pub(super) async fn serve(mut stream: TcpStream, arrival: Arrival) {
     // An error in an answer would not help: clients keep asking a node for as long as it answers.
     let ended = tokio::select! {
         biased;
-        () = shared.broker.cut_off() => Err(Broken::CutOff.into()),
+        () = seldom(shared.broker.cut_off()) => Err(Broken::CutOff.into()),
         ended = served => ended,
     };
     match ended {
@@ -291,7 +293,7 @@ async fn serve_encrypted(
     };
     let ended = tokio::select! {
         biased;
-        error = certificate_ended => Err(End::Denied(Denied::Certificate(error.to_string()))),
+        error = seldom(certificate_ended) => Err(End::Denied(Denied::Certificate(error.to_string()))),
         ended = converse(stream, stream, arrival, user) => ended,
     };
     // Without this, some clients report that the connection was cut off.
@@ -365,7 +367,7 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
         }
     };
     let mut writing = pin!(write_answers(&client, out, unanswered));
-    let mut stalled = pin!(until_stalled(&client, &memory));
+    let mut stalled = pin!(seldom(until_stalled(&client, &memory)));
     tokio::select! {
         read = reading => match read {
             // Everything that arrived is answered.
@@ -377,8 +379,15 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
         },
         written = &mut writing => written,
         stalled = &mut stalled => Err(Broken::Holding(stalled).into()),
-        () = login_ended => Err(Broken::LoginEnded.into()),
+        () = seldom(login_ended) => Err(Broken::LoginEnded.into()),
     }
+}
+
+/// Waits for a rare event. It is polled only after its own wake-up, and not each time that the task has a request.
+fn seldom<F: Future>(event: F) -> impl Future<Output = F::Output> {
+    // Boxed, because the set allocates space for two.
+    let mut one = FuturesUnordered::from_iter([Box::pin(event)]);
+    async move { one.select_next_some().await }
 }
 
 /// Completes when a request or an answer holds memory of the node without progress.
@@ -400,23 +409,25 @@ async fn read_requests<R: Socket>(
 ) -> Result<(), End> {
     let limits = client.shared.settings.limits;
     let mut finishing = client.shared.finishing.subscribe();
+    let mut finished = pin!(seldom(async { drop(finishing.wait_for(|finishing| *finishing).await) }));
+    let mut idle = pin!(sleep(IDLE_MAX));
     let threads = client.shared.threads.of(client.broker.limited_client());
     let is_crowded = || client.shared.connections.free() <= limits.connections / 4;
     let is_crowded = client.broker.limited_client().is_none().then_some(is_crowded);
     // Fails if the answers have ended, which reports the reason. Nobody else sends, so the slot stays free.
     while queue.reserve().await.is_ok() {
-        let begun = tokio::select! {
-            begun = timeout(IDLE_MAX, read.is_next()) => begun,
+        // A timer that only gets later stays where it is in tokio's wheel.
+        idle.as_mut().reset(Instant::now() + IDLE_MAX);
+        let is_next = tokio::select! {
+            biased;
+            () = &mut finished => return Ok(()),
+            is_next = read.is_next() => is_next?,
             () = throttle.drained() => return Ok(()),
-            _ = finishing.wait_for(|finishing| *finishing) => return Ok(()),
+            () = &mut idle => return Err(End::Gone),
         };
-        match begun {
-            Ok(Ok(true)) => {}
-            Ok(Ok(false)) => {
-                client.has_closed.send_replace(true);
-                return Ok(());
-            }
-            Ok(Err(_)) | Err(_) => return Err(End::Gone),
+        if !is_next {
+            client.has_closed.send_replace(true);
+            return Ok(());
         }
         let bytes = read.size(limits.bytes).await?;
         let begin_answer = async {
@@ -439,7 +450,7 @@ async fn read_requests<R: Socket>(
         let share = tokio::select! {
             biased;
             share = share => share.map_err(Broken::Holding)?,
-            _ = finishing.wait_for(|finishing| *finishing) => return Ok(()),
+            () = &mut finished => return Ok(()),
         };
         let frame = read.body(bytes, Some(&share)).await?;
         client.broker.counts().kafka_requests.inc();

@@ -101,11 +101,7 @@ impl Settings {
     /// it is no number, or if only a node knows the default.
     #[must_use]
     pub fn number(&self, setting: Setting) -> i64 {
-        let number = match self.get(setting) {
-            Some(value) => value.number(),
-            None => setting.default().and_then(|value| value.number()),
-        };
-        number.unwrap_or(-1)
+        self.get(setting).map_or_else(|| setting.default_number(), Value::number).unwrap_or(-1)
     }
 
     /// Whether work queues wait for the delivery times of records. No prefix can have this setting.

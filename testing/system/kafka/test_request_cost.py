@@ -22,8 +22,8 @@ from system.harness.processes import run
 
 # Requests on each connection, in the short and in the long run.
 REQUESTS = {"services": (20, 120), "keyed": (20, 220)}
-# Rust's default allocator calls these.
-ALLOCATORS = ["malloc", "calloc", "realloc", "posix_memalign"]
+# Rust code calls these, whatever the allocator is.
+ALLOCATORS = ["__rust_alloc", "__rust_alloc_zeroed", "__rust_realloc"]
 # Valgrind turns each reading of the clock into a system call. At full speed it is none.
 CLOCKS = ["clock_gettime", "__clock_gettime"]
 # System calls are only printed: most of them wake threads, so they depend on the scheduler.
@@ -38,14 +38,14 @@ def counts_of(dump):
     for line in dump.splitlines():
         if line.startswith("cfn="):
             # Without the version of the symbol and the depth of a recursion.
-            callee = line.removeprefix("cfn=").partition("@")[0].partition("'")[0]
+            callee = line.removeprefix("cfn=").partition("@")[0].partition("'")[0].removeprefix("__rustc::")
         elif line.startswith("calls="):
             calls[callee] += int(line.removeprefix("calls=").split()[0])
         elif line.startswith(("events:", "totals:")):
             name, *values = line.split()
             header[name] = values
     totals = dict(zip(header["events:"], map(int, header["totals:"])))
-    assert calls["malloc"], "the dump has no calls of malloc: the program has another allocator, or no symbols"
+    assert calls["__rust_alloc"], "the dump has no allocations: the program has link-time optimization, or no symbols"
     return {
         "instructions": totals["Ir"],
         "allocations": sum(calls[name] for name in ALLOCATORS),

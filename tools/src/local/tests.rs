@@ -331,7 +331,7 @@ async fn a_new_node_is_refused_if_its_ports_are_in_use() {
     let begun = async {
         loop {
             match layout.begin_node(NodeId(0)) {
-                Err(CliError::PortsTaken { .. }) => tokio::time::sleep(Duration::from_millis(10)).await,
+                Err(CliError::PortsTaken { .. }) => tokio::task::yield_now().await,
                 begun => return begun.unwrap(),
             }
         }

@@ -122,8 +122,9 @@ impl<I, W: Worker<I>> CombiningQueue<I, W> {
         self.worker.lock().unwrap_or_else(PoisonError::into_inner).worker.take()
     }
 
-    /// Adds `item`, unless a limit is reached. An item of any size fits if no other bytes wait.
-    pub(super) fn offer(&self, item: I, bytes: usize) -> Result<(), NotTaken> {
+    /// Adds `item`, unless a limit is reached. An item of any size fits if no other bytes wait. Returns the
+    /// number of items that wait now.
+    pub(super) fn offer(&self, item: I, bytes: usize) -> Result<usize, NotTaken> {
         let mut queue = self.queue();
         if queue.closed {
             return Err(NotTaken::Closed);
@@ -134,11 +135,11 @@ impl<I, W: Worker<I>> CombiningQueue<I, W> {
         }
         queue.bytes = after;
         queue.items.push(item);
-        Ok(())
+        Ok(queue.items.len())
     }
 
     /// Number of items that wait.
-    pub(super) fn len(&self) -> usize {
+    fn len(&self) -> usize {
         self.queue().items.len()
     }
 

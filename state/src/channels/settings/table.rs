@@ -10,6 +10,8 @@
 //! The rule for values: refuse one only if it promises something that the nodes do not keep. Tools that
 //! copy topics go on after a refusal, and then write to a topic without any of its settings.
 
+use std::sync::LazyLock;
+
 use tidelog_wire::encode_enum;
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 
@@ -223,6 +225,13 @@ impl Setting {
             Is(text) => self.parse(text),
             Depends(_) => None,
         }
+    }
+
+    /// Its default as a number. Each append asks for several, so the texts are parsed only once.
+    pub(super) fn default_number(self) -> Option<i64> {
+        static NUMBERS: LazyLock<Vec<Option<i64>>> =
+            LazyLock::new(|| Setting::ALL.iter().map(|setting| setting.default()?.number()).collect());
+        *NUMBERS.get(Self::ALL.binary_search(&self).ok()?)?
     }
 
     /// Its default, in words.
