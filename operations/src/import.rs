@@ -119,17 +119,17 @@ pub async fn run(
     let template = Template::new(channel.clone(), catalogue, generation).for_cluster(client).await?;
     let at = begins.iter().map(|begin| (begin.offset, begin.chain)).collect();
     copy::create(client, &template, at).await?;
-    let bytes = begins.iter().filter_map(|begin| begin.files.as_ref()).flat_map(|files| &files.segments);
+    let bytes =
+        begins.iter().filter_map(|begin| begin.stretches.first()).flat_map(|first| &first.files.segments);
     progress.start(bytes.map(|segment| segment.len).sum());
     let (mut partitions, mut logs) = (Vec::new(), BTreeMap::new());
     for begin in begins {
         let log = client.log(&channel, begin.log.partition).await?;
         let target = Target { client: client.clone(), channel: channel.clone(), log, is_restore: false };
         let (from, start) = (begin.log, source.start(begin.log).unwrap_or_default().max(begin.offset));
-        let compacted_to = begin
-            .files
-            .as_ref()
-            .map_or(Offset::ZERO, |files| files.compacted_to_max(source.storage.as_ref()));
+        let compacted =
+            begin.stretches.iter().map(|stretch| stretch.files.compacted_to_max(source.storage.as_ref()));
+        let compacted_to = compacted.max().unwrap_or_default();
         let (resumed_at, copied, contents) =
             copy_log(&target, &source.storage, begin, choices, progress).await?;
         let compared = target.prove(copied.end, copied.chain, Of::All).await?;
@@ -166,7 +166,7 @@ pub async fn run(
 async fn copy_log(
     target: &Target,
     storage: &Arc<dyn Storage>,
-    Begin { log, offset, chain, is_broken, known_end, files }: Begin,
+    Begin { log, offset, chain, is_broken, known_end, stretches }: Begin,
     choices: Choices,
     progress: &dyn Progress,
 ) -> Result<(Offset, History, Contents)> {
@@ -179,10 +179,10 @@ async fn copy_log(
         return Err(other(why));
     }
     let (mut last, mut contents) = (begin, Contents::default());
-    if let Some(files) = files {
+    if !stretches.is_empty() {
         let storage = Arc::clone(storage);
         let read =
-            move |steps| read_all(storage.as_ref(), &files, begin, is_broken, known_end, choices, steps);
+            move |steps| read_all(storage.as_ref(), &stretches, begin, is_broken, known_end, choices, steps);
         let (copied, found) =
             copy::copy_batches(target, resumed_at, |bytes| progress.advance(bytes), read).await?;
         (last, contents) = (copied.unwrap_or(begin), found);

@@ -7,11 +7,12 @@ use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 
 use serde::Serialize;
-use tidelog_engine::offline::{self, Dumped, LogFiles};
+use tidelog_engine::offline::{Dumped, LogFiles};
 use tidelog_engine::storage::Storage;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{Chain, LogId, Offset};
 
+use super::source::Stretch;
 use super::transactions::Aborted;
 use super::{Choices, Unproven};
 use crate::copy::{History, Step, pipe};
@@ -51,6 +52,8 @@ impl Contents {
 /// Reads a log and sends its batches.
 struct Reading<'a> {
     storage: &'a dyn Storage,
+    stretches: &'a [Stretch],
+    /// The copy that is being read.
     files: &'a LogFiles,
     choices: Choices,
     steps: pipe::Sender,
@@ -65,25 +68,28 @@ struct Reading<'a> {
 /// Sends every batch of a log. A checkpoint knows records up to `known_end`.
 pub(super) fn read_all(
     storage: &dyn Storage,
-    files: &LogFiles,
+    stretches: &[Stretch],
     history: History,
     is_broken: bool,
     known_end: Offset,
     choices: Choices,
     steps: pipe::Sender,
 ) -> Result<Contents> {
-    let (contents, wanted) = (Contents::default(), history.end..Offset(u64::MAX));
-    let mut reading = Reading { storage, files, choices, steps, history, is_broken, aborted: None, contents };
-    let mut failed = None;
-    let mut take = |dumped: Dumped<'_>| {
-        reading.take(dumped).unwrap_or_else(|error| {
-            failed = Some(error);
-            ControlFlow::Break(())
-        })
-    };
-    offline::dump(storage, files, &wanted, &mut |_| {}, &mut take)?;
-    if let Some(failed) = failed {
-        return Err(failed);
+    let (contents, from) = (Contents::default(), history.end);
+    let Some(Stretch { files, .. }) = stretches.first() else { return Ok(contents) };
+    let mut reading =
+        Reading { storage, stretches, files, choices, steps, history, is_broken, aborted: None, contents };
+    for stretch in stretches {
+        reading.files = &stretch.files;
+        let mut taken: Result<ControlFlow<()>> = Ok(ControlFlow::Continue(()));
+        let mut take = |dumped: Dumped<'_>| {
+            taken = reading.take(dumped);
+            *taken.as_ref().unwrap_or(&ControlFlow::Break(()))
+        };
+        stretch.dump(storage, from, &mut take)?;
+        if taken?.is_break() {
+            break;
+        }
     }
     if let Some(omitted) = reading.contents.unproven.take_if(|_| choices.unproven != Some(Unproven::Take)) {
         reading.skip(Some(omitted), files.dir.clone(), "their commit is not proven".to_owned());
@@ -163,7 +169,7 @@ impl Reading<'_> {
             return self.send(|history| Ok(history.batch(batch, chain)));
         }
         if self.aborted.is_none() {
-            self.aborted = Some(Aborted::find(self.storage, self.files, start)?);
+            self.aborted = Some(Aborted::find_in(self.storage, self.stretches, start)?);
         }
         if self.aborted.as_ref().is_some_and(|aborted| aborted.contains(batch)) {
             self.contents.aborted += u64::from(batch.count());
@@ -244,6 +250,7 @@ mod tests {
             let (history, contents) = (History { end: Offset(3), chain: Chain(9) }, Contents::default());
             let mut reading = Reading {
                 storage: &OsStorage,
+                stretches: &[],
                 files: &files,
                 choices: Choices { skip_damaged, unproven: None },
                 steps,

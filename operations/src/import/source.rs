@@ -1,12 +1,12 @@
 //! The data directories from which a channel is imported.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use tidelog_engine::directory::lock;
-use tidelog_engine::offline::{self, Dumped, Durability, LogFiles};
+use tidelog_engine::offline::{self, Dumped, Durability, LogFiles, OfflineError};
 use tidelog_engine::replica::{Checkpoint, LogState};
 use tidelog_engine::storage::{DirectoryLock, Storage};
 use tidelog_state::channels::ChannelState;
@@ -43,8 +43,35 @@ pub(super) struct Begin {
     pub(super) is_broken: bool,
     /// The end in the newest checkpoint.
     pub(super) known_end: Offset,
-    /// `None` if the log has no records, or if no directory has them.
-    pub(super) files: Option<LogFiles>,
+    /// In the order of their offsets. Empty if the log has no records, or if no directory has them.
+    pub(super) stretches: Vec<Stretch>,
+}
+
+/// The offsets of a log that are read from one of its copies.
+pub(super) struct Stretch {
+    pub(super) files: LogFiles,
+    offsets: Range<Offset>,
+}
+
+impl Stretch {
+    /// All that a copy has from the offset `from` on.
+    pub(super) fn new(files: &LogFiles, from: Offset) -> Self {
+        Self { files: files.clone(), offsets: from..Offset(u64::MAX) }
+    }
+
+    /// Passes what it has from the offset `from` on to `out`.
+    pub(super) fn dump(
+        &self,
+        storage: &dyn Storage,
+        from: Offset,
+        out: &mut dyn FnMut(Dumped<'_>) -> ControlFlow<()>,
+    ) -> Result<(), OfflineError> {
+        let wanted = from.max(self.offsets.start)..self.offsets.end;
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        offline::dump(storage, &self.files, &wanted, &mut |_| {}, out)
+    }
 }
 
 impl Source {
@@ -158,20 +185,19 @@ impl Source {
     /// Refuses if one of these logs has a record whose commit its files cannot prove.
     pub(super) fn refuse_unproven(&self, begins: &[Begin]) -> Result<()> {
         let mut found = Vec::new();
-        for Begin { log, offset, files, .. } in begins {
-            let Some((files, from)) = files.as_ref().and_then(|files| Some((files, files.unproven_from?)))
-            else {
-                continue;
-            };
-            let from = from.max(*offset);
-            let mut take = |dumped: Dumped<'_>| match dumped {
-                Dumped::Batch { .. } => {
-                    found.push(format!("log {log} from offset {from} on"));
-                    ControlFlow::Break(())
-                }
-                Dumped::Removed { .. } | Dumped::Damage(_) => ControlFlow::Continue(()),
-            };
-            offline::dump(self.storage.as_ref(), files, &(from..Offset(u64::MAX)), &mut |_| {}, &mut take)?;
+        for Begin { log, offset, stretches, .. } in begins {
+            for stretch in stretches {
+                let Some(from) = stretch.files.unproven_from else { continue };
+                let from = from.max(*offset).max(stretch.offsets.start);
+                let mut take = |dumped: Dumped<'_>| match dumped {
+                    Dumped::Batch { .. } => {
+                        found.push(format!("log {log} from offset {from} on"));
+                        ControlFlow::Break(())
+                    }
+                    Dumped::Removed { .. } | Dumped::Damage(_) => ControlFlow::Continue(()),
+                };
+                stretch.dump(self.storage.as_ref(), from, &mut take)?;
+            }
         }
         if found.is_empty() {
             return Ok(());
@@ -186,8 +212,6 @@ impl Source {
     /// Where a log begins, and which records before that are missing.
     fn begin(&self, log: LogId, choices: Choices) -> Result<(Begin, Option<Skipped>)> {
         let skip_missing = choices.skip_damaged;
-        let files =
-            if choices.unproven == Some(Unproven::Omit) { self.newest(log) } else { self.longest(log)? };
         let state = self.states.get(&log).cloned().unwrap_or_default();
         let begin = Begin {
             log,
@@ -195,9 +219,9 @@ impl Source {
             chain: state.chain,
             is_broken: false,
             known_end: state.end,
-            files: files.cloned(),
+            stretches: self.stretches(log, choices)?,
         };
-        let Some(files) = &begin.files else {
+        let Some(Stretch { files, .. }) = begin.stretches.first() else {
             let is_known = self.states.contains_key(&log);
             // An embedded engine writes nothing for a log without records.
             let is_embedded = self.catalogue.is_none() && !self.logs.iter().any(|files| files.consensus);
@@ -234,30 +258,54 @@ impl Source {
         self.logs.iter().filter(move |files| files.log == Some(log))
     }
 
-    /// The copy of a log with most records, including unproven ones. A node with an older checkpoint may have more.
+    /// The newest copy of a log, and what other copies have after its end. A node with an older checkpoint may have more.
     ///
-    /// Fails if two copies have different unproven records. Only their raft logs could tell which are committed.
-    fn longest(&self, log: LogId) -> Result<Option<&LogFiles>> {
-        let Some(newest) = self.newest(log) else { return Ok(None) };
-        let Some(proven) = newest.unproven_from.filter(|_| self.copies(log).count() > 1) else {
-            return Ok(Some(newest));
+    /// Fails if two copies have different unproven records. Only their raft logs could tell which are committed. Also fails
+    /// if a copy has later records, but no chain proves that they continue the known ones.
+    fn stretches(&self, log: LogId, choices: Choices) -> Result<Vec<Stretch>> {
+        let Some(newest) = self.newest(log) else { return Ok(Vec::new()) };
+        let (mut stretches, mut last) = (Vec::new(), Stretch::new(newest, Offset::ZERO));
+        let counts = |other: &&LogFiles| {
+            let are_proven = newest.unproven_from.is_none() && other.unproven_from.is_none();
+            other.dir != newest.dir && (are_proven || choices.unproven != Some(Unproven::Omit))
         };
-        let (mut longest, mut known) = (newest, self.tail(newest, proven)?);
-        for other in self.copies(log).filter(|other| other.dir != newest.dir) {
-            let tail = self.tail(other, proven)?;
+        let others: Vec<_> = self.copies(log).filter(counts).collect();
+        if others.is_empty() {
+            return Ok(vec![last]);
+        }
+        let (storage, checkpoint) = (self.storage.as_ref(), checkpoint_end(newest));
+        let proven = checkpoint.map_or(Offset::ZERO, |(end, _)| end);
+        let mut known = self.tail(newest, proven)?;
+        for other in others {
+            let (tail, one, another) =
+                (self.tail(other, proven)?, last.files.dir.display(), other.dir.display());
             match compare(&known, &tail, proven) {
-                Comparison::NothingNew => {}
-                Comparison::Longer => (longest, known) = (other, tail),
+                Comparison::NothingNew => continue,
+                Comparison::Longer => {}
                 Comparison::Differs(offset) => {
-                    let (one, other) = (longest.dir.display(), other.dir.display());
                     return Err(self.refused(format!(
-                        "{one} and {other} have different records at offset {offset}, and no checkpoint proves which \
+                        "{one} and {another} have different records at offset {offset}, and no checkpoint proves which \
                          were committed: name only one of their nodes, or choose `--unproven omit`"
                     )));
                 }
             }
+            let end =
+                known.values().next_back().copied().or(checkpoint).or_else(|| newest.begin(storage, proven));
+            let is_shared = |end: &(Offset, Chain)| {
+                tail.values().any(|found| found == end) || other.begin(storage, end.0) == Some(*end)
+            };
+            let Some((from, _)) = end.filter(is_shared) else {
+                return Err(self.refused(format!(
+                    "{another} has later records than {one}, but no intact batch proves that they continue its log: \
+                     repair them with `tidelog segment repair`, or name only one of their nodes"
+                )));
+            };
+            last.offsets.end = from;
+            stretches.push(std::mem::replace(&mut last, Stretch::new(other, from)));
+            known.extend(tail);
         }
-        Ok(Some(longest))
+        stretches.push(last);
+        Ok(stretches)
     }
 
     /// The valid batches of a copy, from the last one before the offset `proven` on.
@@ -267,8 +315,9 @@ impl Source {
             if let Dumped::Batch { bytes, chain, .. } = dumped
                 && let Ok(batch) = AnyBatch::parse(bytes, BatchLimits::CAP)
                 && let Some(base) = batch.base_offset()
+                && let Some(last) = batch.last_offset()
             {
-                tail.insert(base, chain);
+                tail.insert(base, (last.plus(1), chain));
             }
             ControlFlow::Continue(())
         };
@@ -279,10 +328,7 @@ impl Source {
     /// The copy of a log with the newest segment, and then with the newest checkpoint.
     fn newest(&self, log: LogId) -> Option<&LogFiles> {
         self.copies(log).max_by_key(|files| {
-            let known = match &files.known {
-                Durability::Checkpoint { state, .. } => state.end,
-                Durability::Nothing | Durability::Unnamed => Offset::ZERO,
-            };
+            let known = checkpoint_end(files).map_or(Offset::ZERO, |(end, _)| end);
             files.segments.last().map(|last| (last.base, known, last.len))
         })
     }
@@ -302,15 +348,23 @@ impl Source {
     }
 }
 
-/// The last batches of a copy: the base offset of each, and the chain behind it.
-type Tail = BTreeMap<Offset, Chain>;
+/// The end of a copy in its own checkpoint, and the chain there.
+const fn checkpoint_end(files: &LogFiles) -> Option<(Offset, Chain)> {
+    match &files.known {
+        Durability::Checkpoint { state, .. } => Some((state.end, state.chain)),
+        Durability::Nothing | Durability::Unnamed => None,
+    }
+}
+
+/// The last batches of a copy: the base offset of each, its end, and the chain there.
+type Tail = BTreeMap<Offset, (Offset, Chain)>;
 
 /// What another copy of a log adds to a known one.
 #[derive(Debug, PartialEq, Eq)]
 enum Comparison {
     /// It has no further batch, or it contradicts a record that is proven.
     NothingNew,
-    /// It continues the known one.
+    /// It has later batches, and contradicts no known one.
     Longer,
     /// It has another batch at this offset.
     Differs(Offset),
@@ -322,7 +376,7 @@ fn compare(known: &Tail, other: &Tail, proven: Offset) -> Comparison {
     if last_proven.is_some_and(|(one, another)| one != another) {
         return Comparison::NothingNew;
     }
-    let differing = other.iter().find(|&(base, chain)| known.get(base).is_some_and(|found| found != chain));
+    let differing = other.iter().find(|&(base, end)| known.get(base).is_some_and(|found| found != end));
     match differing {
         Some((base, _)) => Comparison::Differs(*base),
         None if other.range(proven..).next_back().map(|(base, _)| base) > known.keys().next_back() => {
@@ -340,7 +394,7 @@ mod tests {
     #[test]
     fn a_longer_copy_counts_only_if_it_continues_the_known_one() {
         let tail = |batches: &[(u64, u64)]| -> Tail {
-            batches.iter().map(|&(base, chain)| (Offset(base), Chain(chain))).collect()
+            batches.iter().map(|&(base, chain)| (Offset(base), (Offset(base + 1), Chain(chain)))).collect()
         };
         let known = tail(&[(3, 30), (5, 50)]);
         let with = |other: &[(u64, u64)]| compare(&known, &tail(other), Offset(5));

@@ -13,11 +13,13 @@ use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 use serde::Serialize;
-use tidelog_engine::offline::{self, Dumped, LogFiles, OfflineError};
+use tidelog_engine::offline::{Dumped, LogFiles, OfflineError};
 use tidelog_engine::storage::Storage;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::Offset;
 use tidelog_wire::records::{ControlRecord, TransactionEnd, transaction_end};
+
+use super::source::Stretch;
 
 /// What the files say about a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -45,6 +47,15 @@ impl Aborted {
     /// # Errors
     /// A file cannot be read.
     pub fn find(storage: &dyn Storage, files: &LogFiles, from: Offset) -> Result<Self, OfflineError> {
+        Self::find_in(storage, &[Stretch::new(files, from)], from)
+    }
+
+    /// The same for a log that is read from several copies. A transaction may end in a later one.
+    pub(super) fn find_in(
+        storage: &dyn Storage,
+        stretches: &[Stretch],
+        from: Offset,
+    ) -> Result<Self, OfflineError> {
         let mut found = Self::default();
         let mut take = |dumped: Dumped<'_>| {
             if let Dumped::Batch { bytes, .. } = dumped
@@ -54,7 +65,9 @@ impl Aborted {
             }
             ControlFlow::Continue(())
         };
-        offline::dump(storage, files, &(from..Offset(u64::MAX)), &mut |_| {}, &mut take)?;
+        for stretch in stretches {
+            stretch.dump(storage, from, &mut take)?;
+        }
         for (producer, start) in std::mem::take(&mut found.open) {
             found.ranges.entry(producer).or_default().push((start..Offset(u64::MAX), Fate::Unknown));
         }

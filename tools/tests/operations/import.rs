@@ -222,6 +222,44 @@ fn an_import_finds_records_that_only_nodes_with_older_checkpoints_have() {
     import.extend(["--unproven", "take"]);
     new.json(&import);
     assert!(new.consume_from(0).ends_with(b"record four\nrecord five\n"));
+
+    // Regression: a longer copy replaced the whole log, so its damage cost records that the first node has.
+    new.delete("flights");
+    for dir in &dirs[1..] {
+        damage_third_record(dir);
+    }
+    import.push("--skip-damaged");
+    assert_eq!(new.json(&import)["skipped"][0], Value::Null);
+    assert!(new.consume_from(0).ends_with(b"record three\nrecord four\nrecord five\n"));
+}
+
+/// Regression: copies without unproven records, like those of release 0.1.0, were not compared. The newer checkpoint won.
+#[test]
+fn a_copy_without_unproven_records_is_continued_by_a_longer_one_that_shares_its_last_batch() {
+    let cluster = Cluster::shared();
+    let (short, long) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    embedded(short.path(), 100, 3);
+    embedded(long.path(), 200, 0);
+    // Only the short copy keeps a checkpoint.
+    for path in long.path().read_dir().unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() && !path.ends_with("logs") && !path.ends_with("identity") {
+            std::fs::remove_dir_all(path).unwrap();
+        }
+    }
+    let dirs = [&short, &long].map(|dir| dir.path().to_str().unwrap());
+    let import = ["import", "continued", "--data-dir", dirs[0], "--data-dir", dirs[1]];
+    for choice in [&[][..], &["--unproven", "omit"]] {
+        let imported = cluster.json(&[&import[..], choice].concat());
+        assert_eq!(number(&imported, "/partitions/0/offsets/1"), 600, "{imported}");
+    }
+
+    let path = segment(&long.path().join("logs"));
+    let mut bytes = std::fs::read(&path).unwrap();
+    let (shared, _) = bytes.windows(5).enumerate().filter(|(_, word)| *word == b"three").nth(99).unwrap();
+    bytes[shared] ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+    let refused = cluster.refused(1, &import);
+    assert!(refused.contains("no intact batch proves"), "{refused}");
 }
 
 /// The raft log may only refer to the frames behind the damaged one.
