@@ -40,6 +40,11 @@ impl FairSemaphore {
         Some(FairPermit { _permits: [Arc::clone(&self.queue).acquire_owned().await.ok()?, own] })
     }
 
+    /// Whether `client` has a turn or waits for one. It allocates nothing, and looks only at recent users of the semaphore.
+    pub(crate) fn is_used_by(&self, client: Option<&Principal>) -> bool {
+        self.gates.lock().iter().any(|(owner, gate)| gate.strong_count() > 0 && owner.as_ref() == client)
+    }
+
     fn gate(&self, client: &Option<Principal>) -> Arc<Semaphore> {
         let mut gates = self.gates.lock();
         gates.get(client).and_then(Weak::upgrade).unwrap_or_else(|| {

@@ -8,10 +8,10 @@
 //! space. So a request is never too wide, and the queue stays short for other principals.
 //!
 //! Kafka clients cannot be told to pause, and some give up after a few errors. So a narrow request of theirs waits, too, if
-//! the node would refuse it. That stops its connection, and TCP slows the producer down. It is refused only when half of
-//! the time for a request is left, which its commit may need.
+//! the node would refuse it. That stops its connection, and TCP slows the producer down. It waits for half of the
+//! time that it has left, because its commit may need the rest. No such batch overtakes a waiting one of its principal.
 //!
-//! A client that takes no answers cannot retry. Its batches wait for space and for bytes, however long that takes.
+//! A client that takes no answers cannot retry. Its batches wait in the same line, however long that takes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl Records<'_> {
             return self.admit_append(node, &mut progress.admission, group, bytes);
         }
         let (shares, client) = (&self.shared.budgets, self.context.limited_client());
-        if client.is_none() && bytes < COUNTED_BYTES_MIN && !progress.has_no_timeout() {
+        if client.is_none() && bytes < COUNTED_BYTES_MIN {
             return Ok(None);
         }
         let of_appends = client.map(|client| shares.appends.overdraw(client, 1));
@@ -137,6 +137,8 @@ impl Records<'_> {
 pub(super) struct Progress {
     pub(super) admission: Admission,
     pace: Pace,
+    /// When a narrow request stops waiting. Its first wait sets this for all its batches.
+    latest: Option<Deadline>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,7 +149,7 @@ enum Pace {
     Together,
     /// Each waits for space and for bytes.
     Waiting,
-    /// Each waits for space and for bytes, without a deadline.
+    /// Each waits for a place and for its bytes, without a deadline.
     NoTimeout,
     /// One has waited in vain. None of the rest is proposed.
     Late,
@@ -157,19 +159,24 @@ impl Progress {
     /// For a request with so many `batches`. If its client `cannot_retry`, even a narrow one waits.
     pub(super) const fn new(batches: usize, cannot_retry: bool) -> Self {
         match batches > APPENDS_ASSURED {
-            _ if cannot_retry => Self { admission: Admission::Admitted, pace: Pace::NoTimeout },
-            true => Self { admission: Admission::Admitted, pace: Pace::Waiting },
-            false => Self { admission: Admission::Open, pace: Pace::Together },
+            _ if cannot_retry => Self { admission: Admission::Admitted, pace: Pace::NoTimeout, latest: None },
+            true => Self { admission: Admission::Admitted, pace: Pace::Waiting, latest: None },
+            false => Self { admission: Admission::Open, pace: Pace::Together, latest: None },
         }
     }
 
     /// For a request with one batch, whose client pauses after a refusal.
     pub(super) const fn single() -> Self {
-        Self { admission: Admission::Open, pace: Pace::AtOnce }
+        Self { admission: Admission::Open, pace: Pace::AtOnce, latest: None }
     }
 
     pub(super) fn has_no_timeout(&self) -> bool {
         self.pace == Pace::NoTimeout
+    }
+
+    /// Whether the next batch must wait for a place of its own.
+    fn needs_place(&self) -> bool {
+        self.admission == Admission::Open || self.has_no_timeout()
     }
 }
 
@@ -181,20 +188,18 @@ impl Records<'_> {
         bytes: usize,
         deadline: Deadline,
     ) -> bool {
-        if let (Ok(node), Pace::NoTimeout) = (self.context.attached(), progress.pace)
-            && !(self.has_space(node) && self.has_bytes(bytes))
-        {
-            Box::pin(self.space(node, Some(bytes))).await;
-        }
         if let (Ok(node), Pace::Waiting) = (self.context.attached(), progress.pace)
             && !self.has_space(node)
-            && self.context.effects().by(deadline, Box::pin(self.space(node, None))).await.is_none()
+            && self.context.effects().by(deadline, Box::pin(self.space(node))).await.is_none()
         {
             progress.pace = Pace::Late;
         }
-        if let (Ok(node), Pace::Together | Pace::Waiting) = (self.context.attached(), progress.pace) {
-            let admission = progress.admission;
-            if self.has_place(node, admission) && self.has_share_of_bytes(bytes) {
+        if let (Ok(node), Pace::Together | Pace::Waiting | Pace::NoTimeout) =
+            (self.context.attached(), progress.pace)
+        {
+            let is_first = !self.shared.budgets.full_line.is_used_by(self.context.limited_client());
+            if is_first && (!progress.needs_place() || self.has_place(node)) && self.has_share_of_bytes(bytes)
+            {
                 progress.admission = Admission::Admitted;
             } else {
                 Box::pin(self.wait_for_share(node, progress, bytes, deadline)).await;
@@ -211,17 +216,13 @@ impl Records<'_> {
         bytes: usize,
         deadline: Deadline,
     ) {
-        let (shares, effects, admission) = (&self.shared.budgets, self.context.effects(), progress.admission);
-        let (latest, afterwards) = if progress.pace == Pace::Together {
-            (Deadline(deadline.0.saturating_sub(self.context.limits().request / 2)), Pace::AtOnce)
-        } else {
-            (deadline, Pace::Late)
-        };
+        let (shares, effects, needs_place) =
+            (&self.shared.budgets, self.context.effects(), progress.needs_place());
         let client = self.context.limited_client().cloned();
         let admitted = async {
             let _turn = shares.full_line.take(&client).await;
             loop {
-                if !self.has_place(node, admission) {
+                if needs_place && !self.has_place(node) {
                     shares.appends.note_full(1, node.appends_max());
                 } else if !self.has_share_of_bytes(bytes) {
                     shares.bytes.note_full(wide(bytes), u64::MAX);
@@ -231,6 +232,14 @@ impl Records<'_> {
                 effects.sleep(SPACE_INTERVAL).await;
             }
         };
+        let (latest, afterwards) = match progress.pace {
+            Pace::NoTimeout => return admitted.await,
+            Pace::Together | Pace::AtOnce => {
+                let half = effects.after(deadline.0.saturating_sub(effects.now()) / 2);
+                (*progress.latest.get_or_insert(half), Pace::AtOnce)
+            }
+            Pace::Waiting | Pace::Late => (deadline, Pace::Late),
+        };
         match effects.by(latest, admitted).await {
             Some(()) => progress.admission = Admission::Admitted,
             None => progress.pace = afterwards,
@@ -238,10 +247,7 @@ impl Records<'_> {
     }
 
     /// Whether neither the share of the client nor the node refuses one more append for their number.
-    fn has_place(self, node: &NodeHandle, admission: Admission) -> bool {
-        if admission != Admission::Open {
-            return true;
-        }
+    fn has_place(self, node: &NodeHandle) -> bool {
         let (appends, waiting, few) =
             (&self.shared.budgets.appends, wide(node.waiting()), wide(APPENDS_ASSURED));
         let space = node.appends_max();
@@ -269,25 +275,18 @@ impl Records<'_> {
         own == 0 || own.saturating_add(wide(bytes)) <= share
     }
 
-    async fn space(self, node: &NodeHandle, bytes: Option<usize>) {
+    async fn space(self, node: &NodeHandle) {
         let (shares, effects) = (&self.shared.budgets, self.context.effects());
         let _turn = shares.line.take(&self.context.limited_client().cloned()).await;
-        while !(self.has_space(node) && bytes.is_none_or(|bytes| self.has_bytes(bytes))) {
-            if let Some(client) = self.context.limited_client().filter(|_| !self.has_space(node)) {
+        while !self.has_space(node) {
+            if let Some(client) = self.context.limited_client() {
                 shares.count_wait(client, node.appends_max());
             }
             effects.sleep(SPACE_INTERVAL).await;
         }
     }
 
-    /// Batches that wait use only half of what the node may have uncommitted. So the raft core rarely refuses one.
-    fn has_bytes(self, bytes: usize) -> bool {
-        let budget = &self.shared.budgets.bytes;
-        budget.used().saturating_add(wide(bytes)) <= self.context.limits().memory.append_bytes() / 2
-            || budget.used_by(self.context.limited_client()) == 0
-    }
-
-    /// Wide requests leave a quarter of the share to the narrow ones of their principal, which do not wait.
+    /// Wide requests leave a quarter of the share to the narrow ones of their principal.
     fn has_space(self, node: &NodeHandle) -> bool {
         let (appends, space) = (&self.shared.budgets.appends, node.appends_max());
         let (own, share) = self.context.limited_client().map_or_else(

@@ -325,8 +325,7 @@ async fn a_client_that_cannot_retry_waits_for_space_where_another_one_is_refused
     let (_node, own) = TestNode::start_with_broker().await;
     let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
     let (pipeline, full) = (eve.records().pipeline(), stalled(&own, &eve, 258));
-    // The time is too short for a wait.
-    let within = LIMITS.request / 2;
+    let within = Duration::from_secs(1);
     let send = async || pipeline.produce(None, request_for(0..1, &batch_of(&["x"])), within).await.await;
     assert!(matches!(send().await[0].result, Some(Err(BrokerError::Propose(ProposeError::Busy { .. })))));
     pipeline.client_cannot_retry();
@@ -347,11 +346,55 @@ async fn a_narrow_request_waits_for_a_place_and_for_bytes() {
                 .unwrap()
         };
         let full: Vec<_> = (0..count).map(admit).collect();
+        // Regression: a request with half of the node's time did not wait.
         let mut proposed =
-            Box::pin(pipeline.produce(None, request_for(0..1, &batch_of(&["x"])), LIMITS.request));
+            Box::pin(pipeline.produce(None, request_for(0..1, &batch_of(&["x"])), LIMITS.request / 2));
         assert!(futures_util::FutureExt::now_or_never(&mut proposed).is_none(), "{count} appends");
         drop(full);
         proposed.await.await[0].result.clone().unwrap().unwrap();
+    }
+}
+
+/// Regression: small batches took each byte that became free, and the large one at the head of the line starved.
+#[tokio::test]
+async fn a_small_batch_does_not_overtake_a_waiting_one_of_its_user() {
+    let (_node, own) = TestNode::start_with_broker().await;
+    let (_, [eve, bob]) = (channel(&own, "orders").await, tenants(&own).await);
+    let nearly_full = eve
+        .records()
+        .admit_append(own.open().unwrap(), &mut Admission::Admitted, GroupId(1), (48 << 20) - 1_000)
+        .unwrap();
+    let send = async |client: &Arc<Broker>, bytes: usize| {
+        let (pipeline, request) =
+            (client.records().pipeline(), request_for(0..1, &batch_of(&[&"x".repeat(bytes)])));
+        let mut produced = pipeline.produce(None, request, LIMITS.request).await.await;
+        produced.remove(0).result.unwrap().unwrap().base_offset.get()
+    };
+    let (mut large, mut small) = (Box::pin(send(&eve, 2_000)), Box::pin(send(&eve, 1)));
+    assert!(futures_util::FutureExt::now_or_never(&mut large).is_none());
+    assert!(futures_util::FutureExt::now_or_never(&mut small).is_none());
+    assert_eq!(send(&bob, 1).await, 0);
+    drop(nearly_full);
+    assert_eq!(tokio::join!(large, small), (1, 2));
+}
+
+/// Regression: `acks=0` needed more free space than other producers, which kept the share fuller than that.
+#[tokio::test]
+async fn a_client_that_cannot_retry_may_use_the_whole_share() {
+    let (_node, own) = TestNode::start_with_broker().await;
+    let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
+    let pipeline = eve.records().pipeline();
+    pipeline.client_cannot_retry();
+    for (count, bytes) in [(200, 1), (1, 40 << 20)] {
+        let admit = |_| {
+            eve.records()
+                .admit_append(own.open().unwrap(), &mut Admission::Admitted, GroupId(1), bytes)
+                .unwrap()
+        };
+        let _held: Vec<_> = (0..count).map(admit).collect();
+        let proposed = Box::pin(pipeline.produce(None, request_for(0..1, &batch_of(&["x"])), LIMITS.request));
+        let answer = tokio::time::timeout(LIMITS.request, proposed).await.expect("it has found space");
+        answer.await[0].result.clone().unwrap().unwrap();
     }
 }
 
