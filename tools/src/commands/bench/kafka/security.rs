@@ -166,8 +166,16 @@ impl Pem {
         Self::read(key, &path).map(Some)
     }
 
+    /// The error omits the path, which may be a private key in the wrong place.
     fn read(key: String, path: &str) -> Result<Self, String> {
-        let text = files::read(Path::new(path)).map_err(|error| format!("`{key}`: {error}"))?;
+        let text = files::read(Path::new(path)).map_err(|error| {
+            let why = if let CliError::File { source, .. } = error {
+                format!(" ({source})")
+            } else {
+                String::new()
+            };
+            format!("`{key}` names no file that can be read{why}: write the path of a PEM file, not its text")
+        })?;
         Ok(Self { key, text })
     }
 

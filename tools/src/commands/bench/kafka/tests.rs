@@ -350,7 +350,9 @@ fn a_setting_that_is_not_supported_is_refused_with_the_next_step() {
     let pem = authority.cert_pem().replace('\n', "\\n");
     let key_alone = format!("SSL\nssl.ca.pem={pem}\nssl.key.pem=sesame");
     let no_key = format!("{key_alone}\nssl.certificate.pem={pem}");
+    let misplaced = format!("SSL\nssl.ca.pem={pem}\nssl.key.location=-----BEGIN PRIVATE KEY-----\\nsesame");
     for (properties, expected) in [
+        (misplaced.as_str(), "`ssl.key.location` names no file"),
         ("TLS", "write PLAINTEXT, SSL"),
         ("SSL\nssl.truststore.location=a.jks", "set `ssl.truststore.type=PEM`"),
         ("SSL\nenable.ssl.certificate.verification=false", "always verifies"),
