@@ -287,6 +287,18 @@ fn wrong_usage_of_segment_commands_has_its_own_exit_code() {
     }
 }
 
+/// Any file was explained as a torn tail, with exit code 0.
+#[test]
+fn a_file_that_is_no_segment_is_not_explained_as_a_sound_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("notes.txt");
+    for lines in [0, 1, 1_000] {
+        std::fs::write(&file, "no segment\n".repeat(lines)).unwrap();
+        let explained = output(tidelog().args(["segment", "explain", text(&file)]));
+        assert!(!explained.status.success(), "{explained:?}");
+    }
+}
+
 /// Two copies without a comparable frame had the exit code of equal copies.
 #[test]
 fn copies_without_a_comparable_frame_are_not_equal() {

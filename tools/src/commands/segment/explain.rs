@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use tidelog_engine::offline::{self, Detail, Part, SegmentMap};
+use tidelog_engine::offline::{self, Detail, OfflineError, Part, SegmentMap};
 use tidelog_engine::storage::os::OsStorage;
 
 use super::view::content;
@@ -17,16 +17,22 @@ pub(crate) fn run(path: &Path, frames: bool, output: &Output) -> Result<()> {
     let detail = if frames { Detail::EachFrame } else { Detail::Runs };
     let bar = progress(output, target.bytes(), "reading");
     let (mut texts, mut files, mut ranges) = (Vec::new(), Vec::new(), 0);
+    // In a data directory, a crash may leave a segment without a header.
+    let mut has_segment = target.data_dir.is_some();
     for log in &target.logs {
         let verdict = offline::verify_log(&OsStorage, log, detail, &mut |bytes| bar.inc(bytes));
         ranges += verdict.damage.len();
         for (segment, _, map) in &verdict.maps {
+            has_segment |= map.header.is_some() || map.footer.is_some() || map.consensus.is_some();
             let (text, file) = explained(&segment.path, map);
             texts.push(text);
             files.push(file);
         }
     }
     bar.finish_and_clear();
+    if ranges == 0 && !has_segment {
+        return Err(OfflineError::NothingHere { path: path.to_path_buf() }.into());
+    }
     output.show(&texts.join("\n\n"), &json!({ "files": files }));
     if ranges == 0 { Ok(()) } else { Err(CliError::Damaged { ranges }) }
 }
