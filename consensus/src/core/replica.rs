@@ -232,10 +232,12 @@ impl Replica {
         };
     }
 
-    /// The bytes of entries that it holds.
+    /// The bytes of its entries, and of the proposals that wait.
     pub(super) fn memory(&self) -> Memory {
         let uncommitted = if self.raft.is_leader() { wide(self.raft.state().uncommitted_size()) } else { 0 };
-        Memory { tail: self.raft.raw.store().tail.bytes(), uncommitted, applying: self.applying_bytes }
+        let waiting = self.proposals.bytes();
+        let tail = self.raft.raw.store().tail.bytes() + waiting;
+        Memory { tail, uncommitted: uncommitted + waiting, applying: self.applying_bytes }
     }
 
     /// Tells it what the other replicas of the node hold.
@@ -331,13 +333,13 @@ impl Replica {
         }
     }
 
-    /// Queues a proposal for the next collection, or returns the reason for the refusal.
+    /// Queues a proposal for the next round, or returns the reason for the refusal.
     pub(super) fn propose(&mut self, token: Token, proposal: Proposal) -> Result<(), ProposeError> {
         self.raft.check_leads()?;
         self.queue(token, Entry { context: proposal.context, data: proposal.data, ..Entry::default() })
     }
 
-    /// Queues a membership change for the next collection, or returns the reason for the refusal.
+    /// Queues a membership change for the next round, or returns the reason for the refusal.
     pub(super) fn change_members(&mut self, token: Token, change: &MemberChange) -> Result<(), ProposeError> {
         self.raft.check_leads()?;
         let group = self.raft.group;

@@ -3,8 +3,8 @@
 //! Most of the cost of a small entry is that of its round: the messages to the followers, their responses, and the syncs.
 //! So a leader makes few rounds:
 //!
-//! 1. Proposals wait while the entries before them are neither durable here nor committed. The log writer could not begin
-//!    with them anyway. Either event ends the wait, so neither a slow disk nor a far follower prolongs it.
+//! 1. Proposals wait while the entries before them are neither durable here nor committed. The log writer is busy then
+//!    anyway. Either event ends the wait, so neither a slow disk nor a far follower prolongs it.
 //! 2. Consecutive appends are sorted by log. Each replica then writes the batches of a log with one call.
 //! 3. raft gets them in batches of one message.
 //!

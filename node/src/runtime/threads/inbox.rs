@@ -2,7 +2,7 @@
 //!
 //! A thread of the node that adds an input processes the queue at once. A task adds its input and
 //! schedules another task, which lets all ready tasks run and then processes their inputs together. A long burst is
-//! processed in pieces, so that the log writer syncs one piece while the network reads the next.
+//! processed in pieces, so that its first requests need not wait until the network has read the last ones.
 //!
 //! Not here: the limits and races of such a queue (`super::combining_queue`).
 
