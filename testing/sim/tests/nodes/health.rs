@@ -100,7 +100,8 @@ fn a_leader_whose_apply_hangs_is_named_and_replaced() {
 /// Regression: no sync of a segment returned, while the raft log worked. The node took no checkpoint, and looked healthy.
 #[test]
 fn a_checkpointer_that_hangs_is_named_and_idle_tasks_are_not() {
-    Cluster::new(8).play(async |cluster| {
+    // The last verdict has one attempt, so no report may be late by seconds.
+    Cluster::new(8).with_ordered_messages().play(async |cluster| {
         cluster.begin_settled().await;
         let process = cluster.nodes[1].running.as_ref().unwrap().process.number;
         cluster.processes.hang(process, "checkpointer", 40_000_000);
