@@ -144,7 +144,7 @@ fn offers_stop_at_the_limits_and_at_the_end() {
             .map(|producer| {
                 let (queue, offered) = (Arc::clone(&queue), Arc::clone(&offered));
                 thread::spawn(move || match queue.offer((producer, 0), 60) {
-                    Ok(_) => {
+                    Ok(()) => {
                         offered.fetch_add(1, Ordering::SeqCst);
                         queue.work(u32::MAX, drop);
                     }

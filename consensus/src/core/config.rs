@@ -131,8 +131,6 @@ pub struct CoreLimits {
     pub entry_bytes_max: u64,
     /// Size of the entries in one append message, unless a single entry is larger.
     pub message_bytes_max: u64,
-    /// New proposals wait for the previous round of their group, unless they have this many bytes.
-    pub round_bytes: u64,
     /// Unacknowledged append messages per follower.
     pub inflight_max: usize,
     /// Bytes of those messages, per follower and group. An entry that is larger than a message counts as one message.
@@ -165,7 +163,6 @@ impl Default for CoreLimits {
         Self {
             entry_bytes_max: 16 * MIB + 64 * 1024,
             message_bytes_max: MIB,
-            round_bytes: MIB / 4,
             inflight_max: 256,
             inflight_bytes_max: 8 * MIB,
             uncommitted_bytes_max: 64 * MIB,

@@ -210,6 +210,7 @@ impl Replica {
             if self.pace.update(&self.raft, self.held.front().map(|oldest| oldest.since)) {
                 self.transfer(None);
             }
+            self.continue_transfer();
             self.consider_hibernation();
         } else {
             self.exports.forget_followers();
@@ -232,12 +233,10 @@ impl Replica {
         };
     }
 
-    /// The bytes of its entries, and of the proposals that wait.
+    /// The bytes of entries that it holds.
     pub(super) fn memory(&self) -> Memory {
         let uncommitted = if self.raft.is_leader() { wide(self.raft.state().uncommitted_size()) } else { 0 };
-        let waiting = self.proposals.bytes();
-        let tail = self.raft.raw.store().tail.bytes() + waiting;
-        Memory { tail, uncommitted: uncommitted + waiting, applying: self.applying_bytes }
+        Memory { tail: self.raft.raw.store().tail.bytes(), uncommitted, applying: self.applying_bytes }
     }
 
     /// Tells it what the other replicas of the node hold.
@@ -280,6 +279,7 @@ impl Replica {
                 self.hibernation.wake();
             }
         }
+        self.continue_transfer();
         if sleeps {
             self.hibernation = Hibernation::Asleep;
         }
@@ -333,13 +333,13 @@ impl Replica {
         }
     }
 
-    /// Queues a proposal for the next round, or returns the reason for the refusal.
+    /// Queues a proposal for the next collection, or returns the reason for the refusal.
     pub(super) fn propose(&mut self, token: Token, proposal: Proposal) -> Result<(), ProposeError> {
         self.raft.check_leads()?;
         self.queue(token, Entry { context: proposal.context, data: proposal.data, ..Entry::default() })
     }
 
-    /// Queues a membership change for the next round, or returns the reason for the refusal.
+    /// Queues a membership change for the next collection, or returns the reason for the refusal.
     pub(super) fn change_members(&mut self, token: Token, change: &MemberChange) -> Result<(), ProposeError> {
         self.raft.check_leads()?;
         let group = self.raft.group;
@@ -438,6 +438,7 @@ impl Replica {
         if self.raft.is_leader() {
             self.hibernation.wake();
             self.leader_transfer = Some(LeaderTransfer::new(&self.raft, to));
+            self.continue_transfer();
         }
     }
 

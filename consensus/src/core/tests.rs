@@ -11,7 +11,6 @@ mod mem_log;
 mod members;
 mod memory;
 mod pace;
-mod rounds;
 mod rows;
 mod scenarios;
 mod schedules;

@@ -276,7 +276,7 @@ impl NodeHandle {
         !disks.refuses(status.as_deref()) || are_letters && disks.admits_letters(status.as_deref(), bytes)
     }
 
-    /// Waits until the raft core has queued or refused all commands that were submitted before. The future of a refused
+    /// Waits until the raft core has taken or refused all commands that were submitted before. The future of a refused
     /// one is then ready. Returns false if the core has not answered `within` this time, or takes no input.
     pub async fn barrier(&self, within: Duration) -> bool {
         // The core replies in the order of its inputs, and refuses a read of an unknown group at once.

@@ -463,7 +463,6 @@ const KEYS_MAX: usize = 11;
 fn limits(little_memory: bool) -> CoreLimits {
     let some = CoreLimits {
         message_bytes_max: 8 << 10,
-        round_bytes: 4 << 10,
         inflight_max: 16,
         inflight_bytes_max: 16 << 10,
         tail_bytes_kept: 4 << 10,

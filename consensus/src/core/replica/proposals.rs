@@ -1,14 +1,6 @@
 //! Proposals on their way into raft.
 //!
-//! Most of the cost of a small entry is that of its round: the messages to the followers, their responses, and the syncs.
-//! So a leader makes few rounds:
-//!
-//! 1. Proposals wait while the entries before them are neither durable here nor committed. The log writer is busy then
-//!    anyway. Either event ends the wait, so neither a slow disk nor a far follower prolongs it.
-//! 2. Consecutive appends are sorted by log. Each replica then writes the batches of a log with one call.
-//! 3. raft gets them in batches of one message.
-//!
-//! The appends to one log keep their order, and no append passes another command.
+//! They wait for the next collection, which gives them to raft in batches of one message.
 //!
 //! Not here: what became of them ([`Tokens`]).
 
@@ -16,7 +8,6 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::raft_node::RaftNode;
 use super::tokens::Tokens;
-use crate::core::config::RoutedLog;
 use crate::core::io::{Effects, Reply, Token};
 use crate::core::propose_error::ProposeError;
 use crate::core::store::tail::entry_bytes;
@@ -78,25 +69,12 @@ impl Proposals {
         Ok(())
     }
 
-    /// Whether the proposals should wait for the end of the previous round.
-    pub(super) fn awaits_round(&self, raft: &RaftNode) -> bool {
-        let log = &raft.state().raft_log;
-        let is_open = log.persisted.max(log.committed) < log.last_index();
-        is_open && raft.is_leader() && !raft.is_transferring() && self.bytes < raft.limits.round_bytes
-    }
-
     /// Gives the proposals to raft, in batches of one message.
     ///
     /// No proposal goes behind a membership change that is not applied yet. The old voters would
     /// commit that proposal, and one of two voters would not have every entry. A change may also be
     /// pending after an election.
-    pub(super) fn flush(
-        &mut self,
-        raft: &mut RaftNode,
-        routed_log: RoutedLog,
-        tokens: &mut Tokens,
-        effects: &mut Effects,
-    ) {
+    pub(super) fn flush(&mut self, raft: &mut RaftNode, tokens: &mut Tokens, effects: &mut Effects) {
         if raft.is_leader() && !raft.is_transferring() && raft.state().has_pending_conf() {
             return;
         }
@@ -105,7 +83,6 @@ impl Proposals {
             self.waiting = queue.split_off(change + 1);
         }
         self.bytes = self.waiting.iter().map(|(_, entry)| entry_bytes(entry)).fold(0, u64::saturating_add);
-        sort_appends(&mut queue, routed_log);
         let mut queue = queue.into_iter().peekable();
         while queue.peek().is_some() {
             let mut batch = Vec::new();
@@ -123,14 +100,6 @@ impl Proposals {
     /// Takes the proposals of a replica that stops.
     pub(super) fn drain(&mut self) -> Vec<Token> {
         std::mem::take(&mut self.waiting).into_iter().map(|(token, _)| token).collect()
-    }
-}
-
-/// Sorts each run of appends by log. The sort is stable.
-fn sort_appends(proposals: &mut [(Token, Entry)], routed_log: RoutedLog) {
-    let log_of = |proposal: &(Token, Entry)| routed_log(&proposal.1.context).filter(|_| !is_change(proposal));
-    for appends in proposals.split_mut(|proposal| log_of(proposal).is_none()) {
-        appends.sort_by_cached_key(log_of);
     }
 }
 

@@ -111,11 +111,7 @@ impl Replica {
         effects: &mut Effects,
     ) -> Result<(), HaltReason> {
         flow_control::limit_followers(&mut self.raft, self.proposals.bytes());
-        if self.leader_transfer.is_some() || !self.proposals.awaits_round(&self.raft) {
-            self.proposals.flush(&mut self.raft, self.routed_log, &mut self.tokens, effects);
-        }
-        // After the proposals, because raft takes none during a transfer.
-        self.continue_transfer();
+        self.proposals.flush(&mut self.raft, &mut self.tokens, effects);
         self.begin_reads();
         self.broadcast_commit();
         let mut write = GroupWrite::new(self.raft.group);

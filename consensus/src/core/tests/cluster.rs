@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::eraftpb::HardState;
-use tidelog_wire::ids::{
-    BootEpoch, Generation, GroupId, LogId, NodeId, Partition, RaftIndex, ReplicaId, Term,
-};
+use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::super::*;
 use super::mem_log::MemLog;
@@ -32,12 +30,6 @@ pub(super) fn entry(index: u64, term: u64) -> EntryId {
 
 pub(super) fn proposal(text: &str) -> Proposal {
     Proposal { context: Bytes::from_static(b"log"), data: Bytes::copy_from_slice(text.as_bytes()) }
-}
-
-/// A context of one byte is that of an append to this partition.
-fn routed_log(context: &[u8]) -> Option<LogId> {
-    let [partition] = *context else { return None };
-    Some(LogId { generation: Generation(1), partition: Partition(partition.into()) })
 }
 
 /// Applied entries by index: term and data.
@@ -178,7 +170,7 @@ impl Cluster {
             ticks: Ticks::default(),
             limits: self.limits,
             seed: self.seed + machine.boot * 100,
-            routed_log,
+            routed_log: |_| None,
         };
         let log: Arc<dyn RaftLog> = Arc::new(machine.log.clone());
         machine.core = Some(NodeCore::new(config, &log).unwrap());

@@ -28,11 +28,11 @@ fn proposals_during_a_leadership_transfer_are_redirected() {
     let propose = |token| Input::Propose { group: GROUP, token: Token(token), entry: proposal("late") };
     let transfer = Input::TransferLeader { group: GROUP, to: None };
     cluster.round(old, vec![propose(1), transfer, propose(2)]);
-    cluster.input(old, propose(3));
-    let redirected = (Token(3), Answer::Failed(ProposeError::NoLeader { group: GROUP }));
-    assert_eq!(cluster.replies, [redirected].into());
+    for token in [Token(1), Token(2)] {
+        let expected = Answer::Failed(ProposeError::NoLeader { group: GROUP });
+        assert_eq!(cluster.replies[&token], expected, "{token:?}");
+    }
     cluster.settle();
-    assert_eq!(cluster.acked.len(), 2, "those that arrive with the request go first");
     assert!(cluster.leader().is_some_and(|leader| leader != old));
 }
 

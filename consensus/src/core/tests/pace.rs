@@ -195,7 +195,7 @@ fn followers_hear_of_a_commit_with_the_entries_that_follow_it() {
 /// Regression: two persists became durable before the next collection. The second one was ignored.
 #[test]
 fn persists_reported_together_all_count() {
-    let mut alone = Alone::new(1, CoreLimits { round_bytes: 0, ..CoreLimits::default() });
+    let mut alone = Alone::new(1, CoreLimits::default());
     for token in 0..2 {
         alone.feed(0, token, "paid");
         alone.core.collect(&mut alone.effects);

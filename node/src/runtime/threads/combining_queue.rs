@@ -122,9 +122,8 @@ impl<I, W: Worker<I>> CombiningQueue<I, W> {
         self.worker.lock().unwrap_or_else(PoisonError::into_inner).worker.take()
     }
 
-    /// Adds `item`, unless a limit is reached. An item of any size fits if no other bytes wait. Returns the
-    /// number of items that wait now.
-    pub(super) fn offer(&self, item: I, bytes: usize) -> Result<usize, NotTaken> {
+    /// Adds `item`, unless a limit is reached. An item of any size fits if no other bytes wait.
+    pub(super) fn offer(&self, item: I, bytes: usize) -> Result<(), NotTaken> {
         let mut queue = self.queue();
         if queue.closed {
             return Err(NotTaken::Closed);
@@ -135,11 +134,11 @@ impl<I, W: Worker<I>> CombiningQueue<I, W> {
         }
         queue.bytes = after;
         queue.items.push(item);
-        Ok(queue.items.len())
+        Ok(())
     }
 
     /// Number of items that wait.
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.queue().items.len()
     }
 

@@ -1,8 +1,7 @@
 //! The queue of the core's inputs, and who processes it.
 //!
 //! A thread of the node that adds an input processes the queue at once. A task adds its input and
-//! schedules another task, which lets all ready tasks run and then processes their inputs together. A long burst is
-//! processed in pieces, so that its first requests need not wait until the network has read the last ones.
+//! schedules another task, which waits for the rest of a burst and then processes everything together.
 //!
 //! Not here: the limits and races of such a queue (`super::combining_queue`).
 
@@ -22,8 +21,10 @@ const INPUTS_MAX: usize = 16_384;
 /// Rounds that a thread processes the queue before it wakes the raft thread.
 const ROUNDS_MAX: u32 = 8;
 
-/// A task processes the queue itself once so many inputs wait.
-pub(super) const PIECE_INPUTS: usize = 16;
+/// Inputs that arrive together are a burst from this number on.
+pub(super) const BURST_MIN: usize = 9;
+/// Maximum number of times that the network may read more of a burst before it is processed.
+const BURST_PAUSES_MAX: u32 = 3;
 
 /// The inputs of the core, and the core that processes them.
 #[derive(Debug)]
@@ -52,11 +53,8 @@ impl Inbox {
         input: Input,
         bytes: usize,
     ) -> Result<(), NotTaken> {
-        if self.queue.offer(input, bytes)? < PIECE_INPUTS {
-            self.work_soon();
-        } else {
-            self.work();
-        }
+        self.queue.offer(input, bytes)?;
+        self.work_soon();
         Ok(())
     }
 
@@ -84,10 +82,24 @@ impl Inbox {
         } else if !self.scheduled.swap(true, Ordering::AcqRel) {
             let scheduled = ScheduledWork(Arc::clone(self));
             self.executor.spawn(Box::pin(async move {
-                // Tokio runs a new task before those that were ready already.
-                tokio::task::yield_now().await;
+                scheduled.0.rest_of_burst().await;
                 scheduled.work();
             }));
+        }
+    }
+
+    /// Waits until the network has read the rest of a burst. The requests of many clients need several
+    /// packets. If the last of them came too late, they would take a sync of their own, and so would the
+    /// next requests of these clients.
+    pub(super) async fn rest_of_burst(&self) {
+        let mut known = 0;
+        for _ in 0..BURST_PAUSES_MAX {
+            let queued = self.queue.len();
+            if queued < BURST_MIN || queued == known {
+                return;
+            }
+            known = queued;
+            tokio::task::yield_now().await;
         }
     }
 

@@ -11,7 +11,7 @@
 //!   once.
 //! - A **task** (of a client or a peer) adds its input and schedules another task, which processes
 //!   the queue after all tasks that are ready now. So inputs that arrive together are processed
-//!   together, and no other thread has to wake up. If many inputs wait, it processes them at once.
+//!   together, and no other thread has to wake up.
 //! - The **raft thread** sleeps until the next tick, or until another thread has reached its limit
 //!   of rounds and wakes it.
 //!

@@ -6,7 +6,7 @@ use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::NodeId;
 
 use super::super::deferred::after;
-use super::super::inbox::PIECE_INPUTS;
+use super::super::inbox::BURST_MIN;
 use super::*;
 use crate::runtime::TokioExecutor;
 
@@ -79,31 +79,18 @@ async fn the_callers_of_one_write_wake_together() {
     assert!(second_reply.try_recv().is_ok());
 }
 
-/// Notes how many inputs it gets at a time.
-struct Counting(tokio::sync::mpsc::UnboundedSender<usize>);
-
-impl Worker<Input> for Counting {
-    type After = Rest;
-
-    fn work(&mut self, inputs: &mut Vec<Input>) -> Rest {
-        self.0.send(std::mem::take(inputs).len()).unwrap();
-        Rest { apply: None, last: None }
+/// Regression: 64 requests of 1 KiB need two packets. The last seven requests always took a sync of their
+/// own.
+#[tokio::test]
+async fn requests_that_the_network_reads_a_moment_later_join_their_burst() {
+    for (queued, together) in [(BURST_MIN, BURST_MIN + 1), (1, 1)] {
+        let inbox = Arc::new(Inbox::new(Arc::new(TokioExecutor::current())));
+        (0..queued).for_each(|_| inbox.queue.put(Input::Tick));
+        let late = Arc::clone(&inbox);
+        tokio::spawn(async move { late.queue.put(Input::Tick) });
+        inbox.rest_of_burst().await;
+        assert_eq!(inbox.taken().len(), together, "a single request does not wait");
     }
-}
-
-/// Regression: tokio runs a new task next, so the core got the request of each connection by itself. With 64 Kafka
-/// clients, three nodes exchanged more than three messages for each record.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_inputs_of_all_ready_tasks_reach_the_core_in_few_pieces() {
-    let inbox = Arc::new(Inbox::new(Arc::new(TokioExecutor::current())));
-    let (noted, mut pieces) = tokio::sync::mpsc::unbounded_channel();
-    inbox.queue.set_worker(Box::new(Counting(noted)));
-    tokio::spawn(async move {
-        for inbox in std::iter::repeat_n(inbox, PIECE_INPUTS + 3) {
-            tokio::spawn(async move { inbox.offer_input(Input::Tick, 0).unwrap() });
-        }
-    });
-    assert_eq!([pieces.recv().await, pieces.recv().await], [Some(PIECE_INPUTS), Some(3)]);
 }
 
 /// The log writer is woken even if the task for that never runs. Otherwise its inputs would wait
