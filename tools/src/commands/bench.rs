@@ -51,7 +51,7 @@ pub(crate) enum Bench {
     Failover(failover::Failover),
     /// Measures the write throughput of any Kafka brokers, and compares clusters.
     ///
-    /// Needs no profile, but a listener without TLS and SASL. Idempotent producers send records of 1 KiB
+    /// Needs no profile. For TLS and SASL, use --command-config. Idempotent producers send records of 1 KiB
     /// with acks=all. Each round has a new topic, which the command deletes again. A round fails after
     /// an error, after a leader change, or if the end offsets differ from the acknowledged records. It
     /// then has no figures, and the command exits with 1.
