@@ -202,7 +202,8 @@ pub enum CliError {
     )]
     NotFullyVerified { logs: usize },
     #[error(
-        "E3227 {ranges} damaged ranges remain: no available copy proves their contents; name another copy of the log with --from"
+        "E3227 {ranges} damaged ranges remain: no available copy proves their contents; name another copy of the log with --from, \
+         or start the node, which judges a tail by its raft log"
     )]
     NotRepaired { ranges: usize },
     #[error(

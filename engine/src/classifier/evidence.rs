@@ -54,6 +54,30 @@ pub(crate) fn frame_header(file: &dyn File, at: u64, tag: LogTag) -> io::Result<
     Ok(Some(header).filter(|header| !header.is_marker() && header.verify(Position(at), prefix, tag).is_ok()))
 }
 
+/// The unverified frame header at `at` and the batch bytes that its checksum covers, if the file has them all.
+fn covered_at(file: &dyn File, at: u64) -> io::Result<Option<(FrameHeader, [u8; PREFIX_BYTES])>> {
+    if at.saturating_add(wide(FRAME_HEADER_BYTES + PREFIX_BYTES)) > file.len()? {
+        return Ok(None);
+    }
+    let (mut head, mut prefix) = ([0; FRAME_HEADER_BYTES], [0; PREFIX_BYTES]);
+    file.read_at(Position(at), &mut head)?;
+    file.read_at(Position(at.saturating_add(wide(FRAME_HEADER_BYTES))), &mut prefix)?;
+    Ok(FrameHeader::decode(&head).ok().map(|header| (header, prefix)))
+}
+
+/// Whether the header of the frame at `at` is complete and does not verify. Its length then proves nothing.
+pub(crate) fn has_damaged_header(file: &dyn File, at: u64, tag: Option<LogTag>) -> io::Result<bool> {
+    let Some((header, prefix)) = covered_at(file, at)? else { return Ok(false) };
+    Ok(tag.is_none_or(|tag| header.verify(Position(at), &prefix, tag).is_err()))
+}
+
+/// Whether the damaged frame header at `at` was `intact`: it still has its checksum, or all of its other fields.
+pub(crate) fn was_header(file: &dyn File, at: u64, intact: &FrameHeader) -> io::Result<bool> {
+    let Some((found, _)) = covered_at(file, at)? else { return Ok(false) };
+    let with_checksum = FrameHeader { crc32c: intact.crc32c, ..found };
+    Ok(found.crc32c == intact.crc32c || with_checksum == *intact)
+}
+
 /// Finds frames of this log in the wrong position, such as two swapped frames. Tries each hole at
 /// the positions of all others.
 pub(super) fn name_displaced(file: &dyn File, tag: LogTag, parts: &mut [Part]) -> io::Result<()> {

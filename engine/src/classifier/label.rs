@@ -173,6 +173,11 @@ pub enum Why {
         "it does not verify, but the other copy continues here up to offset {end}: there is no proof that the history is the same, so it is neither filled nor cut"
     )]
     CopyGoesOn { end: Offset },
+    /// A tail that must not be cut, because a raft log may refer to a frame in it.
+    #[error(
+        "it does not verify, but may have been acknowledged, so it is not cut: start the node, which judges it by its raft log"
+    )]
+    MayBeAcknowledged,
 }
 
 impl Why {
@@ -208,7 +213,7 @@ impl Why {
     /// Whether it is unknown if a tail may be cut. Verification calls it torn; repair leaves it.
     #[must_use]
     pub const fn is_undecided(&self) -> bool {
-        matches!(self, Self::FramesBehind { .. } | Self::CopyGoesOn { .. })
+        matches!(self, Self::FramesBehind { .. } | Self::CopyGoesOn { .. } | Self::MayBeAcknowledged)
     }
 
     /// Whether a newer release wrote the data. This one must not change it.

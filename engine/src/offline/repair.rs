@@ -9,7 +9,7 @@
 //!    or a checkpoint states the chain at its end.
 //! 3. A torn tail is cut only if nothing valid follows its first bytes, or if a raft log contains
 //!    all of it. A file with valid frames is moved to quarantine only if another one replaces it,
-//!    or if its log is certain.
+//!    or if its log is certain. A tail that verification does not judge is filled or left, never cut.
 //! 4. A segment with a wrong name gets its own name back, if that name is free and the neighbors do
 //!    not contradict.
 //! 5. Missing segments are copied from the other copy, with the same proof at both ends.

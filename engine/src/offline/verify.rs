@@ -12,7 +12,8 @@
 //!
 //! A torn tail is not damage. It is listed separately, and the next start moves it to quarantine. But if frames
 //! may have been written ahead, damage to an acknowledged one looks the same, and only the raft log can tell. Such a
-//! tail is not judged, unless the file just ends inside its last frame, as after a killed process.
+//! tail is not judged, unless the file just ends inside its last frame, as after a killed process. The
+//! header of that frame must be incomplete or valid, because a damaged length also points beyond the end.
 
 use std::io;
 use std::ops::Range;
@@ -23,13 +24,14 @@ use tidelog_wire::ids::{Chain, LogId, Offset};
 use super::finding::{Finding, NOWHERE, finding};
 use super::target::{Durability, LogFiles, SegmentPath, Target, active_position};
 use crate::checkpoint::LogState;
+use crate::classifier::evidence::has_damaged_header;
 use crate::classifier::label::{Label, SegmentMap, Why};
 use crate::classifier::map::map;
 use crate::classifier::{Context, Detail, DurableMark};
 use crate::segment;
 use crate::segment::frame::FrameFault;
 use crate::storage::salvage::Salvage;
-use crate::storage::{OpenMode, Position, Storage};
+use crate::storage::{File, OpenMode, Position, Storage};
 
 /// The part of a log that could not be judged without a checkpoint or the raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +54,7 @@ pub enum NotJudged {
     },
     /// A tail above the checkpoint, whose frames the raft log may only refer to.
     #[error(
-        "the bytes from {position} on do not verify, and follow the checkpoint: only the raft log shows whether a crash tore them or acknowledged records are damaged; `tidelog doctor --data-dir` reads it"
+        "the bytes from {position} on do not verify, and follow the checkpoint: only the raft log shows whether a crash tore them or acknowledged records are damaged"
     )]
     Ahead {
         /// Where the tail begins.
@@ -128,7 +130,17 @@ pub fn verify_log(
     detail: Detail,
     progress: &mut dyn FnMut(u64),
 ) -> LogVerdict {
-    let mut look = Look::new(files);
+    verify_with(Look::new(files), storage, detail, progress)
+}
+
+/// Verifies all files of the log of `look`.
+pub(super) fn verify_with(
+    mut look: Look<'_>,
+    storage: &dyn Storage,
+    detail: Detail,
+    progress: &mut dyn FnMut(u64),
+) -> LogVerdict {
+    let files = look.files;
     for (at, found) in files.segments.iter().enumerate() {
         look.segment(storage, at, found, detail);
         if files.is_asked(found.base) {
@@ -312,14 +324,12 @@ impl Look<'_> {
         context: &Context,
     ) -> io::Result<SegmentMap> {
         let map = mapped(storage, &found.path, context)?;
-        let torn = map.parts.last().and_then(|part| Some((part.bytes.start, part.label.torn()?.clone())));
-        let Some((start, why)) = torn.filter(|_| self.files.unproven_from.is_some()) else { return Ok(map) };
+        let torn = map.parts.last().filter(|part| part.label.torn().is_some()).map(|part| part.bytes.start);
+        let Some(start) = torn.filter(|_| self.files.unproven_from.is_some()) else { return Ok(map) };
         let as_durable = Context { mark: DurableMark::WholeFile, end: None, ..*context };
         let whole = mapped(storage, &found.path, &as_durable)?;
-        let has_frames =
-            whole.parts.iter().any(|part| part.bytes.end > start && part.label.frames().is_some());
-        let is_no_whole_frame = why.is_header() || why.is_seal() || why == Why::Frame(FrameFault::Short);
-        if is_no_whole_frame && !has_frames {
+        let file = Salvage::new(storage.open(&found.path, OpenMode::Read)?);
+        if !may_have_whole_frame(&file, &map, &whole)? {
             return Ok(map);
         }
         if self.verdict.not_judged.is_none() && self.files.is_asked(found.base) {
@@ -435,6 +445,24 @@ impl Look<'_> {
             self.find(&path, bytes, None, why);
         }
     }
+}
+
+/// Whether the torn tail in `map` may have a frame that was written completely. `whole` is the map of the same file
+/// if all of it counts as durable.
+pub(super) fn may_have_whole_frame(
+    file: &dyn File,
+    map: &SegmentMap,
+    whole: &SegmentMap,
+) -> io::Result<bool> {
+    let torn = map.parts.last().and_then(|part| Some((part.bytes.start, part.label.torn()?)));
+    let Some((start, why)) = torn else { return Ok(false) };
+    if whole.parts.iter().any(|part| part.bytes.end > start && part.label.frames().is_some()) {
+        return Ok(true);
+    }
+    if *why == Why::Frame(FrameFault::Short) {
+        return has_damaged_header(file, start, whole.tag);
+    }
+    Ok(!why.is_header() && !why.is_seal())
 }
 
 /// Labels a file around its unreadable bytes.

@@ -128,7 +128,7 @@ impl Answer for Imported {
             let [start, end] = log.offsets;
             row(&[&log.partition, &log.from, &start, &end, &end.saturating_sub(log.resumed_at), &log.chain])
         });
-        let head = ["partition", "source", "start", "end", "copied now", "chain"];
+        let head = ["partition", "source", "start", "end", "new offsets", "chain"];
         let Positioned { cursors, consumer_groups, queues, failed_groups } = positions;
         let notes = queues.queue_notes.iter().map(|note| format!("\nnote: {note}"));
         let failed: String =

@@ -19,7 +19,7 @@ use crate::classifier::map::map;
 use crate::classifier::{Context, Detail, DurableMark};
 use crate::offline::finding::{Finding, finding};
 use crate::offline::target::{LogFiles, SegmentPath, Target, active_position};
-use crate::offline::verify::{LogVerdict, verify_log};
+use crate::offline::verify::{LogVerdict, Look, NotJudged, Unjudged, verify_log, verify_with};
 use crate::segment::{self, LogTag};
 use crate::storage::salvage::Salvage;
 use crate::storage::{File, OpenMode, Storage};
@@ -80,7 +80,10 @@ fn others(
     refused: &Refusals,
     progress: &mut dyn FnMut(u64),
 ) -> BTreeMap<Offset, Copied> {
-    let verdict = verify_log(storage, copy, Detail::Runs, progress);
+    // The intact frames in a tail that is not judged can fill holes too.
+    let mut look = Look::new(copy);
+    look.reads_tails = true;
+    let verdict = verify_with(look, storage, Detail::Runs, progress);
     let unread = |finding: &Finding| matches!(finding.why, Why::Unreadable { .. });
     for finding in verdict.damage.into_iter().filter(unread) {
         refused.borrow_mut().insert(finding.path.clone(), finding);
@@ -145,8 +148,21 @@ impl Log<'_> {
             self.after = pass.after;
             pass = self.pass();
         }
+        self.leave_unjudged(&mut pass);
         pass.left.extend(self.refused.into_inner().into_values());
         Plan { steps: pass.steps, left: pass.left }
+    }
+
+    /// Reports a tail that is not judged, if the pass says nothing about its file.
+    fn leave_unjudged(&self, pass: &mut Pass) {
+        let Some(Unjudged { path, what: NotJudged::Ahead { .. }, .. }) = &self.verdict.not_judged else {
+            return;
+        };
+        let name = self.own_name(path);
+        if pass.steps.iter().all(|step| step.path != name) && pass.left.iter().all(|left| left.path != name) {
+            let torn = self.verdict.torn.iter().filter(|torn| torn.path == *path);
+            pass.left.extend(torn.map(|torn| Finding { why: Why::MayBeAcknowledged, ..torn.clone() }));
+        }
     }
 
     /// Path of a file after its rename.
@@ -208,6 +224,7 @@ impl Log<'_> {
                     | Why::Identity { .. }
                     | Why::FramesBehind { .. }
                     | Why::CopyGoesOn { .. }
+                    | Why::MayBeAcknowledged
                     | Why::ChainBreak { .. }
                     | Why::Overlap { .. }
                     | Why::Checkpoint { .. }
@@ -339,7 +356,7 @@ impl Log<'_> {
         let context = Context { chain_start: context.chain_start.or(before), ..*context };
         let torn = map.parts.last().is_some_and(|part| matches!(part.label, Label::TornTail { .. }));
         let other = if torn || !map.is_sound() { self.other(segment.base) } else { None };
-        let may_be_referred = self.files.state().is_some() && self.files.unproven_from.is_some();
+        let may_be_referred = self.files.unproven_from.is_some();
         let mended = self.storage.open(&segment.path, OpenMode::Read).and_then(|file| {
             mend(Arc::new(Salvage::new(file)), &context, &map, goal, may_be_referred, other.as_ref())
         });

@@ -6,11 +6,14 @@
 //!
 //! 1. Its holes are filled from the other copy, with the same proof as for any hole. The last frame
 //!    of a file has nothing after it. If its own header is still valid, it states the chain, and a
-//!    frame of the other copy with the same header is the same frame.
+//!    frame of the other copy with the same header is the same frame. If a raft log may refer to
+//!    the frame, the checksum of a damaged header is enough, or all of its other fields.
 //! 2. If a checkpoint shows that a raft log contains the whole tail, the tail is cut and reported
 //!    with its offsets. A raft log that may only refer to these frames does not count.
 //! 3. Otherwise the tail is cut only if nothing valid follows its first bytes, and if the other
 //!    copy, if there is one, does not continue there. A tail that remains is reported.
+//! 4. A tail that verification does not judge is never cut. Only the raft log shows whether it was
+//!    acknowledged.
 
 use std::io;
 use std::ops::Range;
@@ -21,10 +24,11 @@ use tidelog_wire::ids::Offset;
 use super::Action;
 use super::file::{HOLES_MAX, Mending, Other};
 use super::patched::Source;
-use crate::classifier::evidence::frame_header;
+use crate::classifier::evidence::{frame_header, was_header};
 use crate::classifier::label::{Label, Part, SegmentMap, Why};
 use crate::classifier::map::map;
 use crate::classifier::{Context, DurableMark};
+use crate::offline::verify::may_have_whole_frame;
 use crate::segment::LogTag;
 
 impl Mending<'_> {
@@ -58,7 +62,14 @@ impl Mending<'_> {
             actions: Vec::new(),
             undecided: None,
         };
+        let end = open.map.end;
         open.fill(other)?;
+        // The offsets of a hole at the end are known only after it is filled.
+        if end < open.map.end
+            && let Some(Action::Fill { offsets, .. }) = open.actions.last_mut()
+        {
+            *offsets = Some(end..open.map.end);
+        }
         for _ in 0..HOLES_MAX {
             if !open.last_frame(other)? {
                 break;
@@ -83,9 +94,14 @@ impl Mending<'_> {
         if records(&self.map, start).is_some() {
             return Ok(false);
         }
-        let own = frame_header(&self.patched, start, tag)?;
-        let theirs = frame_header(other.file.as_ref(), start, tag)?;
-        let Some(header) = own.filter(|_| own == theirs) else { return Ok(false) };
+        let Some(header) = frame_header(other.file.as_ref(), start, tag)? else { return Ok(false) };
+        let is_same = match frame_header(&self.patched, start, tag)? {
+            Some(own) => own == header,
+            None => self.may_be_referred && was_header(&self.patched, start, &header)?,
+        };
+        if !is_same {
+            return Ok(false);
+        }
         let bytes = start..start.saturating_add(u64::from(header.frame_len));
         let (patched, map) = self.with(&bytes, Source::Copy(Arc::clone(&other.file)))?;
         if map.end <= self.map.end {
@@ -118,8 +134,13 @@ impl Mending<'_> {
             Some(other) => self.goes_on(other, &bytes)?,
             None => None,
         };
+        let is_unjudged = self.may_be_referred && may_have_whole_frame(&self.patched, &self.map, &laid)?;
         let (why, offsets) = match (behind, goes_on) {
-            (Some(behind), _) => (Why::FramesBehind { behind: behind.clone() }, Some(behind)),
+            (Some(behind), _) => {
+                let lost = Some(self.map.end..behind.start).filter(|lost| lost.start < lost.end);
+                (Why::FramesBehind { behind }, lost)
+            }
+            (None, _) if is_unjudged => (Why::MayBeAcknowledged, None),
             (None, Some(end)) => (Why::CopyGoesOn { end }, None),
             (None, None) => {
                 self.actions.push(Action::CutTail { bytes, offsets: None });

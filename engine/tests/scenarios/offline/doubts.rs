@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use proptest::prelude::*;
 use tidelog_engine::offline::repair::{Action, Plan, plan, repair};
 use tidelog_engine::offline::{self, Dumped, Finding, NotJudged, Why};
+use tidelog_engine::replica::{Checkpoint, Members};
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
-use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
+use tidelog_wire::ids::{LogId, NodeId, Offset, Partition, ReplicaId, TimestampMs};
 
 use crate::offline::harm::{Harm, harm, inflict};
 use crate::offline::repair::{bases, copy_tree, frames, other, replace, stopped};
@@ -152,6 +153,58 @@ fn a_tail_that_a_raft_log_has_is_cut_and_its_offsets_are_told() {
     let cut: Vec<&Action> = done.steps.iter().map(|step| &step.action).collect();
     let records = Some(Offset(10)..Offset(14));
     assert!(matches!(cut[..], [Action::CutTail { offsets, .. }] if *offsets == records), "{cut:#?}");
+}
+
+/// A node of three and a copy of it. The entries from 3 to `until` follow the checkpoint, and may be written ahead.
+fn written_ahead(until: u64) -> SimDisk {
+    let (disk, engine, mut writer) = replica_with(1, 1..=2);
+    let members = Members::of_voters((0..3).map(|node| (ReplicaId(node + 1), NodeId(node))).collect());
+    let apply_version = Checkpoint::REFERENCES_VERSION;
+    engine.write_checkpoint(&Checkpoint { apply_version, members, ..checkpoint(2, &writer) }).unwrap();
+    append(&mut writer, 3..=until);
+    writer.sync_target().run().unwrap();
+    drop((writer, engine));
+    copy_tree(&disk);
+    disk
+}
+
+/// Regression: a repair cut a damaged last frame that the raft log referred to, and reported success. If it filled
+/// the frame, it named no offsets, so they were not marked as unproven.
+#[test]
+fn a_last_frame_that_may_be_written_ahead_is_filled_or_left_but_not_cut() {
+    // The frame is in the segment of the checkpoint, or in a later one.
+    for until in [6, 56] {
+        // The byte is in the checksum of its header, in its length, or in its batch.
+        for byte in [1, 6, 100] {
+            let disk = written_ahead(until);
+            let path = last(&disk);
+            let healthy = read_file(&disk, &path);
+            let start = frames(&disk, &path).last().unwrap().start;
+            disk.flip_bit(&path, Position(start + byte), 1).unwrap();
+            let left = assert_left_alone(&disk, data());
+            assert!(matches!(left[..], [Finding { why: Why::MayBeAcknowledged, .. }]), "{left:#?}");
+
+            let done = mend(&disk, data(), Some(other()));
+            let records = Some(Offset(2 * until - 2)..Offset(2 * until));
+            let is_named =
+                matches!(&done.steps[0].action, Action::Fill { offsets, .. } if *offsets == records);
+            assert!(is_named && done.left.is_empty(), "{until}, {byte}: {done:#?}");
+            assert!(read_file(&disk, &path) == healthy, "{until}, {byte}: {done:#?}");
+        }
+    }
+}
+
+/// Regression: the frames behind a damaged one of the copy were not used, and the report named the intact offsets.
+#[test]
+fn a_copy_with_earlier_damage_after_its_checkpoint_still_fills_a_hole() {
+    let (disk, path) = (written_ahead(6), segment_path(0));
+    let (healthy, all) = (read_file(&disk, &path), frames(&disk, &path));
+    let copy = other().join(path.strip_prefix(data()).unwrap());
+    disk.flip_bit(&copy, Position(all[3].start + 100), 1).unwrap();
+    disk.flip_bit(&path, Position(all[4].start + 100), 1).unwrap();
+    assert_eq!(assert_left_alone(&disk, data())[0].offsets, Some(Offset(8)..Offset(10)));
+    let done = mend(&disk, data(), Some(other()));
+    assert!(done.left.is_empty() && read_file(&disk, &path) == healthy, "{done:#?}");
 }
 
 /// Regression: in a copy without a data directory, a foreign first file determined the log. A

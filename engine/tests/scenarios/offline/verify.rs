@@ -274,11 +274,11 @@ fn above_the_checkpoint_nothing_is_damage() {
 }
 
 /// Regression: a flipped bit in a frame that was written ahead counted as a torn tail. Verification found the log
-/// intact, and a dump left out all later records without a word.
+/// intact, and a dump left out all later records without a word. So did a damaged length of the last frame.
 #[test]
 fn a_tail_that_may_be_written_ahead_is_torn_only_if_the_file_ends_inside_its_last_frame() {
     // The damaged frame and the byte in it. Byte 6 is in its length. Without a byte, the file ends inside the frame.
-    for (nth, byte) in [(3, Some(100)), (3, Some(6)), (5, Some(100)), (5, None)] {
+    for (nth, byte) in [(3, Some(100)), (3, Some(6)), (5, Some(100)), (5, Some(6)), (5, None)] {
         let (disk, engine, mut writer) = replica_with(1, 1..=2);
         let members = Members::of_voters((0..3).map(|node| (ReplicaId(node + 1), NodeId(node))).collect());
         let apply_version = Checkpoint::REFERENCES_VERSION;

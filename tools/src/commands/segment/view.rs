@@ -25,9 +25,10 @@ pub(crate) fn finding_json(finding: &Finding) -> Value {
 /// The same as text.
 pub(crate) fn finding_line(finding: &Finding) -> String {
     let Finding { path, bytes, offsets, why, .. } = finding;
+    let none = if why.is_undecided() { "offsets unknown" } else { "no records" };
     let lost = offsets
         .as_ref()
-        .map_or_else(|| "no records".to_owned(), |lost| format!("offsets {}..{}", lost.start, lost.end));
+        .map_or_else(|| none.to_owned(), |lost| format!("offsets {}..{}", lost.start, lost.end));
     format!("{}: bytes {}..{}, {lost}: {why}", path.display(), bytes.start, bytes.end)
 }
 
