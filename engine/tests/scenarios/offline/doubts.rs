@@ -237,7 +237,7 @@ fn segments_of_another_cluster_than_the_identity_are_left() {
     let strange = SimDisk::new(2);
     let new = tidelog_engine::directory::NewIdentity {
         cluster: tidelog_wire::ids::ClusterId(9),
-        node: tidelog_wire::ids::NodeId(0),
+        node: NodeId(0),
         incarnation: tidelog_wire::ids::Incarnation(2),
     };
     tidelog_engine::replica::Engine::format(&strange.storage(), data(), new).unwrap();
