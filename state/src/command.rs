@@ -44,12 +44,14 @@ pub const LOGS_PER_ENTRY_MAX: usize = ITEMS_MAX;
 
 /// The number of [`Command::Append`].
 const APPEND: u8 = 1;
+/// The number of [`Command::AppendInTransaction`].
+const APPEND_IN_TRANSACTION: u8 = 11;
 /// The number of [`Command::Queues`].
 const QUEUES: u8 = 13;
 /// The number of [`Command::AppendAs`].
 const APPEND_AS: u8 = 14;
 /// The numbers of the commands with a batch.
-const WITH_BATCH: [u8; 5] = [APPEND, 2, 3, 11, APPEND_AS];
+const WITH_BATCH: [u8; 5] = [APPEND, 2, 3, APPEND_IN_TRANSACTION, APPEND_AS];
 
 encode_enum! {
     /// A command that a group replicates and then applies.
@@ -321,13 +323,22 @@ fn read_command<'a>(
     Ok(Some(command))
 }
 
-/// Reads only the log of an append from its context. `None` for every other command.
+/// Reads only the log from the context of an append that can be written ahead. `None` for every other command.
 #[must_use]
 pub fn routed_log(context: &[u8]) -> Option<LogId> {
+    log_of(context, &[APPEND, APPEND_AS, APPEND_IN_TRANSACTION])
+}
+
+/// The same for an append outside of transactions. That changes no other log.
+pub(crate) fn plain_log(context: &[u8]) -> Option<LogId> {
+    log_of(context, &[APPEND, APPEND_AS])
+}
+
+fn log_of(context: &[u8], kinds: &[u8]) -> Option<LogId> {
     let mut head = FieldReader::new(context);
     head.only("version", ENTRY_VERSION).ok()?;
-    let [APPEND | APPEND_AS, 0] = head.get::<[u8; 2]>("kind").ok()? else { return None };
-    head.get("log").ok()
+    let [kind, 0] = head.get::<[u8; 2]>("kind").ok()? else { return None };
+    head.get("log").ok().filter(|_| kinds.contains(&kind))
 }
 
 /// Reads only the append time from the context of a command with a batch.

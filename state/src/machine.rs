@@ -267,13 +267,13 @@ impl Machines {
     ) -> Option<(usize, Result<(), ApplyError>)> {
         let state = self.groups.get_mut(&group).filter(|state| !state.has_stopped)?;
         let Machine::Logs(logs) = &mut state.machine else { return None };
-        let log = command::routed_log(&entries.first()?.entry.context)?;
+        let log = command::plain_log(&entries.first()?.entry.context)?;
         let (mut before, version) = (state.applied, state.apply_version);
         let appends = entries.iter().map_while(|committed| {
             let at = EntryId { index: committed.index, term: committed.term };
             let is_next = at.index.get() == before.index.get().saturating_add(1) && at.term >= before.term;
             before = at;
-            if !is_next || command::routed_log(&committed.entry.context) != Some(log) {
+            if !is_next || command::plain_log(&committed.entry.context) != Some(log) {
                 return None;
             }
             let command = command::decode(group, &committed.entry).ok()??;
@@ -402,7 +402,7 @@ impl Machines {
             let bytes = u64::try_from(entry.data.len()).unwrap_or(u64::MAX);
             entry.data.is_empty() && entry.context.is_empty()
                 || command::is_of_queues(&entry.context) && bytes <= QUICK_QUEUE_BYTES
-                || command::routed_log(&entry.context).is_some_and(|log| logs.has_space(log, bytes))
+                || command::plain_log(&entry.context).is_some_and(|log| logs.has_space(log, bytes))
         })
     }
 

@@ -4,14 +4,20 @@
 //! log. So the frame is known, as long as nothing but appends changes the log in between, and each of them is new for
 //! certain. Everything else ends what is written ahead for that log, until it is applied. No state changes here.
 //!
+//! A write in a transaction is such an append if it ends no older transaction of its producer. Otherwise it may add
+//! control batches to any log of the group.
+//!
 //! Not here: comparing the frames when their entries are applied (the engine).
+
+use std::collections::BTreeMap;
 
 use raft::eraftpb::Entry;
 use tidelog_consensus::raft_log::WrittenAhead;
 use tidelog_engine::log::SpaceAhead;
-use tidelog_engine::replica::EntryId;
+use tidelog_engine::replica::{EntryId, ProducerStamp};
 use tidelog_engine::seeded;
-use tidelog_wire::ids::{GroupId, LogId, RaftIndex, Term};
+use tidelog_engine::transactions::{LogTransactions, OPEN_TRANSACTIONS_MAX};
+use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, RaftIndex, Term};
 
 use super::appends::{Append, Candidate, Judged, Source, judge};
 use super::command::LogCommand;
@@ -20,6 +26,15 @@ use crate::command::{self, Command};
 use crate::groups::ConsumerCommand;
 use crate::machine::data::{DataMachine, OpenedLog, leader_epoch};
 use crate::machine::error::ApplyError;
+use crate::transactions::{Participant, Permit, Transaction};
+
+/// What a raft group has applied, and its next entries without a gap.
+struct Outlook<'a> {
+    group: GroupId,
+    producers: &'a GroupProducers,
+    participant: &'a Participant,
+    unapplied: &'a [Entry],
+}
 
 impl DataMachine {
     /// Writes ahead for `log`. `unapplied` are the next entries of the group, without a gap. Returns the space that
@@ -33,7 +48,11 @@ impl DataMachine {
         let Some(opened) = self.logs.get_mut(&log) else { return SpaceAhead::None };
         let space = opened.writer.space_ahead();
         let SpaceAhead::Now(_) = space else { return space };
-        let Some(new) = opened.certain(self.group, log, &self.producers, unapplied) else { return space };
+        let (group, producers) = (self.group, &self.producers);
+        let new = self.transactions.read(|state| {
+            opened.certain(log, &Outlook { group, producers, participant: &state.participant, unapplied })
+        });
+        let Some(new) = new else { return space };
         let batches: Vec<_> = new.iter().map(|next| (&next.batch, next.stamp)).collect();
         match opened.writer.write_ahead(&batches) {
             Ok(()) => written.add(self.group, &opened.writer),
@@ -59,61 +78,101 @@ impl DataMachine {
 impl OpenedLog {
     /// The batches that certainly follow the frames that this log has written ahead. `None` if these frames are of
     /// other entries.
-    fn certain(
-        &self,
-        group: GroupId,
-        log: LogId,
-        in_group: &GroupProducers,
-        unapplied: &[Entry],
-    ) -> Option<Vec<Candidate>> {
+    fn certain(&self, log: LogId, outlook: &Outlook<'_>) -> Option<Vec<Candidate>> {
         let (config, ahead) = (self.writer.config(), self.writer.ahead());
-        let mut appends = appends(group, log, unapplied);
-        let mut producers = Vec::with_capacity(ahead.len());
+        let mut appends = outlook.appends(log);
+        let (mut senders, mut kinds) = (Vec::with_capacity(ahead.len()), BTreeMap::new());
+        // The kind of a producer's last batch decides whether its next one is refused, or evicts another producer.
+        let mut keeps_kind = |producer: Option<ProducerStamp>, is_transactional| {
+            producer.is_none_or(|own| *kinds.entry(own.id).or_insert(is_transactional) == is_transactional)
+        };
         for frame in ahead {
-            let Append { at, owner, .. } = appends.next()?;
-            producers.push((owner, frame.producer));
-            if (at.index, leader_epoch(config, at)) != (frame.raft_index, Some(frame.leader_epoch)) {
+            let (Append { at, owner, .. }, permit) = appends.next()?;
+            senders.push((owner, frame.producer));
+            if (at.index, leader_epoch(config, at)) != (frame.raft_index, Some(frame.leader_epoch))
+                || !keeps_kind(frame.producer, permit.is_some())
+            {
                 return None;
             }
         }
-        let is_new = |append| match judge(append, group, log, config, Source::Producer) {
-            Ok(Judged::Valid(next))
-                if self.joins(producers.iter().copied(), &next, in_group, unapplied.len()) =>
-            {
-                producers.push(next.sender());
-                Some(next)
-            }
-            Ok(_) | Err(_) => None,
+        let is_new = |(append, permit): (Append, Option<Box<Permit>>)| {
+            let source = if permit.is_some() { Source::Transaction } else { Source::Producer };
+            let Ok(Judged::Valid(next)) = judge(append, outlook.group, log, config, source) else {
+                return None;
+            };
+            let is_certain = keeps_kind(next.producer, permit.is_some())
+                && permit
+                    .is_none_or(|permit| self.certainly_takes(log, &next, &permit, senders.len(), outlook))
+                && self.joins(senders.iter().copied(), &next, outlook.producers, outlook.unapplied.len());
+            senders.push(next.sender());
+            is_certain.then_some(next)
         };
         Some(appends.map_while(is_new).collect())
     }
+
+    /// Whether the transaction of `permit` can add `next` behind `earlier` batches, and changes nothing else.
+    fn certainly_takes(
+        &self,
+        log: LogId,
+        next: &Candidate,
+        permit: &Permit,
+        earlier: usize,
+        outlook: &Outlook<'_>,
+    ) -> bool {
+        let (Some(owner), Some(stamp)) = next.sender() else { return false };
+        let ProducerEpoch { id, epoch } = permit.transaction.producer;
+        let part = outlook.participant.part(&permit.transaction);
+        let has_log = part.is_some_and(|part| part.logs.contains_key(&log));
+        // An open transaction without a part is a copy, which apply aborts first.
+        let can_open = |known: &LogTransactions| {
+            !known.open().contains_key(&id) && known.open().len() + earlier < OPEN_TRANSACTIONS_MAX
+        };
+        (stamp.id, stamp.epoch) == (id, epoch)
+            && self.producers.view().is_transactional(owner, id)
+            && (has_log || self.writer.transactions(can_open))
+    }
 }
 
-/// The appends to `log`, up to the first other entry that may change it.
-fn appends(group: GroupId, log: LogId, entries: &[Entry]) -> impl Iterator<Item = Append> {
-    let appends = entries.iter().map_while(move |entry| {
-        let at = EntryId { index: RaftIndex(entry.index), term: Term(entry.term) };
-        match command::decode(group, entry).ok()? {
-            Some(command) if command::routed_log(&entry.context) == Some(log) => {
-                Append::of(at, command).map(Some)
+impl Outlook<'_> {
+    /// The appends to `log` and their permits, up to the first other entry that may change it.
+    fn appends(&self, log: LogId) -> impl Iterator<Item = (Append, Option<Box<Permit>>)> {
+        let mut numbers = BTreeMap::new();
+        let mut ends_none = move |permit: &Permit| {
+            let Transaction { producer, number, .. } = permit.transaction;
+            *numbers.entry(producer.id).or_insert(number) == number
+                && self.participant.certainly_admits(permit, self.unapplied.len())
+                || seeded!(WriteAheadOfAnything)
+        };
+        let appends = self.unapplied.iter().map_while(move |entry| {
+            let at = EntryId { index: RaftIndex(entry.index), term: Term(entry.term) };
+            match command::decode(self.group, entry).ok()? {
+                Some(
+                    Command::AppendInTransaction { permit, .. }
+                    | Command::Consumers { command: ConsumerCommand::Stage { permit, .. }, .. },
+                ) if !ends_none(&permit) => None,
+                Some(Command::AppendInTransaction { log: to, append_time, owner, permit, batch, .. })
+                    if to == log =>
+                {
+                    Some(Some((Append { at, append_time, owner: Some(owner), batch }, Some(permit))))
+                }
+                Some(command) if command::plain_log(&entry.context) == Some(log) => {
+                    Append::of(at, command).map(|append| Some((append, None)))
+                }
+                Some(command) if may_change(&command, log) => None,
+                Some(_) | None => Some(None),
             }
-            Some(command) if may_change(&command, log) => None,
-            Some(_) | None => Some(None),
-        }
-    });
-    appends.flatten()
+        });
+        appends.flatten()
+    }
 }
 
-/// Whether `command` may change the frames or the producers of the open `log`.
+/// Whether `command` may change the frames or the producers of the open `log`, if its permit ends no transaction.
 fn may_change(command: &Command, log: LogId) -> bool {
     if seeded!(WriteAheadOfAnything) {
         return false;
     }
     match command {
-        // The first write of a transaction ends the one before it, in every log of the group.
-        Command::AppendInTransaction { .. }
-        | Command::Consumers { command: ConsumerCommand::Stage { .. }, .. }
-        | Command::CloseLogs { .. }
+        Command::CloseLogs { .. }
         | Command::Transactions(_)
         | Command::RaiseApplyVersion { .. }
         | Command::Meta(_) => true,
@@ -124,6 +183,7 @@ fn may_change(command: &Command, log: LogId) -> bool {
         | Command::Checkpoint => false,
         Command::Append { log: changed, .. }
         | Command::AppendAs { log: changed, .. }
+        | Command::AppendInTransaction { log: changed, .. }
         | Command::Resume { log: changed, .. }
         | Command::Copy { log: changed, .. }
         | Command::Log { log: changed, .. } => *changed == log,

@@ -331,7 +331,7 @@ impl OpenedLog {
 
     /// The refusal of a plain batch whose producer has an open transaction.
     fn inside_transaction(&self, next: &Candidate) -> Option<Outcome> {
-        let producer = next.producer?;
+        let producer = next.producer.filter(|_| !next.batch.header().is_transactional())?;
         let is_open = self.writer.transactions(|known| known.open().contains_key(&producer.id));
         is_open.then(|| TransactionRefusal::InsideTransaction.into())
     }

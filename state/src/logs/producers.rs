@@ -129,6 +129,11 @@ impl Producers {
         self.owned.owners.values().any(|own| own.table_of(id).is_some())
     }
 
+    /// Whether the last batch of this producer of `owner` was transactional. Then its next one replaces no producer.
+    pub(super) fn is_transactional(&self, owner: Owner, id: ProducerId) -> bool {
+        self.owned.owners.get(&owner).is_some_and(|own| own.transactional.contains(id))
+    }
+
     /// Whether a producer that is unknown for its owner may have written here: the log has forgotten it, or its client
     /// has had other credentials.
     pub(super) fn may_have_written(&self, id: ProducerId) -> bool {

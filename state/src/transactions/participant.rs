@@ -111,6 +111,15 @@ impl Participant {
         Ok(other.cloned())
     }
 
+    /// Whether `permit` is admitted without an abort, and its part can take another log. That also holds after `pending`
+    /// writes that end no transaction.
+    pub(crate) fn certainly_admits(&self, permit: &Permit, pending: usize) -> bool {
+        let logs = self.part(&permit.transaction).map_or(0, |part| part.logs.len());
+        self.admit(permit) == Ok(None)
+            && self.parts.len() + pending < PARTS_MAX
+            && logs + pending < TRANSACTION_LOGS_MAX
+    }
+
     /// The part of a transaction that was admitted. Opens it if necessary.
     pub(super) fn open(&mut self, transaction: &Transaction) -> &mut Part {
         let new =

@@ -1,17 +1,19 @@
 //! Frames that are written before their entries are committed: which ones, and that they change no result.
 
+use proptest::prelude::*;
 use tidelog_consensus::core::WriteAhead;
 use tidelog_consensus::raft_log::{GroupWrite, WrittenAhead};
 use tidelog_engine::replica::PRODUCERS_MAX;
 use tidelog_engine::segment::file_name;
-use tidelog_wire::ids::{NodeId, Offset};
+use tidelog_wire::ids::{NodeId, Offset, ProducerId, TimestampMs};
+use tidelog_wire::records::TransactionEnd::{Aborted, Committed};
 
 use super::owners;
-use crate::command::Command;
+use crate::command::{Command, Owner};
 use crate::logs::command::LogCommand;
 use crate::machine::table_sizes::TableSizes;
-use crate::machine::tests::world::{DATA_GROUP, World, append, log, open, plain};
-use crate::test_transactions::{self, permit};
+use crate::machine::tests::world::{DATA_GROUP, World, append, batch_bytes, log, open, plain};
+use crate::test_transactions::{self, finish, permit};
 use crate::versions::APPLY_VERSION;
 
 const VOTERS: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
@@ -47,12 +49,19 @@ fn write_ahead(world: &mut World, commands: &[Command]) -> Vec<usize> {
 /// Writes ahead for two appends with `between` between them, and expects references at these places. Then apply
 /// must give the same outcomes and files as on a replica that wrote nothing ahead.
 fn expect_references(what: &str, between: Command, expected: &[usize]) {
+    expect_after(what, &[], &[append(1, 7, 0, 1, 1), between, plain(1, 1, 9)], expected);
+}
+
+/// The same for any `commands` that follow the `applied` ones.
+fn expect_after(what: &str, applied: &[Command], commands: &[Command], expected: &[usize]) {
     let [mut world, mut other] = twins();
-    let commands = [append(1, 7, 0, 1, 1), between, plain(1, 1, 9)];
-    assert_eq!(write_ahead(&mut world, &commands), expected, "{what}");
+    for command in applied {
+        assert_eq!(world.apply(command.clone()), other.apply(command.clone()));
+    }
+    assert_eq!(write_ahead(&mut world, commands), expected, "{what}");
     assert_ne!(world.state_bytes().1, other.state_bytes().1, "{what}: the file has the frames");
     assert_eq!(world.state_bytes().0, other.state_bytes().0, "{what}: no checkpoint has them");
-    assert_eq!(world.reader(1).end(), Offset(1), "{what}: no reader sees them");
+    assert_eq!(world.reader(1).end(), other.reader(1).end(), "{what}: no reader sees them");
 
     let apply = |world: &mut World| {
         let task = world.task_of(DATA_GROUP, commands.to_vec());
@@ -75,8 +84,8 @@ fn anything_but_a_certainly_new_batch_ends_what_is_written_ahead() {
         ("a duplicate of a batch that is written ahead", append(1, 7, 0, 1, 1)),
         ("a sequence that is out of order", append(1, 7, 0, 5, 1)),
         ("a trim", of_log(1, LogCommand::SetLogStart { start: Offset(2) })),
-        ("a batch of a transaction", test_transactions::append(log(1), &permit(8, 10), 0)),
-        ("a transaction in another log", test_transactions::append(log(2), &permit(8, 10), 0)),
+        ("the first batch of a transactional producer", test_transactions::append(log(1), &permit(8, 10), 0)),
+        ("the end of a transaction", finish(&permit(8, 10), Committed)),
         ("a batch that needs the next segment", plain(1, 95, 9)),
         ("the end of the segment", of_log(1, LogCommand::EndSegment { base: Offset(0) })),
     ] {
@@ -89,6 +98,7 @@ fn cursors_and_other_logs_do_not_end_what_is_written_ahead() {
     for (what, between) in [
         ("a cursor", of_log(1, LogCommand::SetCursor { name: "audit".to_owned(), offset: Offset(1) })),
         ("a batch of another log", plain(2, 1, 9)),
+        ("a transaction in another log", test_transactions::append(log(2), &permit(8, 10), 0)),
         ("a trim of another log", of_log(2, LogCommand::SetLogStart { start: Offset(0) })),
     ] {
         expect_references(what, between, &[0, 2]);
@@ -209,4 +219,75 @@ fn a_full_producer_table_ends_what_is_written_ahead_only_after_a_new_producer() 
     assert_eq!(write_ahead(&mut world, &commands), [0, 1, 2]);
     let task = world.task_of(DATA_GROUP, commands);
     assert!(world.try_task(task).stopped.is_none());
+}
+
+/// A batch outside of transactions, from the owner of the transactional producers.
+fn outside_transaction(producer: i64, sequence: i32) -> Command {
+    let (owner, batch) = (Owner::NODES, batch_bytes(producer, 0, sequence, 1));
+    Command::AppendAs { log: log(1), append_time: TimestampMs(5), owner, resumes: None, batch }
+}
+
+/// Large batches in transactions were written twice, and reached half the rate of others.
+#[test]
+fn a_transaction_is_written_ahead_until_it_may_end_another_one_or_be_refused() {
+    let write = |generation, number, sequence| {
+        test_transactions::append(log(generation), &permit(8, number), sequence)
+    };
+    let (open, finished) = ([write(1, 10, 0)], [write(1, 10, 0), finish(&permit(8, 10), Committed)]);
+    for (what, applied, unapplied, expected) in [
+        ("an open transaction", &open[..], [write(1, 10, 1), write(1, 10, 2)], &[0, 1, 2][..]),
+        ("the next transaction", &finished, [write(1, 11, 1), write(1, 11, 2)], &[0, 1, 2]),
+        ("a newer one aborts it from another log", &finished, [write(1, 11, 1), write(2, 12, 0)], &[0]),
+        ("it aborts an applied one", &open, [plain(1, 1, 9), write(2, 11, 0)], &[0]),
+        ("it is finished", &finished, [plain(1, 1, 9), write(1, 10, 1)], &[0]),
+        ("a duplicate", &open, [write(1, 10, 1), write(1, 10, 1)], &[0]),
+        ("a plain batch inside it", &finished, [write(1, 11, 1), outside_transaction(8, 2)], &[0]),
+        ("it follows a plain batch", &finished, [outside_transaction(8, 1), write(1, 11, 2)], &[0]),
+    ] {
+        expect_after(what, applied, &[&unapplied[..], &[plain(1, 1, 9)]].concat(), expected);
+    }
+}
+
+/// The command of `kind` for a producer that is in the transaction `number`. It continues what `world` has applied.
+fn next_command(world: &World, kind: u8, producer: i64, number: &mut u64) -> Command {
+    let sequence = |generation| {
+        let known = world.machines.readers().producers(log(generation)).unwrap();
+        let last = known.last_batches().find(|(id, ..)| *id == ProducerId(producer));
+        // A producer that the log has forgotten does not begin again.
+        last.map_or(i32::from(*number % 4 == 3), |(.., last)| last.last_sequence + 1)
+    };
+    *number += u64::from(kind < 3);
+    match kind {
+        0 => finish(&permit(producer, *number - 1), Committed),
+        1 => finish(&permit(producer, *number - 1), Aborted),
+        2 | 3 => test_transactions::append(log(2), &permit(producer, *number), sequence(2)),
+        4 => test_transactions::append(log(1), &permit(producer, *number - 1), sequence(1)),
+        5 | 6 => outside_transaction(producer, sequence(1)),
+        _ => test_transactions::append(log(1), &permit(producer, *number), sequence(1)),
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+
+    /// Three producers share a table for two.
+    #[test]
+    fn writing_ahead_changes_no_result_of_transactions(
+        rounds in prop::collection::vec(prop::collection::vec((0..12_u8, 0..3_u8), 1..5), 30),
+    ) {
+        let _sizes = TableSizes { producers_kept: 2, finished_kept: 2, ..TableSizes::REAL }.simulate();
+        let ([mut world, mut other], mut numbers) = (twins(), [10; 3]);
+        for round in rounds {
+            let mut commands = Vec::new();
+            for (kind, producer) in round {
+                let number = &mut numbers[usize::from(producer)];
+                commands.push(next_command(&other, kind, 20 + i64::from(producer), number));
+                other.apply(commands.last().unwrap().clone());
+            }
+            (1..=commands.len()).for_each(|count| drop(write_ahead(&mut world, &commands[..count])));
+            let stopped = world.try_task(world.task_of(DATA_GROUP, commands)).stopped;
+            prop_assert!(stopped.is_none(), "{stopped:?}");
+            prop_assert!(world.state_bytes() == other.state_bytes());
+        }
+    }
 }
