@@ -250,13 +250,13 @@ fn a_transaction_is_written_ahead_until_it_may_end_another_one_or_be_refused() {
 
 /// The command of `kind` for a producer that is in the transaction `number`. It continues what `world` has applied.
 fn next_command(world: &World, kind: u8, producer: i64, number: &mut u64) -> Command {
+    *number += u64::from(kind < 3);
     let sequence = |generation| {
         let known = world.machines.readers().producers(log(generation)).unwrap();
         let last = known.last_batches().find(|(id, ..)| *id == ProducerId(producer));
         // A producer that the log has forgotten does not begin again.
         last.map_or(i32::from(*number % 4 == 3), |(.., last)| last.last_sequence + 1)
     };
-    *number += u64::from(kind < 3);
     match kind {
         0 => finish(&permit(producer, *number - 1), Committed),
         1 => finish(&permit(producer, *number - 1), Aborted),
