@@ -188,14 +188,22 @@ fn intact_references(
     covered: RaftIndex,
 ) -> Result<Vec<RaftIndex>, RaftLogError> {
     let (mut found, damaged) = (Vec::new(), log.damaged.as_ref().map_or(0, |(index, _)| index.get()));
-    for index in (next(covered).get()..damaged).map(RaftIndex) {
+    let mut index = next(covered);
+    while index.get() < damaged {
         let whole = raft_log.entries(group, index, next(index), 0);
         match whole.and_then(|_| raft_log.stored_entries(group, index, next(index), 0)) {
             Ok(stored) => found.extend(stored.iter().any(is_reference).then_some(index)),
             Err(RaftLogError::Damaged { .. }) => {}
-            Err(RaftLogError::Compacted { .. } | RaftLogError::Missing { .. }) => break,
+            // A log that has lost its oldest files begins after the checkpoint.
+            Err(RaftLogError::Compacted { first, .. }) if first > index => {
+                index = first;
+                continue;
+            }
+            // The log has no later entry.
+            Err(RaftLogError::Missing { .. }) => break,
             Err(error) => return Err(error),
         }
+        index = next(index);
     }
     found.extend(log.references.iter().copied().filter(|index| *index > covered));
     Ok(found)
@@ -379,6 +387,23 @@ mod tests {
     use tidelog_wire::ids::{Generation, Partition};
 
     use super::*;
+    use crate::raft_log::tests::{append, entry, new_disk, open_sim};
+
+    /// Regression: a raft log had lost the entries after the checkpoint, and a later one was damaged. The references
+    /// between them were neither stored nor pinned.
+    #[test]
+    fn references_between_lost_entries_and_a_damaged_one_are_found() {
+        let disk = new_disk();
+        let raft_log = open_sim(&disk);
+        let referring = |index| Entry { context: Bytes::from_static(&CONTEXT), ..entry(index, 1, b"place") };
+        raft_log.write(&[append(1, (5..=8).map(referring).collect())], true).unwrap();
+        let damaged = Some((RaftIndex(7), String::new()));
+        let log = GroupLog { damaged, references: vec![RaftIndex(8)], ..GroupLog::default() };
+
+        let found = intact_references(&raft_log, GroupId(1), &log, RaftIndex(2)).unwrap();
+
+        assert_eq!(found, [5, 6, 8].map(RaftIndex));
+    }
 
     /// Stored raft logs have these bytes, so they never change.
     #[test]
