@@ -55,7 +55,8 @@ impl Mending<'_> {
         let context = self.laid_open();
         let mut open = Mending {
             context: &context,
-            goal: self.goal,
+            // A checkpoint before the tail proves nothing about it. Any history continues its chain.
+            goal: self.goal.filter(|(end, _)| *end > self.map.end),
             may_be_referred: self.may_be_referred,
             map: map(&self.patched, &context)?,
             patched: self.patched.clone(),

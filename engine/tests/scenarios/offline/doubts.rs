@@ -194,6 +194,29 @@ fn a_last_frame_that_may_be_written_ahead_is_filled_or_left_but_not_cut() {
     }
 }
 
+/// Regression: the checkpoint counted as the proof for a later frame. So a repair replaced the last frame by that of
+/// another leader.
+#[test]
+fn a_last_frame_is_not_filled_from_a_copy_with_another_entry_there() {
+    let (disk, path) = (written_ahead(6), segment_path(0));
+    let (replaced, engine, mut writer) = replica_with(1, 1..=2);
+    append(&mut writer, 3..=5);
+    append(&mut writer, 7..=7);
+    writer.sync_target().run().unwrap();
+    drop((writer, engine));
+    let (ours, theirs) = (read_file(&disk, &path), read_file(&replaced, &path));
+    let start = frames(&disk, &path)[5].start;
+    let shared = bytes_of(&(0..start));
+    assert!(ours[shared.clone()] == theirs[shared] && ours != theirs);
+    replace(&disk, &other().join(path.strip_prefix(data()).unwrap()), &theirs);
+    disk.flip_bit(&path, Position(start + 100), 1).unwrap();
+
+    let done = mend(&disk, data(), Some(other()));
+
+    assert!(done.steps.is_empty(), "{done:#?}");
+    assert!(matches!(done.left[..], [Finding { why: Why::MayBeAcknowledged, .. }]), "{done:#?}");
+}
+
 /// Regression: the frames behind a damaged one of the copy were not used, and the report named the intact offsets.
 #[test]
 fn a_copy_with_earlier_damage_after_its_checkpoint_still_fills_a_hole() {
