@@ -30,8 +30,9 @@ use crate::classifier::map::map;
 use crate::classifier::{Context, Detail, DurableMark};
 use crate::segment;
 use crate::segment::frame::FrameFault;
+use crate::segment::header::FIRST_FRAME;
 use crate::storage::salvage::Salvage;
-use crate::storage::{File, OpenMode, Position, Storage};
+use crate::storage::{File, OpenMode, Position, Storage, is_zeros};
 
 /// The part of a log that could not be judged without a checkpoint or the raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -462,7 +463,11 @@ pub(super) fn may_have_whole_frame(
     if *why == Why::Frame(FrameFault::Short) {
         return has_damaged_header(file, start, whole.tag);
     }
-    Ok(!why.is_header() && !why.is_seal())
+    if why.is_header() {
+        // The same damage may hide the first frames.
+        return Ok(!is_zeros(file, FIRST_FRAME, map.len)?);
+    }
+    Ok(!why.is_seal())
 }
 
 /// Labels a file around its unreadable bytes.

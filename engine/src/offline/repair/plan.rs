@@ -153,15 +153,18 @@ impl Log<'_> {
         Plan { steps: pass.steps, left: pass.left }
     }
 
-    /// Reports a tail that is not judged, if the pass says nothing about its file.
+    /// Reports the tails of a log that is not judged, if the pass says nothing about their files.
     fn leave_unjudged(&self, pass: &mut Pass) {
-        let Some(Unjudged { path, what: NotJudged::Ahead { .. }, .. }) = &self.verdict.not_judged else {
+        if !matches!(self.verdict.not_judged, Some(Unjudged { what: NotJudged::Ahead { .. }, .. })) {
             return;
-        };
-        let name = self.own_name(path);
-        if pass.steps.iter().all(|step| step.path != name) && pass.left.iter().all(|left| left.path != name) {
-            let torn = self.verdict.torn.iter().filter(|torn| torn.path == *path);
-            pass.left.extend(torn.map(|torn| Finding { why: Why::MayBeAcknowledged, ..torn.clone() }));
+        }
+        for torn in &self.verdict.torn {
+            let name = self.own_name(&torn.path);
+            if pass.steps.iter().all(|step| step.path != name)
+                && pass.left.iter().all(|left| left.path != name)
+            {
+                pass.left.push(Finding { why: Why::MayBeAcknowledged, ..torn.clone() });
+            }
         }
     }
 

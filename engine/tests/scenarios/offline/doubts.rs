@@ -217,6 +217,25 @@ fn a_last_frame_is_not_filled_from_a_copy_with_another_entry_there() {
     assert!(matches!(done.left[..], [Finding { why: Why::MayBeAcknowledged, .. }]), "{done:#?}");
 }
 
+/// Regression: zeros over the header of a segment and those of all its frames passed for a torn tail. And a repair
+/// that filled an earlier segment said nothing about this one.
+#[test]
+fn a_segment_whose_beginning_is_zeroed_may_have_been_acknowledged() {
+    let (disk, first) = (written_ahead(56), segment_path(0));
+    let path = last(&disk);
+    let second = frames(&disk, &path)[1].clone();
+    let mut bytes = read_file(&disk, &path);
+    bytes.truncate(bytes_of(&second).end);
+    bytes[bytes_of(&(0..second.start + 60))].fill(0);
+    replace(&disk, &path, &bytes);
+    let left = assert_left_alone(&disk, data());
+    assert!(matches!(left[..], [Finding { why: Why::MayBeAcknowledged, .. }]), "{left:#?}");
+
+    disk.flip_bit(&first, Position(frames(&disk, &first)[3].start + 100), 1).unwrap();
+    let done = mend(&disk, data(), Some(other()));
+    assert!(!done.steps.is_empty() && done.left == left, "{done:#?}");
+}
+
 /// Regression: the frames behind a damaged one of the copy were not used, and the report named the intact offsets.
 #[test]
 fn a_copy_with_earlier_damage_after_its_checkpoint_still_fills_a_hole() {
