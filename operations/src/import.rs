@@ -13,6 +13,9 @@
 //!
 //! A node that was killed may have frames whose entries were never committed, and only its raft log could tell. The
 //! import refuses such a source until the caller has [chosen](Unproven). Omitted records count as lost ones.
+//!
+//! Its raft log may also have acknowledged batches that no segment has. The import cannot copy these, because only
+//! apply gives them offsets. They count as damage.
 
 mod reading;
 mod source;
@@ -36,7 +39,7 @@ use source::Begin;
 pub use source::Source;
 pub use transactions::{Aborted, Fate};
 
-/// An import reads checkpoints, and no raft log. It cannot tell whether they are current.
+/// An import reads settings from checkpoints. It cannot tell whether they are current.
 const WITHOUT_SETTINGS: &str = "the source has no settings of this channel, so none are copied, and no share group. If it is a \
      node that was killed, they may be only in its raft log: queues would then deliver delayed records at once";
 const WITH_LETTERS: &str = "unless the source was stopped cleanly, a queue and its dead-letter channel may be of different \
@@ -72,8 +75,8 @@ pub struct ImportedChannel {
     pub skipped: Vec<Skipped>,
     /// Records of aborted and unfinished transactions, which were omitted.
     pub aborted: u64,
-    /// What the copy may lack, besides records.
-    pub warnings: Vec<&'static str>,
+    /// What else the copy may lack.
+    pub warnings: Vec<String>,
 }
 
 /// An imported partition.
@@ -157,7 +160,7 @@ pub async fn run(
     let is_unknown = catalogue.is_none_or(|known| known.channel_of(generation).is_none());
     let warnings =
         [is_unknown.then_some(WITHOUT_SETTINGS), positions.queues.has_letters.then_some(WITH_LETTERS)];
-    let warnings = warnings.into_iter().flatten().collect();
+    let warnings = warnings.into_iter().flatten().map(str::to_owned).chain(source.unread).collect();
     Ok(ImportedChannel { channel, partitions, positions, skipped, aborted, warnings })
 }
 

@@ -33,6 +33,7 @@ use crate::error::{CliError, Result};
 use crate::local::Layout;
 use crate::output::Output;
 use configuration::Start;
+pub(crate) use directory::last_batches;
 use node::{Depth, Examined};
 use report::Report;
 

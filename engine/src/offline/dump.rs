@@ -7,7 +7,7 @@ use std::ops::{ControlFlow, Range};
 use std::path::Path;
 
 use bytes::Bytes;
-use tidelog_wire::ids::{Chain, Offset, TimestampMs};
+use tidelog_wire::ids::{Chain, Offset, RaftIndex, TimestampMs};
 use tidelog_wire::lengths::{narrow, wide};
 
 use super::error::{OfflineError, failed};
@@ -24,8 +24,15 @@ use crate::storage::{OpenMode, Position, Storage};
 #[derive(Debug)]
 #[expect(missing_docs, reason = "the comments of the items explain the fields")]
 pub enum Dumped<'a> {
-    /// A valid batch as stored, the position of its frame, the time of its append, and the chain behind it.
-    Batch { path: &'a Path, position: Position, appended: TimestampMs, bytes: Bytes, chain: Chain },
+    /// A valid batch as stored, the position of its frame, its entry, the time of its append, and the chain behind it.
+    Batch {
+        path: &'a Path,
+        position: Position,
+        raft_index: RaftIndex,
+        appended: TimestampMs,
+        bytes: Bytes,
+        chain: Chain,
+    },
     /// Offsets whose records compaction has removed, and the chain behind them.
     Removed { offsets: Range<Offset>, chain: Chain },
     /// A damaged range, which is skipped.
@@ -123,7 +130,8 @@ impl Dumping<'_> {
                 file.read_at(Position(at), &mut bytes).map_err(failed(path, "read"))?;
                 let (position, appended) = (walked.position, walked.header.append_time);
                 let (bytes, chain) = (Bytes::from(bytes), walked.header.chain);
-                let found = Dumped::Batch { path, position, appended, bytes, chain };
+                let raft_index = walked.header.raft_index;
+                let found = Dumped::Batch { path, position, raft_index, appended, bytes, chain };
                 if (self.out)(found).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }

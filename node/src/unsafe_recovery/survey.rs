@@ -1,5 +1,7 @@
 //! Finds the replicas of a stopped node that have lost votes or entries, by the rules of a start.
 //!
+//! It also finds the batches that no checkpoint covers ([`last_batches`]), because the segments may lack them.
+//!
 //! Opening a raft log writes to it. So the caller passes a copy of the [`SURVEYED`] parts of a data
 //! directory. The survey applies no entry. It reads the batches of references from the original segments.
 //!
@@ -9,13 +11,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use tidelog_consensus::raft_log::RaftLogError;
+use tidelog_consensus::raft_log::{RaftLog as _, RaftLogError};
 use tidelog_consensus::votes::Votes;
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::{CheckpointError, Engine};
 use tidelog_engine::storage::Storage;
-use tidelog_state::machine::Catalogue;
-use tidelog_wire::ids::{Generation, GroupId, TimestampMs};
+use tidelog_state::command;
+use tidelog_state::machine::{ApplyError, Catalogue};
+use tidelog_wire::ids::{Generation, GroupId, LogId, RaftIndex, TimestampMs};
 
 use super::rebuild::only_voter;
 use super::{RecoverError, intact, open_raft_log_with};
@@ -97,4 +100,32 @@ pub fn survey(
     let channels = catalogue.iter().flat_map(Catalogue::channels);
     let channels = channels.map(|channel| (channel.generation, channel.name.clone())).collect();
     Ok(Survey { replicas, damage, channels })
+}
+
+/// The last entry with a batch for each log, if it follows the checkpoint of its group. It may be uncommitted. The
+/// arguments are those of [`survey`].
+///
+/// # Errors
+/// [`RecoverError`] if the copy cannot be opened or read. That includes a damaged or lost entry after a checkpoint.
+pub fn last_batches(
+    storage: &Arc<dyn Storage>,
+    copy: &Path,
+    original: &Path,
+    now: TimestampMs,
+) -> Result<BTreeMap<LogId, RaftIndex>, RecoverError> {
+    let engine = Engine::open(Arc::clone(storage), copy, Options { reserve_bytes: 0, ..Options::new(now) })?;
+    let raft_log = open_raft_log_with(storage, &engine, original)?;
+    let mut found = BTreeMap::new();
+    for group in raft_log.groups().into_iter().filter(|group| *group != GroupId::META) {
+        let covered = engine.load_checkpoint(group)?.map_or(0, |loaded| loaded.newest.applied.index.get());
+        let log = raft_log.load(group)?;
+        let last = log.span.map(|span| span.last).or(log.damaged.map(|(index, _)| index));
+        for index in (covered.saturating_add(1)..=last.map_or(0, |last| last.get())).map(RaftIndex) {
+            for entry in raft_log.entries(group, index, RaftIndex(index.get().saturating_add(1)), 0)? {
+                let decoded = command::decode(group, &entry).map_err(ApplyError::Entry)?;
+                found.extend(decoded.as_ref().and_then(command::Command::batch).map(|(log, _)| (log, index)));
+            }
+        }
+    }
+    Ok(found)
 }

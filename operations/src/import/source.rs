@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tidelog_engine::directory::lock;
@@ -14,7 +14,7 @@ use tidelog_state::checkpoint::Positions;
 use tidelog_state::command::LOGS_PER_ENTRY_MAX;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
-use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, Partition};
+use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, Partition, RaftIndex};
 use tidelog_wire::lengths::narrow;
 
 use super::reading::Skipped;
@@ -30,6 +30,10 @@ pub struct Source {
     states: BTreeMap<LogId, LogState>,
     pub(super) catalogue: Option<Catalogue>,
     pub(super) positions: Vec<Positions>,
+    /// The last entry with a batch for each log, and the directory whose raft log has it after its checkpoint.
+    last_batches: Vec<(LogId, RaftIndex, PathBuf)>,
+    /// A warning for each raft log that cannot be read.
+    pub(super) unread: Vec<String>,
     _held: Vec<Box<dyn DirectoryLock>>,
 }
 
@@ -75,17 +79,36 @@ impl Stretch {
 }
 
 impl Source {
-    /// Locks the directories with these absolute paths, and reads their checkpoints.
+    /// Locks the directories with these absolute paths, and reads their checkpoints. For the directory of a node,
+    /// `read_raft_log` returns [`last_batches`](tidelog_node::unsafe_recovery::survey::last_batches), or why it cannot.
     ///
     /// # Errors
     /// A process uses one, or it is no data directory.
-    pub fn open(storage: Arc<dyn Storage>, dirs: Vec<PathBuf>) -> Result<Self> {
+    pub fn open(
+        storage: Arc<dyn Storage>,
+        dirs: Vec<PathBuf>,
+        read_raft_log: impl Fn(&Path) -> Result<BTreeMap<LogId, RaftIndex>, String>,
+    ) -> Result<Self> {
+        let (mut last_batches, mut unread) = (Vec::new(), Vec::new());
         let (mut held, mut logs) = (Vec::new(), Vec::<LogFiles>::new());
         let mut newest: BTreeMap<GroupId, Checkpoint> = BTreeMap::new();
         for dir in &dirs {
             let refused = |why: String| OperationError::BadSource { path: dir.clone(), why };
             held.push(lock::take(storage.as_ref(), dir).map_err(|error| refused(error.to_string()))?);
             let found = offline::find(storage.as_ref(), dir)?;
+            let is_node = found.logs.iter().any(|files| files.consensus)
+                || found.checkpoints.iter().any(|checkpoint| !checkpoint.state.is_empty());
+            match is_node.then(|| read_raft_log(dir)) {
+                Some(Ok(last)) => {
+                    last_batches.extend(last.into_iter().map(|(log, index)| (log, index, dir.clone())));
+                }
+                Some(Err(why)) => unread.push(format!(
+                    "unless the node of {} was stopped cleanly, the copy may lack its newest acknowledged records: start \
+                     it and stop it cleanly, or name the directories of other nodes too. Its raft log cannot be read: {why}",
+                    dir.display()
+                )),
+                None => {}
+            }
             // Logs that only a checkpoint has are listed without files. The file of a new log is empty until its first
             // record.
             let has_records = |files: &LogFiles| files.segments.iter().any(|segment| segment.len > 0);
@@ -104,6 +127,8 @@ impl Source {
             states: BTreeMap::new(),
             catalogue: None,
             positions: Vec::new(),
+            last_batches,
+            unread,
             _held: held,
         };
         for (group, checkpoint) in newest {
@@ -177,9 +202,37 @@ impl Source {
             let log = LogId { generation, partition };
             let (begin, missing) = self.begin(log, choices)?;
             skipped.extend(missing);
+            skipped.extend(self.only_in_raft_log(log, choices.skip_damaged)?);
             begins.push(begin);
         }
         Ok(begins)
+    }
+
+    /// The end of a log that is missing, if a raft log has a later batch than the segments of all copies.
+    fn only_in_raft_log(&self, log: LogId, may_skip: bool) -> Result<Option<Skipped>> {
+        let of_log = self.last_batches.iter().filter(|(of, ..)| *of == log);
+        let Some((_, last, dir)) = of_log.max_by_key(|(_, index, _)| *index) else { return Ok(None) };
+        let mut reached = RaftIndex::ZERO;
+        for files in self.copies(log) {
+            let from = checkpoint_end(files).map_or(0, |(end, _)| end.get().saturating_sub(1));
+            let mut take = |dumped: Dumped<'_>| {
+                if let Dumped::Batch { raft_index, .. } = dumped {
+                    reached = reached.max(raft_index);
+                }
+                ControlFlow::Continue(())
+            };
+            let wanted = Offset(from)..Offset(u64::MAX);
+            offline::dump(self.storage.as_ref(), files, &wanted, &mut |_| {}, &mut take)?;
+        }
+        if reached >= *last {
+            return Ok(None);
+        }
+        let why = format!(
+            "only the raft log of {} has the batch of entry {last}, which may have been acknowledged: start the node, \
+             let it catch up and stop it cleanly, or name the directories of other nodes too",
+            dir.display()
+        );
+        self.missing(log, None, &why, may_skip).map(Some)
     }
 
     /// Refuses if one of these logs has a record whose commit its files cannot prove.

@@ -29,7 +29,7 @@ use crate::error::{CliError, Result};
 use crate::output::{Answer, Failure, Output, row, table};
 use crate::progress::{self, Bar};
 use crate::values::{channel_name, delimiter};
-use crate::{files, online};
+use crate::{doctor, files, online};
 
 /// The flags of `tidelog import`.
 #[derive(Debug, Args)]
@@ -44,7 +44,7 @@ pub(crate) struct Import {
     /// Which channel of the directories to import. Default: the one with this name, or the only one.
     #[arg(long, value_name = "G", requires = "data_dirs")]
     generation: Option<u64>,
-    /// Skips damaged ranges and missing partitions, and lists them. Without this flag, they stop the import.
+    /// Skips damaged ranges and missing records, and lists them. Without this flag, they stop the import.
     /// First check whether a copy can repair them (`tidelog segment repair`).
     #[arg(long, requires = "data_dirs")]
     skip_damaged: bool,
@@ -85,7 +85,8 @@ pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Res
         return Ok(());
     }
     let dirs = data_dirs.iter().map(|dir| files::absolute(dir)).collect::<Result<_>>()?;
-    let (source, generation) = (Source::open(Arc::new(OsStorage), dirs)?, generation.map(Generation));
+    let source = Source::open(Arc::new(OsStorage), dirs, doctor::last_batches)?;
+    let generation = generation.map(Generation);
     let unproven = unproven.map(|choice| match choice {
         UnprovenChoice::Take => Unproven::Take,
         UnprovenChoice::Omit => Unproven::Omit,
@@ -139,7 +140,7 @@ impl Answer for Imported {
             0 => String::new(),
             records => format!("\nomitted: {records} records of aborted or unfinished transactions"),
         };
-        let warnings: String = warnings.iter().flat_map(|text| ["\nwarning: ", text]).collect();
+        let warnings: String = warnings.iter().flat_map(|text| ["\nwarning: ", text.as_str()]).collect();
         format!(
             "{}\nimported into channel {channel}, and verified by chain on all replicas; also {cursors} cursors, \
              {consumer_groups} consumer groups and {} share groups{failed}{skipped}{aborted}{warnings}",

@@ -5,6 +5,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "copies files into a temporary folder of this command")]
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -17,7 +18,7 @@ use tidelog_engine::offline::{self, Finding, NotJudged, Target, Unjudged, Verifi
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_node::unsafe_recovery::survey::{self, SURVEYED, Survey};
-use tidelog_wire::ids::{GroupId, LogId};
+use tidelog_wire::ids::{GroupId, LogId, RaftIndex};
 use tidelog_wire::protocol::Level;
 
 use super::configuration::{Settings, Start, restart};
@@ -120,17 +121,41 @@ pub(super) fn recovery_alone(dir: &Path, start: &Start, first: &str) -> tidelog_
 
 fn survey_copy(dir: &Path, volume: &Path) -> Result<Survey, String> {
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+    with_raft_log(dir, volume, |copy, original| {
+        let found =
+            survey::survey(&storage, copy, dir, now()).map_err(|error| original(&error.to_string()))?;
+        Ok(Survey { damage: found.damage.iter().map(|text| original(text)).collect(), ..found })
+    })
+}
+
+/// Returns [`survey::last_batches`] of the stopped node in `dir`, or why they are unknown.
+pub(crate) fn last_batches(dir: &Path) -> Result<BTreeMap<LogId, RaftIndex>, String> {
+    let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+    let volume = raft_volume::find(&OsStorage, dir).map_err(|error| error.to_string())?;
+    let volume = volume.as_deref().unwrap_or(dir);
+    let raft_log = volume.join(raft_volume::LOG);
+    if listing(&raft_log).iter().all(|(_, facts)| facts.is_dir()) {
+        return Err(format!("{} has no files", raft_log.display()));
+    }
+    with_raft_log(dir, volume, |copy, original| {
+        survey::last_batches(&storage, copy, dir, now()).map_err(|error| original(&error.to_string()))
+    })
+}
+
+/// Calls `work` with a copy of the parts that a survey reads. Its second argument makes a text name the original files.
+fn with_raft_log<T>(
+    dir: &Path,
+    volume: &Path,
+    work: impl FnOnce(&Path, &dyn Fn(&str) -> String) -> Result<T, String>,
+) -> Result<T, String> {
     let parts = SURVEYED.map(|name| (if name == raft_volume::LOG { volume } else { dir }, name));
     with_copy(&parts, |copy| {
-        // Errors name the original files.
         let original = |text: &str| {
             let [from, to] = [copy, volume].map(|holder| holder.join(raft_volume::LOG));
             let text = text.replace(&*from.to_string_lossy(), &to.to_string_lossy());
             text.replace(&*copy.to_string_lossy(), &dir.to_string_lossy())
         };
-        let found =
-            survey::survey(&storage, copy, dir, now()).map_err(|error| original(&error.to_string()))?;
-        Ok(Survey { damage: found.damage.iter().map(|text| original(text)).collect(), ..found })
+        work(copy, &original)
     })
 }
 

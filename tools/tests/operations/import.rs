@@ -206,6 +206,41 @@ fn records_after_the_checkpoint_of_a_killed_node_are_imported_only_after_a_choic
     assert_eq!(new.consume_from(0), b"record one\nrecord two\nrecord three\nrecord four\n");
 }
 
+/// Regression: after a power cut, only the raft log had the last record. The import left it out without a word.
+#[test]
+fn an_import_refuses_a_node_whose_raft_log_has_more_than_its_segments() {
+    let (old, new) = (Cluster::of(1), Cluster::of(1));
+    old.create("flights", &[]);
+    old.send_with(&["flights"], b"one\n");
+    old.down();
+    let data = old.dir().join("node-0/data");
+    let path = segment(&data.join("logs"));
+    let synced = std::fs::read(&path).unwrap();
+    old.configure("[checkpoint]\nseconds = 3600\n");
+    old.up();
+    old.send_with(&["flights"], b"two\n");
+    old.kill(0);
+    std::fs::write(&path, synced).unwrap();
+    let import = ["import", "flights", "--data-dir", data.to_str().unwrap()];
+
+    let refused = new.refused(1, &import);
+    assert!(refused.contains("only the raft log") && refused.contains("stop it cleanly"), "{refused}");
+    let partial = new.json(&[&import[..], &["--skip-damaged"]].concat());
+    assert!(partial["skipped"].to_string().contains("only the raft log"), "{partial}");
+
+    old.down();
+    old.up();
+    assert_eq!(old.consume(&["flights", "--until-end"]), b"one\ntwo\n");
+    old.down();
+    let whole = new.json(&import);
+    assert_eq!((&whole["skipped"][0], &whole["warnings"][0]), (&Value::Null, &Value::Null));
+    assert_eq!(new.consume_from(0), b"one\ntwo\n");
+
+    std::fs::remove_dir_all(data.join("raft")).unwrap();
+    let unknown = new.json(&import);
+    assert!(unknown["warnings"].to_string().contains("raft log cannot be read"), "{unknown}");
+}
+
 /// Regression: the import read only the node with the newest checkpoint, and left out later records without a word.
 #[test]
 fn an_import_finds_records_that_only_nodes_with_older_checkpoints_have() {
