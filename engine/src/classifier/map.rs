@@ -206,7 +206,8 @@ impl Mapping<'_> {
             {
                 let footer_at = self.len.saturating_sub(wide(FOOTER_BYTES));
                 self.push(from..footer_at, Label::Index { entries: footer.index_entries });
-                self.push(footer_at..self.len, Label::Footer);
+                // A torn tail includes it.
+                self.push(footer_at.max(from)..self.len, Label::Footer);
                 return Ok(());
             }
             (SealFound::No, _) if !is_zeros(self.file, Position(from), self.len)? => {

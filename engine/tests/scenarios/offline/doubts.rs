@@ -217,6 +217,22 @@ fn a_last_frame_is_not_filled_from_a_copy_with_another_entry_there() {
     assert!(matches!(done.left[..], [Finding { why: Why::MayBeAcknowledged, .. }]), "{done:#?}");
 }
 
+/// Regression: the footer behind a torn tail got a label too, and hid the tail from the checks of the last part. So
+/// verification took damage to frames that were written ahead for a torn tail, if their segment was full.
+#[test]
+fn damage_after_the_checkpoint_is_not_judged_in_a_sealed_segment_either() {
+    let (disk, path) = (written_ahead(56), segment_path(0));
+    let healthy = read_file(&disk, &path);
+    disk.flip_bit(&path, Position(frames(&disk, &path)[3].start + 100), 1).unwrap();
+
+    let target = offline::find(disk.storage().as_ref(), data()).unwrap();
+    let verified = offline::verify(disk.storage().as_ref(), &target, &mut |_| {});
+    assert!(verified.torn.is_empty() && verified.not_judged.len() == 1, "{verified:#?}");
+
+    let done = mend(&disk, data(), Some(other()));
+    assert!(done.left.is_empty() && read_file(&disk, &path) == healthy, "{done:#?}");
+}
+
 /// Regression: zeros over the header of a segment and those of all its frames passed for a torn tail. And a repair
 /// that filled an earlier segment said nothing about this one.
 #[test]
