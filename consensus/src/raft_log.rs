@@ -65,6 +65,7 @@ pub use engine_options::EngineLogOptions;
 pub use placed::NotInPlace;
 pub use references::{
     Resolved, STORED_BYTES_MAX, WrittenAhead, is_reference, protect_references, resolve, store_batches,
+    without_batch,
 };
 pub use sim_log::{SimLog, SimLogOptions};
 pub use watched_files::{AbortOnSyncFailure, SyncPolicy, sync_failed};

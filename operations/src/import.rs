@@ -160,7 +160,7 @@ pub async fn run(
     let is_unknown = catalogue.is_none_or(|known| known.channel_of(generation).is_none());
     let warnings =
         [is_unknown.then_some(WITHOUT_SETTINGS), positions.queues.has_letters.then_some(WITH_LETTERS)];
-    let warnings = warnings.into_iter().flatten().map(str::to_owned).chain(source.unread).collect();
+    let warnings = warnings.into_iter().flatten().map(str::to_owned).chain(source.warnings()).collect();
     Ok(ImportedChannel { channel, partitions, positions, skipped, aborted, warnings })
 }
 

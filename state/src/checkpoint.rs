@@ -17,12 +17,14 @@
 //! | `genesis` | the first checkpoint of a group |
 //! | `early_syncs` | syncs before a checkpoint |
 //! | `salvaged` | producers, transactions and queues after an unsafe recovery |
+//! | `uncovered` | what the entries after a checkpoint have changed, for an import |
 
 pub(crate) mod catalogue;
 pub(crate) mod data;
 pub(crate) mod early_syncs;
 mod genesis;
 mod salvaged;
+mod uncovered;
 
 use std::sync::Arc;
 
@@ -41,6 +43,7 @@ pub use data::{LOGS_PER_GROUP_MAX, Positions};
 pub use early_syncs::EarlySync;
 pub use genesis::{founded_checkpoint, genesis_checkpoint, group_genesis, rebuilt_state};
 pub use salvaged::{continue_queues, fence_transactional_ids, follow_producers, follow_transactions};
+pub use uncovered::Uncovered;
 
 /// A checkpoint to write. May run on any thread.
 #[derive(Debug)]

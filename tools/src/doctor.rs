@@ -33,7 +33,7 @@ use crate::error::{CliError, Result};
 use crate::local::Layout;
 use crate::output::Output;
 use configuration::Start;
-pub(crate) use directory::last_batches;
+pub(crate) use directory::uncovered;
 use node::{Depth, Examined};
 use report::Report;
 

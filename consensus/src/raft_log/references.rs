@@ -69,6 +69,15 @@ fn decode(data: &[u8]) -> Option<(BatchPlace, &[u8], &[u8])> {
     Some((FieldReader::new(place).get("place").ok()?, prefix, context))
 }
 
+/// A `stored` entry with its own context. Of the batch of a reference it has only the prefix, so it needs no segment.
+#[must_use]
+pub fn without_batch(stored: Entry) -> Entry {
+    let Some((_, prefix, context)) = decode(&stored.data).filter(|_| is_reference(&stored)) else {
+        return stored;
+    };
+    Entry { context: Bytes::copy_from_slice(context), data: Bytes::copy_from_slice(prefix), ..stored }
+}
+
 /// Frames that are written ahead, and not synced yet.
 #[derive(Debug, Default)]
 pub struct WrittenAhead {

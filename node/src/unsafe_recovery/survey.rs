@@ -1,6 +1,6 @@
 //! Finds the replicas of a stopped node that have lost votes or entries, by the rules of a start.
 //!
-//! It also finds the batches that no checkpoint covers ([`last_batches`]), because the segments may lack them.
+//! It also finds what no checkpoint covers ([`uncovered`]), because the segments may lack it.
 //!
 //! Opening a raft log writes to it. So the caller passes a copy of the [`SURVEYED`] parts of a data
 //! directory. The survey applies no entry. It reads the batches of references from the original segments.
@@ -8,17 +8,19 @@
 //! Not here: damage in segments (`tidelog_engine::offline`), and what a recovery would keep (`super`).
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 
-use tidelog_consensus::raft_log::{RaftLog as _, RaftLogError};
+use tidelog_consensus::raft_log::{RaftLog as _, RaftLogError, without_batch};
 use tidelog_consensus::votes::Votes;
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::{CheckpointError, Engine};
 use tidelog_engine::storage::Storage;
+use tidelog_state::checkpoint::Uncovered;
 use tidelog_state::command;
-use tidelog_state::machine::{ApplyError, Catalogue};
-use tidelog_wire::ids::{Generation, GroupId, LogId, RaftIndex, TimestampMs};
+use tidelog_state::machine::Catalogue;
+use tidelog_wire::ids::{Generation, GroupId, RaftIndex, TimestampMs};
 
 use super::rebuild::only_voter;
 use super::{RecoverError, intact, open_raft_log_with};
@@ -102,30 +104,37 @@ pub fn survey(
     Ok(Survey { replicas, damage, channels })
 }
 
-/// The last entry with a batch for each log, if it follows the checkpoint of its group. It may be uncommitted. The
-/// arguments are those of [`survey`].
+/// What the entries after the checkpoints have changed. It reads no segment. The arguments are those of [`survey`].
 ///
 /// # Errors
-/// [`RecoverError`] if the copy cannot be opened or read. That includes a damaged or lost entry after a checkpoint.
-pub fn last_batches(
+/// [`RecoverError`] if the copy cannot be opened.
+pub fn uncovered(
     storage: &Arc<dyn Storage>,
     copy: &Path,
     original: &Path,
     now: TimestampMs,
-) -> Result<BTreeMap<LogId, RaftIndex>, RecoverError> {
+) -> Result<Uncovered, RecoverError> {
     let engine = Engine::open(Arc::clone(storage), copy, Options { reserve_bytes: 0, ..Options::new(now) })?;
     let raft_log = open_raft_log_with(storage, &engine, original)?;
-    let mut found = BTreeMap::new();
+    let (mut found, mut unread) = (Uncovered::default(), None);
     for group in raft_log.groups().into_iter().filter(|group| *group != GroupId::META) {
-        let covered = engine.load_checkpoint(group)?.map_or(0, |loaded| loaded.newest.applied.index.get());
+        let checkpoint = engine.load_checkpoint(group)?.map(|loaded| loaded.newest);
+        let covered = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.applied.index.get());
         let log = raft_log.load(group)?;
-        let last = log.span.map(|span| span.last).or(log.damaged.map(|(index, _)| index));
-        for index in (covered.saturating_add(1)..=last.map_or(0, |last| last.get())).map(RaftIndex) {
-            for entry in raft_log.entries(group, index, RaftIndex(index.get().saturating_add(1)), 0)? {
-                let decoded = command::decode(group, &entry).map_err(ApplyError::Entry)?;
-                found.extend(decoded.as_ref().and_then(command::Command::batch).map(|(log, _)| (log, index)));
-            }
+        let last = log.span.map(|span| span.last).max(log.damaged.map(|(index, _)| index));
+        let read = |index: RaftIndex| -> Result<_, Box<dyn Error>> {
+            let stored =
+                raft_log.stored_entries(group, index, RaftIndex(index.get().saturating_add(1)), 0)?;
+            let decoded =
+                stored.into_iter().next().map(|entry| command::decode(group, &without_batch(entry)));
+            Ok(decoded.transpose()?.flatten().map(|command| (index, command)))
+        };
+        let indexes = (covered.saturating_add(1)..=last.map_or(0, RaftIndex::get)).map(RaftIndex);
+        let mut note = |error: &dyn Error| _ = unread.get_or_insert_with(|| error.to_string());
+        let commands = indexes.filter_map(|index| read(index).inspect_err(|error| note(&**error)).ok()?);
+        if let Err(error) = found.add(checkpoint.as_ref().map(|checkpoint| &*checkpoint.state), commands) {
+            note(&error);
         }
     }
-    Ok(found)
+    Ok(Uncovered { unread, ..found })
 }

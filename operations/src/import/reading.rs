@@ -169,7 +169,7 @@ impl Reading<'_> {
             return self.send(|history| Ok(history.batch(batch, chain)));
         }
         if self.aborted.is_none() {
-            self.aborted = Some(Aborted::find_in(self.storage, self.stretches, start)?);
+            self.aborted = Some(Aborted::find_in(self.storage, self.stretches, start, takes_unproven)?);
         }
         if self.aborted.as_ref().is_some_and(|aborted| aborted.contains(batch)) {
             self.contents.aborted += u64::from(batch.count());

@@ -10,7 +10,7 @@ use tidelog_engine::offline::{self, Dumped, Durability, LogFiles, OfflineError};
 use tidelog_engine::replica::{Checkpoint, LogState};
 use tidelog_engine::storage::{DirectoryLock, Storage};
 use tidelog_state::channels::ChannelState;
-use tidelog_state::checkpoint::Positions;
+use tidelog_state::checkpoint::{Positions, Uncovered};
 use tidelog_state::command::LOGS_PER_ENTRY_MAX;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
@@ -30,10 +30,8 @@ pub struct Source {
     states: BTreeMap<LogId, LogState>,
     pub(super) catalogue: Option<Catalogue>,
     pub(super) positions: Vec<Positions>,
-    /// The last entry with a batch for each log, and the directory whose raft log has it after its checkpoint.
-    last_batches: Vec<(LogId, RaftIndex, PathBuf)>,
-    /// A warning for each raft log that cannot be read.
-    pub(super) unread: Vec<String>,
+    /// What only the raft log may have, for the directory of each node.
+    uncovered: Vec<(PathBuf, Uncovered)>,
     _held: Vec<Box<dyn DirectoryLock>>,
 }
 
@@ -80,17 +78,16 @@ impl Stretch {
 
 impl Source {
     /// Locks the directories with these absolute paths, and reads their checkpoints. For the directory of a node,
-    /// `read_raft_log` returns [`last_batches`](tidelog_node::unsafe_recovery::survey::last_batches), or why it cannot.
+    /// `read_raft_log` returns [`uncovered`](tidelog_node::unsafe_recovery::survey::uncovered), or why it cannot.
     ///
     /// # Errors
     /// A process uses one, or it is no data directory.
     pub fn open(
         storage: Arc<dyn Storage>,
         dirs: Vec<PathBuf>,
-        read_raft_log: impl Fn(&Path) -> Result<BTreeMap<LogId, RaftIndex>, String>,
+        read_raft_log: impl Fn(&Path) -> Result<Uncovered, String>,
     ) -> Result<Self> {
-        let (mut last_batches, mut unread) = (Vec::new(), Vec::new());
-        let (mut held, mut logs) = (Vec::new(), Vec::<LogFiles>::new());
+        let (mut held, mut uncovered, mut logs) = (Vec::new(), Vec::new(), Vec::<LogFiles>::new());
         let mut newest: BTreeMap<GroupId, Checkpoint> = BTreeMap::new();
         for dir in &dirs {
             let refused = |why: String| OperationError::BadSource { path: dir.clone(), why };
@@ -98,16 +95,9 @@ impl Source {
             let found = offline::find(storage.as_ref(), dir)?;
             let is_node = found.logs.iter().any(|files| files.consensus)
                 || found.checkpoints.iter().any(|checkpoint| !checkpoint.state.is_empty());
-            match is_node.then(|| read_raft_log(dir)) {
-                Some(Ok(last)) => {
-                    last_batches.extend(last.into_iter().map(|(log, index)| (log, index, dir.clone())));
-                }
-                Some(Err(why)) => unread.push(format!(
-                    "unless the node of {} was stopped cleanly, the copy may lack its newest acknowledged records: start \
-                     it and stop it cleanly, or name the directories of other nodes too. Its raft log cannot be read: {why}",
-                    dir.display()
-                )),
-                None => {}
+            if is_node {
+                let unread = |why| Uncovered { unread: Some(why), ..Uncovered::default() };
+                uncovered.push((dir.clone(), read_raft_log(dir).unwrap_or_else(unread)));
             }
             // Logs that only a checkpoint has are listed without files. The file of a new log is empty until its first
             // record.
@@ -127,8 +117,7 @@ impl Source {
             states: BTreeMap::new(),
             catalogue: None,
             positions: Vec::new(),
-            last_batches,
-            unread,
+            uncovered,
             _held: held,
         };
         for (group, checkpoint) in newest {
@@ -208,10 +197,31 @@ impl Source {
         Ok(begins)
     }
 
-    /// The end of a log that is missing, if a raft log has a later batch than the segments of all copies.
+    /// What the copy may lack, because only a raft log has it.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.uncovered.iter().flat_map(|(dir, Uncovered { moves_readers, unread, .. })| {
+            let (dir, next) = (dir.display(), "start it and stop it cleanly");
+            let readers = moves_readers.then(|| {
+                format!(
+                    "the node of {dir} has moved cursors, consumer groups or queues since its last checkpoint, so readers \
+                     of the copy may get records again: {next}"
+                )
+            });
+            let unread = unread.as_ref().map(|why| {
+                format!(
+                    "unless the node of {dir} was stopped cleanly, the copy may lack its newest acknowledged records: \
+                     {next}, or name the directories of other nodes too. Its raft log cannot be read: {why}"
+                )
+            });
+            readers.into_iter().chain(unread)
+        })
+    }
+
+    /// The end of a log that is missing, if a raft log has a later batch or commit than the segments of all copies.
     fn only_in_raft_log(&self, log: LogId, may_skip: bool) -> Result<Option<Skipped>> {
-        let of_log = self.last_batches.iter().filter(|(of, ..)| *of == log);
-        let Some((_, last, dir)) = of_log.max_by_key(|(_, index, _)| *index) else { return Ok(None) };
+        let lasts =
+            self.uncovered.iter().filter_map(|(dir, found)| Some((found.last_frames.get(&log)?, dir)));
+        let Some((last, dir)) = lasts.max() else { return Ok(None) };
         let mut reached = RaftIndex::ZERO;
         for files in self.copies(log) {
             let from = checkpoint_end(files).map_or(0, |(end, _)| end.get().saturating_sub(1));
@@ -228,7 +238,7 @@ impl Source {
             return Ok(None);
         }
         let why = format!(
-            "only the raft log of {} has the batch of entry {last}, which may have been acknowledged: start the node, \
+            "only the raft log of {} has entry {last}, a batch or a commit that may have been acknowledged: start the node, \
              let it catch up and stop it cleanly, or name the directories of other nodes too",
             dir.display()
         );

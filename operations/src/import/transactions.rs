@@ -47,25 +47,29 @@ impl Aborted {
     /// # Errors
     /// A file cannot be read.
     pub fn find(storage: &dyn Storage, files: &LogFiles, from: Offset) -> Result<Self, OfflineError> {
-        Self::find_in(storage, &[Stretch::new(files, from)], from)
+        Self::find_in(storage, &[Stretch::new(files, from)], from, true)
     }
 
     /// The same for a log that is read from several copies. A transaction may end in a later one.
+    /// Unless the import `takes_unproven` batches, they end none: it would get only a part of the records.
     pub(super) fn find_in(
         storage: &dyn Storage,
         stretches: &[Stretch],
         from: Offset,
+        takes_unproven: bool,
     ) -> Result<Self, OfflineError> {
         let mut found = Self::default();
-        let mut take = |dumped: Dumped<'_>| {
-            if let Dumped::Batch { bytes, .. } = dumped
-                && let Ok(batch) = AnyBatch::parse(bytes, BatchLimits::CAP)
-            {
-                found.add(&batch);
-            }
-            ControlFlow::Continue(())
-        };
         for stretch in stretches {
+            let mut take = |dumped: Dumped<'_>| {
+                if let Dumped::Batch { bytes, .. } = dumped
+                    && let Ok(batch) = AnyBatch::parse(bytes, BatchLimits::CAP)
+                    && (takes_unproven
+                        || batch.base_offset().is_some_and(|base| !stretch.files.is_unproven(base)))
+                {
+                    found.add(&batch);
+                }
+                ControlFlow::Continue(())
+            };
             stretch.dump(storage, from, &mut take)?;
         }
         for (producer, start) in std::mem::take(&mut found.open) {
@@ -113,8 +117,17 @@ impl Aborted {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::batch::BatchError;
-    use tidelog_wire::ids::{ProducerEpoch, ProducerId, TimestampMs};
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use tidelog_engine::directory::{NewIdentity, Options};
+    use tidelog_engine::embedded::{Engine, LogConfig};
+    use tidelog_engine::offline;
+    use tidelog_engine::storage::sim_disk::SimDisk;
+    use tidelog_wire::batch::{Batch, BatchError};
+    use tidelog_wire::ids::{
+        ClusterId, Generation, Incarnation, LogId, NodeId, Partition, ProducerEpoch, ProducerId, TimestampMs,
+    };
 
     use super::*;
 
@@ -160,5 +173,33 @@ mod tests {
         }
         assert_eq!([found.fate(&log[0]), found.fate(&log[1])], [Fate::Unknown, Fate::Committed]);
         assert!(found.contains(&log[0]));
+    }
+
+    /// Regression: an import omitted the unproven end of a transaction, but took its first records for committed.
+    #[test]
+    fn a_commit_among_omitted_batches_does_not_count() {
+        let (storage, dir, now) = (SimDisk::new(1).storage(), Path::new("/data"), TimestampMs(1));
+        let new = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(1) };
+        let options = Options { reserve_bytes: 0, ..Options::new(now) };
+        let engine = Engine::open_or_format(Arc::clone(&storage), dir, new, options).unwrap();
+        let log = LogId { generation: Generation(1), partition: Partition(0) };
+        let (log, _) = engine.open_log(log, LogConfig::default()).unwrap();
+        let (producer, end) = (ProducerEpoch { id: ProducerId(1), epoch: 0 }, TransactionEnd::Committed);
+        let records = batch(RECORD, 0, 1);
+        log.append(&Batch::copied(batch(RECORD, 0, 1)), now).unwrap();
+        let commit = ControlRecord { producer, end, first: Offset(0), stable: Offset(9) }.to_batch(now);
+        log.append(&commit, now).unwrap();
+        log.sync().unwrap();
+        let files = offline::find(storage.as_ref(), dir).unwrap().logs.remove(0);
+        let files = LogFiles { unproven_from: Some(Offset(records.count().into())), ..files };
+
+        let fates = [true, false].map(|takes_unproven| {
+            let stretches = [Stretch::new(&files, Offset::ZERO)];
+            Aborted::find_in(storage.as_ref(), &stretches, Offset::ZERO, takes_unproven)
+                .unwrap()
+                .fate(&records)
+        });
+
+        assert_eq!(fates, [Fate::Committed, Fate::Unknown]);
     }
 }

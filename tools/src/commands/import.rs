@@ -85,7 +85,7 @@ pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Res
         return Ok(());
     }
     let dirs = data_dirs.iter().map(|dir| files::absolute(dir)).collect::<Result<_>>()?;
-    let source = Source::open(Arc::new(OsStorage), dirs, doctor::last_batches)?;
+    let source = Source::open(Arc::new(OsStorage), dirs, doctor::uncovered)?;
     let generation = generation.map(Generation);
     let unproven = unproven.map(|choice| match choice {
         UnprovenChoice::Take => Unproven::Take,

@@ -5,7 +5,6 @@
 
 #![expect(clippy::disallowed_methods, reason = "copies files into a temporary folder of this command")]
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -18,7 +17,8 @@ use tidelog_engine::offline::{self, Finding, NotJudged, Target, Unjudged, Verifi
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_node::unsafe_recovery::survey::{self, SURVEYED, Survey};
-use tidelog_wire::ids::{GroupId, LogId, RaftIndex};
+use tidelog_state::checkpoint::Uncovered;
+use tidelog_wire::ids::{GroupId, LogId};
 use tidelog_wire::protocol::Level;
 
 use super::configuration::{Settings, Start, restart};
@@ -128,8 +128,8 @@ fn survey_copy(dir: &Path, volume: &Path) -> Result<Survey, String> {
     })
 }
 
-/// Returns [`survey::last_batches`] of the stopped node in `dir`, or why they are unknown.
-pub(crate) fn last_batches(dir: &Path) -> Result<BTreeMap<LogId, RaftIndex>, String> {
+/// Returns [`survey::uncovered`] of the stopped node in `dir`, or why that is unknown.
+pub(crate) fn uncovered(dir: &Path) -> Result<Uncovered, String> {
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let volume = raft_volume::find(&OsStorage, dir).map_err(|error| error.to_string())?;
     let volume = volume.as_deref().unwrap_or(dir);
@@ -138,7 +138,9 @@ pub(crate) fn last_batches(dir: &Path) -> Result<BTreeMap<LogId, RaftIndex>, Str
         return Err(format!("{} has no files", raft_log.display()));
     }
     with_raft_log(dir, volume, |copy, original| {
-        survey::last_batches(&storage, copy, dir, now()).map_err(|error| original(&error.to_string()))
+        let found =
+            survey::uncovered(&storage, copy, dir, now()).map_err(|error| original(&error.to_string()))?;
+        Ok(Uncovered { unread: found.unread.as_deref().map(original), ..found })
     })
 }
 

@@ -361,7 +361,7 @@ fn a_channel_of_a_node_is_imported_with_all_that_belongs_to_it() {
 }
 
 /// The only segment file in `dir`.
-fn segment(dir: &Path) -> PathBuf {
+pub(super) fn segment(dir: &Path) -> PathBuf {
     let found = |entry: std::io::Result<std::fs::DirEntry>| {
         let path = entry.unwrap().path();
         if path.is_dir() {

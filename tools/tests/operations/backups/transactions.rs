@@ -11,6 +11,7 @@ use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 use super::barrier::take_step;
 use super::{archived_cluster, incomplete, objects};
 use crate::cluster::{Cluster, Kafka, number};
+use crate::operations::import::segment;
 
 /// A producer of the new protocol, which writes to the channel `orders`.
 struct Producer {
@@ -221,4 +222,32 @@ async fn a_step_saves_the_state_of_its_barrier() {
         }
     }
     panic!("the step does not end");
+}
+
+/// Regression: a power cut took the control batch of a commit. An import omitted the records as unfinished, and the
+/// offsets without a word.
+#[test]
+fn an_import_refuses_a_node_whose_raft_log_alone_has_a_commit() {
+    let (old, new) = (Cluster::of(1), Cluster::of(1));
+    old.create("orders", &[]);
+    let mut producer = Producer::new(&old, "shop");
+    producer.write(0, "paid");
+    old.down();
+    let data = old.dir().join("node-0/data");
+    let path = segment(&data.join("logs"));
+    let synced = std::fs::read(&path).unwrap();
+    old.configure("[checkpoint]\nseconds = 3600\n");
+    old.up();
+    producer.kafka = Kafka::connect(&old);
+    producer.stage(1).end(true);
+    old.kill(0);
+    let import = ["import", "orders", "--data-dir", data.to_str().unwrap()];
+
+    let whole = new.json(&import);
+    assert!(whole["warnings"].to_string().contains("may get records again"), "{whole}");
+    assert_eq!(read(&new, "orders", "0"), "paid");
+
+    std::fs::write(&path, synced).unwrap();
+    let refused = new.refused(1, &import);
+    assert!(refused.contains("only the raft log"), "{refused}");
 }

@@ -1,0 +1,168 @@
+//! What the entries after a checkpoint have changed, for a tool that reads only checkpoints and segments.
+//!
+//! Nothing is applied. So an entry also counts if it is uncommitted, or if apply would refuse it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_wire::fields::MalformedField;
+use tidelog_wire::ids::{LogId, ProducerId, RaftIndex};
+use tidelog_wire::records::TransactionEnd::Committed;
+
+use super::data::DataState;
+use crate::command::Command;
+use crate::groups::ConsumerCommand;
+use crate::logs::LogCommand;
+use crate::transactions::TransactionCommand;
+
+/// What only the raft log of a stopped node may have.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Uncovered {
+    /// For each log, the last entry that appends records to it or commits them.
+    pub last_frames: BTreeMap<LogId, RaftIndex>,
+    /// Whether an entry moves a cursor, a consumer group or a queue.
+    pub moves_readers: bool,
+    /// Why entries are unknown, if any are.
+    pub unread: Option<String>,
+}
+
+/// The records of an open transaction in one group.
+struct Open {
+    id: String,
+    number: u64,
+    logs: BTreeSet<LogId>,
+    /// Its commit may have been refused, so it stays until the next transaction begins.
+    is_ended: bool,
+}
+
+impl Uncovered {
+    /// Adds the `commands` of a data group, which follow a checkpoint with this `state`.
+    ///
+    /// # Errors
+    /// The invalid field of the state.
+    pub fn add(
+        &mut self,
+        state: Option<&[u8]>,
+        commands: impl Iterator<Item = (RaftIndex, Command)>,
+    ) -> Result<(), MalformedField> {
+        let state = state.map(DataState::decode).transpose()?.unwrap_or_default();
+        let mut open = BTreeMap::new();
+        for (producer, part) in state.transactions.participant.parts() {
+            let (id, number) = (part.transaction.id.clone(), part.transaction.number);
+            open.insert(
+                *producer,
+                Open { id, number, logs: part.logs.keys().copied().collect(), is_ended: false },
+            );
+        }
+        for (index, command) in commands {
+            self.moves_readers |= moves_readers(&command);
+            let appended = command.batch().map(|(log, _)| log);
+            let logs = appended.into_iter().chain(committed_logs(&mut open, command));
+            self.last_frames.extend(logs.map(|log| (log, index)));
+        }
+        Ok(())
+    }
+}
+
+const fn moves_readers(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Consumers { command: ConsumerCommand::Commit { .. } | ConsumerCommand::Stage { .. }, .. }
+            | Command::Log { command: LogCommand::SetCursor { .. }, .. }
+            | Command::Queues(_)
+    )
+}
+
+/// Follows the `open` transactions. Returns the logs in which `command` commits one.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other commands neither begin nor end a transaction")]
+fn committed_logs(open: &mut BTreeMap<ProducerId, Open>, command: Command) -> BTreeSet<LogId> {
+    match command {
+        Command::AppendInTransaction { log, permit, .. } => {
+            let (producer, number) = (permit.transaction.producer.id, permit.transaction.number);
+            if open.get(&producer).is_none_or(|known| known.number < number) {
+                let id = permit.transaction.id;
+                open.insert(producer, Open { id, number, logs: BTreeSet::new(), is_ended: false });
+            }
+            if let Some(known) = open.get_mut(&producer).filter(|known| known.number == number) {
+                known.logs.insert(log);
+            }
+        }
+        Command::Transactions(TransactionCommand::End { producer, end, .. }) => {
+            if let Some(known) = open.get_mut(&producer.id) {
+                known.is_ended = true;
+                return if end == Committed { known.logs.clone() } else { BTreeSet::new() };
+            }
+        }
+        Command::Transactions(TransactionCommand::Finish(decision))
+            if open.get(&decision.producer).is_some_and(|known| known.number == decision.number) =>
+        {
+            let known = open.remove(&decision.producer).filter(|_| decision.end == Committed);
+            return known.map(|known| known.logs).unwrap_or_default();
+        }
+        Command::Transactions(TransactionCommand::EndCopied { log, end: Committed, .. }) => {
+            return [log].into();
+        }
+        Command::Transactions(TransactionCommand::Join { producer, .. })
+            if open.get(&producer.id).is_some_and(|known| known.is_ended) =>
+        {
+            open.remove(&producer.id);
+        }
+        Command::Transactions(TransactionCommand::Init { id, .. } | TransactionCommand::Abort { id, .. }) => {
+            open.values_mut().filter(|known| known.id == id).for_each(|known| known.is_ended = true);
+        }
+        _ => {}
+    }
+    BTreeSet::new()
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_engine::replica::EntryId;
+    use tidelog_wire::ids::Term;
+    use tidelog_wire::records::TransactionEnd::Aborted;
+
+    use super::*;
+    use crate::groups::tests::commit;
+    use crate::machine::tests::world::{DATA_GROUP, World, log};
+    use crate::test_transactions::{TIME, append, finish, permit, run};
+    use crate::transactions::{EndRule, Joined};
+
+    /// The `commands` have the indexes from 100 on. In the checkpoint, transaction 10 of producer 7 has log 1.
+    fn uncovered(commands: Vec<Command>) -> Uncovered {
+        let mut world = World::with_logs(2);
+        world.apply(append(log(1), &permit(7, 10), 0));
+        let job = world.machines.checkpoint_job(DATA_GROUP, EntryId::default()).unwrap();
+        let mut found = Uncovered::default();
+        found.add(Some(&job.checkpoint().state), (100..).map(RaftIndex).zip(commands)).unwrap();
+        found
+    }
+
+    /// Regression: a power cut took the control batch of a commit, and an import omitted its records as unfinished.
+    #[test]
+    fn a_commit_counts_as_a_frame_in_each_log_of_its_transaction_and_in_no_other() {
+        let (id, producer, rule, time) = ("id-7".to_owned(), run(7, 0), EndRule::ByEpoch, TIME);
+        let end =
+            TransactionCommand::End { id: id.clone(), producer, end: Committed, rule, spare: None, time };
+        let join = TransactionCommand::Join { id, producer, joined: Joined::default(), time };
+        let [end, join] = [end, join].map(Command::Transactions);
+        let finish = |number, end| finish(&permit(7, number), end);
+        for (commands, expected) in [
+            (vec![finish(10, Committed), finish(10, Committed)], vec![(1, 100)]),
+            (vec![finish(9, Committed), finish(10, Aborted)], vec![]),
+            (vec![append(log(2), &permit(7, 10), 0), finish(10, Committed)], vec![(1, 101), (2, 101)]),
+            (vec![append(log(2), &permit(7, 11), 0), finish(11, Committed)], vec![(2, 101)]),
+            (vec![join.clone(), end.clone(), end.clone(), join, end], vec![(1, 102)]),
+        ] {
+            let expected =
+                expected.into_iter().map(|(generation, index)| (log(generation), RaftIndex(index)));
+            let expected = Uncovered { last_frames: expected.collect(), ..Uncovered::default() };
+            assert_eq!(uncovered(commands.clone()), expected, "{commands:?}");
+        }
+    }
+
+    /// Regression: an import of a killed node left out the offsets of a consumer group without a word.
+    #[test]
+    fn offsets_after_the_checkpoint_are_noticed() {
+        let command = Command::Consumers { term: Term(1), command: commit("billing", 1, &[(1, 5)]) };
+        assert!(uncovered(vec![command]).moves_readers);
+    }
+}
