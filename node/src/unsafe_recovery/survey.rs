@@ -12,15 +12,15 @@ use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 
-use tidelog_consensus::raft_log::{RaftLog as _, RaftLogError, without_batch};
+use tidelog_consensus::raft_log::{RaftLog, RaftLogError, without_batch};
 use tidelog_consensus::votes::Votes;
 use tidelog_engine::directory::Options;
-use tidelog_engine::replica::{CheckpointError, Engine};
+use tidelog_engine::replica::{CheckpointError, Engine, EntryId};
 use tidelog_engine::storage::Storage;
 use tidelog_state::checkpoint::Uncovered;
 use tidelog_state::command;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::ids::{Generation, GroupId, RaftIndex, TimestampMs};
+use tidelog_wire::ids::{Generation, GroupId, RaftIndex, Term, TimestampMs};
 
 use super::rebuild::only_voter;
 use super::{RecoverError, intact, open_raft_log_with};
@@ -104,7 +104,8 @@ pub fn survey(
     Ok(Survey { replicas, damage, channels })
 }
 
-/// What the entries after the checkpoints have changed. It reads no segment. The arguments are those of [`survey`].
+/// What the entries after the checkpoints have changed. A reference counts although its batch is damaged. The
+/// arguments are those of [`survey`].
 ///
 /// # Errors
 /// [`RecoverError`] if the copy cannot be opened.
@@ -116,25 +117,37 @@ pub fn uncovered(
 ) -> Result<Uncovered, RecoverError> {
     let engine = Engine::open(Arc::clone(storage), copy, Options { reserve_bytes: 0, ..Options::new(now) })?;
     let raft_log = open_raft_log_with(storage, &engine, original)?;
-    let (mut found, mut unread) = (Uncovered::default(), None);
+    let mut found = Uncovered::default();
+    // Damage to one group must not hide what the others have.
     for group in raft_log.groups().into_iter().filter(|group| *group != GroupId::META) {
-        let checkpoint = engine.load_checkpoint(group)?.map(|loaded| loaded.newest);
-        let covered = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.applied.index.get());
-        let log = raft_log.load(group)?;
-        let last = log.span.map(|span| span.last).max(log.damaged.map(|(index, _)| index));
-        let read = |index: RaftIndex| -> Result<_, Box<dyn Error>> {
-            let stored =
-                raft_log.stored_entries(group, index, RaftIndex(index.get().saturating_add(1)), 0)?;
-            let decoded =
-                stored.into_iter().next().map(|entry| command::decode(group, &without_batch(entry)));
-            Ok(decoded.transpose()?.flatten().map(|command| (index, command)))
-        };
-        let indexes = (covered.saturating_add(1)..=last.map_or(0, RaftIndex::get)).map(RaftIndex);
-        let mut note = |error: &dyn Error| _ = unread.get_or_insert_with(|| error.to_string());
-        let commands = indexes.filter_map(|index| read(index).inspect_err(|error| note(&**error)).ok()?);
-        if let Err(error) = found.add(checkpoint.as_ref().map(|checkpoint| &*checkpoint.state), commands) {
-            note(&error);
+        if let Err(error) = add_uncovered(&engine, &raft_log, group, &mut found) {
+            found.unread.get_or_insert_with(|| error.to_string());
         }
     }
-    Ok(Uncovered { unread, ..found })
+    Ok(found)
+}
+
+/// Adds all readable entries of a group, and returns the first error.
+fn add_uncovered(
+    engine: &Engine,
+    raft_log: &dyn RaftLog,
+    group: GroupId,
+    found: &mut Uncovered,
+) -> Result<(), Box<dyn Error>> {
+    let checkpoint = engine.load_checkpoint(group)?.map(|loaded| loaded.newest);
+    let covered = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.applied.index.get());
+    let log = raft_log.load(group)?;
+    let last = log.span.map(|span| span.last).max(log.damaged.map(|(index, _)| index));
+    let read = |index: RaftIndex| -> Result<_, Box<dyn Error>> {
+        let stored = raft_log.stored_entries(group, index, RaftIndex(index.get().saturating_add(1)), 0)?;
+        let Some(entry) = stored.into_iter().next().map(without_batch) else { return Ok(None) };
+        Ok(command::decode(group, &entry)?
+            .map(|command| (EntryId { index, term: Term(entry.term) }, command)))
+    };
+    let mut failed = None;
+    let indexes = (covered.saturating_add(1)..=last.map_or(0, RaftIndex::get)).map(RaftIndex);
+    let commands =
+        indexes.filter_map(|index| read(index).map_err(|error| _ = failed.get_or_insert(error)).ok()?);
+    found.add(checkpoint.as_ref().map(|checkpoint| &*checkpoint.state), commands)?;
+    failed.map_or(Ok(()), Err)
 }

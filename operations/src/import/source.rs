@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use tidelog_engine::directory::lock;
 use tidelog_engine::offline::{self, Dumped, Durability, LogFiles, OfflineError};
-use tidelog_engine::replica::{Checkpoint, LogState};
+use tidelog_engine::replica::{Checkpoint, EntryId, LogState};
 use tidelog_engine::storage::{DirectoryLock, Storage};
 use tidelog_state::channels::ChannelState;
 use tidelog_state::checkpoint::{Positions, Uncovered};
 use tidelog_state::command::LOGS_PER_ENTRY_MAX;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::batch::{AnyBatch, BatchHeader, BatchLimits};
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, Partition, RaftIndex};
 use tidelog_wire::lengths::narrow;
 
@@ -28,6 +28,8 @@ pub struct Source {
     logs: Vec<LogFiles>,
     /// What the newest checkpoints know. An embedded engine has neither channels nor cursors.
     states: BTreeMap<LogId, LogState>,
+    /// For the same logs: the last entry of that checkpoint, and the leader epoch of term 0.
+    covered: BTreeMap<LogId, (RaftIndex, i32)>,
     pub(super) catalogue: Option<Catalogue>,
     pub(super) positions: Vec<Positions>,
     /// What only the raft log may have, for the directory of each node.
@@ -93,7 +95,7 @@ impl Source {
             let refused = |why: String| OperationError::BadSource { path: dir.clone(), why };
             held.push(lock::take(storage.as_ref(), dir).map_err(|error| refused(error.to_string()))?);
             let found = offline::find(storage.as_ref(), dir)?;
-            let is_node = found.logs.iter().any(|files| files.consensus)
+            let is_node = found.logs.iter().any(|files| files.consensus && files.is_identified)
                 || found.checkpoints.iter().any(|checkpoint| !checkpoint.state.is_empty());
             if is_node {
                 let unread = |why| Uncovered { unread: Some(why), ..Uncovered::default() };
@@ -115,6 +117,7 @@ impl Source {
             dirs,
             logs,
             states: BTreeMap::new(),
+            covered: BTreeMap::new(),
             catalogue: None,
             positions: Vec::new(),
             uncovered,
@@ -128,6 +131,8 @@ impl Source {
 
     fn add(&mut self, group: GroupId, checkpoint: Checkpoint) -> Result<()> {
         let unread = |why: String| format!("its checkpoint of group {group} cannot be read: {why}");
+        let applied = checkpoint.applied.index;
+        self.covered.extend(checkpoint.logs.iter().map(|log| (log.log, (applied, log.config.epoch_base))));
         self.states.extend(checkpoint.logs.into_iter().map(|log| (log.log, log.state)));
         if checkpoint.state.is_empty() {
             // An embedded engine has neither channels nor cursors.
@@ -179,8 +184,9 @@ impl Source {
         skipped: &mut Vec<Skipped>,
     ) -> Result<Vec<Begin>> {
         let known = self.catalogue.as_ref().and_then(|catalogue| catalogue.channel_of(generation));
-        let last =
-            self.logs.iter().filter_map(|files| files.log).filter(|log| log.generation == generation).max();
+        let in_raft_logs = self.uncovered.iter().flat_map(|(_, found)| found.last_frames.keys().copied());
+        let logs = self.logs.iter().filter_map(|files| files.log).chain(in_raft_logs);
+        let last = logs.filter(|log| log.generation == generation).max();
         let seen = last.map_or(0, |last| narrow(u64::from(last.partition.get())).saturating_add(1));
         let partitions = seen.max(known.map_or(0, |channel| channel.groups.len()));
         if partitions > LOGS_PER_ENTRY_MAX {
@@ -191,7 +197,7 @@ impl Source {
             let log = LogId { generation, partition };
             let (begin, missing) = self.begin(log, choices)?;
             skipped.extend(missing);
-            skipped.extend(self.only_in_raft_log(log, choices.skip_damaged)?);
+            skipped.extend(self.only_in_raft_log(&begin, choices)?);
             begins.push(begin);
         }
         Ok(begins)
@@ -217,26 +223,33 @@ impl Source {
         })
     }
 
-    /// The end of a log that is missing, if a raft log has a later batch or commit than the segments of all copies.
-    fn only_in_raft_log(&self, log: LogId, may_skip: bool) -> Result<Option<Skipped>> {
+    /// The end of a log that is missing, if a raft log has a later batch or commit than the copies that are read.
+    fn only_in_raft_log(&self, begin: &Begin, choices: Choices) -> Result<Option<Skipped>> {
+        let (log, covered) = (begin.log, self.covered.get(&begin.log));
         let lasts =
-            self.uncovered.iter().filter_map(|(dir, found)| Some((found.last_frames.get(&log)?, dir)));
-        let Some((last, dir)) = lasts.max() else { return Ok(None) };
-        let mut reached = RaftIndex::ZERO;
-        for files in self.copies(log) {
-            let from = checkpoint_end(files).map_or(0, |(end, _)| end.get().saturating_sub(1));
+            self.uncovered.iter().filter_map(|(dir, found)| Some((*found.last_frames.get(&log)?, dir)));
+        let lasts = lasts.filter(|(last, _)| covered.is_none_or(|(applied, _)| *applied < last.index));
+        let Some((last, dir)) = lasts.max_by_key(|(last, _)| (last.term, last.index)) else {
+            return Ok(None);
+        };
+        let mut is_reached = false;
+        for Stretch { files, .. } in &begin.stretches {
             let mut take = |dumped: Dumped<'_>| {
-                if let Dumped::Batch { raft_index, .. } = dumped {
-                    reached = reached.max(raft_index);
+                if let Dumped::Batch { raft_index, bytes, .. } = dumped
+                    && let Ok(header) = BatchHeader::parse(&bytes)
+                {
+                    is_reached |=
+                        reaches(raft_index, header.leader_epoch, covered.map(|(_, base)| *base), last);
                 }
                 ControlFlow::Continue(())
             };
-            let wanted = Offset(from)..Offset(u64::MAX);
+            let wanted = checkpoint_end(files).map_or(Offset::ZERO, |(end, _)| end)..Offset(u64::MAX);
             offline::dump(self.storage.as_ref(), files, &wanted, &mut |_| {}, &mut take)?;
         }
-        if reached >= *last {
+        if is_reached {
             return Ok(None);
         }
+        let may_skip = choices.skip_damaged || choices.unproven == Some(Unproven::Omit);
         let why = format!(
             "only the raft log of {} has entry {last}, a batch or a commit that may have been acknowledged: start the node, \
              let it catch up and stop it cleanly, or name the directories of other nodes too",
@@ -411,6 +424,14 @@ impl Source {
     }
 }
 
+/// Whether a frame is that of the entry `last` or of a later one. A replaced leader may have written frames ahead for
+/// higher indexes. Only a log in a checkpoint, which has its `epoch_base`, can have those. Copies have epoch 0.
+fn reaches(index: RaftIndex, leader_epoch: i32, epoch_base: Option<i32>, last: EntryId) -> bool {
+    let term = epoch_base.filter(|_| leader_epoch > 0).and_then(|base| leader_epoch.checked_sub(base));
+    index >= last.index
+        && term.is_none_or(|term| u64::try_from(term).is_ok_and(|term| term >= last.term.get()))
+}
+
 /// The end of a copy in its own checkpoint, and the chain there.
 const fn checkpoint_end(files: &LogFiles) -> Option<(Offset, Chain)> {
     match &files.known {
@@ -451,6 +472,8 @@ fn compare(known: &Tail, other: &Tail, proven: Offset) -> Comparison {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_wire::ids::Term;
+
     use super::*;
 
     /// The longest copy may be that of a replaced leader.
@@ -466,5 +489,14 @@ mod tests {
         assert_eq!(with(&[(4, 41), (7, 71)]), Comparison::NothingNew);
         assert_eq!(with(&[(3, 30), (5, 50)]), Comparison::NothingNew);
         assert_eq!(with(&[]), Comparison::NothingNew);
+    }
+
+    /// Regression: the frame of a replaced entry passed for a batch of the next leader that only the raft log had.
+    #[test]
+    fn a_frame_of_an_earlier_leader_does_not_reach_an_entry() {
+        let last = EntryId { index: RaftIndex(11), term: Term(3) };
+        let frames = [(12, 7), (11, 8), (10, 8), (11, 0)];
+        let found = frames.map(|(index, epoch)| reaches(RaftIndex(index), epoch, Some(5), last));
+        assert_eq!(found, [false, true, false, true]);
     }
 }

@@ -4,8 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_engine::replica::EntryId;
 use tidelog_wire::fields::MalformedField;
-use tidelog_wire::ids::{LogId, ProducerId, RaftIndex};
+use tidelog_wire::ids::{LogId, ProducerId};
 use tidelog_wire::records::TransactionEnd::Committed;
 
 use super::data::DataState;
@@ -18,7 +19,7 @@ use crate::transactions::TransactionCommand;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Uncovered {
     /// For each log, the last entry that appends records to it or commits them.
-    pub last_frames: BTreeMap<LogId, RaftIndex>,
+    pub last_frames: BTreeMap<LogId, EntryId>,
     /// Whether an entry moves a cursor, a consumer group or a queue.
     pub moves_readers: bool,
     /// Why entries are unknown, if any are.
@@ -27,7 +28,7 @@ pub struct Uncovered {
 
 /// The records of an open transaction in one group.
 struct Open {
-    id: String,
+    epoch: i16,
     number: u64,
     logs: BTreeSet<LogId>,
     /// Its commit may have been refused, so it stays until the next transaction begins.
@@ -42,22 +43,23 @@ impl Uncovered {
     pub fn add(
         &mut self,
         state: Option<&[u8]>,
-        commands: impl Iterator<Item = (RaftIndex, Command)>,
+        commands: impl Iterator<Item = (EntryId, Command)>,
     ) -> Result<(), MalformedField> {
         let state = state.map(DataState::decode).transpose()?.unwrap_or_default();
-        let mut open = BTreeMap::new();
+        let (mut open, mut has_staged) = (BTreeMap::new(), false);
         for (producer, part) in state.transactions.participant.parts() {
-            let (id, number) = (part.transaction.id.clone(), part.transaction.number);
+            has_staged |= !part.consumers.is_empty();
+            let (epoch, number) = (part.transaction.producer.epoch, part.transaction.number);
             open.insert(
                 *producer,
-                Open { id, number, logs: part.logs.keys().copied().collect(), is_ended: false },
+                Open { epoch, number, logs: part.logs.keys().copied().collect(), is_ended: false },
             );
         }
-        for (index, command) in commands {
-            self.moves_readers |= moves_readers(&command);
+        for (at, command) in commands {
+            self.moves_readers |= moves_readers(&command) || has_staged && command.is_of_transactions();
             let appended = command.batch().map(|(log, _)| log);
-            let logs = appended.into_iter().chain(committed_logs(&mut open, command));
-            self.last_frames.extend(logs.map(|log| (log, index)));
+            let logs = appended.into_iter().chain(committed_logs(&mut open, &command));
+            self.last_frames.extend(logs.map(|log| (log, at)));
         }
         Ok(())
     }
@@ -74,13 +76,13 @@ const fn moves_readers(command: &Command) -> bool {
 
 /// Follows the `open` transactions. Returns the logs in which `command` commits one.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other commands neither begin nor end a transaction")]
-fn committed_logs(open: &mut BTreeMap<ProducerId, Open>, command: Command) -> BTreeSet<LogId> {
-    match command {
-        Command::AppendInTransaction { log, permit, .. } => {
+fn committed_logs(open: &mut BTreeMap<ProducerId, Open>, command: &Command) -> BTreeSet<LogId> {
+    match *command {
+        Command::AppendInTransaction { log, ref permit, .. } => {
             let (producer, number) = (permit.transaction.producer.id, permit.transaction.number);
             if open.get(&producer).is_none_or(|known| known.number < number) {
-                let id = permit.transaction.id;
-                open.insert(producer, Open { id, number, logs: BTreeSet::new(), is_ended: false });
+                let epoch = permit.transaction.producer.epoch;
+                open.insert(producer, Open { epoch, number, logs: BTreeSet::new(), is_ended: false });
             }
             if let Some(known) = open.get_mut(&producer).filter(|known| known.number == number) {
                 known.logs.insert(log);
@@ -101,13 +103,9 @@ fn committed_logs(open: &mut BTreeMap<ProducerId, Open>, command: Command) -> BT
         Command::Transactions(TransactionCommand::EndCopied { log, end: Committed, .. }) => {
             return [log].into();
         }
-        Command::Transactions(TransactionCommand::Join { producer, .. })
-            if open.get(&producer.id).is_some_and(|known| known.is_ended) =>
-        {
-            open.remove(&producer.id);
-        }
-        Command::Transactions(TransactionCommand::Init { id, .. } | TransactionCommand::Abort { id, .. }) => {
-            open.values_mut().filter(|known| known.id == id).for_each(|known| known.is_ended = true);
+        // An `Init` and an `Abort` raise the epoch.
+        Command::Transactions(TransactionCommand::Join { producer, .. }) => {
+            open.retain(|id, known| *id != producer.id || !known.is_ended && known.epoch >= producer.epoch);
         }
         _ => {}
     }
@@ -116,8 +114,7 @@ fn committed_logs(open: &mut BTreeMap<ProducerId, Open>, command: Command) -> BT
 
 #[cfg(test)]
 mod tests {
-    use tidelog_engine::replica::EntryId;
-    use tidelog_wire::ids::Term;
+    use tidelog_wire::ids::{RaftIndex, Term};
     use tidelog_wire::records::TransactionEnd::Aborted;
 
     use super::*;
@@ -126,13 +123,17 @@ mod tests {
     use crate::test_transactions::{TIME, append, finish, permit, run};
     use crate::transactions::{EndRule, Joined};
 
+    const fn at(index: u64) -> EntryId {
+        EntryId { index: RaftIndex(index), term: Term(1) }
+    }
+
     /// The `commands` have the indexes from 100 on. In the checkpoint, transaction 10 of producer 7 has log 1.
     fn uncovered(commands: Vec<Command>) -> Uncovered {
         let mut world = World::with_logs(2);
         world.apply(append(log(1), &permit(7, 10), 0));
         let job = world.machines.checkpoint_job(DATA_GROUP, EntryId::default()).unwrap();
         let mut found = Uncovered::default();
-        found.add(Some(&job.checkpoint().state), (100..).map(RaftIndex).zip(commands)).unwrap();
+        found.add(Some(&job.checkpoint().state), (100..).map(at).zip(commands)).unwrap();
         found
     }
 
@@ -152,8 +153,7 @@ mod tests {
             (vec![append(log(2), &permit(7, 11), 0), finish(11, Committed)], vec![(2, 101)]),
             (vec![join.clone(), end.clone(), end.clone(), join, end], vec![(1, 102)]),
         ] {
-            let expected =
-                expected.into_iter().map(|(generation, index)| (log(generation), RaftIndex(index)));
+            let expected = expected.into_iter().map(|(generation, index)| (log(generation), at(index)));
             let expected = Uncovered { last_frames: expected.collect(), ..Uncovered::default() };
             assert_eq!(uncovered(commands.clone()), expected, "{commands:?}");
         }

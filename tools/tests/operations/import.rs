@@ -241,6 +241,28 @@ fn an_import_refuses_a_node_whose_raft_log_has_more_than_its_segments() {
     assert!(unknown["warnings"].to_string().contains("raft log cannot be read"), "{unknown}");
 }
 
+/// Regression: no checkpoint had the channel, and a power cut had emptied its last partition. The import made a channel
+/// without that one.
+#[test]
+fn an_import_refuses_a_channel_with_a_partition_that_only_the_raft_log_has() {
+    let (old, new) = (Cluster::of(1), Cluster::of(1));
+    old.down();
+    old.configure("[checkpoint]\nseconds = 3600\n");
+    old.up();
+    old.create("flights", &["--partitions", "2"]);
+    for partition in ["0", "1"] {
+        old.send_with(&["flights", "--partition", partition], b"one\n");
+    }
+    old.kill(0);
+    let data = old.dir().join("node-0/data");
+    std::fs::write(segment(&data.join("logs/1/1")), b"").unwrap();
+
+    let refused =
+        new.refused(1, &["import", "flights", "--data-dir", data.to_str().unwrap(), "--unproven", "take"]);
+
+    assert!(refused.contains("log 1/1"), "{refused}");
+}
+
 /// Regression: the import read only the node with the newest checkpoint, and left out later records without a word.
 #[test]
 fn an_import_finds_records_that_only_nodes_with_older_checkpoints_have() {
