@@ -47,10 +47,10 @@ impl MemoryLimit {
         narrow(wide(full).saturating_mul(self.0.min(Self::FULL.0)) / Self::FULL.0).max(floor)
     }
 
-    /// Most Kafka connections: a third of the limit, divided by an allowance for an idle one.
+    /// Most Kafka connections. Idle ones then take up to two fifths of the limit.
     #[must_use]
     pub fn kafka_connections(self, has_tls: bool) -> usize {
-        self.part(3) / if has_tls { 32 * KIB } else { 17 * KIB }
+        self.part(if has_tls { 96 * KIB } else { 51 * KIB })
     }
 
     /// Most Kafka clients that log in at a time. Each may have a handshake and a request in memory.
