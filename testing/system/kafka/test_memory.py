@@ -23,8 +23,7 @@ from system.harness.processes import MIB, during, in_parallel, memory
 TOPIC = "backlog"
 MEMORY = 512 * MIB
 IDLE = 10_000
-# A node has one connection for each 51 KiB. Idle ones may take two fifths of its memory.
-CONNECTION_BYTES_MAX = (51 << 10) * 2 // 5
+CONNECTION_BYTES_MAX = 17 << 10
 FILES_MIN = 16_384
 CONSUMERS = 60
 PARTITIONS = 32
