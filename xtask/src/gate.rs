@@ -5,7 +5,8 @@
 //! priority. Consecutive steps of this kind share one thread, which starts when the gate reaches them.
 //!
 //! The gate continues after a failed step, so that one run reports every failure. The table shows
-//! the command that repeats each step alone.
+//! the command that repeats each step alone. The panics of failed tests follow it, because some CI systems
+//! show only the last lines.
 
 use std::panic::resume_unwind;
 use std::thread;
@@ -13,6 +14,9 @@ use std::time::Duration;
 
 use crate::debian::{self, Package};
 use crate::programs::{Failure, Result, Workspace, timed};
+
+/// Most failed tests whose panics follow the table.
+const PANICS_MAX: usize = 5;
 
 /// Runs a task: its name and arguments, separated by spaces.
 pub(crate) type Runner = fn(&Workspace, &str) -> Result<()>;
@@ -81,6 +85,10 @@ struct Row {
 pub(crate) fn run(workspace: &Workspace, steps: &[Step], runner: Runner) -> Result<()> {
     let (rows, took) = timed(|| run_all(workspace, steps, runner));
     print!("{}", table(&rows, took));
+    for line in rows.iter().filter_map(|row| row.failure.as_ref()).flat_map(Failure::panics).take(PANICS_MAX)
+    {
+        println!("{line}");
+    }
     match rows.iter().filter(|row| row.failure.is_some()).count() {
         0 => Ok(()),
         count => Err(Failure::Gate { count, total: rows.len() }),

@@ -10,13 +10,18 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
-use std::io::{self, Write as _};
+use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
+use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 /// Beginnings of the variables that `cargo run` sets and that build scripts of dependencies watch.
 const CARGO_RUN_VARIABLES: [&str; 2] = ["CARGO_MANIFEST_", "CARGO_PKG_"];
+/// How long to wait for the end of a program's output after its exit. A process that it left behind may keep the pipe open.
+const OUTPUT_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Most characters that the gate repeats of the message of a failed test.
+const MESSAGE_CHARS_MAX: usize = 300;
 
 /// The result of a step of a task.
 pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
@@ -30,8 +35,8 @@ pub(crate) enum Failure {
     NotByCargo,
     /// A program could not be started.
     Start { command: String, source: io::Error },
-    /// A program exited with a failure.
-    Exit { command: String, status: ExitStatus },
+    /// A program exited with a failure. If it ran tests, `panics` has a line for each failed one.
+    Exit { command: String, status: ExitStatus, panics: Vec<String> },
     /// The system lacks these packages. Nothing was started.
     Missing { packages: String },
     /// A file of the repository could not be read.
@@ -58,7 +63,7 @@ impl fmt::Display for Failure {
             Self::Start { command, source } => {
                 write!(out, "cannot start `{command}`: {source}; check that it is installed and on the PATH")
             }
-            Self::Exit { command, status } => write!(out, "`{command}` failed ({status})"),
+            Self::Exit { command, status, .. } => write!(out, "`{command}` failed ({status})"),
             Self::Missing { packages } => {
                 write!(
                     out,
@@ -91,6 +96,11 @@ impl Failure {
     pub(crate) fn exit_code(&self) -> u8 {
         let code = if let Self::Exit { status, .. } = self { status.code() } else { None };
         code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
+    }
+
+    /// Where and why tests have failed.
+    pub(crate) fn panics(&self) -> &[String] {
+        if let Self::Exit { panics, .. } = self { panics } else { &[] }
     }
 }
 
@@ -151,6 +161,40 @@ impl Workspace {
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).status()
     }
 
+    /// Like [`Self::run`], for `cargo test`. The failure has the panics of the failed tests.
+    pub(crate) fn run_tests(&self, program: &Program) -> Result<()> {
+        let ended = match &self.background_log {
+            Some(log) => {
+                self.run_behind_others(program, log).map(|status| (status, self.background_output()))
+            }
+            None => self.run_and_copy(program),
+        };
+        let (status, output) = ended.map_err(|source| program.not_started(source))?;
+        if status.success() {
+            return Ok(());
+        }
+        Err(Failure::Exit { command: program.command_line(), status, panics: panics_in(&output) })
+    }
+
+    /// Prints each line of the program's standard output at once, and also returns all of them.
+    fn run_and_copy(&self, program: &Program) -> io::Result<(ExitStatus, String)> {
+        eprintln!("$ {}", program.command_line());
+        let mut child = program.command(Some(&self.root)).stdout(Stdio::piped()).spawn()?;
+        let (stdout, (sender, copied)) = (child.stdout.take(), sync_channel(1));
+        std::thread::spawn(move || {
+            let mut copy = String::new();
+            let lines = stdout.into_iter().flat_map(|stdout| BufReader::new(stdout).split(b'\n'));
+            for line in lines.map_while(io::Result::ok) {
+                let line = String::from_utf8_lossy(&line);
+                println!("{line}");
+                copy.push_str(&line);
+                copy.push('\n');
+            }
+            sender.send(copy)
+        });
+        Ok((child.wait()?, copied.recv_timeout(OUTPUT_WAIT_MAX).unwrap_or_default()))
+    }
+
     /// Like [`Self::run`], but also returns the program's standard error, even if the program
     /// fails. Prints it when the program has ended, so that several can run at the same time.
     pub(crate) fn run_and_capture(&self, program: &Program) -> Result<(String, Option<Failure>)> {
@@ -179,6 +223,18 @@ impl Workspace {
     pub(crate) fn succeeds(&self, program: &Program) -> bool {
         program.output(Some(&self.root)).is_ok()
     }
+}
+
+/// For each failed test in the `output` of `cargo test`: the place of its last panic, and the first line of the message.
+fn panics_in(output: &str) -> Vec<String> {
+    let last_panic = |section: &str| {
+        let (test, printed) = section.split_once(" stdout ----\n")?;
+        let (_, panicked) = printed.rsplit_once(&format!("thread '{test}'"))?;
+        let (place, message) = panicked.split_once("panicked at ")?.1.split_once('\n')?;
+        let message: String = message.lines().next()?.chars().take(MESSAGE_CHARS_MAX).collect();
+        Some(format!("{test} panicked at {place} {message}"))
+    };
+    output.split("\n---- ").filter_map(last_panic).collect()
 }
 
 /// A command line and its environment variables.
@@ -258,7 +314,7 @@ impl Program {
     }
 
     fn failed(&self, status: ExitStatus) -> Failure {
-        Failure::Exit { command: self.command_line(), status }
+        Failure::Exit { command: self.command_line(), status, panics: Vec::new() }
     }
 }
 
@@ -284,5 +340,24 @@ mod tests {
         };
         assert_eq!((exit_code("exit 3"), exit_code("kill -9 $$")), (3, 1));
         assert_eq!(Failure::NothingExecuted.exit_code(), 1);
+    }
+
+    /// Regression: CI showed only the last lines of the gate. They did not say why a test had failed.
+    #[test]
+    fn the_failure_of_tests_has_the_place_and_the_message_of_each() {
+        let long = "é".repeat(MESSAGE_CHARS_MAX);
+        let output = format!(
+            "test a::one ... FAILED\n\nfailures:\n\n---- a::one stdout ----\n\n\
+             thread 'a::one' panicked at src/a.rs:1:5:\ncaught\n\n\
+             thread 'a::one' panicked at src/a.rs:7:9:\nno leader\n--- node 0 ---\n\
+             thread 'apply' panicked at src/b.rs:2:1:\nin a log\n\n---- two stdout ----\n\n\
+             thread 'two' (4711) panicked at src/c.rs:3:1:\n{long} and more\n\nfailures:\n    a::one\n    two\n"
+        );
+        let expected = [
+            "a::one panicked at src/a.rs:7:9: no leader".to_owned(),
+            format!("two panicked at src/c.rs:3:1: {long}"),
+        ];
+        assert_eq!(panics_in(&output), expected);
+        assert!(panics_in("test a::one ... ok\n").is_empty());
     }
 }

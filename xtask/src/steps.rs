@@ -139,7 +139,7 @@ pub(crate) fn test(workspace: &Workspace, seed: u64, arguments: &[OsString]) -> 
     build(workspace)?;
     let tests = tested(workspace, ["test", "--no-fail-fast"]).variable("PROPTEST_RNG_SEED", seed.to_string());
     // The tests of clusters mostly wait for elections and disks, so twice as many run at a time.
-    workspace.run(&tests.variable("RUST_TEST_THREADS", (2 * cores()).to_string()).arguments(arguments))
+    workspace.run_tests(&tests.variable("RUST_TEST_THREADS", (2 * cores()).to_string()).arguments(arguments))
 }
 
 pub(crate) fn cores() -> usize {
