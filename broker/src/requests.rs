@@ -15,8 +15,8 @@ use futures_util::future::BoxFuture;
 use tidelog_node::runtime::BrokerService;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{
-    Answer, ChannelOptions, ChannelStart, Cluster, ErrorReply, Forwarded, NewChannel, PendingAnswer, Request,
-    RequestError, SettingInfo,
+    Answer, ChannelOptions, ChannelStart, Cluster, ErrorReply, Forwarded, MetadataInfo, NewChannel,
+    PendingAnswer, Request, RequestError, SettingInfo,
 };
 
 use crate::error::invalid_request;
@@ -132,7 +132,7 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
     let (records, channels, cluster) = (broker.records(), broker.channels(), broker.cluster());
     let done = |()| Answer::Done;
     match request {
-        Request::Metadata { channels: wanted } => cluster.metadata(wanted.as_deref()).map(Answer::Metadata),
+        Request::Metadata { channels } => metadata(broker, channels.as_deref()).await.map(Answer::Metadata),
         Request::CreateChannels { channels, options } => create(broker, channels, options).await,
         Request::Archive => records.archive().await.map(Answer::Archive),
         Request::Backup(step) => records.back_up(step, None).await.map(Answer::Backup),
@@ -195,6 +195,17 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         | Request::FetchCommitted(_)
         | Request::Echo { .. } => Err(invalid_request!("{} needs a payload", request.name())),
     }
+}
+
+/// If a `wanted` channel is missing, the node first catches up: another node may have created it a moment ago. A node
+/// that is cut off answers at once, because it would wait in vain.
+async fn metadata(broker: &Broker, wanted: Option<&[String]>) -> Result<MetadataInfo, BrokerError> {
+    let known = broker.cluster().metadata(wanted)?;
+    if wanted.is_none_or(|names| known.channels.len() == names.len()) || broker.is_cut_off() {
+        return Ok(known);
+    }
+    broker.catch_up_catalogue().await;
+    broker.cluster().metadata(wanted)
 }
 
 async fn create(

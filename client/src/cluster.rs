@@ -6,7 +6,8 @@
 //! - The client asks all known nodes for metadata at once, so a dead node causes no delay. It takes
 //!   the first answer that contains all requested channels and their leaders. A node that is behind
 //!   may not know a channel, and a node without a replica of a group does not know its leader. If
-//!   an answer is incomplete, the client waits a moment for the others and merges the answers.
+//!   an answer is incomplete, the client waits a moment for the others and merges the answers. It
+//!   waits longer for a missing channel until a majority has answered.
 //! - The nodes in the latest metadata belong to the cluster. The client asks the nodes of the
 //!   profile too if they are among them, or if no other node answers.
 //! - A node becomes *suspect* for a while after its connection was lost. During that time the
@@ -40,6 +41,8 @@ const CHANNELS_MAX: usize = 10_000;
 const BETTER: Duration = Duration::from_millis(40);
 /// The same, while no replica of a partition has answered. A distant node may first need a handshake.
 const BETTER_OF_REPLICA: Duration = Duration::from_millis(600);
+/// The same, while only a minority has answered without a requested channel. These nodes may be cut off.
+const BETTER_OF_MAJORITY: Duration = Duration::from_millis(600);
 /// Longest gap between two packets of a late fetch answer.
 const STALL: Duration = Duration::from_secs(1);
 /// Longest time that a late fetch answer may take in total after its deadline. Nodes disconnect
@@ -138,9 +141,18 @@ impl View {
     /// suspect.
     fn is_complete(&self, info: &MetadataInfo, asked: &[String]) -> bool {
         let led = |partition: &PartitionInfo| partition.leader.is_some_and(|leader| !self.is_suspect(leader));
-        asked.iter().all(|name| info.channels.iter().any(|channel| channel.name == *name))
-            && info.channels.iter().all(|channel| channel.partitions.iter().all(led))
+        has_channels(info, asked) && info.channels.iter().all(|channel| channel.partitions.iter().all(led))
     }
+}
+
+fn has_channels(info: &MetadataInfo, names: &[String]) -> bool {
+    names.iter().all(|name| info.channels.iter().any(|channel| channel.name == *name))
+}
+
+/// How long after the first answer to wait for channels that `info` lacks. It merges so many `answers` of the
+/// `nodes` that were asked.
+fn wait_for_channels(info: &MetadataInfo, names: &[String], answers: usize, nodes: usize) -> Duration {
+    if has_channels(info, names) || 2 * answers > nodes { BETTER } else { BETTER_OF_MAJORITY }
 }
 
 type Slot = Arc<tokio::sync::Mutex<Option<Arc<Link>>>>;
@@ -267,6 +279,7 @@ impl Cluster {
         let (mut tried, mut untrusted) = (Vec::new(), Vec::new());
         let (mut fatal, mut best) = (None, None::<MetadataInfo>);
         let (mut until, mut first) = (deadline, None);
+        let (mut answers, nodes) = (0, silent.len());
         while let Ok(Some(joined)) = tokio::time::timeout_at(until, asked.join_next()).await {
             let (is_expected, node, answer) = joined
                 .unwrap_or_else(|error| (false, None, Err(CallError::Sent { reason: error.to_string() })));
@@ -279,7 +292,9 @@ impl Cluster {
                         None => info,
                     };
                     let complete = self.view().is_complete(&info, names);
+                    answers += 1;
                     let wait = self.view().wait_for_better(&info, &silent);
+                    let wait = wait.max(wait_for_channels(&info, names, answers, nodes));
                     best = Some(info);
                     if complete {
                         break;

@@ -84,3 +84,13 @@ fn a_slow_replica_gets_time_to_name_its_leader() {
     view.suspects.extend(both.iter().map(|node| (*node, Instant::now() + 100 * SUSPECT)));
     assert_eq!(view.wait_for_better(&info, &both), BETTER, "both are down");
 }
+
+/// Regression: a node with an old catalogue answered first. The client waited only 40 ms for the others, and reported
+/// an existing channel as unknown.
+#[test]
+fn a_channel_is_not_missing_before_a_majority_had_time_to_answer() {
+    let (info, known, other) = (metadata(&[None]), ["flights".to_owned()], ["orders".to_owned()]);
+    assert_eq!(wait_for_channels(&info, &other, 1, 3), BETTER_OF_MAJORITY);
+    assert_eq!(wait_for_channels(&info, &other, 2, 3), BETTER, "a dead node causes no delay");
+    assert_eq!(wait_for_channels(&info, &known, 1, 3), BETTER);
+}

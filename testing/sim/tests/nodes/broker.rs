@@ -601,3 +601,27 @@ fn a_follower_forwards_a_corrupt_batch_only_once() {
         assert!(is_forwarded(batch(4)).await);
     });
 }
+
+/// Regression: a node answered native metadata from its old catalogue. If it was faster than the other nodes, a client
+/// reported a new channel as unknown.
+#[test]
+fn a_node_catches_up_before_its_metadata_lacks_a_channel() {
+    Cluster::new(1).with_ordered_messages().play(async |cluster| {
+        cluster.begin_settled().await;
+        let process = cluster.nodes[2].running.as_ref().unwrap().process.number;
+        cluster.processes.hang(process, "apply", 500_000);
+        let new = NewChannel {
+            name: "invoices".to_owned(),
+            uuid: ChannelUuid(2),
+            partitions: 1,
+            replicas: None,
+            segment_bytes: 1 << 20,
+        };
+        cluster.done(GroupId::META, Command::Meta(MetaCommand::create(vec![new])), |_| true).await;
+        assert!(cluster.node(2).catalogue().channel("invoices").is_none(), "node 2 is behind");
+
+        let request = protocol::Request::Metadata { channels: Some(vec!["invoices".to_owned()]) };
+        let answer = cluster.broker(2).answer(request).await;
+        assert!(matches!(&answer, Ok(Answer::Metadata(found)) if found.channels.len() == 1), "{answer:?}");
+    });
+}
