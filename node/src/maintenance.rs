@@ -12,6 +12,7 @@
 //! | `scrubbing` | all nodes | verifies all data once per interval |
 //!
 //! Each task that removes records asks [`NodeHandle::holds`] first. `starts` shows the answers to operators.
+//! `removals` reports the removed records.
 //!
 //! One `scheduler` runs the tasks, each as a task of its own. So a slow store or a long compaction delays no other
 //! kind of work.
@@ -25,6 +26,7 @@ mod compactor;
 mod full_groups;
 mod limits;
 mod merging;
+mod removals;
 mod retention;
 mod scheduler;
 mod scrubbing;

@@ -56,6 +56,37 @@ pub(super) struct Compactor {
     waiting: BTreeMap<LogId, (Offset, Duration)>,
     /// Logs that cannot be compacted before this time.
     again_at: BTreeMap<LogId, Duration>,
+    postponed: PostponedGoals,
+}
+
+/// For each log, the oldest goal that waits for the checkpoints of this replica.
+#[derive(Default)]
+struct PostponedGoals(BTreeMap<LogId, CompactionGoal>);
+
+impl PostponedGoals {
+    /// The goal for this pass: the `newest` one, unless only a postponed one `is_possible`.
+    ///
+    /// A replica with slow checkpoints may never have those for the newest goal. An earlier goal of the group is
+    /// safe, because the goal may also rise during any run.
+    fn choose(
+        &mut self,
+        log: LogId,
+        newest: CompactionGoal,
+        is_possible: impl Fn(CompactionGoal) -> bool,
+    ) -> CompactionGoal {
+        if is_possible(newest) {
+            self.0.remove(&log);
+            return newest;
+        }
+        let postponed = self.0.entry(log).or_insert(newest);
+        let is_earlier = postponed.keys <= newest.keys && postponed.tombstones <= newest.tombstones;
+        if is_earlier && is_possible(*postponed) { std::mem::replace(postponed, newest) } else { newest }
+    }
+}
+
+/// Whether both checkpoints of this replica have the segments below the goal as sealed ones.
+fn has_checkpoints(reader: &LogReader, goal: CompactionGoal) -> bool {
+    reader.compactable_end(goal.keys) >= goal.keys || reader.start() >= goal.keys
 }
 
 impl Task for Compactor {
@@ -72,6 +103,7 @@ impl Task for Compactor {
             }
             if let (Some(goal), Some(reader)) = (goal, self.node.reader(log)) {
                 let is_merged = self.merge(&reader, goal).await;
+                let goal = self.postponed.choose(log, goal, |goal| has_checkpoints(&reader, goal));
                 let compacted = self.compact(reader, goal).await.map(|is_done| is_done && is_merged);
                 note_run(log, compacted.as_ref().err());
                 match compacted {
@@ -90,6 +122,7 @@ impl Task for Compactor {
             }
         }
         self.again_at.retain(|log, _| self.node.reader(*log).is_some());
+        self.postponed.0.retain(|log, _| self.node.reader(*log).is_some());
     }
 }
 
@@ -103,7 +136,8 @@ fn note_run(log: LogId, error: Option<&CompactionError>) {
 impl Compactor {
     pub(super) fn new(node: NodeHandle, tuning: &NodeTuning) -> Self {
         let (pause, keys_max) = (tuning.retention_pause, tuning.compaction_keys_max.min(KEYS_MAX));
-        Self { node, pause, keys_max, waiting: BTreeMap::new(), again_at: BTreeMap::new() }
+        let postponed = PostponedGoals::default();
+        Self { node, pause, keys_max, waiting: BTreeMap::new(), again_at: BTreeMap::new(), postponed }
     }
 
     /// Counts for how long tombstones have waited. Uses the time since the start, which never jumps.
@@ -152,8 +186,7 @@ impl Compactor {
         let group = self.node.group_of(log);
         let mut runs = 0_u32;
         while let Some(run) = Compaction::new(reader.clone(), goal, due, self.keys_max) {
-            if reader.compactable_end(goal.keys) < goal.keys && reader.start() < goal.keys {
-                // The older checkpoint of this replica does not have all of these segments as sealed ones.
+            if !has_checkpoints(&reader, goal) {
                 group.into_iter().for_each(|group| self.node.request_checkpoint(group));
                 return Ok(true);
             }
@@ -244,5 +277,30 @@ impl Compactor {
         let least = Duration::from_micros(read.saturating_add(written).saturating_mul(1_000_000) / pace);
         self.node.executor().sleep(took.max(least.saturating_sub(took))).await;
         Ok((run, step))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::ids::{Generation, Partition};
+
+    use super::*;
+
+    /// Regression: the checkpoints of a follower were always one segment behind the goal, which rose with each
+    /// segment. The follower compacted nothing for as long as records arrived.
+    #[test]
+    fn a_replica_with_slow_checkpoints_compacts_to_an_earlier_goal() {
+        let log = LogId { generation: Generation(1), partition: Partition(0) };
+        let mut postponed = PostponedGoals::default();
+        let mut pass = |keys: u64, sealed: u64| {
+            let newest = CompactionGoal { keys: Offset(keys), tombstones: Offset::ZERO };
+            postponed.choose(log, newest, |goal| goal.keys <= Offset(sealed)).keys.get()
+        };
+        assert_eq!(pass(10, 0), 10, "the pass only requests a checkpoint");
+        assert_eq!(pass(20, 0), 20, "the same");
+        assert_eq!(pass(30, 10), 10);
+        assert_eq!(pass(40, 30), 30);
+        assert_eq!(pass(50, 50), 50);
+        assert!(postponed.0.is_empty());
     }
 }

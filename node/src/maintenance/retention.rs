@@ -45,6 +45,7 @@ use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 use super::archiving::archived_logs::ArchivedLogs;
 use super::full_groups::FullGroups;
 use super::limits::{Due, Limits};
+use super::removals::{Place, Proposed};
 use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
 use crate::runtime::{ArchiveConfig, NodeHandle, WhenDiskFull};
 
@@ -76,6 +77,7 @@ struct Limited {
 
 impl Task for Retention {
     async fn run_pass(&mut self) {
+        self.scheduler.removals.report_late(&self.scheduler.node);
         let logs = self.limited();
         let node = self.scheduler.node.clone();
         if logs.is_empty() {
@@ -96,9 +98,8 @@ impl Task for Retention {
         let proposed: Vec<_> =
             selected.map(|(limited, due)| (limited.log, due, self.propose(&limited, due))).collect();
         for (log, due, outcome) in proposed {
-            if let Some(Outcome::LogStartSet { .. }) = outcome.await {
-                report(&node, log, due);
-            }
+            let outcome = outcome.await;
+            report(&self.scheduler, log, due, outcome.as_ref());
         }
     }
 }
@@ -190,15 +191,17 @@ fn limits(catalogue: &Catalogue, channel: &Channel, archive_ms: Option<u64>) -> 
         .filter(|limits| *limits != Limits::default())
 }
 
-/// Reports that the start of a log has risen.
-fn report(node: &NodeHandle, log: LogId, due: Due) {
+/// Reports what a proposal with this `outcome` has removed.
+fn report(scheduler: &Scheduler, log: LogId, due: Due, outcome: Option<&Outcome>) {
+    let node = &scheduler.node;
+    let note = |place, removal| scheduler.removals.note(node, Proposed { log, place, removal }, outcome);
     match due {
-        Due::Start(removal) => removal.report(node, log, "from the log"),
-        Due::LocalStart(removal) => removal.report(node, log, "from the nodes; the archive has them"),
-        Due::Gap { from, to } => {
+        Due::Start(removal) => note(Place::Log, removal),
+        Due::LocalStart(removal) => note(Place::Nodes, removal),
+        Due::Gap { from, to } if matches!(outcome, Some(Outcome::LogStartSet { .. })) => {
             node.metrics().archive_skipped_records.inc_by(to.get().saturating_sub(from.get()));
         }
-        Due::SegmentEnd { .. } => {}
+        Due::Gap { .. } | Due::SegmentEnd { .. } => {}
     }
 }
 

@@ -5,6 +5,7 @@
 //!   for the other logs.
 //! - **The segments** of these logs: their sizes and times. Each file is examined once.
 //! - **Proposals.** One pass makes at most [`PROPOSALS_MAX`], and the logs take turns ([`Rotation`]).
+//! - **The removals** whose proposals had no outcome in time ([`Removals`]).
 //!
 //! The tasks never wait for each other, except while one of them reads the segments of the same log.
 
@@ -21,6 +22,7 @@ use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId, Term};
 
+use super::removals::Removals;
 use crate::mutex::locked;
 use crate::runtime::{NodeHandle, Pace};
 
@@ -101,12 +103,13 @@ impl Cache {
 #[derive(Clone, Debug)]
 pub(super) struct Scheduler {
     pub(super) node: NodeHandle,
+    pub(super) removals: Arc<Removals>,
     cache: Arc<Mutex<Cache>>,
 }
 
 impl Scheduler {
     pub(super) fn new(node: NodeHandle) -> Self {
-        Self { node, cache: Arc::default() }
+        Self { node, removals: Arc::default(), cache: Arc::default() }
     }
 
     /// Runs the passes of `task` with a `pause` between them, until the node stops.

@@ -13,12 +13,12 @@
 use tidelog_archive::ArchivedSegment;
 use tidelog_state::channels::settings::Setting;
 use tidelog_state::logs::LogCommand;
-use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::Offset;
 
 use super::Archiving;
 use super::archived_logs::Details;
 use crate::maintenance::limits::{Limits, Removal, remover};
+use crate::maintenance::removals::{Place, Proposed};
 use crate::maintenance::scheduler::Led;
 use crate::runtime::ReplicaError;
 
@@ -87,9 +87,8 @@ impl Archiving {
         if removal.is_allowed(&self.node, log) && catalogue.channel_of(log.generation).is_some_and(is_current)
         {
             let raised = self.scheduler.propose(group, log, LogCommand::SetLogStart { start: to }).await;
-            if let Some(Outcome::LogStartSet { .. }) = raised {
-                removal.report(&self.node, log, "from the archive");
-            }
+            let proposed = Proposed { log, place: Place::Archive, removal };
+            self.scheduler.removals.note(&self.node, proposed, raised.as_ref());
         }
         Ok(())
     }

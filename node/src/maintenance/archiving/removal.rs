@@ -15,6 +15,7 @@ use super::failures::Part;
 use super::uploading::UPLOADS_MAX;
 use super::{Archiving, SEGMENTS_OF_LOG_MAX, starting_after};
 use crate::maintenance::limits::{Limits, Removal};
+use crate::maintenance::removals::{Place, Proposed};
 use crate::maintenance::scheduler::Led;
 use crate::runtime::{ReplicaError, note_attempt};
 
@@ -80,10 +81,11 @@ impl Archiving {
         if channel.is_some_and(|channel| Limits::of(&catalogue, channel).is_locally_like(&limits))
             && removal.to >= least()
             && removal.is_allowed(&self.node, log)
-            && let Some(Outcome::LogStartSet { .. }) = self.scheduler.propose(group, log, command).await
         {
-            removal.report(&self.node, log, "from the nodes; the archive has them");
-            if removal.to < wanted.to {
+            let outcome = self.scheduler.propose(group, log, command).await;
+            let proposed = Proposed { log, place: Place::Nodes, removal };
+            self.scheduler.removals.note(&self.node, proposed, outcome.as_ref());
+            if matches!(outcome, Some(Outcome::LogStartSet { .. })) && removal.to < wanted.to {
                 self.archived.ask_removal(log, limits, wanted);
             }
         }
