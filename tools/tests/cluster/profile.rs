@@ -89,6 +89,14 @@ impl Profile {
         self.change(&["channel", "delete", channel], "there is no channel");
     }
 
+    /// Changes a channel or the defaults of a prefix, and returns the description. Repeats the command until it
+    /// succeeds, because its outcome is unknown if a node stalls.
+    #[track_caller]
+    pub(crate) fn configure_channel(&self, channel: &str, arguments: &[&str]) -> Value {
+        let arguments = [&["channel", "configure", channel], arguments].concat();
+        self.wait_for(&arguments, "the change succeeds", |answer| answer.get("error").is_none())
+    }
+
     /// Repeats a change until it succeeds. After an election its outcome may be unknown. If it took
     /// effect, the next attempt fails with `done`.
     #[track_caller]

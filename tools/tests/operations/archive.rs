@@ -31,9 +31,8 @@ fn a_cluster_is_restored_after_the_loss_of_all_nodes() {
     assert_eq!(number(&backup, "/partitions/0/archived"), 2_000, "{backup}");
 
     // The nodes remove the records, and clients read them from the archive.
-    let removed = "removed old records from the nodes; the archive has them";
-    cluster.wait_for(&["status"], "only the archive has the records", |_| {
-        (0..3).any(|node| cluster.log(node).contains(removed))
+    cluster.wait_for(&["channel", "describe", "flights"], "only the archive has the records", |described| {
+        described["starts"][0]["nodes"]["offset"] == 2_000
     });
     assert!(cluster.consume(&["flights", "--until-end"]) == records, "other records than before");
 

@@ -95,7 +95,7 @@ fn each_backup_returns_the_whole_state_of_its_moment() {
 
     old.create("payments", &[]);
     old.send("payments", &records(0..50));
-    old.json(&["channel", "configure", "orders", "--partitions", "2", "--retention-age", "7d"]);
+    old.configure_channel("orders", &["--partitions", "2", "--retention-age", "7d"]);
     old.send("orders", &records(100..200));
     old.json(&["acl", "remove", "client:former", "all", "channel:orders"]);
     move_readers("90");
@@ -296,10 +296,10 @@ fn archived_records_of_an_unknown_channel_are_named_and_can_be_restored() {
 #[test]
 fn a_restore_sets_no_default_that_changes_an_existing_channel() {
     let (old, _store, url) = archived_cluster();
-    old.json(&["channel", "configure", "logs.*", "--retention-age", "1d"]);
-    old.json(&["channel", "configure", "debug.*", "--retention-age", "1d"]);
-    old.json(&["channel", "configure", "logs.*", "--set", "max.message.bytes=65536"]);
-    old.json(&["channel", "configure", "logs.audit*", "--retention-age", "none"]);
+    old.configure_channel("logs.*", &["--retention-age", "1d"]);
+    old.configure_channel("debug.*", &["--retention-age", "1d"]);
+    old.configure_channel("logs.*", &["--set", "max.message.bytes=65536"]);
+    old.configure_channel("logs.audit*", &["--retention-age", "none"]);
     let channels = ["logs.app", "logs.audit"];
     for channel in channels {
         old.create(channel, &[]);
@@ -332,8 +332,8 @@ fn a_restore_sets_no_default_that_changes_an_existing_channel() {
 #[test]
 fn a_copy_keeps_the_retention_that_its_source_had_by_prefix() {
     let (cluster, _store, _) = archived_cluster();
-    cluster.json(&["channel", "configure", "*", "--retention-age", "1d"]);
-    cluster.json(&["channel", "configure", "ledger.*", "--retention-age", "none"]);
+    cluster.configure_channel("*", &["--retention-age", "1d"]);
+    cluster.configure_channel("ledger.*", &["--retention-age", "none"]);
     cluster.create("ledger.eu", &[]);
     cluster.send("ledger.eu", &records(0..10));
     cluster.json(&["backup", "--name", "night"]);

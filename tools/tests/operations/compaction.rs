@@ -1,12 +1,12 @@
 //! docs/operations/compaction.md: all nodes keep the last record of each key, deleted keys disappear, and an
 //! archive restores a compacted channel.
 
-use std::io::Write as _;
-use std::process::Stdio;
+use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Profile, flights, output, split_lines};
+use super::backups::objects;
+use crate::cluster::{Cluster, Profile, TIMEOUT, flights, number, output, split_lines};
 
 const COMPACTED: [&str; 7] = [
     "--compact",
@@ -21,9 +21,18 @@ const COMPACTED: [&str; 7] = [
 /// Key, value and offset of each record that a node returns.
 type Records = Vec<(String, Option<String>, u64)>;
 
+/// Repeats the command until it succeeds.
 fn records(profile: &Profile, node: &str) -> Records {
     let arguments = ["consume", "carriers", "--until-end", "--json", "--node", node];
-    let printed = output(&mut profile.command(&arguments)).stdout;
+    let deadline = Instant::now() + TIMEOUT;
+    let printed = loop {
+        let consumed = output(&mut profile.command(&arguments));
+        if consumed.status.success() {
+            break consumed.stdout;
+        }
+        let errors = String::from_utf8_lossy(&consumed.stderr);
+        assert!(Instant::now() < deadline, "{arguments:?}: {errors}{}", profile.logs());
+    };
     let lines = printed.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let record = |line: &[u8]| {
         let record: Value = serde_json::from_slice(line).unwrap();
@@ -47,23 +56,37 @@ fn last_flights(lines: &[u8]) -> Records {
     last.map(|(offset, at)| (key(&lines[at]), Some(lines[at].clone()), offset)).collect()
 }
 
-/// Sends a record that begins a new segment if the newest one is old.
-fn mark(profile: &Profile) {
-    let _ = send(profile, &["--key-column", "1"], b"mark,1\n");
+/// The base offsets of the segment files on node 0.
+fn segments(cluster: &Cluster) -> Vec<u64> {
+    let logs = cluster.dir().join("node-0/data/logs");
+    let files = if logs.exists() { objects(&logs, ".seg") } else { Vec::new() };
+    files.iter().filter_map(|path| path.file_stem()?.to_str()?.parse().ok()).collect()
 }
 
-fn send(profile: &Profile, arguments: &[&str], lines: &[u8]) -> bool {
-    let mut command = profile.command(&[&["produce", "carriers"], arguments].concat());
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    child.stdin.take().unwrap().write_all(lines).unwrap();
-    child.wait().unwrap().success()
+/// Sends marks until one is in a later segment than all other records. The newest segment is never compacted.
+fn begin_segment(cluster: &Cluster) {
+    let mark = || number(&cluster.send("carriers", b"a mark,,,,,,,,,mark\n"), "/first_offset");
+    let first = mark();
+    cluster.wait_until("a mark begins a segment", |_| {
+        let marks = first..=mark();
+        segments(cluster).iter().any(|base| marks.contains(base))
+    });
 }
 
-/// Waits until all nodes return exactly `expected`.
+/// Lets the nodes compact all records so far, and waits until each returns exactly `expected`.
 fn wait_for_records(cluster: &Cluster, nodes: &[&str], expected: &Records) {
-    cluster.wait_for(&["status"], "the nodes have only the last records", |_| {
-        mark(cluster);
+    begin_segment(cluster);
+    cluster.wait_until("the nodes have only the last records", |_| {
         nodes.iter().all(|node| without_marks(records(cluster, node)) == *expected)
+    });
+}
+
+/// Waits until node 0 has deleted all segments up to the offset `last`.
+fn wait_for_removal(cluster: &Cluster, last: u64) {
+    cluster.wait_until("only the archive has the records", |_| {
+        // A replica that has lagged needs new entries for the checkpoints that release the files.
+        cluster.printed(&["cursor", "set", "carriers", "reader", "0"]);
+        segments(cluster).iter().all(|base| *base > last)
     });
 }
 
@@ -80,8 +103,7 @@ fn a_compacted_channel_keeps_the_last_record_of_each_key_on_all_nodes() {
     let (first, rest) = split_lines(&flights, 700);
     cluster.send("carriers", first);
     wait_for_records(&cluster, &nodes, &last_flights(first));
-    let offset = nodes.iter().map(|node| records(&cluster, node).last().unwrap().2 + 1).max().unwrap();
-    cluster.send("carriers", rest);
+    let offset = number(&cluster.send("carriers", rest), "/first_offset");
     let mut expected = last_flights(&flights);
     for (_, _, at) in &mut expected {
         assert!(*at >= 700, "all carriers fly again");
@@ -90,7 +112,7 @@ fn a_compacted_channel_keeps_the_last_record_of_each_key_on_all_nodes() {
     wait_for_records(&cluster, &nodes, &expected);
 
     // A deleted key disappears, and so does its tombstone.
-    assert!(send(&cluster, &["--tombstones"], b"UA\n"), "{}", cluster.log(0));
+    cluster.send_with(&["carriers", "--tombstones"], b"UA\n");
     expected.retain(|(key, ..)| key != "UA");
     wait_for_records(&cluster, &nodes, &expected);
     cluster.wait_for(&["cluster", "compare", "--deep"], "equal replicas", |compared| {
@@ -107,17 +129,17 @@ fn a_compacted_channel_keeps_the_last_record_of_each_key_on_all_nodes() {
     // The nodes may still compact the marks, and the archive keeps them.
     let kept = |cluster: &Cluster| without_marks(records(cluster, "0"));
     let archived = kept(&cluster);
+    assert_eq!(archived, expected);
     // Also if only the archive has the old records, whose segments often end with removed ones.
     let keep_new = ["--set", "cleanup.policy=compact,delete", "--local-retention-age", "1s"];
-    cluster.json(&[&["channel", "configure", "carriers"][..], &keep_new].concat());
-    let removed = "removed old records from the nodes; the archive has them";
-    cluster.wait_for(&["status"], "only the archive has the records", |_| {
-        (0..3).any(|node| cluster.log(node).contains(removed))
-    });
+    cluster.configure_channel("carriers", &keep_new);
+    wait_for_removal(&cluster, archived.last().unwrap().2);
     assert_eq!(kept(&cluster), archived);
     drop(cluster);
     let cluster = Cluster::start();
     let restored = cluster.json(&["restore", "--from", &url]);
+    // Node 0 may be behind the leader.
+    cluster.wait_until("node 0 has the last record", |_| kept(&cluster).last() == archived.last());
     assert_eq!(kept(&cluster), archived, "{restored}");
 }
 

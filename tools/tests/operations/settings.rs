@@ -19,7 +19,7 @@ fn a_channel_is_created_configured_and_described_with_settings() {
     assert_eq!(setting(&described, "retention.ms"), ("1000".to_owned(), true));
 
     let change = ["--set", "max.message.bytes=5000", "--reset", "retention.ms", "--partitions", "3"];
-    let changed = cluster.json(&[&["channel", "configure", "orders"][..], &change].concat());
+    let changed = cluster.configure_channel("orders", &change);
     assert_eq!(setting(&changed, "max.message.bytes"), ("5000".to_owned(), true));
     assert_eq!(setting(&changed, "retention.ms"), ("-1".to_owned(), true));
     assert_eq!(changed["partitions"].as_array().unwrap().len(), 3);
@@ -27,7 +27,7 @@ fn a_channel_is_created_configured_and_described_with_settings() {
     let refused = cluster.refused(1, &["channel", "create", "other", "--set", "flush.minutes=5"]);
     assert!(refused.contains("flush.minutes"), "{refused}");
     cluster.refused(1, &["channel", "configure", "orders", "--reset", "flush.minutes"]);
-    let stored = cluster.json(&["channel", "configure", "orders", "--set", "flush.ms=5"]);
+    let stored = cluster.configure_channel("orders", &["--set", "flush.ms=5"]);
     assert_eq!(setting(&stored, "flush.ms"), ("5".to_owned(), false));
     cluster.refused(2, &["channel", "create", "other", "--set", "segment.ms"]);
 }
@@ -37,7 +37,7 @@ fn a_channel_is_created_configured_and_described_with_settings() {
 #[test]
 fn old_records_are_removed_by_the_defaults_of_a_channel() {
     let cluster = Cluster::of(1);
-    let defaults = cluster.json(&["channel", "configure", "logs.*", "--retention-records", "500"]);
+    let defaults = cluster.configure_channel("logs.*", &["--retention-records", "500"]);
     assert_eq!(setting(&defaults, "retention.records"), ("500".to_owned(), true));
     cluster.json(&["channel", "create", "logs.app", "orders"]);
     let records = flights();
@@ -52,7 +52,7 @@ fn old_records_are_removed_by_the_defaults_of_a_channel() {
     let [start, end] =
         ["log_start", "high_watermark"].map(|at| number(&described, &format!("/partitions/0/{at}")));
     assert!(end - start >= 500, "{start}..{end}");
-    assert!(cluster.log(0).contains("removed old records"), "{}", cluster.log(0));
+    cluster.wait_until("the node logs the removal", |_| cluster.log(0).contains("removed old records"));
 
     let refused = cluster.refused(2, &["channel", "configure", "orders", "--retention-age", "-5d"]);
     assert!(["--retention-age", "-5d", "above 0"].iter().all(|part| refused.contains(part)), "{refused}");
@@ -63,7 +63,7 @@ fn old_records_are_removed_by_the_defaults_of_a_channel() {
 fn a_later_size_limit_removes_old_records() {
     let cluster = Cluster::of(1);
     cluster.json(&["channel", "create", "orders"]);
-    cluster.json(&["channel", "configure", "orders", "--retention-bytes", "1"]);
+    cluster.configure_channel("orders", &["--retention-bytes", "1"]);
     let records = flights();
     let (some, _) = split_lines(&records, 500);
     cluster.wait_for(&["channel", "describe", "orders"], "records are removed", |described| {

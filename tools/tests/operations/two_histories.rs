@@ -94,7 +94,7 @@ fn no_backup_ends_in_a_discarded_segment() {
 #[test]
 fn backups_and_consumers_name_the_gap_in_records_that_only_the_archive_has() {
     let (cluster, store, _) = recovered_cluster();
-    cluster.json(&["channel", "configure", "orders", "--local-retention-age", "1s"]);
+    cluster.configure_channel("orders", &["--local-retention-age", "1s"]);
     let logs = cluster.dir().join("node-0/data/logs");
     cluster.wait_until("only the archive has the records", |_| objects(&logs, "00100.seg").is_empty());
     lose_second_segment(store.path());

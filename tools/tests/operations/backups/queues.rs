@@ -368,7 +368,7 @@ async fn the_backup_of_a_channel_has_the_former_dead_letter_channel_while_a_job_
 #[tokio::test]
 async fn restored_letters_have_no_retention_of_finished_records_until_their_group_names_their_channel() {
     let (old, _store, url) = backed_up_dead_letters().await;
-    old.json(&["channel", "configure", "dlq.senders", "--set", "retention.finished=true"]);
+    old.configure_channel("dlq.senders", &["--set", "retention.finished=true"]);
     old.json(&["backup", "--name", "later"]);
     let letters = ["restore", "--from", &url, "--backup", "later", "--channel", "dlq.senders"];
     let beside = old.json(&["restore", "--backup", "later", "--channel", "dlq.senders", "--as", "copy"]);
@@ -567,7 +567,7 @@ async fn a_backup_keeps_the_jobs_that_workers_finish_after_it() {
 async fn a_copy_keeps_finished_jobs_if_its_source_does() {
     let (cluster, _store, _) = archived_cluster();
     let client = client_of(&cluster);
-    cluster.json(&["channel", "configure", "jobs.*", "--set", "retention.finished=true"]);
+    cluster.configure_channel("jobs.*", &["--set", "retention.finished=true"]);
     cluster.create("ledger", &[]);
     cluster.send("ledger", &records(0..10));
     subscribe(&client, "auditors", "ledger", 5).await;
@@ -607,7 +607,7 @@ async fn a_restored_queue_counts_the_jobs_that_its_source_had_compacted() {
     old.send("jobs", &flights);
     old.wait_until("jobs are compacted", |_| old.consume(&["jobs", "--until-end"]).len() < flights.len());
     // So the copy gets no goal of its own.
-    old.json(&["channel", "configure", "jobs", "--set", "cleanup.policy=delete"]);
+    old.configure_channel("jobs", &["--set", "cleanup.policy=delete"]);
     // An earlier archive would have all records.
     let store = tempfile::tempdir().unwrap();
     let url = format!("file://{}", store.path().display());
@@ -639,7 +639,7 @@ async fn add_backlog(cluster: &Cluster) {
 fn compact_backlog(cluster: &Cluster) {
     let jobs = || cluster.consume(&["jobs", "--until-end"]).len();
     let before = jobs();
-    cluster.json(&["channel", "configure", "jobs", "--set", "cleanup.policy=compact"]);
+    cluster.configure_channel("jobs", &["--set", "cleanup.policy=compact"]);
     cluster.wait_until("jobs are compacted", |_| jobs() < before);
 }
 
