@@ -3,7 +3,7 @@
 //! | file | content |
 //! |---|---|
 //! | `checks` | the permissions and limits that records pass, whatever their protocol |
-//! | `produce`, `batches` | appends: one validation, then one proposal a batch |
+//! | `produce`, `batches` | appends: one validation, then one proposal for a run of batches |
 //! | `pipeline`, `retries` | requests with many batches, and their order on a connection |
 //! | `budget` | a principal's share of the waiting appends |
 //! | `unanswered` | repeats the refused batches of a client that takes no answers |

@@ -19,6 +19,7 @@ use crate::locks::Arc;
 use crate::locks::atomic::{AtomicU64, Ordering};
 use crate::log::recovery::report::QuarantinedPiece;
 use crate::log::sessions::LogSessions;
+use crate::log::writing::buffer::BufferCounts;
 use crate::report::progress::Tally;
 use crate::report::reporter::Reporter;
 use crate::segment;
@@ -36,6 +37,7 @@ pub(crate) struct Core {
     pub(crate) mode: Mode,
     pub(crate) open_files: Arc<OpenFiles>,
     pub(crate) writer_files: Arc<WriterFiles>,
+    pub(crate) buffers: Arc<BufferCounts>,
     /// Bytes of all checkpoints that were written.
     pub(crate) checkpoint_bytes: AtomicU64,
     pub(crate) quarantine: Quarantine,

@@ -221,6 +221,7 @@ impl DataDirectory {
             mode,
             open_files,
             writer_files,
+            buffers: Arc::default(),
             quarantine,
             opened_at: options.now,
             retention: FileRetention::default(),

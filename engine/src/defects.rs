@@ -243,6 +243,8 @@ defects! {
     CompactOpen,
     /// The raft log refers to frames that are not synced.
     ReferBeforeSync,
+    /// A checkpoint names frames that are only in a write buffer.
+    CheckpointOfBuffer,
     /// Frames are written ahead of entries that change their log.
     WriteAheadOfAnything,
     /// A repair replaces files that the raft log refers to.

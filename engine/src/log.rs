@@ -1,7 +1,7 @@
 //! A partition log: a sequence of segments with one writer and any number of readers.
 //!
 //! 1. [`LogWriter::append`] writes offset and epoch into a batch, frames it and writes it with one
-//!    gathered write. It is then visible to readers but **not durable**.
+//!    gathered write, or keeps it in a write buffer. It is then visible to readers but **not durable**.
 //! 2. A full segment gets its index and footer, and a new segment begins. The position depends only
 //!    on sizes, so all replicas of a log have the same files.
 //! 3. [`SyncJob::run`] makes everything durable that was written when the job was created. It may
@@ -44,6 +44,7 @@ pub use reading::verify::{BadRange, Verified};
 pub use reading::watch::{Subscription, Visible};
 pub use recovery::report::{Finding, LogRecovery, QuarantinedPiece};
 pub use writing::ahead::{BatchPlace, FrameAhead, SpaceAhead};
+pub use writing::buffer::WRITE_BUFFER_BYTES;
 pub use writing::sync::SyncJob;
 pub use writing::writer::LogWriter;
 

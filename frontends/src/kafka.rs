@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `connection` | order of answers, slow and hostile clients |
 //! | `frames`, `read_buffer`, `socket` | reads requests, and writes answers; notices a reset |
+//! | `seldom` | waits for the rare events of a connection |
 //! | `login` | users and their passwords |
 //! | `apis` | one file for each API |
 //! | `brokers`, `partitions` | what several APIs share |
@@ -32,6 +33,7 @@ mod frames;
 mod login;
 mod partitions;
 mod read_buffer;
+mod seldom;
 mod sessions;
 mod share_sessions;
 mod socket;

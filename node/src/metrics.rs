@@ -29,6 +29,8 @@ metrics! {
         raft_log_writes: Counter = "tidelog_raft_log_writes_total",
         /// Bytes of batches that were written only into a segment, and not into the raft log.
         written_once_bytes: Counter = "tidelog_written_once_bytes_total",
+        /// Bytes of frames that waited in a write buffer, so that they shared a write call with others.
+        buffered_bytes: Counter = "tidelog_buffered_bytes_total",
         /// Damaged raft entries that this node replaced by copies from other nodes.
         repaired_entries: Counter = "tidelog_raft_entries_repaired_total",
         /// Uncommitted raft entries that this node discarded, because the first of them was damaged.

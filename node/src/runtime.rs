@@ -86,7 +86,7 @@ pub use cluster::membership::directory;
 pub use cluster::replacement::OtherDirectory;
 pub use config::{
     Addresses, ArchiveConfig, GivenUp, NodeConfig, NodeTuning, Reformat, ScrubPace, Start, StartError,
-    WhenDiskFull,
+    WhenDiskFull, WriteBuffers,
 };
 pub use executor::watchdog::failures::BATCH_COMPACTION;
 pub(crate) use executor::watchdog::failures::note_attempt;
@@ -94,9 +94,10 @@ pub use executor::watchdog::{Pace, Stall, StallCause, Watchdog};
 pub use executor::{Executor, Job, NextStep, NodeThread, TimedOut, TokioExecutor};
 pub use fatal::Fatal;
 pub use founding::{FoundingError, FoundingPlan, Waiting};
+pub use handle::NodeHandle;
 pub use handle::letters::CheckedLetters;
+pub use handle::proposals::{Admission, Proposals};
 pub(crate) use handle::removable::{Holds, Removable, Remover};
-pub use handle::{Admission, NodeHandle};
 pub use observer::Observer;
 pub(crate) use replicas::beginning::Held;
 pub(crate) use replicas::error::ReplicaError;

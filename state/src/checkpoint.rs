@@ -176,8 +176,8 @@ impl Machines {
     }
 
     /// Prepares a checkpoint of the group's current state. Returns `None` if nothing was applied
-    /// since the last one, or if apply of the group has stopped. Only one job per group may exist
-    /// at a time. `last_durable` is the last durable entry in the raft log.
+    /// since the last one, if apply of the group has stopped, or until [`Machines::flush_buffers`] has succeeded.
+    /// Only one job per group may exist at a time. `last_durable` is the last durable entry in the raft log.
     #[must_use]
     pub fn checkpoint_job(&self, group: GroupId, last_durable: EntryId) -> Option<CheckpointJob> {
         let previous =
@@ -189,7 +189,8 @@ impl Machines {
     }
 
     /// The current state of the group, for a backup. All its entries are committed, but its segments may not be synced
-    /// on this node. So it must not be written to the data directory. `None` if apply of the group has stopped.
+    /// on this node. So it must not be written to the data directory. `None` if apply of the group has stopped, or until
+    /// [`Machines::flush_buffers`] has succeeded.
     #[must_use]
     pub fn unsynced_checkpoint(&self, group: GroupId) -> Option<Checkpoint> {
         let (checkpoint, ..) = self.copy(group, self.groups.get(&group)?.applied)?;
@@ -200,6 +201,7 @@ impl Machines {
         let state = self.groups.get(&group).filter(|state| !state.has_stopped)?;
         let (logs, syncs, taken) = match &state.machine {
             Machine::Catalogue => (Vec::new(), Vec::new(), Taken::Catalogue(Arc::clone(&self.catalogue))),
+            Machine::Logs(machine) if machine.has_buffers() => return None,
             Machine::Logs(machine) => {
                 let (logs, syncs) = machine.checkpoint();
                 (logs, syncs, Taken::Logs { state: Box::new(machine.state()), cursors: machine.cursors })

@@ -5,6 +5,7 @@
 //! | `command`, `apply` | [`LogCommand`], and its effect |
 //! | `appends` | batches are appended |
 //! | `ahead` | frames of large batches are written before their entries are committed |
+//! | `buffers` | small frames wait in memory, and share a write call |
 //! | `marks` | cursors and other positions in a log |
 //! | `closed` | which generations are closed permanently |
 //! | `producer_ids` | the ids that the catalogue assigns, and which of them may be older than a channel |
@@ -17,6 +18,7 @@
 mod ahead;
 mod appends;
 mod apply;
+mod buffers;
 mod closed;
 mod command;
 mod expiry;

@@ -144,6 +144,10 @@ impl Machines {
     /// Closes a group's logs and drops its machine, so that a snapshot can replace its state.
     /// Before that, a running checkpoint of the group must finish or be dropped.
     pub fn close(&mut self, group: GroupId) {
+        // The raft log has these records too. But it may be the reason why the group is closed.
+        if let Err(error) = self.flush_buffers(group) {
+            tracing::warn!(%group, "the files of a closed group lack their last frames: {error}");
+        }
         if let Some(GroupMachine { machine: Machine::Logs(logs), .. }) = self.groups.remove(&group) {
             self.closed_logs.insert(group, logs.all_logs());
         }

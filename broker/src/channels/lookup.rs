@@ -7,7 +7,7 @@ use tidelog_engine::seeded;
 use tidelog_state::channels::{self, ChannelState};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{ChannelUuid, Generation, LeaderEpoch, LogId, NodeId, Offset, Partition};
+use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use super::Channels;
@@ -47,6 +47,13 @@ impl FoundChannel {
         let partition = Partition(u32::try_from(partition).unwrap_or(u32::MAX));
         let log = LogId { generation: self.generation, partition };
         place::group_of(&self.catalogue, log).map(|_| log)
+    }
+
+    /// The raft group of one of its logs, and the leader of that group if this node knows it.
+    pub(crate) fn group_and_leader(&self, log: LogId) -> Result<(GroupId, Option<NodeId>), BrokerError> {
+        let group = place::group_of(&self.catalogue, log)?;
+        let place = self.statuses.binary_search_by_key(&group, |status| status.group);
+        Ok((group, place.ok().and_then(|place| self.statuses.get(place)?.leader)))
     }
 
     /// Its UUID and its number of partitions.

@@ -11,7 +11,7 @@
 
 use tidelog_consensus::core::CoreLimits;
 use tidelog_consensus::transport::TransportTuning;
-use tidelog_node::runtime::{CheckpointPace, NodeTuning};
+use tidelog_node::runtime::{CheckpointPace, NodeTuning, WriteBuffers};
 use tidelog_wire::lengths::{narrow, wide};
 use tidelog_wire::limits::{KIB, MEMORY_BYTES_MIN, MIB, PEER_FRAME_BYTES_MAX};
 
@@ -47,7 +47,7 @@ impl MemoryLimit {
         narrow(wide(full).saturating_mul(self.0.min(Self::FULL.0)) / Self::FULL.0).max(floor)
     }
 
-    /// Most Kafka connections. Idle ones then take up to two fifths of the limit.
+    /// Most Kafka connections. Idle ones then take up to a third of the limit.
     #[must_use]
     pub fn kafka_connections(self, has_tls: bool) -> usize {
         self.part(if has_tls { 96 * KIB } else { 51 * KIB })
@@ -153,6 +153,10 @@ impl MemoryLimit {
             checkpoints: CheckpointPace {
                 bytes: scaled(full.checkpoints.bytes, 8 * MIB),
                 ..full.checkpoints
+            },
+            write_buffers: WriteBuffers {
+                logs_max: self.scaled(full.write_buffers.logs_max, 32),
+                ..full.write_buffers
             },
             compaction_keys_max: self.scaled(full.compaction_keys_max, 225_000),
             ..full

@@ -158,6 +158,11 @@ impl Records<'_> {
         if is_cheap(&batches) {
             return batches.into_iter().map(|bytes| Checked::of(bytes, rules)).collect();
         }
+        // Boxed, so that a connection need not keep space for its state.
+        Box::pin(self.check_on_threads(batches, rules, within)).await
+    }
+
+    async fn check_on_threads(self, batches: Vec<Bytes>, rules: Rules, within: Duration) -> Vec<Checked> {
         let count = batches.len();
         let (mut checked, mut rest) = (Vec::with_capacity(count), batches.into_iter());
         let effects = self.context.effects();

@@ -4,8 +4,9 @@
 //! The node holds the shares and frees them at the outcome. So a client that does not read its answers keeps none, and
 //! one that gives up early frees none.
 //!
-//! A wide request may have more batches than the share. Their number refuses none of them: each waits for
-//! space. So a request is never too wide, and the queue stays short for other principals.
+//! A wide request may have more batches than the share. Their number refuses none of them: each run of up to
+//! [`APPENDS_ASSURED`] batches waits for space.
+//! So a request is never too wide, and the queue stays short for other principals.
 //!
 //! Kafka clients cannot be told to pause, and some give up after a few errors. So a narrow request of theirs waits, too, if
 //! the node would refuse it. That stops its connection, and TCP slows the producer down. It waits for half of the
@@ -87,23 +88,26 @@ impl AppendBudgets {
 }
 
 impl Records<'_> {
-    /// Takes the shares for the next batch of a request. One that has passed [`Records::wait_for_space`] is not refused.
+    /// Takes the shares for the next run of a request. One that has passed [`Records::wait_for_space`] is not refused.
     pub(super) fn reserve(
         self,
         node: &NodeHandle,
         progress: &mut Progress,
         group: GroupId,
+        batches: usize,
         bytes: usize,
     ) -> Result<Option<Reservation>, ProposeError> {
-        if progress.pace == Pace::AtOnce {
-            return self.admit_append(node, &mut progress.admission, group, bytes);
-        }
         let (shares, client) = (&self.shared.budgets, self.context.limited_client());
+        let of_appends = |count| client.map(|client| shares.appends.overdraw(client, wide(count)));
+        if progress.pace == Pace::AtOnce {
+            let first = self.admit_append(node, &mut progress.admission, group, bytes)?;
+            let with_rest = |first| -> Reservation { Box::new((first, of_appends(batches - 1))) };
+            return Ok(if batches > 1 { first.map(with_rest) } else { first });
+        }
         if client.is_none() && bytes < COUNTED_BYTES_MIN {
             return Ok(None);
         }
-        let of_appends = client.map(|client| shares.appends.overdraw(client, 1));
-        Ok(Some(Box::new((shares.bytes.overdraw(client, wide(bytes)), of_appends))))
+        Ok(Some(Box::new((shares.bytes.overdraw(client, wide(bytes)), of_appends(batches)))))
     }
 
     /// Checks that the client may add a batch of `bytes` for `group`. The batches of a request share `admission`.
@@ -145,9 +149,9 @@ pub(super) struct Progress {
 enum Pace {
     /// They are admitted or refused at once.
     AtOnce,
-    /// They are few. The first waits for a place, and each for its bytes, if the node would refuse them.
+    /// They are few. The first waits for a place, and each run for its bytes, if the node would refuse them.
     Together,
-    /// Each waits for space and for bytes.
+    /// Each run waits for space and for bytes.
     Waiting,
     /// Each waits for a place and for its bytes, without a deadline.
     NoTimeout,
@@ -170,6 +174,12 @@ impl Progress {
         Self { admission: Admission::Open, pace: Pace::AtOnce, latest: None }
     }
 
+    /// Whether a run with so many `batches` and `bytes` may be proposed as a whole. A client that cannot retry repeats each
+    /// batch by itself.
+    pub(super) fn is_one_run(&self, batches: usize, bytes: usize) -> bool {
+        batches <= APPENDS_ASSURED && bytes < COUNTED_BYTES_MIN && !self.has_no_timeout()
+    }
+
     pub(super) fn has_no_timeout(&self) -> bool {
         self.pace == Pace::NoTimeout
     }
@@ -181,7 +191,7 @@ impl Progress {
 }
 
 impl Records<'_> {
-    /// Waits until the client may propose the next batch of its request, which has `bytes`. False if the `deadline` comes first.
+    /// Waits until the client may propose the next run of its request, which has `bytes`. False if the `deadline` comes first.
     pub(super) async fn wait_for_space(
         self,
         progress: &mut Progress,

@@ -1,6 +1,7 @@
 //! The checks that records pass on their way into a log and out of it, whatever their protocol.
 //!
-//! Each batch passes [`Records::permitted`] right before its proposal. It needs `write` on the channel, and more by its source:
+//! Each batch passes [`Records::destination`] and [`Records::permitted`] right before its proposal.
+//! It needs `write` on the channel, and more by its source:
 //!
 //! | source | limits of the channel | further permission |
 //! |---|---|---|
@@ -17,8 +18,11 @@
 //!
 //! Not here: the format of a batch, and each single limit (`super::batches`).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use tidelog_state::channels::settings::{EffectiveSettings, Setting};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{GroupId, LogId, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
@@ -43,28 +47,32 @@ pub(super) enum BatchSource {
     },
 }
 
-/// A batch that has passed all checks.
-pub(super) struct Permitted {
+/// A channel and one of its raft groups, to which the client may append on this node at the moment.
+pub(super) struct Destination {
     pub(super) group: GroupId,
     pub(super) append_time: TimestampMs,
-    pub(super) batch: Bytes,
-    pub(super) records: u64,
+    catalogue: Arc<Catalogue>,
+    /// One of the logs.
+    log: LogId,
 }
 
 impl Records<'_> {
-    /// Checks that the client may append `batch` to `log` on this node, and that the channel may store it.
-    pub(super) fn permitted(
-        self,
-        log: LogId,
-        batch: Checked,
-        source: BatchSource,
-    ) -> Result<Permitted, BrokerError> {
+    /// Checks that the client may append to `log` on this node. That then holds for all logs with its channel and its group.
+    pub(super) fn destination(self, log: LogId) -> Result<Destination, BrokerError> {
         let handle = self.context.attached()?;
         self.context.check_log(Operation::Write, log)?;
         // A stopping node has handed over its leadership and still names the new leader.
         let group = self.context.led_group(handle, log)?;
-        let append_time = handle.stamp(group)?;
-        let catalogue = handle.catalogue();
+        Ok(Destination { group, append_time: handle.stamp(group)?, catalogue: handle.catalogue(), log })
+    }
+
+    /// Checks that the channel may store `batch`. Returns its bytes, and its number of records.
+    pub(super) fn permitted(
+        self,
+        &Destination { append_time, ref catalogue, log, .. }: &Destination,
+        batch: Checked,
+        source: BatchSource,
+    ) -> Result<(Bytes, u64), BrokerError> {
         let channel = catalogue.channel_of(log.generation);
         let settings = channel.map(|channel| catalogue.settings(channel)).unwrap_or_default();
         let bytes_max = match source {
@@ -73,8 +81,7 @@ impl Records<'_> {
         };
         let within_limits = |batch| validated(batch, bytes_max, &settings, append_time);
         let (BatchSource::Import { has_gaps } | BatchSource::Restore { has_gaps }) = source else {
-            let (batch, records) = within_limits(batch)?;
-            return Ok(Permitted { group, append_time, batch, records });
+            return within_limits(batch);
         };
         // No transactional id owns a copied transaction, and it can hide records or hold all committed readers back.
         let can_stop_readers = batch.copies_transaction()? || batch.has_binary_header_key();
@@ -89,11 +96,10 @@ impl Records<'_> {
             within_limits(batch.clone())?;
         }
         // A copy keeps its times, because they are a part of the chain.
-        let (batch, records) = match has_gaps {
-            true => unchanged(batch)?,
-            false => validated(batch, BATCH_BYTES_CAP, &EffectiveSettings::default(), append_time)?,
-        };
-        Ok(Permitted { group, append_time, batch, records })
+        match has_gaps {
+            true => unchanged(batch),
+            false => validated(batch, BATCH_BYTES_CAP, &EffectiveSettings::default(), append_time),
+        }
     }
 
     /// The largest batch of a channel with these settings.

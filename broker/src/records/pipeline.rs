@@ -1,6 +1,7 @@
 //! Produce requests with batches for many partitions, on a connection that may have several of them in flight.
 //!
-//! 1. All batches of a request are verified, and then proposed as fast as the client's share allows ([`super::budget`]).
+//! 1. All batches of a request are verified. The small ones of a channel and raft group form runs ([`super::produce`]). These
+//!    are proposed as fast as the client's share allows ([`super::budget`]). A request has one batch for a log, so none overtakes.
 //! 2. They share one deadline, and one wait for the name of a new leader.
 //! 3. If the sequence number of a batch does not fit, the result depends on the batches before it
 //!    ([`super::retries`]):
@@ -23,11 +24,11 @@ use tidelog_engine::seeded;
 use tidelog_state::transactions::{Joined, Permit, TransactionRefusal};
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::ProducerStamp;
-use tidelog_wire::ids::{LogId, ProducerEpoch, ProducerId};
+use tidelog_wire::ids::{Generation, GroupId, LogId, ProducerEpoch};
 
 use super::batches::Checked;
 use super::budget::Progress;
-use super::produce::Acknowledged;
+use super::produce::{Acknowledged, Append, Submitted};
 use super::retries::{Attempt, Order, Retries};
 use super::{Records, RecordsHandle, unanswered};
 use crate::channels::lookup::ChannelRef;
@@ -90,12 +91,62 @@ pub struct Produced {
 
 /// A batch on its way.
 struct Pending {
-    log: Option<LogId>,
     records: Bytes,
     attempt: Option<Attempt>,
-    permit: Option<Permit>,
-    result: Later<Option<Result<Acknowledged, BrokerError>>>,
-    is_behind: bool,
+    permit: Option<Box<Permit>>,
+    produced: Produced,
+}
+
+/// The batches of a request as runs, in the order of their first batches.
+#[derive(Default)]
+struct Runs {
+    all: Vec<Run>,
+    /// The newest run of each channel and raft group.
+    open: BTreeMap<(Generation, GroupId), usize>,
+}
+
+#[derive(Default)]
+struct Run {
+    /// Where its batches are in the request.
+    places: Vec<usize>,
+    appends: Vec<Append>,
+    /// Those of its verified batches. `None` if it has none, and so needs no space.
+    bytes: Option<usize>,
+}
+
+impl Runs {
+    /// Adds the batch at this `place` of its request. It has `bytes` if it is verified.
+    fn add(
+        &mut self,
+        progress: &Progress,
+        place: usize,
+        group: GroupId,
+        append: Append,
+        bytes: Option<usize>,
+    ) {
+        let takes =
+            |run: &Run| progress.is_one_run(run.places.len() + 1, run.bytes.into_iter().chain(bytes).sum());
+        let newest = self.open.entry((append.log.generation, group)).or_insert(self.all.len());
+        if !self.all.get(*newest).is_some_and(takes) {
+            *newest = self.all.len();
+            self.all.push(Run::default());
+        }
+        let Some(run) = self.all.get_mut(*newest) else { return };
+        run.places.push(place);
+        run.appends.push(append);
+        run.bytes = run.bytes.into_iter().chain(bytes).reduce(|sum, more| sum + more);
+    }
+}
+
+/// A run after its proposal: the places of its batches, and their results to come.
+type InFlight = (Vec<usize>, Results);
+
+enum Results {
+    Submitted(Submitted),
+    /// Those of a client that cannot retry, which have no deadline.
+    Unanswered(Later<Result<Acknowledged, BrokerError>>),
+    /// The run has found no space in time.
+    Late,
 }
 
 impl Records<'_> {
@@ -168,8 +219,7 @@ impl ProducePipeline {
     ) -> Later<Vec<Produced>> {
         let records = self.records();
         let deadline = records.context.effects().after(within).min(records.context.deadline());
-        let mut seen = BTreeSet::new();
-        let routes: Vec<Route> = batches.iter().map(|batch| self.route(batch, &mut seen)).collect();
+        let routes = self.routes(&batches);
         let verified =
             || batches.iter().zip(&routes).filter_map(|(batch, route)| Some((route.to_verify()?, batch)));
         let to_verify = verified().map(|(_, batch)| batch.records.clone()).collect();
@@ -182,39 +232,49 @@ impl ProducePipeline {
                     Some((log, batch.attempt()?.stream(), checked.transactional()?))
                 });
                 let stamps = stamps.collect();
-                (checked, self.permits(transaction, stamps, deadline).await)
+                // Boxed, so that other requests need not keep space for its state.
+                (checked, Box::pin(self.permits(transaction, stamps, deadline)).await)
             }
         };
         let (mut checked, mut progress) = (checked.into_iter(), self.progress(batches.len()));
-        let mut pending = Vec::with_capacity(batches.len());
+        let (mut pending, mut runs) = (Vec::with_capacity(batches.len()), Runs::default());
         for (batch, route) in batches.into_iter().zip(routes) {
-            let checked = route.to_verify().and_then(|_| checked.next());
-            let (log, permit) = match route {
-                Route::Verify(log) | Route::Skip(log) => {
-                    (Some(log), permits.remove(&log).transpose().map(|permit| (log, permit)))
-                }
+            let (checked, attempt) = (route.to_verify().and_then(|_| checked.next()), batch.attempt());
+            let (log, target) = match route {
+                Route::Verify(log, group) | Route::Skip(log, group) => (
+                    Some(log),
+                    permits.remove(&log).transpose().map(|permit| (log, group, permit.map(Box::new))),
+                ),
                 Route::Refuse(log, error) => (log, Err(error)),
             };
-            let attempt = batch.attempt();
             if let (Some(_), Some(attempt)) = (transaction, attempt)
                 && !matches!(
-                    permit,
-                    Ok((_, Some(_))) | Err(BrokerError::Transaction(TransactionRefusal::FollowsAbort))
+                    target,
+                    Ok((_, _, Some(_))) | Err(BrokerError::Transaction(TransactionRefusal::FollowsAbort))
                 )
                 && records.context.may_write()
             {
                 self.late_batches.unchecked(attempt.stream(), attempt.epoch, attempt.sequence);
             }
-            let (permit, result): (_, Later<_>) = match permit {
-                Ok((log, permit)) => {
-                    (permit.clone(), self.propose(&mut progress, log, checked, None, permit, deadline).await)
+            let (permit, result) = match target {
+                Ok((log, group, permit)) => {
+                    let (bytes, batch) =
+                        (checked.as_ref().map(Checked::len), checked.unwrap_or_else(Checked::skipped));
+                    let append = Append { log, batch, resuming: None, permit: permit.clone() };
+                    runs.add(&progress, pending.len(), group, append, bytes);
+                    (permit, None)
                 }
-                Err(error) => (None, Box::pin(std::future::ready(Some(Err(error))))),
+                Err(error) => (None, Some(Err(error))),
             };
-            pending.push(Pending { log, records: batch.records, attempt, permit, result, is_behind: false });
+            let produced = Produced { log, result, is_behind: false };
+            pending.push(Pending { records: batch.records, attempt, permit, produced });
+        }
+        let mut in_flight = Vec::with_capacity(runs.all.len());
+        for run in runs.all {
+            in_flight.push(self.propose(&mut progress, run, deadline).await);
         }
         let protocol = transaction.map(|transaction| transaction.protocol);
-        let completed = Arc::clone(self).complete(pending, protocol, deadline);
+        let completed = Arc::clone(self).complete(pending, in_flight, protocol, deadline);
         Box::pin(completed.inspect(|_| drop(shares)))
     }
 
@@ -274,93 +334,122 @@ impl ProducePipeline {
         (permits, shares)
     }
 
-    /// Makes all checks that do not need the records of a batch. `seen` has the earlier logs of the request.
-    fn route(&self, batch: &PartitionBatch<'_>, seen: &mut BTreeSet<LogId>) -> Route {
-        let log = self.records().channels().find_log(batch.channel, batch.partition, Operation::Write);
-        match (log, &batch.refusal) {
-            (Err(error), _) => Route::Refuse(None, error),
-            (Ok(log), _) if !seen.insert(log) => {
-                Route::Refuse(Some(log), invalid_request!("a partition appears twice in the request"))
-            }
-            (Ok(log), Some(refusal)) => Route::Refuse(Some(log), refusal.clone()),
-            (Ok(log), None) if self.records().takes_batches(log) => Route::Verify(log),
-            (Ok(log), None) => Route::Skip(log),
+    /// Makes all checks that do not need the records of a batch. Those of a channel are made once for its consecutive batches.
+    fn routes(&self, batches: &[PartitionBatch<'_>]) -> Vec<Route> {
+        let (records, mut seen) = (self.records(), BTreeSet::new());
+        let mut routes = Vec::with_capacity(batches.len());
+        for batches in batches.chunk_by(|one, next| one.channel == next.channel) {
+            let Some(first) = batches.first() else { continue };
+            let (channel, mut may_write) =
+                (records.channels().find_channel(first.channel, Operation::Write), None);
+            let mut route = |batch: &PartitionBatch<'_>| {
+                let channel = channel.as_ref().map_err(Clone::clone)?;
+                let log = channel.log(batch.partition)?;
+                let (group, leader) = channel.group_and_leader(log)?;
+                Ok(if !seen.insert(log) {
+                    Route::Refuse(Some(log), invalid_request!("a partition appears twice in the request"))
+                } else if let Some(refusal) = &batch.refusal {
+                    Route::Refuse(Some(log), refusal.clone())
+                } else if *may_write
+                    .get_or_insert_with(|| records.context.check_log(Operation::Write, log).is_ok())
+                    && leader == Some(records.context.node())
+                {
+                    Route::Verify(log, group)
+                } else {
+                    Route::Skip(log, group)
+                })
+            };
+            routes.extend(
+                batches.iter().map(|batch| route(batch).unwrap_or_else(|error| Route::Refuse(None, error))),
+            );
         }
+        routes
     }
 
-    /// Waits for space, and proposes the batch. The result is `None` if the deadline comes first.
-    async fn propose(
-        &self,
-        progress: &mut Progress,
-        log: LogId,
-        batch: Option<Checked>,
-        resuming: Option<ProducerId>,
-        permit: Option<Permit>,
-        deadline: Deadline,
-    ) -> Later<Option<Result<Acknowledged, BrokerError>>> {
-        if let Some(batch) = &batch
-            && !self.records().wait_for_space(progress, batch.len(), deadline).await
+    /// Waits for space, and proposes the run.
+    async fn propose(&self, progress: &mut Progress, run: Run, deadline: Deadline) -> InFlight {
+        let (Run { places, appends, bytes }, records) = (run, self.records());
+        if let Some(bytes) = bytes
+            && !records.wait_for_space(progress, bytes, deadline).await
         {
-            return Box::pin(std::future::ready(None));
+            return (places, Results::Late);
         }
-        let (records, batch) = (self.records(), batch.unwrap_or_else(Checked::skipped));
         if let (true, Ok(node)) = (progress.has_no_timeout(), records.context.attached()) {
             let (mut progress, within) = (progress.clone(), records.context.limits().request);
             let propose = move || {
-                let submitted =
-                    records.submit_batch(&mut progress, log, batch.clone(), resuming, permit.clone());
-                let handle = records.to_handle();
-                async move { handle.records().appended(log, submitted).await }.boxed()
+                let (submitted, handle) =
+                    (records.submit_run(&mut progress, appends.clone()), records.to_handle());
+                async move { handle.records().appended_alone(submitted).await }.boxed()
             };
             let taken = unanswered::append(records.context.effects(), propose, move || node.barrier(within));
-            return taken.boxed().await.map(Some).boxed();
+            return (places, Results::Unanswered(taken.boxed().await));
         }
-        let (submitted, handle) =
-            (records.submit_batch(progress, log, batch, resuming, permit), records.to_handle());
-        Box::pin(async move {
-            handle.context.effects().by(deadline, handle.records().appended(log, submitted)).await
-        })
+        (places, Results::Submitted(records.submit_run(progress, appends)))
     }
 
     async fn complete(
         self: Arc<Self>,
         mut batches: Vec<Pending>,
+        runs: Vec<InFlight>,
         protocol: Option<Protocol>,
         deadline: Deadline,
     ) -> Vec<Produced> {
-        // No partition waits for the outcome of another one before it resumes.
-        let mut progress = self.progress(batches.len());
-        for batch in &mut batches {
-            self.settle(batch, &mut progress, protocol, deadline).await;
-        }
-        let (mut produced, mut leader_by) = (Vec::with_capacity(batches.len()), None);
-        for Pending { log, attempt, result, is_behind, .. } in batches {
-            let result = match result.await {
-                Some(Ok(acknowledged)) => {
-                    attempt.into_iter().for_each(|attempt| self.retries.acknowledged(attempt));
-                    Some(Ok(acknowledged))
+        let is_refused = |(_, batch): &(usize, &Pending)| batch.produced.result.is_some();
+        let refused: Vec<_> = batches.iter().enumerate().filter(is_refused).map(|(place, _)| place).collect();
+        // No partition waits for the second outcome of another one before it resumes.
+        let (mut progress, mut resumed) = (self.progress(batches.len()), Vec::new());
+        for run in runs {
+            for place in self.take_results(run, &mut batches, deadline).await {
+                if let Some(batch) = batches.get_mut(place)
+                    && self.settle(batch, protocol)
+                {
+                    resumed.extend(Box::pin(self.resume(place, batch, &mut progress, deadline)).await);
                 }
+            }
+        }
+        for place in refused {
+            if let Some(batch) = batches.get_mut(place) {
+                self.settle(batch, protocol);
+            }
+        }
+        for run in resumed {
+            self.take_results(run, &mut batches, deadline).await;
+        }
+        let mut leader_by = None;
+        for Pending { attempt, produced, .. } in &mut batches {
+            match &mut produced.result {
+                Some(Ok(_)) => attempt.iter().for_each(|attempt| self.retries.acknowledged(*attempt)),
                 Some(Err(error)) => {
                     let leader_by = *leader_by.get_or_insert_with(|| self.records().next_leader_deadline());
-                    Some(Err(self.records().with_next_leader(error, leader_by).await))
+                    *error = Box::pin(self.records().with_next_leader(error.clone(), leader_by)).await;
                 }
-                None => None,
-            };
-            produced.push(Produced { log, result, is_behind });
+                None => {}
+            }
         }
-        produced
+        batches.into_iter().map(|batch| batch.produced).collect()
     }
 
-    /// Waits for the result of an idempotent producer's batch. Proposes it again if the producer may resume with it.
-    async fn settle(
-        &self,
-        batch: &mut Pending,
-        progress: &mut Progress,
-        protocol: Option<Protocol>,
-        deadline: Deadline,
-    ) {
-        let Some(attempt) = batch.attempt else { return };
-        let result = batch.result.as_mut().await;
+    /// Waits for the results of a run, and stores them in its `batches`. Returns their places.
+    async fn take_results(&self, run: InFlight, batches: &mut [Pending], deadline: Deadline) -> Vec<usize> {
+        let (places, results) = run;
+        let results = match results {
+            Results::Submitted(submitted) => self.records().appended(submitted, deadline).await,
+            Results::Unanswered(result) => vec![Some(result.await)],
+            Results::Late => vec![None; places.len()],
+        };
+        for (place, result) in places.iter().zip(results) {
+            if let Some(batch) = batches.get_mut(*place) {
+                batch.produced.result = result;
+            }
+        }
+        places
+    }
+
+    /// Notes the result of an idempotent producer's batch. Returns whether the producer may resume with it.
+    fn settle(&self, batch: &mut Pending, protocol: Option<Protocol>) -> bool {
+        let (Some(attempt), Produced { result, is_behind, .. }) = (batch.attempt, &mut batch.produced) else {
+            return false;
+        };
         if batch.permit.is_some() {
             let fate = match result {
                 Some(Ok(Acknowledged { duplicate: false, .. })) => Fate::Appended,
@@ -372,34 +461,42 @@ impl ProducePipeline {
         let is_refused = !matches!(result, Some(Ok(_)));
         let order = is_refused.then(|| self.retries.refused(attempt, self.records().context.may_write()));
         let order = if seeded!(ResumeWithAnyBatch) { order.map(|_| Order::Oldest) } else { order };
-        batch.is_behind = order == Some(Order::Behind);
-        batch.result = match (result, order, batch.log) {
-            // Each of its transactions has a new epoch, and so begins at sequence 0.
-            (Some(Err(BrokerError::UnknownProducer { producer, found })), _, _)
-                if protocol == Some(Protocol::New) =>
-            {
-                Box::pin(std::future::ready(Some(Err(BrokerError::OutOfOrderSequence { producer, found }))))
-            }
-            (Some(Err(BrokerError::UnknownProducer { .. })), Some(Order::Oldest), Some(log)) => {
-                let checked = self.records().check_transactional(vec![batch.records.clone()]).await.pop();
-                self.propose(progress, log, checked, Some(attempt.producer), batch.permit.take(), deadline)
-                    .await
-            }
-            (result, _, _) => Box::pin(std::future::ready(result)),
-        };
+        *is_behind = order == Some(Order::Behind);
+        let Some(Err(BrokerError::UnknownProducer { producer, found })) = *result else { return false };
+        // Each of its transactions has a new epoch, and so begins at sequence 0.
+        if protocol == Some(Protocol::New) {
+            *result = Some(Err(BrokerError::OutOfOrderSequence { producer, found }));
+            return false;
+        }
+        order == Some(Order::Oldest)
+    }
+
+    /// Proposes a batch again, as the oldest one of its producer.
+    async fn resume(
+        &self,
+        place: usize,
+        batch: &mut Pending,
+        progress: &mut Progress,
+        deadline: Deadline,
+    ) -> Option<InFlight> {
+        let (log, resuming) = (batch.produced.log?, batch.attempt.map(|attempt| attempt.producer));
+        let checked = self.records().check_transactional(vec![batch.records.clone()]).await.pop()?;
+        let bytes = Some(checked.len());
+        let appends = vec![Append { log, batch: checked, resuming, permit: batch.permit.take() }];
+        Some(self.propose(progress, Run { places: vec![place], appends, bytes }, deadline).await)
     }
 }
 
 /// What happens to a batch. Only one that may be appended is worth its verification.
 enum Route {
-    Verify(LogId),
+    Verify(LogId, GroupId),
     /// The broker refuses it, and tells the reason.
-    Skip(LogId),
+    Skip(LogId, GroupId),
     Refuse(Option<LogId>, BrokerError),
 }
 
 impl Route {
     const fn to_verify(&self) -> Option<LogId> {
-        if let Self::Verify(log) = self { Some(*log) } else { None }
+        if let Self::Verify(log, _) = self { Some(*log) } else { None }
     }
 }

@@ -1,12 +1,15 @@
 //! Appends: the broker validates a batch once and proposes it before the call returns. The answer
 //! comes once a quorum has persisted the batch.
+//!
+//! Batches for one channel and raft group can be proposed as one *run*. They then share the checks of permission and leader, their
+//! time, a reservation and a waiter. Each has its own entry and its own result.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_consensus::core::{GroupStatus, ProposeError};
-use tidelog_node::runtime::{Admission, NodeHandle};
+use tidelog_node::runtime::{Admission, NodeHandle, Proposals};
 use tidelog_state::command::Command;
 use tidelog_state::outcome::Outcome;
 use tidelog_state::transactions::Permit;
@@ -20,7 +23,7 @@ use tidelog_wire::protocol::{Answer, Request, Traffic};
 use super::Records;
 use super::batches::Checked;
 use super::budget::Progress;
-use super::checks::{BatchSource, Permitted};
+use super::checks::{BatchSource, Destination};
 use crate::context::Statuses;
 use crate::effects::{Deadline, Effects, Later};
 use crate::error::{BrokerError, invalid_request};
@@ -65,7 +68,8 @@ impl Records<'_> {
     /// The future fails with [`BrokerError`]. Except for [`ProposeError::MayHaveCommitted`],
     /// nothing was appended.
     pub fn produce(self, log: LogId, batch: impl Into<Checked>) -> Later<Result<Acknowledged, BrokerError>> {
-        self.acknowledge(log, self.submit_batch(&mut Progress::single(), log, batch.into(), None, None))
+        let append = Append { log, batch: batch.into(), resuming: None, permit: None };
+        self.acknowledge(self.submit_run(&mut Progress::single(), vec![append]))
     }
 
     /// Verifies and proposes the batch of a native `Produce`, `Import` or `Copy`. Complete each call before the next one.
@@ -88,40 +92,67 @@ impl Records<'_> {
                 } else {
                     Checked::skipped()
                 };
-                self.acknowledge(log, self.submit_copy(log, base, chain, after, batch, source))
+                self.acknowledge(self.submit(
+                    &mut Progress::single(),
+                    vec![(log, batch)],
+                    |to, log, batch| {
+                        let (batch, records) = self.permitted(to, batch, source)?;
+                        Ok((
+                            Command::Copy { log, append_time: to.append_time, base, chain, after, batch },
+                            records,
+                        ))
+                    },
+                ))
             }
             _ => Box::pin(std::future::ready(Err(invalid_request!("{} has no batch", request.name())))),
         }
     }
 
-    fn acknowledge(
-        self,
-        log: LogId,
-        submitted: Result<Submitted, BrokerError>,
-    ) -> Later<Result<Acknowledged, BrokerError>> {
+    /// The result of a run of one batch, with the next leader in its error.
+    fn acknowledge(self, submitted: Submitted) -> Later<Result<Acknowledged, BrokerError>> {
         let handle = self.to_handle();
         Box::pin(async move {
             let records = handle.records();
-            match records.appended(log, submitted).await {
+            match records.appended_alone(submitted).await {
                 Ok(acknowledged) => Ok(acknowledged),
                 Err(error) => Err(records.with_next_leader(error, records.next_leader_deadline()).await),
             }
         })
     }
 
-    /// Waits for the outcome of a batch, and counts it.
-    pub(super) async fn appended(
+    /// As [`Records::appended`], for a run of one batch and within the request limit.
+    pub(super) async fn appended_alone(self, submitted: Submitted) -> Result<Acknowledged, BrokerError> {
+        let group = submitted.proposals.as_ref().map_or(GroupId::META, |(group, _)| *group);
+        let result = self.appended(submitted, self.context.deadline()).await.pop().flatten();
+        result.unwrap_or_else(|| Err(ProposeError::MayHaveCommitted { group }.into()))
+    }
+
+    /// Waits for the outcomes of a run, and counts its batches. Returns one result for each, in order.
+    pub(super) async fn appended(self, submitted: Submitted, deadline: Deadline) -> Vec<ResultInTime> {
+        let (Submitted { batches, at, proposals }, effects) = (submitted, self.context.effects());
+        let outcomes = match proposals {
+            Some((_, proposals)) => proposals.outcomes(deadline.0.saturating_sub(effects.now())).await,
+            None => Vec::new(),
+        };
+        let (mut outcomes, took) = (outcomes.into_iter(), effects.now().saturating_sub(at));
+        let result = |batch| match batch {
+            Ok(proposed) => Some(self.counted(proposed, outcomes.next().flatten()?, took)),
+            Err(error) => Some(Err(error)),
+        };
+        batches.into_iter().map(result).collect()
+    }
+
+    fn counted(
         self,
-        log: LogId,
-        submitted: Result<Submitted, BrokerError>,
+        Proposed { log, records, bytes }: Proposed,
+        outcome: Result<Outcome, ProposeError>,
+        took: Duration,
     ) -> Result<Acknowledged, BrokerError> {
-        let Submitted { records, bytes, at, outcome } = submitted?;
-        let result = outcome.await.map_err(Into::into).and_then(|outcome| acknowledged(log, &outcome));
-        let (bytes, took) = (wide(bytes), self.context.effects().now().saturating_sub(at));
+        let result = outcome.map_err(Into::into).and_then(|outcome| acknowledged(log, &outcome));
         #[cfg(feature = "traces")]
-        self.trace_append(log, records, bytes, took, &result);
+        self.trace_append(log, records, wide(bytes), took, &result);
         if let Ok(acknowledged) = &result {
-            self.count_append(log, acknowledged, records, bytes);
+            self.count_append(log, acknowledged, records, wide(bytes));
             self.context.counts().append_latency.observe(took);
         } else if let Err(BrokerError::TooManyProducers { active, .. }) = &result {
             self.shared.budgets.producers.note_refused(self.context.principal.clone(), *active);
@@ -159,32 +190,25 @@ impl Records<'_> {
         leader.map_or(error, |leader| ProposeError::NotLeader { group, leader }.into())
     }
 
-    /// Proposes a batch. `resuming`: it is the oldest one that this producer still waits for. If the log may have
-    /// forgotten the producer, it continues with this batch. A batch of a transaction needs a `permit`.
-    pub(super) fn submit_batch(
-        self,
-        progress: &mut Progress,
-        log: LogId,
-        batch: Checked,
-        resuming: Option<ProducerId>,
-        permit: Option<Permit>,
-    ) -> Result<Submitted, BrokerError> {
-        let (handle, bytes) = (self.context.attached()?, batch.len());
-        let Permitted { group, append_time, batch, records } =
-            self.permitted(log, batch, BatchSource::Producer)?;
-        let resumes = resuming.map(|producer| handle.catalogue().inherits(log.generation, producer));
-        let owner = self.context.owner;
-        let command = match (permit.map(Box::new), resumes) {
-            (Some(permit), resumes) => {
-                Command::AppendInTransaction { log, append_time, owner, permit, resumes, batch }
-            }
-            (None, resumes) if self.has_owner(handle, group, &batch)? => {
-                Command::AppendAs { log, append_time, owner, resumes, batch }
-            }
-            (None, Some(inherited)) => Command::Resume { log, append_time, inherited, batch },
-            (None, None) => Command::Append { log, append_time, batch },
-        };
-        self.submit(progress, group, command, records, bytes)
+    /// Proposes the batches of producers as one run. All must have the same channel and raft group.
+    pub(super) fn submit_run(self, progress: &mut Progress, appends: Vec<Append>) -> Submitted {
+        let appends = appends.into_iter().map(|append| (append.log, append)).collect();
+        self.submit(progress, appends, |to, log, Append { batch, resuming, permit, .. }| {
+            let (batch, records) = self.permitted(to, batch, BatchSource::Producer)?;
+            let (handle, append_time, owner) = (self.context.attached()?, to.append_time, self.context.owner);
+            let resumes = resuming.map(|producer| handle.catalogue().inherits(log.generation, producer));
+            let command = match (permit, resumes) {
+                (Some(permit), resumes) => {
+                    Command::AppendInTransaction { log, append_time, owner, permit, resumes, batch }
+                }
+                (None, resumes) if self.has_owner(handle, to.group, &batch)? => {
+                    Command::AppendAs { log, append_time, owner, resumes, batch }
+                }
+                (None, Some(inherited)) => Command::Resume { log, append_time, inherited, batch },
+                (None, None) => Command::Append { log, append_time, batch },
+            };
+            Ok((command, records))
+        })
     }
 
     /// Whether the entry of a batch names its owner: it has an idempotent producer, and its group knows owners.
@@ -203,19 +227,49 @@ impl Records<'_> {
         if must_wait { Err(ProposeError::NotReady { group }) } else { Ok(false) }
     }
 
-    fn submit(
+    /// Proposes a run. `command` checks a batch, and returns its command and its number of records.
+    fn submit<B>(
+        self,
+        progress: &mut Progress,
+        run: Vec<(LogId, B)>,
+        command: impl Fn(&Destination, LogId, B) -> Result<(Command, u64), BrokerError>,
+    ) -> Submitted {
+        let at = self.context.effects().now();
+        let to = match run.first().map(|(log, _)| self.destination(*log)) {
+            Some(Ok(to)) => to,
+            Some(Err(error)) => {
+                return Submitted { batches: vec![Err(error); run.len()], at, proposals: None };
+            }
+            None => return Submitted { batches: Vec::new(), at, proposals: None },
+        };
+        let mut commands = Vec::with_capacity(run.len());
+        let check = |(log, batch)| {
+            let (command, records) = command(&to, log, batch)?;
+            let bytes = command.batch().map_or(0, |(_, batch)| batch.len());
+            commands.push(command);
+            Ok(Proposed { log, records, bytes })
+        };
+        let mut batches: Vec<_> = run.into_iter().map(check).collect();
+        let bytes = batches.iter().flatten().map(|proposed| proposed.bytes).sum();
+        let proposals = (!commands.is_empty()).then(|| self.propose(progress, to.group, commands, bytes));
+        let proposals = proposals.transpose().unwrap_or_else(|error| {
+            batches.iter_mut().filter(|batch| batch.is_ok()).for_each(|batch| *batch = Err(error.clone()));
+            None
+        });
+        Submitted { batches, at, proposals: proposals.map(|proposals| (to.group, proposals)) }
+    }
+
+    fn propose(
         self,
         progress: &mut Progress,
         group: GroupId,
-        command: Command,
-        records: u64,
+        commands: Vec<Command>,
         bytes: usize,
-    ) -> Result<Submitted, BrokerError> {
+    ) -> Result<Proposals, BrokerError> {
         let handle = self.context.open()?;
-        let reservation = self.reserve(handle, progress, group, bytes)?;
-        let within = self.context.limits().request;
-        let answer = handle.submit_next(&mut progress.admission, reservation, group, command, within);
-        Ok(Submitted { records, bytes, at: self.context.effects().now(), outcome: Box::pin(answer) })
+        let reservation = self.reserve(handle, progress, group, commands.len(), bytes)?;
+        let reservation = reservation.map(|reserved| (reserved, self.context.limits().request));
+        Ok(handle.submit_all(&mut progress.admission, reservation, group, commands))
     }
 
     /// Appends a batch of dead letters. See [`QueueRequest::WriteLetters`](tidelog_wire::protocol::QueueRequest).
@@ -228,41 +282,48 @@ impl Records<'_> {
     ) -> Result<Acknowledged, BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
         self.context.led_group(self.context.open()?, log)?;
-        let (bytes, batch) =
-            (batch.len(), self.check_batches(vec![batch]).await.pop().unwrap_or_else(Checked::skipped));
-        let Permitted { group, append_time, batch, records } =
-            self.permitted(log, batch, BatchSource::Letters { exceeds_limit })?;
-        let command = Command::AppendAs { log, append_time, owner: self.context.owner, resumes: None, batch };
+        let batch = self.check_batches(vec![batch]).await.pop().unwrap_or_else(Checked::skipped);
         let mut progress = Progress::single();
         if frees_space {
             progress.admission = Admission::FreesSpace;
         }
-        let submitted = self.submit(&mut progress, group, command, records, bytes);
-        self.shared.serve(&self.context.for_caller(None, None, None)).appended(log, submitted).await
-    }
-
-    fn submit_copy(
-        self,
-        log: LogId,
-        base: Offset,
-        chain: Chain,
-        after: Option<Chain>,
-        batch: Checked,
-        source: BatchSource,
-    ) -> Result<Submitted, BrokerError> {
-        let bytes = batch.len();
-        let Permitted { group, append_time, batch, records } = self.permitted(log, batch, source)?;
-        let command = Command::Copy { log, append_time, base, chain, after, batch };
-        self.submit(&mut Progress::single(), group, command, records, bytes)
+        let submitted = self.submit(&mut progress, vec![(log, batch)], |to, log, batch| {
+            let (batch, records) = self.permitted(to, batch, BatchSource::Letters { exceeds_limit })?;
+            let (append_time, owner) = (to.append_time, self.context.owner);
+            Ok((Command::AppendAs { log, append_time, owner, resumes: None, batch }, records))
+        });
+        self.shared.serve(&self.context.for_caller(None, None, None)).appended_alone(submitted).await
     }
 }
 
-/// A batch that is proposed.
+/// The result of a batch. `None` if its time has passed: it may still be committed.
+pub(super) type ResultInTime = Option<Result<Acknowledged, BrokerError>>;
+
+/// The batch of a producer, before its proposal.
+#[derive(Clone)]
+pub(super) struct Append {
+    pub(super) log: LogId,
+    pub(super) batch: Checked,
+    /// The batch is the oldest one that this producer still waits for. If the log may have forgotten the producer, it
+    /// continues with this batch.
+    pub(super) resuming: Option<ProducerId>,
+    /// A batch of a transaction needs one.
+    pub(super) permit: Option<Box<Permit>>,
+}
+
+/// A run whose batches are proposed or refused.
 pub(super) struct Submitted {
+    batches: Vec<Result<Proposed, BrokerError>>,
+    at: Duration,
+    /// Those of the batches that are proposed, if there are any.
+    proposals: Option<(GroupId, Proposals)>,
+}
+
+#[derive(Clone, Copy)]
+struct Proposed {
+    log: LogId,
     records: u64,
     bytes: usize,
-    at: Duration,
-    outcome: Later<Result<Outcome, ProposeError>>,
 }
 
 /// The other node that leads `group`, or that takes over by the `deadline`.

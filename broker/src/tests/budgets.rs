@@ -498,3 +498,30 @@ async fn a_user_gets_three_quarters_of_the_open_transactions_of_a_raft_group() {
     open(&bob, "bob-0".to_owned(), 0).await.unwrap();
     assert!(is_named(&own, "open transactions in one raft group").await);
 }
+
+/// The batches of a request are proposed by raft group, and so in another order.
+#[tokio::test]
+async fn each_batch_of_a_run_gets_its_own_result() {
+    let (_node, own) = TestNode::start_with_broker().await;
+    own.channels().create_channel(NewChannel { partitions: 100, ..new("orders") }).await.unwrap();
+    let [eve, _] = tenants(&own).await;
+    let mut request = request_for(0..102, &Bytes::new());
+    for (records, batch) in (1..).zip(&mut request) {
+        batch.records = batch_of(&vec!["x"; records]);
+    }
+    request[7].records.truncate(30);
+    request[101].partition = 3;
+    let produced = eve.records().pipeline().produce(None, request, LIMITS.request).await.await;
+    for (place, produced) in (0..).zip(produced) {
+        match (place, produced.result.unwrap()) {
+            (7, Err(BrokerError::InvalidBatch { .. }))
+            | (100, Err(BrokerError::UnknownLog { .. }))
+            | (101, Err(BrokerError::InvalidRequest { .. })) => {}
+            (0..7 | 8..100, Ok(stored)) => {
+                assert_eq!((stored.base_offset.get(), stored.last_offset.get()), (0, place));
+                assert_eq!(own.open().unwrap().reader(produced.log.unwrap()).unwrap().end().get(), place + 1);
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+}

@@ -77,6 +77,8 @@ const SUMMARY: &[u8] = b"summary";
 const REPEATS_MAX: usize = 64;
 /// Most bytes that raft-engine allocates behind the last batch of a queue.
 const AHEAD_BYTES_MAX: u64 = 2 << 20;
+/// The memory of a larger batch is freed after its write.
+const SPARE_BYTES_MAX: usize = 16 << 20;
 
 struct Entries;
 
@@ -99,6 +101,8 @@ pub struct EngineLog<F: FileSystem = DefaultFileSystem> {
     /// entries. So no two batches with entries are written at the same time. `super::torn_tail`
     /// relies on that, and on no batch being written between a summary and the sync before it.
     turn: Mutex<()>,
+    /// The emptied batch of the last write. It keeps its memory, so that a write needs no new pages.
+    spare: Mutex<Option<LogBatch>>,
     /// Number of purges. Locked during a purge.
     purges: Mutex<u64>,
     /// Shared by the reads that may still use a purged file. raft-engine panics if that is emptied meanwhile.
@@ -166,7 +170,8 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         let dir = dir.to_path_buf();
         let (turn, purges, reads) = (Mutex::new(()), Mutex::new(0), RwLock::new(()));
         let slack_bytes = 3 * options.file_bytes.min(AHEAD_BYTES_MAX);
-        let log = Self { engine, storage, dir, mark, turn, purges, reads, tail, slack_bytes };
+        let spare = Mutex::default();
+        let log = Self { engine, storage, dir, mark, turn, spare, purges, reads, tail, slack_bytes };
         log.compact_again()?;
         log.write_marker()?;
         let left = |queue| log.first_file_left(queue);
@@ -408,7 +413,8 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
         let _turn = self.turn();
         let sync = sync || writes.iter().any(|write| !write.entries.is_empty());
         let (mut spans, mut replicas, mut overwrites) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let mut batch = LogBatch::with_capacity(writes.len());
+        let mut spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut batch = spare.take().unwrap_or_default();
         for write in writes {
             let held = match spans.get(&write.group) {
                 _ if write.clear => None,
@@ -429,11 +435,14 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
             self.add(&mut batch, write, replica, held, &mut overwrites)
                 .map_err(|error| self.failed("prepare a batch", error))?;
         }
+        let is_kept = batch.approximate_size() <= SPARE_BYTES_MAX;
         match (batch.is_empty(), sync) {
-            (true, true) => self.write_marker(),
-            (true, false) => Ok(()),
-            (false, _) => self.commit(&mut batch, sync),
+            (true, true) => self.write_marker()?,
+            (true, false) => {}
+            (false, _) => self.commit(&mut batch, sync)?,
         }
+        *spare = Some(batch).filter(|batch| is_kept && batch.is_empty());
+        Ok(())
     }
 
     fn load(&self, group: GroupId) -> Result<GroupLog, RaftLogError> {

@@ -33,7 +33,6 @@ use super::recovery::files::Listed;
 use super::segments::{Inspection, Segment, SegmentFacts};
 use super::shared::LogShared;
 use crate::classifier::table::{MarkSide, RecoveryAction, Seen};
-use crate::locks::Arc;
 use crate::segment;
 use crate::segment::footer::Footer;
 use crate::segment::frame::{FRAME_HEADER_BYTES, FrameHeader};
@@ -41,7 +40,6 @@ use crate::segment::header::{FIRST_FRAME, SegmentHeader};
 use crate::segment::sealed::load_sealed;
 use crate::segment::state::SegmentState;
 use crate::segment::walk::{Depth, Expected, Step, Walk};
-use crate::storage::open_files::OpenSegment;
 use crate::storage::{File, OpenMode, Position};
 
 /// How many earlier segments are searched for one that contains the offset in another file's name.
@@ -254,11 +252,6 @@ impl LogShared {
     pub(super) fn footer_of(&self, base: Offset) -> Option<Footer> {
         let open = self.open_at(base).ok()?;
         load_sealed(open.file.as_ref(), self.tag).ok()?.ok().map(|(footer, _)| footer)
-    }
-
-    fn open_at(&self, base: Offset) -> io::Result<Arc<OpenSegment>> {
-        let path = self.path.join(segment::file_name(base));
-        self.core.open_files.open(self.core.storage.as_ref(), (self.id, base), self.session, &path)
     }
 
     /// Checks again a segment that its writer could not seal because some frames could not be read.

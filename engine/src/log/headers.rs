@@ -23,7 +23,9 @@ use tidelog_wire::ids::{Chain, Offset, TimestampMs};
 use super::recovery::report::LogRecovery;
 use super::segments::{Inspection, Segment};
 use super::shared::LogShared;
+use super::writing::buffer::BufferedFile;
 use crate::classifier::table::Mode;
+use crate::locks::Arc;
 use crate::segment::frame::APPENDED;
 use crate::segment::header::{FIRST_FRAME, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::segment::state::SegmentState;
@@ -103,7 +105,8 @@ impl LogShared {
         if SegmentHeader::decode(&stored).is_ok_and(|header| self.is_header_of(segment, &header)) {
             return None;
         }
-        let (file, tag, base) = (Salvage::new(file), self.tag, segment.base);
+        let (tag, base) = (self.tag, segment.base);
+        let file = Salvage::new(Arc::new(BufferedFile { file, buffer: Arc::clone(&self.buffer), base }));
         Some(DamagedFile { file, tag, base, end, end_position, stored })
     }
 

@@ -116,6 +116,11 @@ impl LogSessions {
         locked(&self.logs).get(&log).and_then(SessionState::session)
     }
 
+    /// The latest session of each log that has any handle.
+    pub(crate) fn all(&self) -> Vec<Arc<LogShared>> {
+        locked(&self.logs).values().filter_map(SessionState::session).collect()
+    }
+
     /// Runs `work` if the session `number` has a writer, and prevents the log from being closed or removed
     /// meanwhile.
     pub(crate) fn while_open<T>(&self, log: LogId, number: u64, work: impl FnOnce() -> T) -> Option<T> {

@@ -14,6 +14,7 @@ use super::reading::refusals::Refusals;
 use super::reading::watch::{Visible, Watch};
 use super::segments::{Segment, Segments};
 use super::sessions::Ended;
+use super::writing::buffer::WriteBuffer;
 use crate::classifier::table::Mode;
 use crate::core::Core;
 use crate::invariants::{BrokenLog, Contradiction};
@@ -83,6 +84,7 @@ pub(crate) struct LogShared {
     /// Number of this session: see `crate::log::sessions`.
     pub(crate) session: u64,
     pub(crate) watch: Arc<Watch>,
+    pub(crate) buffer: Arc<WriteBuffer>,
     pub(crate) hints: Hints,
     pub(crate) refusals: Refusals,
     view: Mutex<View>,
@@ -123,6 +125,7 @@ impl LogShared {
             session: core.sessions.number(),
             core,
             watch: Arc::default(),
+            buffer: Arc::default(),
             hints: Hints::default(),
             refusals: Refusals::default(),
             view: Mutex::new(view),

@@ -22,6 +22,7 @@ use crate::directory::raft_volume;
 use crate::directory::retention::Pinned;
 use crate::directory::unlinking::Pin;
 use crate::locks::Arc;
+use crate::locks::atomic::Ordering;
 use crate::log::BatchPlace;
 use crate::log::error::{LogError, SyncError};
 use crate::log::opening::OpenedLog;
@@ -271,6 +272,37 @@ impl Engine {
         self.core.retention.forget(group);
         self.core.unlink_unnamed();
         Ok(())
+    }
+
+    /// Lets up to `logs` logs have a write buffer of [`WRITE_BUFFER_BYTES`](crate::log::WRITE_BUFFER_BYTES) at a time. The caller
+    /// must [flush](crate::log::LogWriter::flush_buffer) them before each checkpoint. A lower number ends no buffer.
+    pub fn allow_write_buffers(&self, logs: usize) {
+        self.core.buffers.allowed.store(logs, Ordering::Relaxed);
+    }
+
+    /// Writes the frames of all buffers to their files, without a sync. From now on, each append writes at once. Any thread may
+    /// call this, also while logs append. A failed write is only logged: the next write of its log repeats it.
+    pub fn end_write_buffers(&self) {
+        self.core.buffers.have_ended.store(true, Ordering::SeqCst);
+        for log in self.core.sessions.all().iter().filter(|log| !log.is_fenced()) {
+            if let Some(Err(error)) =
+                self.core.sessions.while_open(log.id, log.session, || log.buffer.write_copy())
+            {
+                tracing::warn!(log = %log.id, %error, "cannot write the last frames; only the raft log has them");
+            }
+        }
+    }
+
+    /// Number of logs that have a write buffer now.
+    #[must_use]
+    pub fn write_buffers(&self) -> usize {
+        self.core.buffers.used.load(Ordering::Relaxed)
+    }
+
+    /// Bytes that appends have copied into write buffers since the opening.
+    #[must_use]
+    pub fn bytes_buffered(&self) -> u64 {
+        self.core.buffers.copied_bytes.load(Ordering::Relaxed)
     }
 
     /// Prevents the engine from deleting segment files as long as the pin exists.

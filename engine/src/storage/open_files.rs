@@ -11,13 +11,12 @@
 
 use std::io;
 use std::num::NonZeroUsize;
-use std::path::Path;
 
 use lru::LruCache;
 use tidelog_wire::ids::{LogId, Offset};
 
+use super::File;
 use super::salvage::Salvage;
-use super::{OpenMode, Storage};
 use crate::locks::{Arc, Mutex, OnceLock, locked};
 use crate::segment::footer::IndexEntry;
 
@@ -60,19 +59,18 @@ impl OpenFiles {
         Self(Mutex::new(State { files, changes: 0 }))
     }
 
-    /// Returns the file at `path` and opens it if this session of the log has not opened it yet.
+    /// Returns the file of a segment. Calls `open` if this session of the log has not opened it yet.
     pub(crate) fn open(
         &self,
-        storage: &dyn Storage,
         (log, base): SegmentKey,
         session: u64,
-        path: &Path,
+        open: impl FnOnce() -> io::Result<Arc<dyn File>>,
     ) -> io::Result<Arc<OpenSegment>> {
         if let Some(open) = self.get((log, base), session) {
             return Ok(open);
         }
         let changes = locked(&self.0).changes;
-        let file = Arc::new(Salvage::new(storage.open(path, OpenMode::Read)?));
+        let file = Arc::new(Salvage::new(open()?));
         let open = Arc::new(OpenSegment { file, index: OnceLock::new() });
         let mut state = locked(&self.0);
         // Another file may have this name now.
@@ -133,6 +131,7 @@ mod tests {
     use tidelog_wire::ids::{Generation, Partition};
 
     use super::*;
+    use crate::storage::OpenMode;
     use crate::storage::sim_disk::SimDisk;
 
     #[test]
@@ -144,10 +143,11 @@ mod tests {
             disk.open(&path(base), OpenMode::CreateNew).unwrap();
         }
         let files = OpenFiles::new(2);
-        let first = files.open(disk.as_ref(), key(0), 1, &path(0)).unwrap();
-        files.open(disk.as_ref(), key(1), 1, &path(1)).unwrap();
-        assert!(Arc::ptr_eq(&first, &files.open(disk.as_ref(), key(0), 1, &path(0)).unwrap()), "still open");
-        files.open(disk.as_ref(), key(2), 1, &path(2)).unwrap();
+        let open = |base| files.open(key(base), 1, || disk.open(&path(base), OpenMode::Read)).unwrap();
+        let first = open(0);
+        open(1);
+        assert!(Arc::ptr_eq(&first, &open(0)), "still open");
+        open(2);
         assert_eq!(files.len(), 2);
         assert!(files.get(key(0), 1).is_some());
         assert!(files.get(key(1), 1).is_none(), "used least recently");

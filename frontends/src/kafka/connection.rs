@@ -36,8 +36,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use tidelog_tls::{CertifiedUser, HandshakeError, HostCredentials};
 use tidelog_wire::kafka::{ApiKey, DecodeError};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
@@ -47,6 +45,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::frames::{FrameReader, Outbox};
 use super::login::{Denied, User, login};
+use super::seldom::seldom;
 use super::sessions::Session;
 use super::share_sessions::ShareSession;
 use super::socket::{Layered, Socket};
@@ -383,13 +382,6 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
     }
 }
 
-/// Waits for a rare event. It is polled only after its own wake-up, and not each time that the task has a request.
-fn seldom<F: Future>(event: F) -> impl Future<Output = F::Output> {
-    // Boxed, because the set allocates space for two.
-    let mut one = FuturesUnordered::from_iter([Box::pin(event)]);
-    async move { one.select_next_some().await }
-}
-
 /// Completes when a request or an answer holds memory of the node without progress.
 async fn until_stalled(client: &Client, memory: &ConnectionRequests) -> Stalled {
     let limits = &client.shared.settings.limits;
@@ -455,7 +447,8 @@ async fn read_requests<R: Socket>(
         let frame = read.body(bytes, Some(&share)).await?;
         client.broker.counts().kafka_requests.inc();
         let received = Instant::now();
-        let (api, reply) = threads.run(pin!(apis::begin(client, frame, admission))).await?;
+        // Boxed, so that an idle connection keeps no space for its state.
+        let (api, reply) = threads.run(Box::pin(apis::begin(client, frame, admission)).as_mut()).await?;
         slot.send(Outgoing::Answer(Pending {
             reply: threads.run_later(reply),
             api,

@@ -157,6 +157,8 @@ pub struct NodeTuning {
     pub input_bytes_max: usize,
     /// When to take checkpoints.
     pub checkpoints: CheckpointPace,
+    /// When small frames of a log share one write call.
+    pub write_buffers: WriteBuffers,
     /// Options of the raft log.
     pub raft_log: EngineLogOptions,
     /// Limits and timing of the transport.
@@ -197,6 +199,29 @@ impl Default for ScrubPace {
     }
 }
 
+/// Limits of the write buffers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteBuffers {
+    /// Most logs that have one at a time. Each takes [`WRITE_BUFFER_BYTES`](tidelog_engine::log::WRITE_BUFFER_BYTES). All
+    /// together must fit into the disk reserve.
+    pub logs_max: usize,
+    /// A node that applies fewer entries writes each at once.
+    pub entries_per_second_min: u32,
+}
+
+impl WriteBuffers {
+    /// The entries that a node must apply in `time`.
+    pub(super) fn entries_in(self, time: Duration) -> u32 {
+        u32::try_from(time.saturating_mul(self.entries_per_second_min).as_secs()).unwrap_or(u32::MAX)
+    }
+}
+
+impl Default for WriteBuffers {
+    fn default() -> Self {
+        Self { logs_max: 256, entries_per_second_min: 4_000 }
+    }
+}
+
 impl Default for NodeTuning {
     fn default() -> Self {
         Self {
@@ -205,6 +230,7 @@ impl Default for NodeTuning {
             limits: CoreLimits::default(),
             input_bytes_max: 256 << 20,
             checkpoints: CheckpointPace::default(),
+            write_buffers: WriteBuffers::default(),
             raft_log: EngineLogOptions::default(),
             transport: TransportTuning::default(),
             apply_version_max: APPLY_VERSION,

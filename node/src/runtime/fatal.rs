@@ -10,28 +10,40 @@ use std::fmt;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::{Builder, JoinHandle};
 
 use tidelog_consensus::raft_log::{SyncPolicy, sync_failed};
 use tidelog_engine::directory::Clock;
+use tidelog_engine::replica::Engine;
 
 use crate::metrics::NodeMetrics;
+use crate::mutex::locked;
 
 /// The hook that ends the process, with a message. In tests it may return. The node is then
 /// unusable.
 #[derive(Clone)]
-pub struct Fatal(Arc<dyn Fn(&str) + Send + Sync>);
+pub struct Fatal {
+    end: Arc<dyn Fn(&str) + Send + Sync>,
+    engine: Arc<Mutex<Weak<Engine>>>,
+}
 
 impl Fatal {
     /// Creates a hook from `end`, which must end the process.
     #[must_use]
     pub fn new(end: impl Fn(&str) + Send + Sync + 'static) -> Self {
-        Self(Arc::new(end))
+        Self { end: Arc::new(end), engine: Arc::default() }
+    }
+
+    /// The end first writes the buffers of `engine`. So the segments have all acknowledged records, also if the raft log is lost.
+    pub(super) fn writes_buffers_of(&self, engine: &Arc<Engine>) {
+        *locked(&self.engine) = Arc::downgrade(engine);
     }
 
     pub(super) fn end(&self, message: &str) {
-        (self.0)(message);
+        let engine = locked(&self.engine).upgrade();
+        engine.into_iter().for_each(|engine| engine.end_write_buffers());
+        (self.end)(message);
     }
 }
 

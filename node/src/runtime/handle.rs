@@ -12,6 +12,7 @@
 mod archive;
 mod files;
 pub(super) mod letters;
+pub(super) mod proposals;
 pub(super) mod removable;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use tidelog_consensus::core::{GroupStatus, Input, Proposal, ProposeError, Token};
+use tidelog_consensus::core::{GroupStatus, Input, ProposeError, Token};
 use tidelog_consensus::transport::{Network, TransportError};
 use tidelog_engine::directory::Clock;
 use tidelog_engine::directory::identity::Identity;
@@ -30,10 +31,7 @@ use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::seeded;
 use tidelog_state::cluster::NodeState;
-use tidelog_state::command::{self, Command};
 use tidelog_state::machine::{Catalogue, LogReaders};
-use tidelog_state::outcome::Outcome;
-use tidelog_state::versions;
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::{oneshot, watch};
 
@@ -46,13 +44,12 @@ use super::events::outbox::Outbox;
 use super::executor::watchdog::{Pace, Watchdog};
 use super::executor::{Executor, Job};
 use super::founding::Founding;
-use super::full_disks::{FullDisks, has_client_state, is_queue_work, is_settling};
+use super::full_disks::FullDisks;
 use super::snapshots::SnapshotManager;
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
-use super::threads::combining_queue::NotTaken;
 use super::threads::inbox::Inbox;
 use super::threads::published::Published;
-use super::threads::waiters::{Reply, Reservation, Waiters};
+use super::threads::waiters::{Reply, Waiters};
 use crate::metrics::NodeMetrics;
 use crate::mutex::locked;
 
@@ -65,18 +62,6 @@ const READ_PAUSE: Duration = Duration::from_millis(10);
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
     pub(super) shared: Arc<Shared>,
-}
-
-/// Whether the node has had space for the appends of a request.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Admission {
-    /// It has taken none of them yet.
-    #[default]
-    Open,
-    /// It has taken one.
-    Admitted,
-    /// They are dead letters for which retention waits. So even full disks take them if they fit.
-    FreesSpace,
 }
 
 /// State shared by all handles.
@@ -173,115 +158,12 @@ impl NodeHandle {
         self.shared.published.statuses.borrow().iter().map(|status| status.group).collect()
     }
 
-    /// Proposes `command` to `group` before it returns. The future gives the outcome once this node
-    /// has applied the command. A command that some node does not support yet is refused without a proposal.
-    ///
-    /// # Errors
-    /// [`ProposeError`] says whether the command may still be applied. After `within` it is
-    /// [`ProposeError::MayHaveCommitted`].
-    pub fn submit(
-        &self,
-        group: GroupId,
-        command: Command,
-        within: Duration,
-    ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + use<> {
-        self.submit_next(&mut Admission::default(), None, group, command, within)
-    }
-
-    /// As [`NodeHandle::submit`], for one of several commands that share `admission`. If one append is admitted, the
-    /// number of waiting ones refuses none of the rest. The caller must wait for space between them.
-    ///
-    /// # Errors
-    /// As [`NodeHandle::submit`].
-    pub fn submit_next(
-        &self,
-        admission: &mut Admission,
-        reservation: Option<Reservation>,
-        group: GroupId,
-        command: Command,
-        within: Duration,
-    ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + use<> {
-        let appends_to = command.batch().map(|(log, _)| log.generation);
-        if let Some(generation) = appends_to {
-            self.note_use(generation);
-        }
-        let shared = Arc::clone(&self.shared);
-        let begun = shared.clock.now();
-        let (is_of_client, settles) = (has_client_state(&command), is_settling(&command));
-        let are_letters = *admission == Admission::FreesSpace;
-        let needs_space = are_letters || is_queue_work(&command);
-        let too_new = versions::refuse_new(&command, || self.catalogue());
-        let (context, data) = command::encode(command);
-        let bytes = data.len();
-        let size = bytes.saturating_add(context.len());
-        let disks = &shared.full_disks;
-        let admitted = match appends_to {
-            _ if group != GroupId::META && self.may_be_retired() => Err(match self.leader(group) {
-                Some(leader) if leader == shared.identity.node => ProposeError::NotReady { group },
-                other => ProposeError::not_leader(group, other),
-            }),
-            _ if needs_space && self.is_exhausted(group) && !(settles && disks.admits_settling(size)) => {
-                Err(ProposeError::DiskFull { group })
-            }
-            Some(_) if !self.fits_on_disks(group, size, are_letters) => Err(ProposeError::DiskFull { group }),
-            Some(_) if *admission == Admission::Open => {
-                shared.waiters.admit(group, begun).map(|()| *admission = Admission::Admitted)
-            }
-            None if is_of_client && !disks.admits_state(self.status(group).as_deref(), size) => {
-                Err(ProposeError::DiskFull { group })
-            }
-            Some(_) | None => Ok(()),
-        };
-        let proposal = Proposal { context: context.into(), data };
-        let entered = match too_new {
-            Some(refusal) => Err(Reply::Outcome(Outcome::Refused(refusal))),
-            None => admitted
-                .and_then(|()| {
-                    let reservation = reservation.map(|reserved| (reserved, begun.saturating_add(within)));
-                    self.enter(group, bytes, reservation, |token| Input::Propose {
-                        group,
-                        token,
-                        entry: proposal,
-                    })
-                })
-                .map_err(Reply::Failed),
-        };
-        async move {
-            let reply = match entered {
-                Ok(waiting) => waiting.reply(within).await,
-                Err(reply) => reply,
-            };
-            let result = match reply {
-                Reply::Outcome(outcome) => Ok(outcome),
-                Reply::Failed(error) => Err(error),
-                Reply::ReadIndex(_) => Err(ProposeError::MayHaveCommitted { group }),
-            };
-            match &result {
-                Ok(Outcome::Appended { duplicate: false, .. }) => {
-                    let took = shared.clock.now().saturating_sub(begun);
-                    shared.metrics.append_time.observe(took);
-                }
-                Ok(_) => {}
-                Err(_) => {
-                    shared.metrics.proposals_failed.inc();
-                }
-            }
-            result
-        }
-    }
-
-    /// Whether the disks of `group` take a batch of `bytes`. Full ones take only letters for which retention waits.
-    fn fits_on_disks(&self, group: GroupId, bytes: usize, are_letters: bool) -> bool {
-        let (disks, status) = (&self.shared.full_disks, self.shared.published.status(group));
-        !disks.refuses(status.as_deref()) || are_letters && disks.admits_letters(status.as_deref(), bytes)
-    }
-
     /// Waits until the raft core has taken or refused all commands that were submitted before. The future of a refused
     /// one is then ready. Returns false if the core has not answered `within` this time, or takes no input.
     pub async fn barrier(&self, within: Duration) -> bool {
         // The core replies in the order of its inputs, and refuses a read of an unknown group at once.
         let group = GroupId(u64::MAX);
-        let Ok(waiting) = self.enter(group, 0, None, |token| Input::ReadIndex { group, token }) else {
+        let Ok(waiting) = self.enter(group, |token| Input::ReadIndex { group, token }) else {
             return false;
         };
         waiting.reply(within).await == Reply::Failed(ProposeError::NotReady { group })
@@ -334,37 +216,6 @@ impl NodeHandle {
                 () = task => {}
             }
         }));
-    }
-
-    /// Registers a waiter and queues its input for the core. A reservation comes with the time at which it ends at the latest.
-    fn enter(
-        &self,
-        group: GroupId,
-        bytes: usize,
-        reservation: Option<(Reservation, Duration)>,
-        input: impl FnOnce(Token) -> Input,
-    ) -> Result<Waiting, ProposeError> {
-        let shared = &self.shared;
-        if shared.published.is_stopping() {
-            return Err(ProposeError::Stopping);
-        }
-        if self.is_retired() {
-            return Err(ProposeError::NoLeader { group });
-        }
-        let if_dropped =
-            reservation.as_ref().map_or(IfDropped::Forget, |(_, end)| IfDropped::WaitUntil(*end));
-        let (token, reply) = shared.waiters.enter(reservation.map(|(reserved, _)| reserved));
-        shared.inbox.offer_input(input(token), bytes).map_err(|not_taken| {
-            shared.waiters.leave(token);
-            match not_taken {
-                NotTaken::Full => {
-                    shared.metrics.inputs_dropped.inc();
-                    ProposeError::busy(group)
-                }
-                NotTaken::Closed => ProposeError::Stopping,
-            }
-        })?;
-        Ok(Waiting { shared: Arc::clone(shared), group, token, reply, if_dropped })
     }
 
     /// Requests a checkpoint of every group that has applied entries since its last one. Returns at
@@ -551,60 +402,6 @@ impl NodeHandle {
     }
 }
 
-/// A caller that waits for an answer.
-struct Waiting {
-    shared: Arc<Shared>,
-    group: GroupId,
-    token: Token,
-    reply: oneshot::Receiver<Reply>,
-    if_dropped: IfDropped,
-}
-
-/// What happens if a caller stops waiting.
-#[derive(Clone, Copy)]
-enum IfDropped {
-    /// The answer has arrived, so the waiter is already removed.
-    Nothing,
-    /// The core forgets the token.
-    Forget,
-    /// A task waits instead. The entry still takes space, so a caller must not free its reservation by giving up.
-    WaitUntil(Duration),
-}
-
-impl Waiting {
-    /// Waits for the answer. Returns [`ProposeError::MayHaveCommitted`] after `within`.
-    async fn reply(mut self, within: Duration) -> Reply {
-        match self.shared.executor.timeout(within, &mut self.reply).await {
-            Ok(Ok(reply)) => {
-                self.if_dropped = IfDropped::Nothing;
-                reply
-            }
-            Ok(Err(_)) | Err(_) => Reply::Failed(ProposeError::MayHaveCommitted { group: self.group }),
-        }
-    }
-}
-
-impl Drop for Waiting {
-    fn drop(&mut self) {
-        let (shared, group, token) = (&self.shared, self.group, self.token);
-        match self.if_dropped {
-            IfDropped::Nothing => {}
-            IfDropped::Forget => {
-                if shared.waiters.leave(token) {
-                    shared.inbox.push_input(Input::Forget { group, tokens: vec![token] });
-                }
-            }
-            IfDropped::WaitUntil(end) => {
-                let reply = std::mem::replace(&mut self.reply, oneshot::channel().1);
-                let waiting =
-                    Self { shared: Arc::clone(shared), group, token, reply, if_dropped: IfDropped::Forget };
-                let answer = waiting.reply(end.saturating_sub(shared.clock.now()));
-                shared.executor.spawn(Box::pin(async move { drop(answer.await) }));
-            }
-        }
-    }
-}
-
 // Linearizable reads: the index that a read needs, and the wait until it is applied.
 impl NodeHandle {
     /// The index that this node must have applied before it reads. The read then sees everything
@@ -616,7 +413,7 @@ impl NodeHandle {
         let attempts = async {
             let mut round = READ_ROUND.0;
             loop {
-                let waiting = self.enter(group, 0, None, |token| Input::ReadIndex { group, token })?;
+                let waiting = self.enter(group, |token| Input::ReadIndex { group, token })?;
                 match waiting.reply(round).await {
                     Reply::ReadIndex(index) => return Ok(index),
                     // The round may be lost, or the network may need longer.

@@ -129,6 +129,7 @@ pub(crate) fn start(
 ) -> Result<NodeHandle, StartError> {
     let Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes, founding } =
         recover(config)?;
+    config.fatal.writes_buffers_of(&engine);
     let retired = retirement::is_noted(&engine)?.into();
     let memory = Memory::load(config.storage.as_ref(), &config.data_dir);
     let wiring = Wiring::new(&machines, absent, identity.node, config, memory.clone());

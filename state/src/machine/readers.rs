@@ -55,7 +55,7 @@ impl LogReaders {
     /// not open here.
     #[must_use]
     pub fn log_start(&self, log: LogId) -> Option<Offset> {
-        self.open(log).map(|open| open.marks.log_start(&open.reader))
+        self.by_log.view().get(&log).map(|open| open.marks.log_start(&open.reader))
     }
 
     /// The oldest offset of a log that the archive must keep: the log start, or less if the archive has a

@@ -148,6 +148,7 @@ counted! {
     StartAgain "start.at_run_time" "A replica was started at run time with its existing data.",
     StartGenesis "start.genesis" "A replica of a new group started with its first checkpoint.",
     StartEmpty "start.log_empty" "A replica started without entries.",
+    Buffered "segments.buffered" "A node kept frames in a write buffer.",
     WrittenOnce "raft_log.written_once" "A node wrote batches only into segments.",
     StartWithReferences "recovery.references" "A replica started with a raft log that refers to segments.",
     RecoveryKept "recovery.frames_kept" "A start kept frames above the checkpoint.",

@@ -38,7 +38,7 @@ pub const fn catcher(defect: Defect) -> Catcher {
         | EndAfterRefusedCheckpoint | LeaveDamage | LeaveHaltedReplica | IgnoreReplicaCount
         | HaltForCoveredDamage | GiveUpWithoutMajority | FoundWithoutSilentHosts | ReplaceNeededDirectory
         | RunRetiredReplicas | IgnoreProducerOwner | EvictActiveProducer | ReferBeforeSync
-        | WriteAheadOfAnything => Search(None),
+        | WriteAheadOfAnything | CheckpointOfBuffer => Search(None),
         StopForOneGroup | EndAfterRefusedRead
         | EndAfterRefusedWrite => Search(Some(Focus::RefusedOperations)),
         WaitForLostGroup => Search(Some(Focus::OnlyReplicas)),

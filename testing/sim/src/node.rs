@@ -28,7 +28,7 @@ use tidelog_node::Node;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{
     Addresses, ArchiveConfig, CheckpointPace, Executor, Fatal, NodeConfig, NodeHandle, NodeTuning, Readiness,
-    Reformat, Start, StartError, WhenDiskFull,
+    Reformat, Start, StartError, WhenDiskFull, WriteBuffers,
 };
 use tidelog_state::machine::{Catalogue, Machines};
 use tidelog_state::outcome::Outcome;
@@ -360,6 +360,7 @@ impl SimNode {
                 bytes: settings.checkpoint_bytes,
                 interval: Duration::from_micros(settings.checkpoint_micros),
             },
+            write_buffers: WriteBuffers { logs_max: settings.write_buffers, entries_per_second_min: 0 },
             producer_expiry_delay: Duration::from_micros(settings.expiry_micros),
             retention_pause: Duration::from_micros(settings.maintenance_micros),
             // One of four nodes needs several runs.

@@ -35,6 +35,7 @@ const FEATURES: &[(Name, Seen)] = &[
     ("trims", Seen::Trimmed),
     ("unused_channels", Seen::UnusedDeleted),
     ("upgrade", Seen::Upgraded),
+    ("write_buffers", Seen::Buffered),
     ("write_once", Seen::WrittenOnce),
 ];
 

@@ -156,6 +156,8 @@ pub struct Settings {
     pub little_memory: bool,
     /// From this size on, batches are written only into segments. `None` in most runs.
     pub write_ahead_bytes: Option<u64>,
+    /// So many logs of a node may have a write buffer, however idle it is.
+    pub write_buffers: usize,
     /// Usual time between two faults.
     pub fault_micros: u64,
     /// The active kinds of faults, each with its relative frequency.
@@ -407,6 +409,7 @@ impl Settings {
             storm_micros: chance.between(5_000_000, 12_000_000),
             little_memory: chance.one_in(4),
             write_ahead_bytes: None,
+            write_buffers: 0,
             expiry_micros: if chance.one_in(3) { 3_000_000 } else { 3_600_000_000 },
             calm_micros: 30_000_000,
             scrub_micros: 20_000_000,
@@ -426,6 +429,7 @@ impl Settings {
             .with_transactions(Chance::new(seed).fork(32))
             .with_reserve()
             .with_write_ahead(Chance::new(seed).fork(33))
+            .with_write_buffers(Chance::new(seed).fork(58))
             .with_founding()
             .with_volumes(Chance::new(seed).fork(43))
     }
@@ -445,6 +449,12 @@ impl Settings {
             self.expiry_micros = 3_600_000_000;
         }
         self
+    }
+
+    /// Half of the runs have write buffers. In some of them, not all logs get one.
+    fn with_write_buffers(self, mut chance: Chance) -> Self {
+        let logs = if chance.one_in(4) { 2 } else { 256 };
+        Self { write_buffers: if chance.one_in(2) { logs } else { 0 }, ..self }
     }
 
     /// A third of the runs writes some batches only once, or all of them. So do most runs that damage entries.
@@ -522,6 +532,7 @@ mod tests {
                 ("recreation", settings.admin_micros > 0),
                 ("releases", settings.mixes_releases),
                 ("transactions", settings.transactions.clients > 0),
+                ("write buffers", settings.write_buffers > 0),
                 ("write once", settings.write_ahead_bytes.is_some()),
             ];
             let features = features.into_iter().filter_map(|(name, is_drawn)| is_drawn.then_some(name));

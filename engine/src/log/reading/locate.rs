@@ -10,6 +10,8 @@ use crate::log::damage::Hole;
 use crate::log::error::ReadError;
 use crate::log::segments::Segment;
 use crate::log::shared::LogShared;
+use crate::log::writing::buffer::BufferedFile;
+use crate::segment::file_name;
 use crate::segment::footer::IndexEntry;
 use crate::segment::header::FIRST_FRAME;
 use crate::segment::sealed::load_sealed;
@@ -19,7 +21,7 @@ use crate::segment::summary::{Summary, entry_for_offset, entry_for_time};
 use crate::segment::walk::{Depth, Step, Walk, Walked};
 use crate::storage::open_files::OpenSegment;
 use crate::storage::salvage::Salvage;
-use crate::storage::{File, Position};
+use crate::storage::{File, OpenMode, Position};
 
 /// How often a reader that summarizes a segment tries to catch up with the writer. With several
 /// rounds, the writer itself always gets a complete summary.
@@ -42,8 +44,7 @@ impl LogShared {
         if let Some(old) = replaced() {
             return Ok(old);
         }
-        let opened =
-            self.core.open_files.open(self.core.storage.as_ref(), key, self.session, &segment.path());
+        let opened = self.open_at(segment.base);
         // The file at this path may be the new one, which does not match the facts of this segment.
         if let Some(old) = replaced() {
             return Ok(old);
@@ -55,6 +56,14 @@ impl LogShared {
             return Err(gone);
         }
         opened.map_err(|source| read_failed(segment, "open the segment", source))
+    }
+
+    /// The file of the segment `base`, followed by its frames in the write buffer.
+    pub(crate) fn open_at(&self, base: Offset) -> io::Result<Arc<OpenSegment>> {
+        self.core.open_files.open((self.id, base), self.session, || {
+            let file = self.core.storage.open(&self.path.join(file_name(base)), OpenMode::Read)?;
+            Ok(Arc::new(BufferedFile { file, buffer: Arc::clone(&self.buffer), base }))
+        })
     }
 
     /// Checks that the log session and `segment` are still current.

@@ -217,7 +217,7 @@ impl LogWriter {
     }
 
     /// Makes the next sync of the log cover the active segment.
-    fn note_unsynced(&self) {
+    pub(super) fn note_unsynced(&self) {
         let Some(active) = &self.active else { return };
         let mut facts = active.segment.facts();
         facts.unsynced = Some(Arc::clone(&active.file));

@@ -93,6 +93,7 @@ impl LogWriter {
     /// exists.
     pub(crate) fn roll(&mut self) -> Result<(), AppendError> {
         self.cut_ahead(0)?;
+        self.flush_buffer()?;
         let Some(active) = &self.active else { return Ok(()) };
         if active.position <= FIRST_FRAME {
             return Ok(());

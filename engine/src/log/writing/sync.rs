@@ -63,6 +63,7 @@ impl SyncJob {
             }
             view.end
         };
+        let end = log.buffer.first_offset().unwrap_or(end);
         Self { log, newest, older, end }
     }
 

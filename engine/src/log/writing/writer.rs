@@ -1,7 +1,7 @@
 //! The writer of a log.
 //!
-//! An append writes all frames of one segment with one call. Readers see a change only after the
-//! write succeeded. If the disk is full, the file is truncated to its previous length and the
+//! An append writes all frames of one segment with one call, or copies them into the `buffer`. Readers see a change
+//! only after that succeeded. If the disk is full, the file is truncated to its previous length and the
 //! batches may be retried. Any other failure fences the log.
 //!
 //! After a restart under consensus, existing frames above the checkpoint are compared and not
@@ -86,7 +86,7 @@ impl Drop for LogWriter {
 impl LogWriter {
     /// Appends `batch` and returns its offsets and chain.
     ///
-    /// On return the batch is written and visible to readers, but **not durable**: see
+    /// On return the batch is visible to readers, but **not durable**: see
     /// [`LogWriter::sync_target`]. If an earlier run already wrote the same frame, nothing is
     /// written.
     ///
@@ -227,7 +227,8 @@ impl LogWriter {
         self.replay.len()
     }
 
-    /// Returns a job that makes everything durable that was written so far, on any thread.
+    /// Returns a job that makes everything durable that was written so far, on any thread. That does not include the frames
+    /// of a [buffer](LogWriter::has_buffer).
     pub fn sync_target(&self) -> SyncJob {
         SyncJob::new(Arc::clone(&self.shared))
     }
@@ -363,7 +364,7 @@ impl LogWriter {
         // Nobody need have synced the frames that were written ahead.
         self.commit(there, ahead > 0, done);
         self.replay.settle(&self.shared);
-        let written = if missing.is_empty() { Ok(()) } else { self.write(missing) };
+        let written = if missing.is_empty() || self.buffer(missing) { Ok(()) } else { self.write(missing) };
         if written.is_ok() {
             self.commit(missing, true, done);
         }
@@ -393,8 +394,8 @@ impl LogWriter {
         self.put(at, &parts)
     }
 
-    /// Writes at the end of the active segment. If the disk is full, truncates the file to `at`.
-    pub(super) fn put(&mut self, at: Position, parts: &[&[u8]]) -> Result<(), AppendError> {
+    /// Writes at the end of the active segment's file. If the disk is full, truncates the file to `at`.
+    pub(super) fn write_file(&mut self, at: Position, parts: &[&[u8]]) -> Result<(), AppendError> {
         let Some(active) = &mut self.active else { return Err(AppendError::Fenced { log: self.shared.id }) };
         let core = &self.shared.core;
         let written = match active.file.ready() {

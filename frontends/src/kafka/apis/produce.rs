@@ -84,7 +84,9 @@ pub(super) async fn begin(
         let responses = topic_data.into_iter().map(|TopicProduceData { name, topic_id, partition_data }| {
             // `zip` takes a result only after it has got a partition.
             let partitions = partition_data.into_iter().zip(&mut produced);
-            let partitions = partitions.map(|(data, produced)| answer(&client.broker, asked, data, produced));
+            let mut stamps = None;
+            let partitions =
+                partitions.map(|(data, produced)| answer(&client.broker, asked, &mut stamps, data, produced));
             TopicProduceResponse { name, topic_id, partition_responses: partitions.collect() }
         });
         let responses: Vec<_> = responses.collect();
@@ -105,9 +107,11 @@ async fn forward(client: &Client, topics: &[TopicProduceData], produced: &mut [P
     }
 }
 
+/// `stamps` remembers for one topic whether its records get the time of their append.
 fn answer(
     broker: &Broker,
     asked: Asked,
+    stamps: &mut Option<bool>,
     data: PartitionProduceData,
     produced: Produced,
 ) -> PartitionProduceResponse {
@@ -122,7 +126,7 @@ fn answer(
             index,
             base_offset: offset(acknowledged.base_offset.get()),
             log_append_time_ms: log
-                .filter(|log| broker.channels().stamps_append_time(*log))
+                .filter(|log| *stamps.get_or_insert_with(|| broker.channels().stamps_append_time(*log)))
                 .map_or(-1, |_| acknowledged.append_time.get()),
             log_start_offset: log
                 .and_then(|log| broker.channels().log_start(log))

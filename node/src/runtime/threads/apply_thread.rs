@@ -1,7 +1,8 @@
 //! Apply: executes the committed entries of all groups, in order, on logs and catalogue.
 //!
 //! 1. It applies the entries from the core, publishes the applied index, and sends each proposer
-//!    its outcome. It does not sync: the raft log is the durable copy until the next checkpoint.
+//!    its outcome. It does not sync: the raft log is the durable copy until the next checkpoint. A busy node
+//!    writes many small frames of a log together ([`buffering`]).
 //! 2. If a checkpoint of a group is due, the checkpointer syncs and writes it while apply
 //!    continues. A group has at most one running checkpoint.
 //! 3. After a change of the catalogue, the logs or the leaders, it proposes what brings its groups
@@ -34,6 +35,7 @@ use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId};
 use tokio::sync::{mpsc, oneshot};
 
+use buffering::{Buffering, Flushed};
 use removals::Removals;
 
 use super::apply_queue::{Applier, ApplyBox, ApplyInput, Opening, ROUNDS_MAX};
@@ -76,6 +78,7 @@ pub(in crate::runtime) struct ApplyThread {
 pub(in crate::runtime) struct ApplyState {
     leading: BTreeSet<GroupId>,
     pacer: Pacer,
+    buffering: Buffering,
     /// A group takes an early checkpoint if a log can then write this many bytes ahead.
     worth_a_checkpoint: u64,
     /// Entries that do not fit on the disk now. The core bounds them.
@@ -108,6 +111,7 @@ impl ApplyState {
     pub(in crate::runtime) fn new(tuning: &NodeTuning, groups: &[GroupId], now: Duration) -> Self {
         Self {
             pacer: Pacer::new(tuning.checkpoints, groups, now),
+            buffering: Buffering::new(tuning.write_buffers, now),
             worth_a_checkpoint: (tuning.checkpoints.bytes / 2).max(1),
             expiries: Expiries::after(tuning.producer_expiry_delay),
             ..Self::default()
@@ -196,6 +200,7 @@ impl Worker<ApplyInput> for ApplyThread {
             (false, false) => {}
         }
         if round {
+            self.flush_due_buffers();
             self.try_stalled();
             self.reconcile();
             self.expire();
@@ -237,7 +242,10 @@ impl ApplyThread {
                 self.state.renewals.insert(group);
                 self.state.pacer.soon(group);
             }
-            ApplyInput::Note(group, done) => answer(done, self.machines.unsynced_checkpoint(group)),
+            ApplyInput::Note(group, done) => {
+                self.flush_buffers(group);
+                answer(done, self.machines.unsynced_checkpoint(group));
+            }
             ApplyInput::HoldCheckpoints(group, held, done) => {
                 self.state.pacer.hold(group, held, self.clock.now());
                 answer(done, ());
@@ -253,6 +261,7 @@ impl ApplyThread {
                 None => answer(done, self.close(group)),
             },
             ApplyInput::Finish(done) => {
+                self.machines.end_write_buffers();
                 self.state.pacer.finish();
                 self.state.finish = Some(done);
             }
@@ -321,6 +330,7 @@ impl ApplyThread {
         let bytes: usize = task.entries.iter().map(|committed| size(&committed.entry)).sum();
         let several = task.entries.iter().any(leaves_several_voters);
         let observed = self.observer.is_some().then(|| task.entries.clone());
+        self.state.buffering.applied(task.entries.len());
         let applied = self.machines.apply(task);
         if let (Some(observer), Some(entries)) = (&self.observer, observed) {
             debug_assert!(applied.rest.len() <= entries.len(), "the rest is a part of the task");
@@ -448,6 +458,10 @@ impl ApplyThread {
     /// Starts due checkpoints, and answers the request for the last ones once they are done.
     fn checkpoint(&mut self) {
         for group in self.state.pacer.due(self.clock.now()) {
+            if self.flush_buffers(group) == Flushed::NotYet {
+                self.state.pacer.soon(group);
+                continue;
+            }
             let status = self.published.status(group);
             // A halted replica knows no durable entry. Its checkpoint may be the only proof that it has lost some.
             if status.as_ref().is_some_and(|status| status.halted.is_none()) {
@@ -501,6 +515,7 @@ fn leaves_several_voters(committed: &Committed) -> bool {
     members.is_some_and(|members| members.voters.len().saturating_add(members.outgoing.len()) > 1)
 }
 
+mod buffering;
 mod proposing;
 mod removals;
 #[cfg(test)]

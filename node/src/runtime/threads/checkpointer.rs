@@ -4,7 +4,7 @@
 //! - It compacts the raft log as far as the core allows, and deletes old files of the raft log. If
 //!   entries of idle groups prevent that, it requests checkpoints of these groups.
 //! - It measures the free disk space.
-//! - It takes space back from the raft log if a checkpoint does not fit, or if a large dead letter would not. Removed
+//! - It takes space back from the raft log if a checkpoint or a write buffer does not fit, or if a large dead letter would not. Removed
 //!   segments stay until two checkpoints are written, and `retention.finished` may wait for a letter.
 //! - Each second it checks that the data directory is still the one that was opened. If somebody
 //!   has deleted or moved it, the node ends, because its writes would be lost
@@ -63,6 +63,8 @@ pub(in crate::runtime) enum CheckpointerInput {
     Sync(EarlySync),
     /// Drop old entries of a group from the raft log.
     Compact(Compaction),
+    /// Give the spare space of the raft log to the segments.
+    MakeSpace,
     /// Answer once all earlier inputs are processed.
     Barrier(oneshot::Sender<()>),
 }
@@ -158,6 +160,7 @@ impl Checkpointer {
                     compacted = true;
                     self.compact(compaction)?;
                 }
+                CheckpointerInput::MakeSpace => drop(self.make_space()),
                 CheckpointerInput::Barrier(done) => {
                     self.sync(std::mem::take(&mut syncs))?;
                     // The caller may no longer wait.
@@ -275,6 +278,8 @@ impl Checkpointer {
             let counter = self.metrics.written_bytes.get_or_create(&[("kind", kind)]);
             counter.inc_by(bytes.saturating_sub(counter.get()));
         }
+        let buffered = &self.metrics.buffered_bytes;
+        buffered.inc_by(self.engine.bytes_buffered().saturating_sub(buffered.get()));
         self.metrics.set_recovered(self.engine.recovery_counts());
         let open_files = self.engine.open_files().saturating_add(self.engine.writer_files());
         self.metrics.open_files.set(u64::try_from(open_files).unwrap_or(u64::MAX));

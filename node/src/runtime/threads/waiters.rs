@@ -1,8 +1,8 @@
-//! Callers that wait for the result of a proposal or a read, by token.
+//! Callers that wait for the results of proposals or a read. A waiter has consecutive tokens, and wakes once for all of them.
 //!
-//! 1. A waiter is registered before its proposal reaches the core, so no answer comes too early.
-//! 2. It is removed exactly once: apply answers with an outcome, the core answers with an error, or
-//!    the time limit of the caller ends.
+//! 1. A waiter is registered before its proposals reach the core, so no answer comes too early.
+//! 2. For each token, apply answers with an outcome, or the core with an error.
+//! 3. The waiter is removed exactly once: with its last answer, or when the time limit of the caller ends.
 //!
 //! [`Waiters::admit`] limits the number of waiting appends. Under overload this bounds latency and
 //! memory.
@@ -18,13 +18,13 @@ use std::time::Duration;
 use tidelog_consensus::core::{Committed, ProposeError, RETRY_MS, Token};
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, RaftIndex};
-use tidelog_wire::lengths::wide;
+use tidelog_wire::lengths::{narrow, wide};
 use tokio::sync::oneshot;
 
 use crate::mutex::locked;
 
 /// The answer to a waiter.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::runtime) enum Reply {
     /// The command was applied.
     Outcome(Outcome),
@@ -46,7 +46,10 @@ pub(in crate::runtime) struct Waiters {
 
 #[derive(Debug, Default)]
 struct State {
-    waiting: BTreeMap<Token, (oneshot::Sender<Reply>, Option<Reservation>)>,
+    /// By their first token.
+    waiting: BTreeMap<Token, Waiter>,
+    /// Number of tokens without an answer.
+    open: usize,
     /// Number of outcomes so far.
     outcomes: u64,
     /// When the rate was last measured, and the number of outcomes at that time.
@@ -54,7 +57,26 @@ struct State {
     per_second: u64,
 }
 
-/// This many callers may always wait. One principal gets three quarters, which covers a connection with 256 in flight.
+#[derive(Debug)]
+struct Waiter {
+    /// One for each token.
+    replies: Vec<Option<Reply>>,
+    /// Number of those that are missing.
+    open: usize,
+    caller: oneshot::Sender<Vec<Option<Reply>>>,
+    reservation: Option<Reservation>,
+}
+
+impl Waiter {
+    /// Call it without the lock, because the caller may send its next proposal at once.
+    fn wake(self) {
+        drop(self.reservation);
+        // An error means that the caller no longer waits.
+        drop(self.caller.send(self.replies));
+    }
+}
+
+/// This many appends may always wait. One principal gets three quarters, which covers a connection with 256 in flight.
 const ALWAYS_MAX: usize = 344;
 /// A principal with fewer waiting appends is not refused for their number. One wide request of another can fill the queue.
 pub const APPENDS_ASSURED: usize = 16;
@@ -81,15 +103,11 @@ impl State {
     }
 
     fn admit(&mut self, group: GroupId, now: Duration) -> Result<(), ProposeError> {
-        let waiting = wide(self.waiting.len());
+        let waiting = wide(self.open);
         // Administrators have no reservations, and count as one principal.
         let has_few = |state: &Self| {
-            state
-                .waiting
-                .values()
-                .filter(|(_, reservation)| reservation.is_none())
-                .nth(APPENDS_ASSURED - 1)
-                .is_none()
+            let unreserved = state.waiting.values().filter(|waiter| waiter.reservation.is_none());
+            unreserved.take(APPENDS_ASSURED).map(|waiter| waiter.open).sum::<usize>() < APPENDS_ASSURED
         };
         if waiting < wide(ALWAYS_MAX) || waiting < self.capacity(now) || has_few(self) {
             return Ok(());
@@ -97,8 +115,17 @@ impl State {
         Err(self.busy(group))
     }
 
+    /// Stores the first answer to `token`. Returns its waiter if that has all answers now.
+    fn answer(&mut self, token: Token, reply: Reply) -> Option<Waiter> {
+        let (&first, waiter) = self.waiting.range_mut(..=token).next_back()?;
+        let place = waiter.replies.get_mut(narrow(token.0 - first.0)).filter(|place| place.is_none())?;
+        *place = Some(reply);
+        (waiter.open, self.open) = (waiter.open - 1, self.open - 1);
+        if waiter.open == 0 { self.waiting.remove(&first) } else { None }
+    }
+
     fn busy(&self, group: GroupId) -> ProposeError {
-        let half_ms = wide(self.waiting.len()).saturating_mul(500) / self.per_second.max(1);
+        let half_ms = wide(self.open).saturating_mul(500) / self.per_second.max(1);
         let retry_after_ms = u32::try_from(half_ms).unwrap_or(u32::MAX).clamp(RETRY_MS, RETRY_MAX_MS);
         ProposeError::Busy { group, retry_after_ms }
     }
@@ -128,40 +155,39 @@ impl Waiters {
         Token(self.next.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Registers a waiter.
+    /// Registers a waiter for `count` new tokens, and returns the first one.
     pub(in crate::runtime) fn enter(
         &self,
+        count: usize,
         reservation: Option<Reservation>,
-    ) -> (Token, oneshot::Receiver<Reply>) {
-        let token = self.token();
-        let (sender, reply) = oneshot::channel();
-        locked(&self.state).waiting.insert(token, (sender, reservation));
-        (token, reply)
-    }
-
-    /// Answers the waiter of `token`, if there is still one.
-    pub(super) fn complete(&self, token: Token, reply: Reply) {
-        let waiter = locked(&self.state).waiting.remove(&token);
-        if let Some((waiter, _)) = waiter {
-            // An error means that the caller no longer waits.
-            drop(waiter.send(reply));
+    ) -> (Token, oneshot::Receiver<Vec<Option<Reply>>>) {
+        let first = Token(self.next.fetch_add(wide(count.max(1)), Ordering::Relaxed));
+        let (caller, replies) = oneshot::channel();
+        let waiter = Waiter { replies: vec![None; count], open: count, caller, reservation };
+        if count == 0 {
+            waiter.wake();
+        } else {
+            let mut state = locked(&self.state);
+            state.open += count;
+            state.waiting.insert(first, waiter);
         }
+        (first, replies)
     }
 
-    /// Answers the waiters of these outcomes. Takes the lock only once and releases it before the
-    /// first answer, because a caller may send its next proposal at once.
+    /// Answers `token`, if somebody still waits for it.
+    pub(in crate::runtime) fn complete(&self, token: Token, reply: Reply) {
+        let waiter = locked(&self.state).answer(token, reply);
+        waiter.into_iter().for_each(Waiter::wake);
+    }
+
+    /// Answers the tokens of these outcomes. Takes the lock only once.
     pub(super) fn complete_outcomes(&self, outcomes: Vec<(Token, Outcome)>) {
         let mut state = locked(&self.state);
-        state.outcomes += u64::try_from(outcomes.len()).unwrap_or(u64::MAX);
-        let waiting = outcomes
-            .into_iter()
-            .map(|(token, outcome)| (state.waiting.remove(&token).map(|(waiter, _)| waiter), outcome));
-        let waiting: Vec<_> = waiting.collect();
+        state.outcomes += wide(outcomes.len());
+        let answer = |(token, outcome)| state.answer(token, Reply::Outcome(outcome));
+        let complete: Vec<_> = outcomes.into_iter().filter_map(answer).collect();
         drop(state);
-        for (waiter, outcome) in waiting {
-            // An error means that the caller no longer waits.
-            drop(waiter.map(|waiter| waiter.send(Reply::Outcome(outcome))));
-        }
+        complete.into_iter().for_each(Waiter::wake);
     }
 
     /// Fails the proposals of committed entries that this replica does not apply. Only the other
@@ -172,34 +198,47 @@ impl Waiters {
         }
     }
 
-    /// Number of waiters.
+    /// Number of tokens without an answer.
     pub(in crate::runtime) fn len(&self) -> usize {
-        locked(&self.state).waiting.len()
+        locked(&self.state).open
     }
 
-    /// Removes a waiter. Returns whether it was still registered.
-    pub(in crate::runtime) fn leave(&self, token: Token) -> bool {
-        locked(&self.state).waiting.remove(&token).is_some()
+    /// The answers of the waiter whose first token is `first`. `None` if it is removed.
+    pub(in crate::runtime) fn replies_so_far(&self, first: Token) -> Option<Vec<Option<Reply>>> {
+        locked(&self.state).waiting.get(&first).map(|waiter| waiter.replies.clone())
+    }
+
+    /// Removes the waiter whose first token is `first`. Returns its tokens without an answer.
+    pub(in crate::runtime) fn leave(&self, first: Token) -> Vec<Token> {
+        let mut state = locked(&self.state);
+        let Some(waiter) = state.waiting.remove(&first) else { return Vec::new() };
+        state.open -= waiter.open;
+        drop(state);
+        let missing = (first.0..).zip(&waiter.replies).filter(|(_, reply)| reply.is_none());
+        missing.map(|(token, _)| Token(token)).collect()
     }
 
     /// Removes all waiters. Each caller gets [`ProposeError::MayHaveCommitted`] for its group.
     pub(in crate::runtime) fn give_up(&self) {
-        locked(&self.state).waiting.clear();
+        let mut state = locked(&self.state);
+        (state.waiting, state.open) = (BTreeMap::new(), 0);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     const GROUP: GroupId = GroupId(1);
 
     /// Requests `count` appends at `now`, and returns the accepted ones.
-    fn flood(waiters: &Waiters, now: Duration, count: usize) -> Vec<oneshot::Receiver<Reply>> {
+    fn flood(waiters: &Waiters, now: Duration, count: usize) -> Vec<oneshot::Receiver<Vec<Option<Reply>>>> {
         let mut taken = Vec::new();
         for _ in 0..count {
             match waiters.admit(GROUP, now) {
-                Ok(()) => taken.push(waiters.enter(None).1),
+                Ok(()) => taken.push(waiters.enter(1, None).1),
                 Err(error) => assert!(matches!(error, ProposeError::Busy { .. }), "{error}"),
             }
         }
@@ -211,6 +250,40 @@ mod tests {
             let next = locked(&waiters.state).waiting.keys().next().copied().unwrap();
             waiters.complete_outcomes(vec![(next, Outcome::ProducersExpired)]);
         }
+    }
+
+    #[test]
+    fn a_waiter_wakes_once_with_its_answers_in_order_and_then_frees_its_reservation() {
+        let (waiters, reserved) = (Waiters::default(), Arc::new(()));
+        let (first, mut replies) = waiters.enter(3, Some(Box::new(Arc::clone(&reserved))));
+        let (token, without_waiter) = (|place| Token(first.0 + place), waiters.token());
+        waiters.complete(token(2), Reply::Failed(ProposeError::Stopping));
+        waiters.complete_outcomes(
+            [token(0), token(2), without_waiter].map(|token| (token, Outcome::Noted)).into(),
+        );
+        assert!(replies.try_recv().is_err());
+        assert_eq!((waiters.len(), Arc::strong_count(&reserved)), (1, 2));
+        waiters.complete_outcomes(vec![(token(1), Outcome::LogsOpened)]);
+        let expected = [
+            Reply::Outcome(Outcome::Noted),
+            Reply::Outcome(Outcome::LogsOpened),
+            Reply::Failed(ProposeError::Stopping),
+        ];
+        assert_eq!(replies.try_recv().unwrap(), expected.map(Some));
+        assert_eq!((waiters.len(), Arc::strong_count(&reserved)), (0, 1));
+    }
+
+    #[test]
+    fn a_waiter_that_leaves_names_the_tokens_without_an_answer() {
+        let waiters = Waiters::default();
+        let ((first, _replies), _other) = (waiters.enter(3, None), waiters.enter(2, None));
+        waiters.complete(Token(first.0 + 1), Reply::Failed(ProposeError::Stopping));
+        assert_eq!(
+            waiters.replies_so_far(first).unwrap(),
+            [None, Some(Reply::Failed(ProposeError::Stopping)), None]
+        );
+        assert_eq!(waiters.leave(first), [first, Token(first.0 + 2)]);
+        assert_eq!((waiters.leave(first), waiters.len()), (Vec::new(), 2));
     }
 
     /// Under overload, only as many appends wait as finish in half a second. The others are refused

@@ -50,6 +50,7 @@ impl World {
         let reused = running.metrics.snapshot_bytes_reused.get();
         for (seen, count) in [
             (Seen::DamageScrubbed, running.metrics.scrub_damage.get()),
+            (Seen::Buffered, running.metrics.buffered_bytes.get().min(1)),
             (Seen::WrittenOnce, running.metrics.written_once_bytes.get().min(1)),
             (Seen::EntriesRepaired, running.metrics.repaired_entries.get()),
             (Seen::RecoveryKept, counts.kept_frames),

@@ -82,7 +82,7 @@ impl Cluster {
         let mut settings = Settings::of(seed);
         (settings.little_memory, settings.data_groups, settings.disk_micros) = (false, 1, 500);
         (settings.network.loss_permille, settings.network.repeat_permille) = (0, 0);
-        settings.queues.unfinished_max = None;
+        (settings.queues.unfinished_max, settings.write_buffers) = (None, 0);
         let processes = Processes::new(chance.fork(1), settings.disk_micros);
         let links = Links::new(chance.fork(2), settings.network);
         let voters: Vec<NodeId> = (0..size).map(NodeId).collect();

@@ -31,7 +31,7 @@ use crate::times::now;
 fn text(dir: &Path, loss: &Loss, is_accepted: bool) -> String {
     let mut lines = vec![format!("node {} in {}", loss.node, dir.display())];
     lines.extend(loss.kept.iter().map(|(group, entry)| {
-        format!("group {group}: keeps what its files have up to entry {}; later entries are lost, and after a power cut some earlier ones too", entry.index)
+        format!("group {group}: keeps what its files have up to entry {}; later entries are lost, and after a power cut, SIGKILL or a full disk some earlier ones too", entry.index)
     }));
     lines.extend(loss.by_files.iter().map(|group| {
         format!(

@@ -7,6 +7,7 @@ use tidelog_consensus::core::{GroupStatus, HaltReason, Members, ProposeError};
 use tidelog_consensus::raft_log::InstallMark;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, SimDisk};
+use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_state::checkpoint::{CheckpointJob, EarlySync};
 use tidelog_state::command::{self, Command};
 use tidelog_state::logs::LogCommand;
@@ -14,8 +15,10 @@ use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{NodeId, Offset, RaftIndex, ReplicaId, TimestampMs};
 
 use super::super::waiters::Reply;
+use super::buffering::INTERVAL;
 use super::*;
 use crate::runtime::config::NodeTuning;
+use crate::runtime::fatal::Fatal;
 use crate::runtime::one_log::{GROUP, LOG, append, append_by, append_of, machines_with_a_batch};
 use crate::runtime::one_node::executor;
 
@@ -72,8 +75,8 @@ impl World {
     }
 
     /// Applies an entry that was proposed here, and returns the proposer's answer.
-    fn apply_proposed(&mut self, index: u64) -> oneshot::Receiver<Reply> {
-        let (token, told) = self.thread.waiters.enter(None);
+    fn apply_proposed(&mut self, index: u64) -> oneshot::Receiver<Vec<Option<Reply>>> {
+        let (token, told) = self.thread.waiters.enter(1, None);
         let entries = vec![Committed { token: Some(token), ..append(index) }];
         self.thread.take(ApplyInput::Apply(ApplyTask { group: GROUP, entries }));
         told
@@ -163,8 +166,7 @@ fn a_group_that_cannot_be_written_is_halted() {
     assert!(world.thread.state.stalled.is_empty());
 }
 
-const ELSEWHERE: Result<Reply, oneshot::error::TryRecvError> =
-    Ok(Reply::Failed(ProposeError::MayHaveCommitted { group: GROUP }));
+const ELSEWHERE: [Option<Reply>; 1] = [Some(Reply::Failed(ProposeError::MayHaveCommitted { group: GROUP }))];
 
 /// Regression: a disk error halted the leader's replica, and another node led after 19 ms. The
 /// producer of a committed batch got no answer and waited 5 s for its timeout.
@@ -174,10 +176,10 @@ fn proposers_on_a_halted_replica_get_an_answer_at_once() {
     world.thread.take(ApplyInput::Leads { group: GROUP, here: true });
     world.disk.inject(Fault::next(Operation::Write, Failure::Io).on_path(".seg"));
     let mut stopped_at = world.apply_proposed(4);
-    assert_eq!(stopped_at.try_recv(), ELSEWHERE);
+    assert_eq!(stopped_at.try_recv().unwrap(), ELSEWHERE);
     // Entries that the core had sent before it halted the replica.
     let mut behind = world.apply_proposed(5);
-    assert_eq!(behind.try_recv(), ELSEWHERE);
+    assert_eq!(behind.try_recv().unwrap(), ELSEWHERE);
 }
 
 /// The same with a full disk: the replica may continue later, but another node leads.
@@ -189,9 +191,9 @@ fn proposers_on_a_full_disk_get_an_answer_once_another_node_leads() {
     let mut first = world.apply_proposed(4);
     assert!(first.try_recv().is_err(), "no other node leads, so this one may still send the outcome");
     world.thread.take(ApplyInput::Leads { group: GROUP, here: false });
-    assert_eq!(first.try_recv(), ELSEWHERE);
+    assert_eq!(first.try_recv().unwrap(), ELSEWHERE);
     let mut second = world.apply_proposed(5);
-    assert_eq!(second.try_recv(), ELSEWHERE);
+    assert_eq!(second.try_recv().unwrap(), ELSEWHERE);
     world.disk.set_free_bytes(1 << 30);
     world.later();
     assert_eq!(world.applied(), RaftIndex(5), "both entries are applied here too, each once");
@@ -373,4 +375,115 @@ fn a_restarted_replica_of_the_meta_group_shows_its_catalogue() {
     assert!(opened.blocking_recv().unwrap().is_ok());
     assert_eq!(**thread.published.catalogue.borrow(), *thread.machines.catalogue());
     assert!(thread.machines.catalogue().group(GROUP).is_some());
+}
+
+impl World {
+    /// A node that has been busy for one interval, and has then applied three entries.
+    fn with_buffer() -> Self {
+        let mut world = Self::new();
+        (4..1_000).for_each(|index| world.apply(index));
+        world.after_interval();
+        (1_000..1_003).for_each(|index| world.apply(index));
+        assert_eq!((world.engine.write_buffers(), world.readable()), (1, 1_000));
+        world.told();
+        world
+    }
+
+    fn after_interval(&mut self) {
+        *self.clock.0.lock().unwrap() += INTERVAL;
+        self.thread.flush_due_buffers();
+    }
+
+    /// The number of batches that a reader gets.
+    fn readable(&self) -> usize {
+        let reader = self.thread.machines.readers().reader(LOG).unwrap();
+        reader.read(Offset::ZERO, usize::MAX).unwrap().batches.len()
+    }
+}
+
+#[test]
+fn only_a_busy_node_buffers_frames_and_only_for_one_interval() {
+    let mut world = World::with_buffer();
+    let written = world.engine.segment_bytes_written();
+    world.after_interval();
+    assert_eq!(world.engine.segment_bytes_written(), written + world.engine.bytes_buffered());
+    world.apply(1_003);
+    assert_eq!((world.engine.write_buffers(), world.readable()), (0, 1_001));
+}
+
+#[test]
+fn a_checkpoint_a_backup_and_the_end_of_a_replica_find_all_frames_in_the_files() {
+    let uses: [fn(&mut World); 3] = [
+        |world| assert!(world.renew().is_some()),
+        |world| {
+            let (done, mut noted) = oneshot::channel();
+            world.thread.take(ApplyInput::Note(GROUP, done));
+            assert!(noted.try_recv().unwrap().is_some());
+        },
+        |world| drop(world.thread.close(GROUP)),
+    ];
+    for use_files in uses {
+        let mut world = World::with_buffer();
+        let written = world.engine.segment_bytes_written();
+        use_files(&mut world);
+        assert_eq!(world.engine.segment_bytes_written(), written + world.engine.bytes_buffered());
+    }
+}
+
+#[test]
+fn a_buffer_that_does_not_fit_on_the_disk_serves_readers_and_prevents_checkpoints_until_it_does() {
+    let mut world = World::with_buffer();
+    world.disk.set_free_bytes(0);
+    world.after_interval();
+    assert!(matches!(world.kept().as_slice(), [CheckpointerInput::MakeSpace]));
+    assert!(world.renew().is_none());
+    assert_eq!((world.readable(), world.told().len()), (1_000, 0));
+    world.disk.set_free_bytes(1 << 30);
+    world.begin_checkpoint().expect("it is still due").run().unwrap();
+    assert_eq!((world.engine.write_buffers(), world.readable()), (0, 1_000));
+}
+
+#[test]
+fn a_group_whose_buffer_cannot_be_written_is_halted_once() {
+    let mut world = World::with_buffer();
+    world.disk.inject(Fault::next(Operation::Write, Failure::Io).on_path(".seg"));
+    world.after_interval();
+    world.after_interval();
+    assert!(matches!(world.told().as_slice(), [Input::Halt { group: GROUP, .. }]));
+    assert!(world.renew().is_none());
+    assert_eq!(world.readable(), 1_000);
+}
+
+/// Regression: a failed raft volume ended the process, and `cluster recover` then lacked the last acknowledged records.
+#[test]
+fn after_a_fatal_error_or_a_stop_the_files_have_all_frames_and_get_each_further_one() {
+    let ends: [fn(&mut World); 2] = [
+        |world| {
+            let fatal = Fatal::new(|_| {});
+            fatal.writes_buffers_of(&world.engine);
+            fatal.end("the raft log has failed");
+        },
+        |world| world.thread.take(ApplyInput::Finish(oneshot::channel().0)),
+    ];
+    for end in ends {
+        let mut world = World::with_buffer();
+        let file_bytes = |world: &World| world.thread.machines.readers().reader(LOG).unwrap().file_bytes();
+        let (before, of_three) = (file_bytes(&world), world.engine.bytes_buffered());
+        end(&mut world);
+        assert_eq!(file_bytes(&world), before + of_three);
+        world.apply(1_003);
+        assert_eq!(file_bytes(&world), before + of_three / 3 * 4);
+    }
+}
+
+/// Regression: the repair of a header read the file up to the end of the buffer, and so gave up.
+#[test]
+fn the_header_of_a_segment_with_a_buffer_is_rewritten() {
+    let world = World::with_buffer();
+    let reader = world.thread.machines.readers().reader(LOG).unwrap();
+    let file = world.disk.storage().open(&reader.segment_path(Offset::ZERO), OpenMode::ReadWrite).unwrap();
+    let header = file.read(Position::ZERO, 32).unwrap();
+    file.write_at(Position(20), &[&[0xff; 4]]).unwrap();
+    assert!(world.engine.inspect_again(LOG, Offset::ZERO));
+    assert_eq!((file.read(Position::ZERO, 32).unwrap(), reader.file_damage()), (header, Vec::new()));
 }

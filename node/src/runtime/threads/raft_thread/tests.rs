@@ -71,7 +71,8 @@ async fn answers_leave_before_commit_notices() {
 #[tokio::test]
 async fn the_callers_of_one_write_wake_together() {
     let (inbox, waiters) = (Inbox::new(Arc::new(TokioExecutor::current())), Arc::new(Waiters::default()));
-    let ((first, mut first_reply), (second, mut second_reply)) = (waiters.enter(None), waiters.enter(None));
+    let ((first, mut first_reply), (second, mut second_reply)) =
+        (waiters.enter(1, None), waiters.enter(1, None));
     let outcomes = [first, second].map(|token| (token, Outcome::ProducersExpired)).to_vec();
     std::thread::scope(|scope| scope.spawn(|| inbox.answer(&waiters, outcomes)).join()).unwrap();
     assert!(first_reply.try_recv().is_err(), "the thread leaves it to a task");
