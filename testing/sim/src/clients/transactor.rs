@@ -439,6 +439,12 @@ impl Transactor {
                 | ErrorCode::UNSTABLE_OFFSET_COMMIT
                 | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
             ) => self.retry(step, context),
+            // A backup may hold commits for 5 s, which is longer than a request of the simulation lasts.
+            Response::Failed(BrokerError::Transaction(Refusal::Held))
+                if context.settings.backups.count > 0 =>
+            {
+                self.retry(step, context);
+            }
             Response::Failed(
                 BrokerError::Transaction(Refusal::Fenced) | BrokerError::ProducerFenced { .. },
             )
