@@ -101,8 +101,10 @@ struct Pending {
 #[derive(Default)]
 struct Runs {
     all: Vec<Run>,
-    /// The newest run of each channel and raft group.
-    open: BTreeMap<(Generation, GroupId), usize>,
+    /// The channel and raft group of the last batch, and its run. A request with one run needs no map.
+    last: Option<((Generation, GroupId), usize)>,
+    /// The newest run of each other channel and raft group.
+    others: BTreeMap<(Generation, GroupId), usize>,
 }
 
 #[derive(Default)]
@@ -126,7 +128,10 @@ impl Runs {
     ) {
         let takes =
             |run: &Run| progress.is_one_run(run.places.len() + 1, run.bytes.into_iter().chain(bytes).sum());
-        let newest = self.open.entry((append.log.generation, group)).or_insert(self.all.len());
+        let key = (append.log.generation, group);
+        self.others.extend(self.last.take_if(|(last, _)| *last != key));
+        let (_, newest) =
+            self.last.get_or_insert_with(|| (key, self.others.get(&key).copied().unwrap_or(self.all.len())));
         if !self.all.get(*newest).is_some_and(takes) {
             *newest = self.all.len();
             self.all.push(Run::default());
@@ -337,7 +342,7 @@ impl ProducePipeline {
     /// Makes all checks that do not need the records of a batch. Those of a channel are made once for its consecutive batches.
     fn routes(&self, batches: &[PartitionBatch<'_>]) -> Vec<Route> {
         let (records, mut seen) = (self.records(), BTreeSet::new());
-        let mut routes = Vec::with_capacity(batches.len());
+        let (mut routes, has_several) = (Vec::with_capacity(batches.len()), batches.len() > 1);
         for batches in batches.chunk_by(|one, next| one.channel == next.channel) {
             let Some(first) = batches.first() else { continue };
             let (channel, mut may_write) =
@@ -346,7 +351,7 @@ impl ProducePipeline {
                 let channel = channel.as_ref().map_err(Clone::clone)?;
                 let log = channel.log(batch.partition)?;
                 let (group, leader) = channel.group_and_leader(log)?;
-                Ok(if !seen.insert(log) {
+                Ok(if has_several && !seen.insert(log) {
                     Route::Refuse(Some(log), invalid_request!("a partition appears twice in the request"))
                 } else if let Some(refusal) = &batch.refusal {
                     Route::Refuse(Some(log), refusal.clone())

@@ -69,7 +69,7 @@ impl Records<'_> {
     /// nothing was appended.
     pub fn produce(self, log: LogId, batch: impl Into<Checked>) -> Later<Result<Acknowledged, BrokerError>> {
         let append = Append { log, batch: batch.into(), resuming: None, permit: None };
-        self.acknowledge(self.submit_run(&mut Progress::single(), vec![append]))
+        self.acknowledge(self.submit_run(&mut Progress::single(), [append]))
     }
 
     /// Verifies and proposes the batch of a native `Produce`, `Import` or `Copy`. Complete each call before the next one.
@@ -92,17 +92,13 @@ impl Records<'_> {
                 } else {
                     Checked::skipped()
                 };
-                self.acknowledge(self.submit(
-                    &mut Progress::single(),
-                    vec![(log, batch)],
-                    |to, log, batch| {
-                        let (batch, records) = self.permitted(to, batch, source)?;
-                        Ok((
-                            Command::Copy { log, append_time: to.append_time, base, chain, after, batch },
-                            records,
-                        ))
-                    },
-                ))
+                self.acknowledge(self.submit(&mut Progress::single(), [(log, batch)], |to, log, batch| {
+                    let (batch, records) = self.permitted(to, batch, source)?;
+                    Ok((
+                        Command::Copy { log, append_time: to.append_time, base, chain, after, batch },
+                        records,
+                    ))
+                }))
             }
             _ => Box::pin(std::future::ready(Err(invalid_request!("{} has no batch", request.name())))),
         }
@@ -191,8 +187,12 @@ impl Records<'_> {
     }
 
     /// Proposes the batches of producers as one run. All must have the same channel and raft group.
-    pub(super) fn submit_run(self, progress: &mut Progress, appends: Vec<Append>) -> Submitted {
-        let appends = appends.into_iter().map(|append| (append.log, append)).collect();
+    pub(super) fn submit_run(
+        self,
+        progress: &mut Progress,
+        appends: impl IntoIterator<Item = Append>,
+    ) -> Submitted {
+        let appends = appends.into_iter().map(|append| (append.log, append));
         self.submit(progress, appends, |to, log, Append { batch, resuming, permit, .. }| {
             let (batch, records) = self.permitted(to, batch, BatchSource::Producer)?;
             let (handle, append_time, owner) = (self.context.attached()?, to.append_time, self.context.owner);
@@ -231,25 +231,25 @@ impl Records<'_> {
     fn submit<B>(
         self,
         progress: &mut Progress,
-        run: Vec<(LogId, B)>,
+        run: impl IntoIterator<Item = (LogId, B)>,
         command: impl Fn(&Destination, LogId, B) -> Result<(Command, u64), BrokerError>,
     ) -> Submitted {
-        let at = self.context.effects().now();
-        let to = match run.first().map(|(log, _)| self.destination(*log)) {
+        let (at, mut run) = (self.context.effects().now(), run.into_iter().peekable());
+        let to = match run.peek().map(|(log, _)| self.destination(*log)) {
             Some(Ok(to)) => to,
             Some(Err(error)) => {
-                return Submitted { batches: vec![Err(error); run.len()], at, proposals: None };
+                return Submitted { batches: vec![Err(error); run.count()], at, proposals: None };
             }
             None => return Submitted { batches: Vec::new(), at, proposals: None },
         };
-        let mut commands = Vec::with_capacity(run.len());
+        let mut commands = Vec::with_capacity(run.size_hint().0);
         let check = |(log, batch)| {
             let (command, records) = command(&to, log, batch)?;
             let bytes = command.batch().map_or(0, |(_, batch)| batch.len());
             commands.push(command);
             Ok(Proposed { log, records, bytes })
         };
-        let mut batches: Vec<_> = run.into_iter().map(check).collect();
+        let mut batches: Vec<_> = run.map(check).collect();
         let bytes = batches.iter().flatten().map(|proposed| proposed.bytes).sum();
         let proposals = (!commands.is_empty()).then(|| self.propose(progress, to.group, commands, bytes));
         let proposals = proposals.transpose().unwrap_or_else(|error| {
@@ -287,7 +287,7 @@ impl Records<'_> {
         if frees_space {
             progress.admission = Admission::FreesSpace;
         }
-        let submitted = self.submit(&mut progress, vec![(log, batch)], |to, log, batch| {
+        let submitted = self.submit(&mut progress, [(log, batch)], |to, log, batch| {
             let (batch, records) = self.permitted(to, batch, BatchSource::Letters { exceeds_limit })?;
             let (append_time, owner) = (to.append_time, self.context.owner);
             Ok((Command::AppendAs { log, append_time, owner, resumes: None, batch }, records))

@@ -20,9 +20,10 @@ use archive::{Archived, Step as S};
 use embedded::{Embedded, Step, log};
 use node::Node;
 use raft::{Raft, Step as R};
+use transactions::{BUFFERS, TRANSACTIONS};
 
 /// Names of all workloads, in the order of execution.
-pub(crate) const NAMES: [&str; 12] = [
+pub(crate) const NAMES: [&str; 13] = [
     "first",
     "sizes",
     "rolls",
@@ -34,11 +35,12 @@ pub(crate) const NAMES: [&str; 12] = [
     "node-once",
     "install",
     "archive",
-    transactions::NAME,
+    "transactions",
+    "buffers",
 ];
 
 /// Workloads whose states take much longer to check.
-const COSTLY: [&str; 5] = ["sizes", "node", "node-once", "install", transactions::NAME];
+const COSTLY: [&str; 6] = ["sizes", "node", "node-once", "install", "transactions", "buffers"];
 /// For all other workloads, check this many times as many states.
 const CHEAPER: u32 = 4;
 
@@ -248,8 +250,8 @@ fn named<T: Task>(name: &str, task: &T, defect: bool) -> Option<T::Output> {
     if name == ARCHIVE.name {
         return Some(task.with(&ARCHIVE));
     }
-    if name == transactions::NAME {
-        return Some(task.with(&transactions::Transactions));
+    if let Some(scenario) = [TRANSACTIONS, BUFFERS].iter().find(|scenario| scenario.name() == name) {
+        return Some(task.with(scenario));
     }
     [NODE, NODE_ONCE, INSTALL].into_iter().find(|known| known.name == name).map(|node| task.with(&node))
 }

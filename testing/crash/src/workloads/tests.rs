@@ -1,7 +1,9 @@
+use tidelog_engine::defects::{Defect, play};
+
 use super::{NAMES, Task, named};
 use crate::check;
 use crate::recorder::SkippedSyncs;
-use crate::scenario::Scenario;
+use crate::scenario::{Broken, Scenario};
 use crate::states::Choice;
 
 /// How often to record each recovery again.
@@ -34,26 +36,35 @@ impl Task for Repeat {
     }
 }
 
-/// A power failure loses a frame that is not synced, and with it the acknowledged entry that refers to it. To be
-/// quick, this test checks one state at each point, and stops at the first violation.
-#[test]
-fn a_reference_to_an_unsynced_frame_is_found() {
-    use tidelog_engine::defects::{Defect, play};
-
+/// The first violation that `defect` causes, which the same points must not have without it. To be quick, this checks one
+/// state at each point.
+fn violation_of(defect: Defect, scenario: &impl Scenario) -> Broken {
     let first_violation = |defect, points: usize| {
         play(defect);
-        let trace = check::record(&super::NODE_ONCE, SkippedSyncs::Nothing).unwrap();
+        let trace = check::record(scenario, SkippedSyncs::Nothing).unwrap();
         play(None);
         trace.points().into_iter().take(points).enumerate().find_map(|(checked, point)| {
             let crashed = Choice::Lose.crash(&trace.disk_at(point).unwrap());
-            let opened = check::check_open(&super::NODE_ONCE, &crashed, trace.guarantee_at(point).unwrap());
+            let opened = check::check_open(scenario, &crashed, trace.guarantee_at(point).unwrap());
             opened.err().map(|broken| (checked, broken))
         })
     };
-    let (checked, broken) =
-        first_violation(Some(Defect::ReferBeforeSync), usize::MAX).expect("an entry is lost");
-    assert!(broken.0.contains("the raft log"), "{broken}");
+    let (checked, broken) = first_violation(Some(defect), usize::MAX).expect("something is lost");
     assert_eq!(first_violation(None, checked + 10), None, "the same points without the defect");
+    broken
+}
+
+/// A power failure loses a frame that is not synced, and with it the acknowledged entry that refers to it.
+#[test]
+fn a_reference_to_an_unsynced_frame_is_found() {
+    let broken = violation_of(Defect::ReferBeforeSync, &super::NODE_ONCE);
+    assert!(broken.0.contains("the raft log"), "{broken}");
+}
+
+#[test]
+fn a_checkpoint_of_frames_that_are_only_in_a_buffer_is_found() {
+    let broken = violation_of(Defect::CheckpointOfBuffer, &super::BUFFERS);
+    assert!(broken.0.contains("log"), "{broken}");
 }
 
 /// These compute for long. The gate selects them by the name of this module, and runs them beside the tests that wait.

@@ -3,6 +3,8 @@
 //! One entry writes control batches to several logs, and a crash may keep any of them. After the replay, the logs and
 //! the state of the transactions must be those of a run without a crash. The raft log is a function of the index here;
 //! the workload `node` has a real one.
+//!
+//! The workload `buffers` is the same with write buffers. So a crash also loses frames that readers have seen.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -37,11 +39,16 @@ const FIRST: u64 = 4;
 /// The entries of one round: two producers write to both logs, then one commits and the other aborts.
 const ROUND: u64 = 6;
 
-/// The name of the workload.
-pub(super) const NAME: &str = "transactions";
+/// Each frame is written at once.
+pub(super) const TRANSACTIONS: Transactions = Transactions { name: "transactions", write_buffers: 0 };
+/// Frames wait in write buffers.
+pub(super) const BUFFERS: Transactions = Transactions { name: "buffers", write_buffers: LOGS.len() };
 
 /// The workload. Its guarantee is the last committed entry.
-pub(super) struct Transactions;
+pub(super) struct Transactions {
+    name: &'static str,
+    write_buffers: usize,
+}
 
 /// The batches and the transactions of each log, and the transactions of the group.
 type Contents = (Vec<(Vec<Bytes>, LogTransactions)>, Option<TransactionState>);
@@ -85,7 +92,7 @@ fn command(index: u64) -> Result<Command> {
 }
 
 /// Opens the machine, and applies the entries from its checkpoint up to `last`.
-fn start(storage: &Arc<dyn Storage>, last: u64) -> Result<Machines> {
+fn start(storage: &Arc<dyn Storage>, last: u64, write_buffers: usize) -> Result<Machines> {
     // One thread recovers both logs, so that each run has the same order of operations.
     let options = Options { reserve_bytes: 0, open_threads: 1, ..Options::new(TIME) };
     let engine = Engine::open(Arc::clone(storage), data(), options).map_err(Broken::by("open the engine"))?;
@@ -95,6 +102,7 @@ fn start(storage: &Arc<dyn Storage>, last: u64) -> Result<Machines> {
     }
     let mut machines = Machines::open(engine, &[GROUP]).map_err(Broken::by("open the machine"))?;
     apply(&mut machines, last)?;
+    machines.allow_write_buffers(write_buffers);
     Ok(machines)
 }
 
@@ -110,11 +118,15 @@ fn apply(machines: &mut Machines, last: u64) -> Result<()> {
     stopped.map_or(Ok(()), Err).map_err(Broken::by("apply"))
 }
 
-/// Commits and applies the entries up to `last`. Takes a checkpoint after each fourth one.
+/// Commits and applies the entries up to `last`. Asks for a checkpoint after each fourth one. Only every second
+/// request follows a flush, so the machine must refuse the others if it has buffers.
 fn advance(machines: &mut Machines, last: u64, tell: &dyn Fn(u64)) -> Result<()> {
     for index in machines.applied(GROUP).unwrap_or_default().index.get() + 1..=last {
         tell(index);
         apply(machines, index)?;
+        if index.is_multiple_of(8) {
+            machines.flush_buffers(GROUP).map_err(Broken::by("flush the buffers"))?;
+        }
         let applied = machines.applied(GROUP).filter(|_| index.is_multiple_of(4));
         if let Some(job) = applied.and_then(|applied| machines.checkpoint_job(GROUP, applied)) {
             job.run()
@@ -145,15 +157,16 @@ impl Scenario for Transactions {
     type Held = Machines;
 
     fn name(&self) -> &'static str {
-        NAME
+        self.name
     }
 
     fn work(&self, storage: &Arc<dyn Storage>, tell: &dyn Fn(u64)) -> Result<()> {
-        advance(&mut start(storage, 0)?, FIRST + 3 * ROUND, tell)
+        advance(&mut start(storage, 0, self.write_buffers)?, FIRST + 3 * ROUND, tell)
     }
 
     fn open(&self, storage: &Arc<dyn Storage>, last: &u64) -> Result<(Machines, u64)> {
-        let (machines, undisturbed) = (start(storage, *last)?, start(&formatted()?.storage(), *last)?);
+        let machines = start(storage, *last, self.write_buffers)?;
+        let undisturbed = start(&formatted()?.storage(), *last, 0)?;
         holds(contents(&machines)? == contents(&undisturbed)?, || {
             format!("after entry {last}, logs or transactions differ from those of a run without a crash")
         })?;
