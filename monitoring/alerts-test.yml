@@ -63,6 +63,33 @@ tests:
       - {expr: 'ALERTS{kind!=""}', eval_time: 45s, exp_samples: []}
       - {expr: 'ALERTS{kind!=""}', eval_time: 2m, exp_samples: []}
 
+  - name: a hot partition and a drained node fire only if they last
+    interval: 1m
+    input_series:
+      - {series: 'tidelog_health_findings{instance="a", kind="move_stuck", level="healthy"}', values: 1x370}
+      - {series: 'tidelog_health_findings{instance="a", kind="unbalanced", level="healthy"}', values: 1x370}
+      - {series: 'tidelog_health_findings{instance="a", kind="hot_partition", level="healthy"}', values: 1x370}
+      - {series: 'tidelog_health_findings{instance="a", kind="node_drained", level="healthy"}', values: 1x370}
+    promql_expr_test:
+      - expr: ALERTS{kind!="", alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="TidelogMoveStuck", alertstate="firing", kind="move_stuck", level="healthy", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogUnbalanced", alertstate="firing", kind="unbalanced", level="healthy", severity="warning"}', value: 1}
+      - expr: ALERTS{kind!="", alertstate="firing"}
+        eval_time: 5h
+        exp_samples:
+          - {labels: 'ALERTS{alertname="TidelogMoveStuck", alertstate="firing", kind="move_stuck", level="healthy", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogUnbalanced", alertstate="firing", kind="unbalanced", level="healthy", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogHotPartition", alertstate="firing", kind="hot_partition", level="healthy", severity="warning"}', value: 1}
+      - expr: ALERTS{kind!="", alertstate="firing"}
+        eval_time: 365m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="TidelogMoveStuck", alertstate="firing", kind="move_stuck", level="healthy", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogUnbalanced", alertstate="firing", kind="unbalanced", level="healthy", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogHotPartition", alertstate="firing", kind="hot_partition", level="healthy", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogNodeDrained", alertstate="firing", kind="node_drained", level="healthy", severity="warning"}', value: 1}
+
   - name: a finding that several nodes report is one alert, which is critical above the level degraded
     interval: 15s
     input_series:

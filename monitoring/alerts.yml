@@ -213,6 +213,42 @@ groups:
           summary: A work queue has lost unfinished jobs within the last 24 hours
           description: Run `tidelog doctor` for the evidence and the next command.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#jobs_removed
+      - alert: TidelogMoveStuck
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="move_stuck"}) > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: The split of a raft group, or the move of a replica, makes no progress
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#move_stuck
+      - alert: TidelogUnbalanced
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="unbalanced"}) > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: The load stays uneven, because balancing is paused or blocked
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#unbalanced
+      - alert: TidelogHotPartition
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="hot_partition"}) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: One partition has more load than a node should have
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#hot_partition
+      - alert: TidelogNodeDrained
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="node_drained"}) > 0
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: A node is still drained of its leaders
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#node_drained
       # One alert for each subscription, so that the old dead letters of one group hide no new ones of another.
       - alert: TidelogDeadLetters
         expr: sum by (cluster, share_group, channel) (tidelog_queue_dead_letters) > 0

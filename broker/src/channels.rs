@@ -6,6 +6,7 @@
 
 mod budget;
 pub(crate) mod lookup;
+mod replicas;
 pub(crate) mod settings;
 
 use std::collections::BTreeMap;
@@ -33,7 +34,7 @@ use crate::context::Context;
 use crate::effects::Random;
 use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::fairness::{Budget, Budgets};
-use crate::place::read_barrier;
+use crate::place::log_barrier;
 use settings::NewSettings;
 
 /// Pause before this node asks again whether its catalogue is current.
@@ -412,7 +413,7 @@ impl Channels<'_> {
         self.context.check_log(Operation::Describe, log)?;
         let handle = self.context.open()?;
         let group = self.context.led_group(handle, log)?;
-        read_barrier(handle, group, self.context.limits().request).await?;
+        log_barrier(handle, group, log, self.context.limits().request).await?;
         let cursors = read(handle).ok_or_else(|| not_ready!("log {log}"))?;
         let wanted = cursors.into_iter().filter(|(found, _)| name.is_none_or(|name| name == found));
         Ok(wanted.map(|(name, offset)| CursorInfo { name, offset }).collect())

@@ -3,11 +3,13 @@
 //! | file | content |
 //! |---|---|
 //! | `views` | nodes, groups and channels |
-//! | `members` | removal of nodes, distribution of replicas and leaders |
+//! | `members` | removal of nodes, zones |
+//! | `balance` | the plan of moves, its settings, drains |
 //! | `leaders` | elections of preferred leaders |
 //! | `readiness` | whether other nodes may be stopped |
 //! | `echo` | round-trip times |
 
+pub(crate) mod balance;
 mod echo;
 pub(crate) mod leaders;
 pub(crate) mod members;

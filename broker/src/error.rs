@@ -412,6 +412,9 @@ impl From<&Refusal> for BrokerError {
         if let Refusal::ApplyVersionTooLow { group, .. } = refusal {
             return not_ready!("group {group}");
         }
+        if let Refusal::LogMoved { group, .. } = *refusal {
+            return ProposeError::NoLeader { group }.into();
+        }
         if let Refusal::Transaction { reason: refusal } = refusal {
             return Self::Transaction(*refusal);
         }

@@ -3,6 +3,11 @@
 //! Other nodes may be ahead. A channel that they already use may still be in creation here, or
 //! unknown. So a log of a channel in creation is left to its group, which knows whether the log is
 //! open.
+//!
+//! A split gives a log to a group with a higher id. The catalogue and the replicas of a node learn that in any order, so:
+//! 1. A request goes to the newest group that either of them knows ([`current_group`]).
+//! 2. A read checks after its barrier that the group still has the log ([`log_barrier`]). Apply does the same for a command.
+//! 3. For a client, a log that has left is one without a leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +21,7 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId};
 
 use crate::error::{BrokerError, not_ready};
 
-/// The group that carries `log`.
+/// The group that carries `log` in this catalogue. To serve a request, use [`current_group`].
 ///
 /// # Errors
 /// - [`BrokerError::NotReady`]: the channel may be newer than everything that this node has
@@ -38,6 +43,33 @@ pub(crate) fn group_of(catalogue: &Catalogue, log: LogId) -> Result<GroupId, Bro
     }
 }
 
+/// As [`group_of`], after the splits that only the replicas of this node know.
+pub(crate) fn current_group(
+    handle: &NodeHandle,
+    catalogue: &Catalogue,
+    log: LogId,
+) -> Result<GroupId, BrokerError> {
+    Ok(handle.readers().after_splits(group_of(catalogue, log)?, log))
+}
+
+/// As [`current_group`], for a log that `group` once had. Its channel may be deleted.
+pub(crate) fn group_since(handle: &NodeHandle, group: GroupId, log: LogId) -> GroupId {
+    let listed =
+        handle.catalogue().channel_of(log.generation).and_then(|channel| channel.group(log.partition));
+    handle.readers().after_splits(listed.unwrap_or(group).max(group), log)
+}
+
+/// Fails if this node's replica of `group` has given `log` away.
+pub(crate) fn check_stays(handle: &NodeHandle, group: GroupId, log: LogId) -> Result<(), BrokerError> {
+    let now = handle.readers().after_splits(group, log);
+    if now == group { Ok(()) } else { Err(ProposeError::NoLeader { group: now }.into()) }
+}
+
+/// The leader of `group` according to this node's replica. Without one, the peer that has last said that it leads.
+pub(crate) fn known_leader(handle: &NodeHandle, group: GroupId) -> Option<NodeId> {
+    handle.leader(group).or_else(|| handle.remote_leader(group).map(|(_, leader)| leader))
+}
+
 /// The nodes to ask for the leaders of groups without a replica on this node.
 pub(crate) fn expected_leaders(handle: &NodeHandle) -> BTreeMap<GroupId, NodeId> {
     placement::expected_leaders(&handle.catalogue(), &handle.serving_nodes())
@@ -47,7 +79,7 @@ pub(crate) fn expected_leaders(handle: &NodeHandle) -> BTreeMap<GroupId, NodeId>
 pub(crate) fn leader_to_ask(handle: &NodeHandle, group: GroupId) -> Option<NodeId> {
     match handle.status(group) {
         Some(_) => handle.reported_leader(group),
-        None => expected_leaders(handle).remove(&group),
+        None => known_leader(handle, group).or_else(|| expected_leaders(handle).remove(&group)),
     }
 }
 
@@ -85,6 +117,17 @@ pub(crate) async fn read_barrier(
         let lost = matches!(error, ProposeError::MayHaveCommitted { .. });
         if lost { ProposeError::NoLeader { group }.into() } else { error.into() }
     })
+}
+
+/// As [`read_barrier`], for everything that `log` had acknowledged. After a split, the barrier of the parent says nothing about that.
+pub(crate) async fn log_barrier(
+    handle: &NodeHandle,
+    group: GroupId,
+    log: LogId,
+    within: Duration,
+) -> Result<(), BrokerError> {
+    read_barrier(handle, group, within).await?;
+    check_stays(handle, group, log)
 }
 
 #[cfg(test)]

@@ -62,7 +62,7 @@ impl Broker {
         self.forwarder().call_all(request, within).await
     }
 
-    /// Drains `node`: the cluster moves all its replicas away. Returns once that is committed.
+    /// Begins to remove `node`: the cluster moves all its replicas away. Returns once that is committed.
     /// With `force`, also if the cluster then no longer survives the loss of a zone, or keeps only damaged copies.
     pub async fn drain_node(&self, node: NodeId, force: bool) -> Result<(), BrokerError> {
         self.cluster().drain_node(node, force, self.monitoring().intact_only_on(node)).await
@@ -175,6 +175,7 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::MoveVotes { node } => cluster.move_votes(node).await.map(done),
         Request::ForgetNode { node } => cluster.forget_node(node).await.map(done),
         Request::Rebalance { dry_run } => cluster.rebalance(dry_run).await,
+        Request::Balance(request) => Box::pin(broker.monitoring().answer_balance(request, channels)).await,
         Request::Consumers(request) => broker.consumer_groups().answer(request).await,
         Request::Access(request) => broker.access().answer(request).await,
         Request::Health(request) => broker.monitoring().answer_health(request).await,

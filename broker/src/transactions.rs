@@ -4,7 +4,7 @@
 //! 2. A *participant* is a raft group with logs or offsets of the transaction. Before it stores the first of them, its
 //!    leader gets a permit from the coordinator.
 //! 3. One entry of the coordinator decides. Then its leader has every participant apply `Finish`, and only then answers. So a
-//!    commit that has returned is visible everywhere.
+//!    commit that has returned is visible everywhere. A participant that was split names its children, and these apply it too.
 //! 4. Timers abort what is open for too long, and continue what a former leader has left.
 //!
 //! All state is replicated, and apply checks every step again. This module only proposes, waits and repeats.

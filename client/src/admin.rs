@@ -575,8 +575,8 @@ impl Client {
         self.done(Target::Any, Request::ForgetNode { node }).await
     }
 
-    /// Spreads replicas and leaders evenly over the nodes. With `dry_run`, only returns the planned
-    /// steps.
+    /// Returns the steps of repairs and removals, and the changes of leaders. Unless `dry_run`, some leaders change at
+    /// once. [`Client::balance_plan`] has the whole plan.
     ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].

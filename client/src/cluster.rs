@@ -5,7 +5,7 @@
 //!   connects.
 //! - The client asks all known nodes for metadata at once, so a dead node causes no delay. It takes
 //!   the first answer that contains all requested channels and their leaders. A node that is behind
-//!   may not know a channel, and a node without a replica of a group does not know its leader. If
+//!   may not know a channel, and a node without a replica of a group may not know its leader. If
 //!   an answer is incomplete, the client waits a moment for the others and merges the answers. It
 //!   waits longer for a missing channel until a majority has answered.
 //! - The nodes in the latest metadata belong to the cluster. The client asks the nodes of the
@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::ids::{GroupId, LogId, NodeId};
+use tidelog_wire::ids::{LogId, NodeId};
 use tidelog_wire::limits;
 use tidelog_wire::protocol::{
     Answer, AnswerFrame, ChannelInfo, ErrorReply, MetadataInfo, NodeInfo, PartitionInfo, Request,
@@ -77,7 +77,7 @@ struct View {
     channels: BTreeMap<String, Arc<ChannelInfo>>,
     /// Newer than the metadata of the channels. `None` if the node that the metadata names does not
     /// lead.
-    leaders: BTreeMap<GroupId, Option<NodeId>>,
+    leaders: BTreeMap<String, BTreeMap<LogId, Option<NodeId>>>,
     suspects: BTreeMap<NodeId, Instant>,
     /// Nodes with a connection, as of the last check, and the largest batch that each accepts.
     linked: BTreeMap<NodeId, u32>,
@@ -113,7 +113,12 @@ impl View {
                 continue;
             }
             for (partition, known) in channel.partitions.iter_mut().zip(&known.partitions) {
-                let believed = known.leader.filter(|leader| !self.is_suspect(*leader));
+                // A split gives a log to a group with a higher id.
+                if known.group > partition.group {
+                    partition.clone_from(known);
+                }
+                let believed =
+                    known.leader.filter(|leader| known.group == partition.group && !self.is_suspect(*leader));
                 if partition.leader.is_none_or(|leader| self.is_suspect(leader)) {
                     partition.leader = believed.or(partition.leader);
                 }
@@ -224,7 +229,8 @@ impl Cluster {
         let view = self.view();
         let partition =
             view.channels.get(channel)?.partitions.iter().find(|partition| partition.log == log)?;
-        let leader = view.leaders.get(&partition.group).copied().unwrap_or(partition.leader)?;
+        let named = view.leaders.get(channel).and_then(|leaders| leaders.get(&log));
+        let leader = named.copied().unwrap_or(partition.leader)?;
         (!view.is_suspect(leader)).then_some(leader)
     }
 
@@ -235,18 +241,13 @@ impl Cluster {
         partitions.filter(|partition| partition.log == log).flat_map(|found| found.replicas.clone()).collect()
     }
 
-    /// Stores the leader that a node named, for all logs of the group. `None` if the previous
-    /// leader no longer leads.
+    /// Stores the leader that a node named for a log. `None` if the previous leader no longer leads. That says nothing about
+    /// the other logs of its group, which may have been split.
     pub(crate) fn set_leader(&self, channel: &str, log: LogId, leader: Option<NodeId>) {
         let mut view = self.view();
-        let group = view
-            .channels
-            .get(channel)
-            .and_then(|info| info.partitions.iter().find(|partition| partition.log == log))
-            .map(|partition| partition.group);
-        if let Some(group) = group {
-            let leader = leader.filter(|leader| !view.addresses(*leader).is_empty());
-            view.leaders.insert(group, leader);
+        let leader = leader.filter(|leader| !view.addresses(*leader).is_empty());
+        if view.channels.get(channel).is_some_and(|info| info.generation == log.generation) {
+            view.leaders.entry(channel.to_owned()).or_default().insert(log, leader);
         }
     }
 
@@ -345,6 +346,7 @@ impl Cluster {
         }
         for name in asked.unwrap_or_default() {
             view.channels.remove(name);
+            view.leaders.remove(name);
             if info.channels.iter().any(|channel| channel.name == *name) {
                 view.missing.remove(name);
             } else if view.missing.len() < CHANNELS_MAX {
@@ -353,14 +355,11 @@ impl Cluster {
         }
         if asked.is_none() || view.channels.len() + info.channels.len() > CHANNELS_MAX {
             view.channels.clear();
+            view.leaders.clear();
         }
-        let mut groups = Vec::new();
         for channel in &info.channels {
-            groups.extend(channel.partitions.iter().map(|partition| partition.group));
+            view.leaders.remove(&channel.name);
             view.channels.insert(channel.name.clone(), Arc::new(channel.clone()));
-        }
-        for group in groups {
-            view.leaders.remove(&group);
         }
     }
 

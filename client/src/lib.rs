@@ -42,6 +42,7 @@
 //! one reader.
 
 mod admin;
+mod balance;
 mod certificates;
 mod client;
 mod clock;
@@ -82,6 +83,9 @@ pub use tidelog_wire::protocol::{
     ConsumerPartitionInfo, CreatedChannel, CursorInfo, ErrorCode, ErrorReply, MemberGroup, MemberNode,
     MetadataInfo, NewChannel, NodeInfo, NodeState, NodeStatus, PartitionInfo, Retry, SettingInfo,
     VerifiedPart, Want, WantedReplica,
+};
+pub use tidelog_wire::protocol::{
+    BalancePlan, BalanceRequest, BalanceSettings, BalanceState, NodeLoad, PlannedMove, ReplicaProgress,
 };
 pub use tidelog_wire::protocol::{
     ChannelUsage, Event, EventKind, EventPage, EventsRequest, Finding, GroupLag, GroupLagDetail, GroupLags,

@@ -6,6 +6,7 @@ use tidelog_wire::protocol::{
     TransactionInfo, TransactionRequest, TransactionSummary,
 };
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::admin::{ask, leader_of, unexpected};
 use crate::client::{Client, Target};
@@ -63,10 +64,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`]; [`ClientError::Timeout`] if a partition has no leader.
     pub async fn held_partitions(&self, channel: &ChannelInfo) -> Result<Vec<OpenRecords>, ClientError> {
-        let mut groups: Vec<GroupId> = channel.partitions.iter().map(|partition| partition.group).collect();
-        groups.sort_unstable();
-        groups.dedup();
-        self.open_records(&groups, OpenSelection::OldestOf(channel.generation)).await
+        self.open_records(Some(&channel.name), OpenSelection::OldestOf(channel.generation)).await
     }
 
     /// Returns the transactions that a restore has copied and not ended yet, by log. Needs the permission to describe
@@ -75,7 +73,7 @@ impl Client {
     /// # Errors
     /// As [`Client::held_partitions`].
     pub async fn copied_transactions(&self) -> Result<Vec<OpenRecords>, ClientError> {
-        self.open_records(&self.data_groups().await?, OpenSelection::Copied).await
+        self.open_records(None, OpenSelection::Copied).await
     }
 
     /// Aborts a copied transaction in one log. A missing one is not an error.
@@ -98,7 +96,36 @@ impl Client {
         Ok(groups.filter(|group| *group != GroupId::META).collect())
     }
 
+    /// The raft groups of a channel, or all data groups.
+    async fn groups_of(&self, channel: Option<&str>) -> Result<Vec<GroupId>, ClientError> {
+        let Some(channel) = channel else { return self.data_groups().await };
+        let found = self.metadata(Some(vec![channel.to_owned()])).await?.channels.pop();
+        let found = found.ok_or_else(|| ClientError::UnknownChannel { channel: channel.to_owned() })?;
+        let mut groups: Vec<GroupId> = found.partitions.iter().map(|partition| partition.group).collect();
+        groups.sort_unstable();
+        groups.dedup();
+        Ok(groups)
+    }
+
+    /// Begins again if a split has moved logs meanwhile.
     async fn open_records(
+        &self,
+        channel: Option<&str>,
+        selection: OpenSelection,
+    ) -> Result<Vec<OpenRecords>, ClientError> {
+        let (deadline, mut groups) = (self.deadline(), self.groups_of(channel).await?);
+        while Instant::now() < deadline {
+            let found = self.open_in_all(&groups, selection).await?;
+            let now = self.groups_of(channel).await?;
+            if now == groups {
+                return Ok(found);
+            }
+            groups = now;
+        }
+        Err(self.timed_out("Transactions", "raft groups are being split"))
+    }
+
+    async fn open_in_all(
         &self,
         groups: &[GroupId],
         selection: OpenSelection,

@@ -26,9 +26,9 @@
 //! | memory of the fetching node | one manifest per group (at most 256 MiB), pieces of 256 KiB |
 //! | memory of a serving node | one manifest per group; 128 KiB per transfer, and quinn's windows |
 //! | concurrent transfers | `bulk_served_max` served by a node, `bulk_fetched_max` fetched from one |
-//! | rate | `bulk_bytes_per_second` for everything that a node serves |
+//! | rate | the serving node delays the pieces: see [`BulkObject::delay`](crate::transport::BulkObject::delay) |
 //! | disk of the fetching node | the missing bytes, and the incomplete segments; refused before the first byte if less than 64 MiB would remain free |
-//! | disk of the exporting node | files pinned by an export: until no node has fetched new bytes for 60 s, at most one hour |
+//! | disk of the exporting node | files pinned by an export: until no node has fetched new bytes for 60 s; on a full disk at most one hour |
 //! | time | 10 s without a byte, then the next node; five rounds over all nodes without progress, then new metadata from the leader |
 //! | leftovers of an abandoned fetch | its staged files, for ten minutes; no pin and no transfer slot |
 //!
@@ -54,7 +54,7 @@ mod tests;
 pub use error::SnapshotError;
 pub use export::{Exports, build_manifest};
 pub use fetch::{Ended, Fetcher, Next, StagedSnapshot};
-pub use install::{are_in_place, finish_repair, forget_repair, install, repair};
+pub use install::{are_in_place, finish_repair, forget_repair, install, repair, staged_checkpoint};
 pub use manifest::{LogFiles, Manifest, ManifestFault, SegmentFile, digest};
 pub use request::{SnapshotPart, SnapshotRequest};
 pub use staging::{discard_staged, staged_groups};

@@ -245,6 +245,20 @@ defects! {
     ReferBeforeSync,
     /// A checkpoint names frames that are only in a write buffer.
     CheckpointOfBuffer,
+    /// After a split, the checkpoint of the parent is written before that of the child.
+    ParentBeforeChild,
+    /// The child of a split starts while its parent has an older checkpoint.
+    StartChildEarly,
+    /// A snapshot replaces a raft log that has a split.
+    SnapshotSkipsSplit,
+    /// A voter that has missed a split does not vote in its child.
+    BlankVoterAbstains,
+    /// The child of a split lacks the producers of its logs.
+    SplitWithoutProducers,
+    /// The child of a split lacks the queues of its logs.
+    SplitWithoutQueues,
+    /// A coordinator does not finish a transaction in the child of a participant.
+    FinishOnlyInParent,
     /// Frames are written ahead of entries that change their log.
     WriteAheadOfAnything,
     /// A repair replaces files that the raft log refers to.

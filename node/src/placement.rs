@@ -6,6 +6,8 @@
 //! | caller | function | result |
 //! |---|---|---|
 //! | leader of the meta group | [`plan()`] | the next changes of the intent |
+//! | the same, with the [`Loads`] | `redundancy` | rebuilds, and other numbers of replicas |
+//! | the same, unless it is paused | `balance` | leaders, splits and moves that even out the shares of the nodes |
 //! | leader of each group | [`next_step()`] | the next change of its members, or a report |
 //! | leader of each group | [`preferred_leaders`] | the node that should lead instead |
 //! | each node | [`local()`] | replicas to start and stop |
@@ -14,7 +16,7 @@
 //! | before the removal of a node | [`refuse_removal`] | the reason to refuse it |
 //! | the same, unless it is forced | [`refuse_for_zones`] | the group that would depend on one zone |
 //! | before the replacement of a node with the only voter | [`move_votes`] | commands that move the vote to another node |
-//! | dry run | [`rebalance()`] | the coming moves, as text |
+//! | dry run | `coming_moves` | each [`Move`] with its bytes |
 //!
 //! Each function looks at the current state and returns one step. So it does not matter which
 //! leader took the previous step, whether a step was taken twice, or whether a leader failed in
@@ -23,24 +25,35 @@
 //! Not here: the effect of a command on the catalogue ([`tidelog_state::cluster`]), member changes
 //! ([`tidelog_consensus::core`]), and when to call these functions (the runtime).
 
+mod balance;
 mod leaders;
+mod loads;
 mod local;
 mod plan;
 mod readiness;
 mod rebalance;
+mod redundancy;
 mod removal;
+mod round;
+mod shares;
 mod step;
 mod target;
 #[cfg(test)]
 mod tests;
 mod votes;
 
+pub(crate) use balance::plan_round;
+pub use balance::{Obstacle, obstacles};
 pub use leaders::{expected_leaders, preferred_leaders};
+pub use loads::{BalancePace, HotPartition, Loads, NodeLoad, hot_partitions, node_loads};
+pub(crate) use loads::{Disk, LoadReport, LogReport};
 pub(crate) use local::{StartAs, local, may_start};
 pub use plan::{PLAN_MAX, UNSETTLED_MAX, is_settled, plan};
+pub(crate) use plan::{needs_loads, plan_by_load};
 pub(crate) use readiness::{LeaderReport, replicas_ready, reports};
 pub use readiness::{Missing, ReplicaReadiness};
-pub use rebalance::rebalance;
-pub use removal::{RemovalRefusal, refuse_for_zones, refuse_removal};
+pub(crate) use rebalance::coming_moves;
+pub use rebalance::{Move, MoveKind};
+pub use removal::{RemovalRefusal, refuse_drain, refuse_for_zones, refuse_removal, refuse_replicas};
 pub use step::{Step, next_step};
 pub use votes::move_votes;

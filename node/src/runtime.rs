@@ -85,8 +85,8 @@ pub use cluster::member_state::{BrokerService, Readiness};
 pub use cluster::membership::directory;
 pub use cluster::replacement::OtherDirectory;
 pub use config::{
-    Addresses, ArchiveConfig, GivenUp, NodeConfig, NodeTuning, Reformat, ScrubPace, Start, StartError,
-    WhenDiskFull, WriteBuffers,
+    Addresses, ArchiveConfig, GivenUp, NodeConfig, NodeTuning, ParallelApply, Reformat, ScrubPace, Start,
+    StartError, WhenDiskFull, WriteBuffers,
 };
 pub use executor::watchdog::failures::BATCH_COMPACTION;
 pub(crate) use executor::watchdog::failures::note_attempt;
@@ -106,3 +106,5 @@ pub(crate) use start::start;
 pub use threads::checkpoint_pace::CheckpointPace;
 pub use threads::waiters::{APPENDS_ASSURED, Reservation};
 pub use tidelog_engine::directory::{Clock, SystemClock};
+
+pub use crate::placement::BalancePace;

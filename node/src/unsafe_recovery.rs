@@ -24,6 +24,8 @@
 //! checkpoint is first rebuilt from the group's log files (`rebuild`). Often nothing else is lost
 //! then, and the raft log and the votes file stay.
 //!
+//! The checkpoints may disagree about a split (`splits`).
+//!
 //! Every recovery first notes its loss, so that the health verdict shows it later (`unreported`).
 //!
 //! **Limit.** After the last checkpoint of a group, a replica on another node may have become a
@@ -39,6 +41,7 @@ pub mod majority;
 mod rebuild;
 mod remains;
 mod replay;
+mod splits;
 mod state;
 pub mod survey;
 #[cfg(test)]
@@ -363,22 +366,22 @@ fn open(
     let (_, found) = Votes::open(storage.as_ref(), dir)?;
     let mut state = State::read(&engine, &found.votes)?;
     let Some(raft_log) = unless_damaged(open_raft_log(storage, &engine))? else {
-        state.salvage(&engine, None, Reach::Alone, |_| true)?;
+        state.salvage(&engine, None, Reach::Alone, |_| true, |_, _| true)?;
         return Ok((engine, state));
     };
-    let intact = intact::groups(&engine, &raft_log, &found.votes, &state.checkpoints)?;
+    let mut intact = intact::groups(&engine, &raft_log, &found.votes, &state.checkpoints)?;
     let is_whole = intact.len() == state.checkpoints.len();
+    if !intact.is_empty() && (!is_whole || !state.unreadable.is_empty()) {
+        // A split among these entries also replaces an unreadable checkpoint of its child.
+        intact::keep(&engine, &raft_log, &intact)?;
+        state = State::read(&engine, &found.votes)?;
+    }
     if is_whole && state.unreadable.is_empty() {
         return Err(RecoverError::NothingLost { dir: dir.to_path_buf() });
     }
-    let mut state = if intact.is_empty() {
-        state
-    } else {
-        intact::keep(&engine, &raft_log, &intact)?;
-        State::read(&engine, &found.votes)?
-    };
+    intact::add_children(&engine, &raft_log, &found.votes, &state.checkpoints, &mut intact)?;
     let is_lost = |group| intact.iter().all(|known| known.group != group);
-    state.salvage(&engine, Some(&raft_log), Reach::Alone, is_lost)?;
+    state.salvage(&engine, Some(&raft_log), Reach::Alone, is_lost, |_, _| true)?;
     let mut continuing = BTreeSet::new();
     for (group, newest) in &state.unreadable {
         let (vote, node) = (found.votes.get(group).copied(), state.node);

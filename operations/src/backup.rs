@@ -4,7 +4,7 @@
 //! 1. It asks which data groups are in use. Their leaders copy the positions of all readers, and then the ends of all
 //!    logs (`barrier`).
 //! 2. It asks each leader to save the first copy, and then the second one with its segments. A new leader has no copy,
-//!    and saves a later state. Then the command begins again, and finds most segments in the store.
+//!    and saves a later state. So does a group that has split. Then the command begins again, and finds most segments in the store.
 //! 3. It gives their results to the leader of the meta group, which completes the backup.
 //!
 //! Nodes of release 0.1 make no copies, and save their current state. The order of step 2 is enough for them, because
@@ -26,7 +26,7 @@ use tidelog_archive::ArchiveId;
 use tidelog_state::queues::DEAD_LETTERS;
 use tidelog_wire::ids::{Generation, GroupId, Offset, RaftIndex, Term};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{BackupProgress, BackupStep, ChannelState, ShareGroupInfo};
+use tidelog_wire::protocol::{BackupProgress, BackupStep, ChannelState, MemberGroup, ShareGroupInfo};
 
 use crate::Progress;
 use crate::client::AdminClient;
@@ -37,6 +37,8 @@ use crate::error::{OperationError, Result};
 const GROUPS_AT_ONCE: usize = 64;
 /// Attempts to save the state of a barrier. Each may delay commits.
 const BARRIERS_MAX: u32 = 8;
+/// The same, including those during which a group has split or a replica has moved.
+const REBALANCING_BARRIERS_MAX: u32 = 256;
 /// Pause after a request without an answer.
 const PAUSE: Duration = Duration::from_millis(250);
 /// No channel has this name. So a step that names only this one saves a checkpoint, and no segment.
@@ -155,49 +157,77 @@ async fn with_all_queues(
 
 /// Saves all data groups in the state of one barrier. Returns the step that completes the backup.
 async fn save_data_groups(asking: &Asking<'_>, mut step: BackupStep, mut random: Rng) -> Result<BackupStep> {
-    let (client, mut why) = (asking.client, String::new());
-    for _ in 0..BARRIERS_MAX {
+    let (mut attempts, mut unexplained) = (0, 0);
+    let mut before = asking.client.cluster().await?.groups;
+    loop {
         let tokens = Barrier { positions: random.u64(..), ends: random.u64(..) };
-        let (groups, mut noted) = (client.archive().await?.groups, None);
-        if barrier::is_needed(client).await? {
-            barrier::probe(client, &groups, asking.limit).await?;
-            let began = client.now();
-            match barrier::make(client, &tokens, &groups).await {
-                Ok(entries) => noted = Some(entries),
-                Err(reason) => {
-                    why = reason;
-                    // Commits get at least as much time as they have waited.
-                    client.sleep(client.now().saturating_sub(began).max(PAUSE)).await;
-                    continue;
-                }
+        let why = match save_barrier(asking, &mut step, &tokens).await? {
+            Ok(saved) => return Ok(BackupStep { saved, ..step }),
+            Err(why) => why,
+        };
+        let after = asking.client.cluster().await?.groups;
+        attempts += 1;
+        let members = |group: &MemberGroup| (group.wanted.clone(), group.voters.clone());
+        unexplained += u32::from(before.iter().map(members).eq(after.iter().map(members)));
+        if unexplained == BARRIERS_MAX || attempts == REBALANCING_BARRIERS_MAX {
+            return Err(OperationError::NoBarrier { attempts, why });
+        }
+        before = after;
+    }
+}
+
+/// Makes one barrier, and saves both copies of all groups. The inner error says why another attempt is needed.
+async fn save_barrier(
+    asking: &Asking<'_>,
+    step: &mut BackupStep,
+    tokens: &Barrier<u64>,
+) -> Result<Result<Entries, String>> {
+    let client = asking.client;
+    let (groups, mut noted) = (client.archive().await?.groups, None);
+    if barrier::is_needed(client).await? {
+        barrier::probe(client, &groups, asking.limit).await?;
+        let began = client.now();
+        match barrier::make(client, tokens, &groups).await {
+            Ok(entries) => noted = Some(entries),
+            Err(why) => {
+                // Commits get at least as much time as they have waited.
+                client.sleep(client.now().saturating_sub(began).max(PAUSE)).await;
+                return Ok(Err(why));
             }
         }
-        let channels = vec![NO_CHANNEL.to_owned()];
-        let first = BackupStep { token: tokens.positions, channels, ..step.clone() };
-        let positions = asking.save(&groups, &first).await?;
-        // Such a group may have results of the readers, or may have decided a commit.
-        if let Some(new) = client.archive().await?.groups.iter().find(|group| !groups.contains(group)) {
-            why = format!("the cluster has begun to use group {new}");
-            continue;
-        }
-        step.token = tokens.ends;
-        let saved = Barrier { positions, ends: asking.save(&groups, &step).await? };
-        let is_whole = match noted {
-            Some(noted) => noted == saved,
-            None => !barrier::is_needed(client).await?,
-        };
-        if is_whole {
-            let mut saved = [saved.positions, saved.ends].concat();
-            saved.sort_unstable();
-            // An idle group has the same state in both.
-            saved.dedup();
-            return Ok(BackupStep { saved, ..step });
-        }
-        "a leader has changed, a trim has removed records, or an upgrade has ended".clone_into(&mut why);
-        // This round has checked the older segments, and each upload reads its segment back.
-        step.reads_back = false;
     }
-    Err(OperationError::NoBarrier { attempts: BARRIERS_MAX, why })
+    let channels = vec![NO_CHANNEL.to_owned()];
+    let first = BackupStep { token: tokens.positions, channels, ..step.clone() };
+    let positions = asking.save(&groups, &first).await?;
+    // Such a group may have results of the readers or logs of its parent, or may have decided a commit.
+    if let Some(why) = new_group(client, &groups).await? {
+        return Ok(Err(why));
+    }
+    step.token = tokens.ends;
+    let saved = Barrier { positions, ends: asking.save(&groups, step).await? };
+    let is_whole = match noted {
+        Some(noted) => noted == saved,
+        None => !barrier::is_needed(client).await?,
+    };
+    if is_whole {
+        let mut saved = [saved.positions, saved.ends].concat();
+        saved.sort_unstable();
+        // An idle group has the same state in both.
+        saved.dedup();
+        return Ok(Ok(saved));
+    }
+    if let Some(why) = new_group(client, &groups).await? {
+        return Ok(Err(why));
+    }
+    // This round has checked the older segments of all logs, and each upload reads its segment back.
+    step.reads_back = false;
+    Ok(Err("a leader has changed, a trim has removed records, or an upgrade has ended".to_owned()))
+}
+
+/// Names a group that is in use, and not among `groups`.
+async fn new_group(client: &AdminClient, groups: &[GroupId]) -> Result<Option<String>> {
+    let new = client.archive().await?.groups.into_iter().find(|group| !groups.contains(group));
+    Ok(new.map(|new| format!("the cluster has begun to use group {new}")))
 }
 
 fn unexpected(group: GroupId) -> OperationError {

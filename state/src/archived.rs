@@ -7,18 +7,22 @@
 //! A backup has two checkpoints of each data group. The positions of readers are those of the first, and the logs those
 //! of the second. So no reader is ahead of its results.
 //!
+//! A split moves logs to another group, which continues their raft indexes. So if the checkpoints of several groups have a log,
+//! the one with the highest index counts.
+//!
 //! Not here: writing the checkpoints (`tidelog_node::maintenance`), and the objects (`tidelog-archive`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, BackupLog, Inclusion, Manifest, StoredLog};
 use tidelog_engine::replica::{Checkpoint, LogCheckpoint, LogState};
-use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset};
+use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset, RaftIndex};
 
 use crate::channels::Channel;
 use crate::checkpoint::data::Positions;
 use crate::machine::catalogue::Catalogue;
+use crate::splits::{Split, split_checkpoint, splits_in};
 
 /// Folder of the data directory for pieces of archived segments.
 pub const ARCHIVE_CACHE: &str = "cache";
@@ -45,6 +49,10 @@ pub struct ArchivedState {
     groups: BTreeMap<GroupId, usize>,
     /// The logs in the checkpoints of the data groups.
     pub logs: BTreeMap<LogId, Extent>,
+    /// For the same logs: the last entry and the group of the checkpoint that counts.
+    owners: BTreeMap<LogId, (RaftIndex, GroupId)>,
+    /// The splits in the checkpoints of the data groups, by child, each with its parent.
+    pub splits: BTreeMap<GroupId, (GroupId, Split)>,
     /// The ends of the logs of recently deleted channels.
     pub closed_ends: BTreeMap<LogId, Offset>,
     /// The leader epochs of each log with their first offsets. The last one is that of the checkpoint, at the end.
@@ -89,17 +97,34 @@ impl ArchivedState {
     /// [`UnknownCheckpoint`].
     pub fn add_decoded(&mut self, group: GroupId, checkpoint: Checkpoint) -> Result<(), UnknownCheckpoint> {
         let unknown = |why: String| UnknownCheckpoint { group, why };
-        let Checkpoint { logs, state, applied, .. } = checkpoint;
+        let splits = splits_in(&checkpoint).into_iter().filter(|split| split.plan.child > group);
+        self.splits.extend(splits.map(|split| (split.plan.child, (group, split))));
+        let Checkpoint { mut logs, state, applied, .. } = checkpoint;
         if group == GroupId::META {
             self.catalogue = Some(Catalogue::decode(&state).map_err(|fault| unknown(fault.to_string()))?);
             return Ok(());
         }
         let positions = Positions::decode(&state).map_err(|fault| unknown(fault.to_string()))?;
+        let (own, mut outdated) = ((applied.index, group), BTreeSet::new());
+        logs.retain(|log| {
+            let owner = self.owners.entry(log.log).or_insert(own);
+            if owner.1 != group {
+                outdated.insert(own.min(*owner).1);
+            }
+            *owner = own.max(*owner);
+            owner.1 == group
+        });
         self.logs.extend(logs.iter().map(|log| (log.log, Extent::of(log.log, &log.state, Some(&positions)))));
         self.closed_ends.extend(&positions.closed_ends);
         match self.groups.get(&group).and_then(|index| self.positions.get_mut(*index)) {
             Some(first) => first.advance_logs(positions),
             None => self.add_first(group, positions),
+        }
+        for group in outdated {
+            if let Some(positions) = self.groups.get(&group).and_then(|index| self.positions.get_mut(*index))
+            {
+                positions.retain_logs(|log| self.owners.get(&log).is_some_and(|(_, owner)| *owner == group));
+            }
         }
         let term = i32::try_from(applied.term.get()).unwrap_or(i32::MAX);
         for LogCheckpoint { log, config, mut state, .. } in logs {
@@ -107,6 +132,18 @@ impl ArchivedState {
             self.epochs.insert(log, state.epochs);
         }
         Ok(())
+    }
+
+    /// In place of a checkpoint of the child `group`, adds its logs from the checkpoint of an ancestor that still had them.
+    ///
+    /// # Errors
+    /// [`UnknownCheckpoint`].
+    pub fn add_from_ancestor(&mut self, group: GroupId, checkpoint: &Bytes) -> Result<(), UnknownCheckpoint> {
+        let unknown = |why: String| UnknownCheckpoint { group, why };
+        let Some((_, split)) = self.splits.get(&group) else { return Ok(()) };
+        let mut ancestor = Checkpoint::decode(checkpoint).map_err(|fault| unknown(fault.to_string()))?;
+        let child = split_checkpoint(&mut ancestor, split).map_err(|fault| unknown(fault.to_string()))?;
+        self.add_decoded(group, child)
     }
 
     /// Notes that a checkpoint of a group is lost. If it was the first one, the group has no readers.

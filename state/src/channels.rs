@@ -15,6 +15,8 @@
 //! | `changes` | settings and more partitions for a channel |
 //! | [`settings`], `defaults` | the table of settings; those of all channels whose names begin alike |
 //! | `ends`, `recent_ends` | where the next generation of a name continues |
+//! | `replicas` | the number of replicas, and its changes |
+//! | `spread` | the groups of new partitions |
 //!
 //! Not here: the records of a channel ([`crate::logs`]).
 
@@ -27,7 +29,9 @@ mod generations;
 mod recent_ends;
 mod reconcile;
 mod refusal;
+mod replicas;
 pub mod settings;
+mod spread;
 #[cfg(test)]
 mod tests;
 

@@ -9,7 +9,8 @@
 //!    logs be deleted.
 //!
 //! Two checkpoints are kept, and the raft log must reach back to the **older** one. If the newer
-//! one becomes unreadable, replay starts from the older one.
+//! one becomes unreadable, replay starts from the older one. A checkpoint from before a split is not kept, because another
+//! group changes the files that it names.
 //!
 //! | file | content |
 //! |---|---|
@@ -33,11 +34,13 @@ use tidelog_consensus::core::CheckpointFacts;
 use tidelog_consensus::invariants::{Contradiction, GroupInvariant, check, equal};
 use tidelog_engine::log::SyncJob;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, Pin};
+use tidelog_engine::seeded;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex};
 
 use crate::machine::catalogue::Catalogue;
 use crate::machine::error::{ApplyError, contain};
 use crate::machine::{Machine, Machines};
+use crate::splits::FirstCheckpoint;
 use data::DataState;
 pub use data::{LOGS_PER_GROUP_MAX, Positions};
 pub use early_syncs::EarlySync;
@@ -51,6 +54,8 @@ pub struct CheckpointJob {
     engine: Arc<Engine>,
     checkpoint: Checkpoint,
     syncs: Vec<(LogId, SyncJob)>,
+    /// They are stored first, because this checkpoint no longer has their logs.
+    children: Vec<FirstCheckpoint>,
     previous: EntryId,
     taken: Taken,
     /// Held until the checkpoint is written. From then on, the checkpoint itself keeps its files.
@@ -113,6 +118,26 @@ impl CheckpointJob {
         &self.checkpoint
     }
 
+    /// Stores only the first checkpoints of the children that the group has split off. Durable on return.
+    ///
+    /// # Errors
+    /// Those of [`CheckpointJob::run`].
+    pub fn store_children(&self) -> Result<(), ApplyError> {
+        let group = self.checkpoint.group;
+        self.children.iter().try_for_each(|child| {
+            child.store_once(|checkpoint, syncs| {
+                self.engine.sync_logs(syncs).map_err(|(log, source)| ApplyError::CannotSync {
+                    group,
+                    log,
+                    source,
+                })?;
+                self.engine
+                    .write_checkpoint(checkpoint)
+                    .map_err(|source| ApplyError::Checkpoint { group, source })
+            })
+        })
+    }
+
     /// Checks that a restart can restore the state, syncs the segments that the checkpoint names, and
     /// writes the checkpoint. Durable on return.
     ///
@@ -136,13 +161,28 @@ impl CheckpointJob {
             Ok(checked.map_err(|found| found.of(group, at))?)
         })?;
         let dirty: Vec<_> = self.syncs.into_iter().filter(|(_, sync)| !sync.is_empty()).collect();
-        let synced = self.engine.sync_logs(&dirty);
-        synced.map_err(|(log, source)| ApplyError::CannotSync { group, log, source })?;
-        let mut written = self.engine.write_checkpoint(&self.checkpoint);
-        if matches!(&written, Err(error) if error.is_full()) && make_space() {
-            written = self.engine.write_checkpoint(&self.checkpoint);
+        let (mut make_space, failed) = (Some(make_space), |source| ApplyError::Checkpoint { group, source });
+        let mut store = |checkpoint: &Checkpoint, syncs: &[(LogId, SyncJob)]| {
+            let synced = self.engine.sync_logs(syncs);
+            synced.map_err(|(log, source)| ApplyError::CannotSync { group, log, source })?;
+            let mut written = self.engine.write_checkpoint(checkpoint);
+            if matches!(&written, Err(error) if error.is_full())
+                && make_space.take().is_some_and(|make| make())
+            {
+                written = self.engine.write_checkpoint(checkpoint);
+            }
+            written.map_err(failed)
+        };
+        if seeded!(ParentBeforeChild) {
+            store(&self.checkpoint, &dirty)?;
         }
-        written.map_err(|source| ApplyError::Checkpoint { group, source })?;
+        for child in &self.children {
+            child.store_once(&mut store)?;
+        }
+        store(&self.checkpoint, &dirty)?;
+        if let Taken::Logs { state, .. } = &self.taken {
+            self.engine.remove_checkpoints_before(group, state.splits.last_index()).map_err(failed)?;
+        }
         drop(self.pin);
         Ok(CheckpointDone { group, newest: self.checkpoint.applied, compact_to: self.previous.index })
     }
@@ -185,7 +225,8 @@ impl Machines {
         let (checkpoint, syncs, taken) = self.copy(group, last_durable)?;
         let engine = Arc::clone(&self.engine);
         let pin = engine.pin_checkpoint(&checkpoint);
-        Some(CheckpointJob { engine, checkpoint, syncs, previous, taken, pin })
+        let children = self.logs_of(group).map(|machine| machine.children.clone()).unwrap_or_default();
+        Some(CheckpointJob { engine, checkpoint, syncs, children, previous, taken, pin })
     }
 
     /// The current state of the group, for a backup. All its entries are committed, but its segments may not be synced

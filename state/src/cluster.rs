@@ -10,12 +10,14 @@
 //! | `zones`, `archives` | the zones of the nodes; the directories in which they archive |
 //! | `stakes` | what the cluster gives up with the data directory of a node |
 //! | `raft_groups` | groups, their replicas, and reports about their members |
+//! | `balance` | settings of the balancing, chosen leaders, moves |
 //! | `recovery` | id counters, nodes and replicas after a loss |
 //! | [`events`] | what happened in the cluster |
 //!
 //! Not here: choosing the intent (`tidelog_node::placement`).
 
 mod archives;
+mod balance;
 mod command;
 pub mod events;
 mod group_placement;
@@ -28,6 +30,8 @@ mod stakes;
 mod tests;
 mod zones;
 
+pub(crate) use balance::BalanceState;
+pub use balance::{Balance, BalanceChange};
 pub use command::{MEMBERS_MAX, NodeRecord, Replication, Want};
 pub use group_placement::{GroupPlacement, INDEXES_JUMPED, LOST_STATE, Replica, ReportedMembers, UNBOUND};
 pub use node_state::{Node, NodeEvent, NodeState};

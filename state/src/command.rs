@@ -33,6 +33,7 @@ use tidelog_wire::{encode_enum, encode_newtype};
 use crate::groups::ConsumerCommand;
 use crate::logs::{LogCommand, OpenLog};
 use crate::queues::QueueCommand;
+use crate::splits::SplitPlan;
 use crate::transactions::{Permit, TransactionCommand};
 pub use meta::{Audited, MetaCommand, Proposer};
 
@@ -124,6 +125,8 @@ encode_enum! {
             resumes: Option<bool>,
             batch: Bytes as elsewhere InData,
         } since 2,
+        /// Gives logs to a new group with the same voters. Data groups only.
+        15 = Split(plan: SplitPlan) since 2,
     }
 }
 

@@ -20,6 +20,7 @@
 //! | [`groups`] | the raft group of each consumer group | offsets and members |
 //! | [`transactions`] | | transactional ids, parts of open transactions |
 //! | [`queues`] | share groups | work queues |
+//! | [`splits`] | planned splits, the parent of each group | the logs that it has given away |
 //!
 //! [`archived`] reads the same state from the checkpoints in an archive.
 //!
@@ -39,6 +40,7 @@ pub mod machine;
 pub mod outcome;
 pub mod queues;
 pub mod shared;
+pub mod splits;
 #[cfg(test)]
 mod test_transactions;
 pub mod transactions;

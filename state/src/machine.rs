@@ -43,7 +43,7 @@ use tidelog_engine::seeded;
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, RaftIndex};
 
 use crate::channels::{self, Ends, GroupProgress};
-use crate::command::{self, Command};
+use crate::command::{self, Command, MetaCommand};
 use crate::logs::{Append, LogCommand};
 use crate::outcome::{Outcome, Refusal};
 use crate::versions::{self, OWNERS_VERSION};
@@ -225,6 +225,29 @@ impl Machines {
         })
     }
 
+    /// Moves the machine of a data group into the result, so that another thread can apply its entries and write its
+    /// buffers. The group is unknown here until [`Machines::take_back`].
+    ///
+    /// # Panics
+    /// For the meta group, whose catalogue stays here.
+    #[must_use]
+    pub fn lend(&mut self, group: GroupId) -> Self {
+        assert!(group != GroupId::META, "only data groups are lent");
+        Self {
+            engine: Arc::clone(&self.engine),
+            groups: self.groups.remove_entry(&group).into_iter().collect(),
+            catalogue: Arc::clone(&self.catalogue),
+            readers: self.readers.clone(),
+            closed_logs: BTreeMap::new(),
+            known: self.known,
+        }
+    }
+
+    /// Takes back the result of [`Machines::lend`].
+    pub fn take_back(&mut self, lent: Self) {
+        self.groups.extend(lent.groups);
+    }
+
     /// Applies committed entries in order and stops at the first error.
     pub fn apply(&mut self, task: ApplyTask) -> Applied {
         let ApplyTask { group, mut entries } = task;
@@ -348,6 +371,9 @@ impl Machines {
                 Some(outcome)
             }
             (Some(_), Machine::Catalogue) => Some(Outcome::Refused(Refusal::WrongGroup { group })),
+            (Some(Command::Split(plan)), Machine::Logs(logs)) => {
+                Some(logs.split(at, plan, &state.members, state.apply_version)?)
+            }
             (Some(command), Machine::Logs(logs)) => Some(logs.apply(at, command)?),
         };
         state.applied = at;
@@ -452,8 +478,18 @@ impl Machines {
                 commands.push((*group, Command::RaiseApplyVersion { version: known }));
             }
         }
+        commands.extend(leading.iter().filter_map(|group| self.step_of_split(*group)));
         commands.extend(channels::reconcile(&self.catalogue, self, leading));
         commands
+    }
+
+    /// The report of a split that the catalogue lacks, or else the planned split.
+    fn step_of_split(&self, group: GroupId) -> Option<(GroupId, Command)> {
+        let mut splits = self.logs_of(group)?.splits.all().iter();
+        match splits.find(|split| self.catalogue.group(split.plan.child).is_none()).cloned() {
+            Some(split) => Some((GroupId::META, Command::Meta(MetaCommand::ReportSplit { group, split }))),
+            None => Some((group, Command::Split(self.catalogue.planned_split(group)?.clone()))),
+        }
     }
 
     /// The apply version of a group, as far as this node knows.

@@ -83,6 +83,8 @@ encode_enum! {
         23 = TransactionsChanged,
         /// The queues have the change. It is their new revision.
         24 = QueuesChanged { revision: RaftIndex },
+        /// The group has given logs to this new one.
+        25 = GroupSplit { child: GroupId },
     }
 }
 
@@ -97,6 +99,7 @@ impl Outcome {
             | Self::NodeRegistered
             | Self::Noted
             | Self::GroupCreated { .. }
+            | Self::GroupSplit { .. }
             | Self::ReplicaPlaced { .. }
             | Self::ChannelsCreated(_)
             | Self::ChannelsDeleted(_) => true,
@@ -327,5 +330,20 @@ encode_enum! {
         /// A new leader has proposed the batch before it knew the apply version of its group. Retry.
         #[error("producer {producer} has an owner, but the entry names none")]
         58 = OwnerMissing { producer: ProducerId },
+        /// The plan of a split is out of date.
+        #[error("group {group} cannot be split now: it is changing, or does not have all of these logs open")]
+        59 = CannotSplit { group: GroupId },
+        /// A split has given the log to another group. Nothing was changed.
+        #[error("log {log} has moved to group {group}; retry there")]
+        60 = LogMoved { log: LogId, group: GroupId },
+        /// No other node could take the leaders.
+        #[error("node {node} is the last one that may lead: add a node, or undo the drain of another one")]
+        61 = LastLeadingNode { node: NodeId },
+        /// A setting of the balance is too low.
+        #[error("{asked} {what}; allowed are at least {min}")]
+        62 = BalanceOutOfRange { what: String, asked: u64, min: u64 },
+        /// The plan for the replicas of a group is out of date.
+        #[error("group {group} has changed since this step was planned")]
+        63 = StalePlan { group: GroupId },
     }
 }

@@ -38,6 +38,9 @@ pub const TRANSACTIONS_VERSION: u16 = 2;
 /// The apply version that introduced quotas.
 pub const QUOTAS_VERSION: u16 = 2;
 
+/// The apply version that introduced splits, and the balance by load.
+pub const BALANCE_VERSION: u16 = 2;
+
 /// From this apply version on, a log knows the owners of its producers.
 pub const OWNERS_VERSION: u16 = 2;
 

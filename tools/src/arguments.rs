@@ -11,7 +11,7 @@ use crate::commands::access::user::User;
 use crate::commands::backup::Backup;
 use crate::commands::bench::Bench;
 use crate::commands::certs::Certs;
-use crate::commands::cluster::arguments::Cluster;
+use crate::commands::cluster::arguments::{Cluster, Waiting};
 use crate::commands::cursor::Cursor;
 use crate::commands::events::Events;
 use crate::commands::group::Group;
@@ -25,7 +25,7 @@ use crate::commands::transaction::Transaction;
 use crate::doctor::Doctor;
 use crate::profiles::command::ProfileCommand;
 use crate::values::{
-    Retention, Server, channel_name, channel_pattern, delimiter, memory, setting, size, start,
+    Retention, Server, channel_name, channel_pattern, delimiter, memory, replica_count, setting, size, start,
 };
 
 /// tidelog: a durable, replicated stream log.
@@ -352,8 +352,8 @@ pub(crate) enum Channel {
         #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
         set: Vec<(String, String)>,
     },
-    /// Changes the settings of a channel, or adds partitions. The channel continues to take
-    /// records.
+    /// Changes the settings of a channel or its number of replicas, or adds partitions. The channel
+    /// continues to take records.
     Configure {
         /// Name of the channel. `logs.*` sets the defaults of all channels whose names begin with
         /// `logs.`, and `*` those of all channels.
@@ -370,6 +370,12 @@ pub(crate) enum Channel {
         /// New number of partitions. A channel never has fewer than before.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
         partitions: Option<u32>,
+        /// New number of replicas: 1, 3 or 5. The command waits until every partition has it. With 1,
+        /// the loss of one disk loses records.
+        #[arg(long, value_name = "R", value_parser = replica_count)]
+        replicas: Option<u32>,
+        #[command(flatten)]
+        waiting: Waiting,
     },
     /// Lists all channels with their sizes and rates.
     List,

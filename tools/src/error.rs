@@ -211,6 +211,10 @@ pub enum CliError {
     )]
     NotSettled { seconds: u64, waiting_for: String },
     #[error(
+        "E3477 the cluster is not balanced, and waiting does not help: {why}; see docs/operations/rebalance.md"
+    )]
+    NotBalanced { why: String },
+    #[error(
         "E3253 the cluster did not report its members within {seconds} s: {waiting_for}; nothing was changed: see `tidelog \
          cluster status`, then repeat this command"
     )]
@@ -480,6 +484,8 @@ impl CliError {
             ExitCode::from(2)
         } else if matches!(self, Self::NotFullyVerified { .. } | Self::HealthUnknown { .. }) {
             ExitCode::from(3)
+        } else if matches!(self, Self::NotBalanced { .. }) {
+            ExitCode::from(4)
         } else {
             ExitCode::FAILURE
         }

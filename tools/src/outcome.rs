@@ -34,7 +34,7 @@ impl Command {
             Self::Acl(acl) => !matches!(acl, Permission::List),
             Self::Quota(quota) => !matches!(quota, Quota::List),
             Self::Cluster(Cluster::Init(_) | Cluster::Install(_) | Cluster::MoveRaftLog(_)) => false,
-            Self::Cluster(Cluster::Rebalance { dry_run }) => !dry_run,
+            Self::Cluster(Cluster::Rebalance(asked)) => !asked.dry_run,
             Self::Cluster(Cluster::Recover(recover)) => recover.accept_loss,
             Self::Cluster(cluster) => !matches!(cluster, Cluster::Status | Cluster::Compare(_)),
             Self::Up(_)
@@ -69,6 +69,7 @@ impl CliError {
             Self::NotSettled { .. } | Self::ResultUnwritten { .. } => Outcome::Committed,
             // These records count as removed now, so a repetition would succeed without them.
             Self::RecordsGone { .. } => Outcome::Committed,
+            Self::NotBalanced { .. } => Outcome::NotCommitted,
             Self::QueuesUnfinished { outcome, .. } => *outcome,
             // A new node may have joined before its process or files caused the error.
             Self::File { .. }

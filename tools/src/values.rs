@@ -115,7 +115,8 @@ fn limit(text: &str, parse: impl FnOnce(&str) -> Option<i64>) -> Option<i64> {
     if text == "none" { Some(NO_LIMIT) } else { parse(text).filter(|limit| *limit > 0) }
 }
 
-fn age(text: &str) -> Result<i64, &'static str> {
+/// An age in milliseconds, or -1 for `none`.
+pub(crate) fn age(text: &str) -> Result<i64, &'static str> {
     limit(text, times::parse_age_ms)
         .ok_or("expected an age above 0, such as 90s, 15m, 6h, 7d or 2w, or `none`")
 }
@@ -130,13 +131,19 @@ pub(crate) fn positive_duration(text: &str) -> Result<Duration, &'static str> {
     ms.map(Duration::from_millis).ok_or("expected a time above 0, such as 90s, 15m, 6h, 7d or 2w")
 }
 
-fn size_limit(text: &str) -> Result<i64, &'static str> {
+/// A number of bytes, or -1 for `none`.
+pub(crate) fn size_limit(text: &str) -> Result<i64, &'static str> {
     let parse = |text: &str| i64::try_from(size(text).ok()?).ok();
     limit(text, parse).ok_or("expected a number of bytes above 0, such as 64MiB or 20GiB, or `none`")
 }
 
 fn count_limit(text: &str) -> Result<i64, &'static str> {
     limit(text, |text| text.parse().ok()).ok_or("expected a number of records above 0, or `none`")
+}
+
+/// The new number of replicas of a channel.
+pub(crate) fn replica_count(text: &str) -> Result<u32, &'static str> {
+    text.parse().ok().filter(|count| [1, 3, 5].contains(count)).ok_or("expected 1, 3 or 5")
 }
 
 /// Separator of the columns in a line.

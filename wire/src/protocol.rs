@@ -21,6 +21,7 @@
 mod access;
 mod answer;
 mod backup;
+mod balance;
 mod browse;
 mod calls;
 mod cluster;
@@ -46,6 +47,10 @@ pub use answer::{
     RemovedInfo, ReplicaRole, SettingInfo, VerifiedPart,
 };
 pub use backup::{ArchiveInfo, BackupProgress, BackupStep, BarrierStep, HOLD_MAX};
+pub use balance::{
+    BalanceAnswer, BalanceConcerns, BalancePlan, BalanceRequest, BalanceSettings, BalanceState, HotPartition,
+    NodeLoad, PlannedMove, ReplicaProgress,
+};
 pub use browse::{BROWSED_RECORDS_MAX, BrowseFrom, BrowseRequest, Browsed, BrowsedRecord, Excerpt};
 pub use calls::{Cluster, PendingAnswer, RequestError, RequestErrorKind, as_cause, unexpected_answer};
 pub use cluster::{ClusterInfo, MemberGroup, MemberNode, NodeState, Want, WantedReplica};

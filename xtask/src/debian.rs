@@ -25,6 +25,7 @@ pub(crate) const NATS: Package = package("nats-server", "command -v nats-server"
 pub(crate) const NFT: Package = package("nftables", "command -v nft");
 pub(crate) const NPM: Package = package("npm", "command -v npm");
 pub(crate) const OPENSSL: Package = package("openssl", "command -v openssl");
+pub(crate) const PERF: Package = package("linux-perf", "command -v perf");
 pub(crate) const PROMETHEUS: Package = package("prometheus", "command -v prometheus && command -v promtool");
 pub(crate) const PYTHON: Package = package("python3-venv", "python3 -c 'import ensurepip'");
 pub(crate) const VALGRIND: Package = package("valgrind", "command -v valgrind && command -v vgdb");

@@ -4,10 +4,13 @@ use std::sync::Arc;
 
 use tidelog_consensus::core::GroupStatus;
 use tidelog_engine::seeded;
+use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::{self, ChannelState};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition};
+use tidelog_wire::ids::{
+    ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition, Term,
+};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use super::Channels;
@@ -32,6 +35,7 @@ pub enum ChannelRef<'a> {
 #[derive(Debug)]
 pub struct FoundChannel {
     generation: Generation,
+    handle: NodeHandle,
     catalogue: Arc<Catalogue>,
     /// Sorted by group.
     statuses: Arc<Vec<Arc<GroupStatus>>>,
@@ -51,7 +55,7 @@ impl FoundChannel {
 
     /// The raft group of one of its logs, and the leader of that group if this node knows it.
     pub(crate) fn group_and_leader(&self, log: LogId) -> Result<(GroupId, Option<NodeId>), BrokerError> {
-        let group = place::group_of(&self.catalogue, log)?;
+        let group = place::current_group(&self.handle, &self.catalogue, log)?;
         let place = self.statuses.binary_search_by_key(&group, |status| status.group);
         Ok((group, place.ok().and_then(|place| self.statuses.get(place)?.leader)))
     }
@@ -66,21 +70,27 @@ impl FoundChannel {
     #[must_use]
     pub fn leader_epoch(&self, partition: Partition) -> Option<LeaderEpoch> {
         let log = LogId { generation: self.generation, partition };
-        leadership(&self.catalogue, &self.statuses, log).map(|(epoch, _)| epoch)
+        leadership(&self.handle, &self.catalogue, &self.statuses, log).map(|(epoch, _)| epoch)
     }
 }
 
-/// The leader epoch of a log, and the leader of that epoch. `statuses` are sorted by group.
+/// The leader epoch of a log, and the leader of that epoch, according to this node's replica. `statuses` are sorted by group.
 fn leadership(
+    handle: &NodeHandle,
     catalogue: &Catalogue,
     statuses: &[Arc<GroupStatus>],
     log: LogId,
 ) -> Option<(LeaderEpoch, Option<NodeId>)> {
     let channel = catalogue.channel_of(log.generation)?;
-    let place = statuses.binary_search_by_key(&channel.group(log.partition)?, |status| status.group);
-    let status = statuses.get(place.ok()?)?;
-    let term = i32::try_from(status.term.get()).ok()?;
-    Some((LeaderEpoch(channel.epoch_base.checked_add(term)?), status.leader))
+    let group = handle.readers().after_splits(channel.group(log.partition)?, log);
+    let place = statuses.binary_search_by_key(&group, |status| status.group);
+    // A blank replica knows no term yet.
+    let status = statuses.get(place.ok()?).filter(|status| status.term.get() > 0)?;
+    Some((epoch_of(channel, status.term)?, status.leader))
+}
+
+fn epoch_of(channel: &channels::Channel, term: Term) -> Option<LeaderEpoch> {
+    channel.epoch_base.checked_add(i32::try_from(term.get()).ok()?).map(LeaderEpoch)
 }
 
 impl Channels<'_> {
@@ -135,7 +145,12 @@ impl Channels<'_> {
             };
             return Err(BrokerError::UnknownChannel { name });
         };
-        Ok(FoundChannel { generation: found.generation, catalogue, statuses: handle.group_status() })
+        Ok(FoundChannel {
+            generation: found.generation,
+            handle: handle.clone(),
+            catalogue,
+            statuses: handle.group_status(),
+        })
     }
 
     /// Whether this node knows the channel as active, and the client may see it.
@@ -188,15 +203,22 @@ impl Channels<'_> {
     /// Returns the current leader epoch of `log`. `None` if this node has no replica of the log.
     #[must_use]
     pub fn leader_epoch(self, log: LogId) -> Option<LeaderEpoch> {
-        self.leadership(log).map(|(epoch, _)| epoch)
+        self.context.check_log(Operation::Describe, log).ok()?;
+        let handle = self.context.attached().ok()?;
+        leadership(handle, &handle.catalogue(), &handle.group_status(), log).map(|(epoch, _)| epoch)
     }
 
-    /// As [`Channels::leader_epoch`], with the leader of that epoch if this node knows it.
+    /// As [`Channels::leader_epoch`], with the leader of that epoch if this node knows it. A node without a replica repeats
+    /// what the leader has last told it, because a client that knows an epoch may ignore a leader without one.
     #[must_use]
     pub fn leadership(self, log: LogId) -> Option<(LeaderEpoch, Option<NodeId>)> {
         self.context.check_log(Operation::Describe, log).ok()?;
         let handle = self.context.attached().ok()?;
-        leadership(&handle.catalogue(), &handle.group_status(), log)
+        let catalogue = handle.catalogue();
+        leadership(handle, &catalogue, &handle.group_status(), log).or_else(|| {
+            let (term, leader) = handle.remote_leader(place::current_group(handle, &catalogue, log).ok()?)?;
+            Some((epoch_of(catalogue.channel_of(log.generation)?, term)?, Some(leader)))
+        })
     }
 
     /// Checks the permission to create a channel. As in Kafka, a rule for the cluster is enough. Nobody

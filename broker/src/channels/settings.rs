@@ -92,7 +92,12 @@ struct Subject<'a> {
 impl<'a> Subject<'a> {
     fn channel(catalogue: &Catalogue, channel: &'a Channel) -> Self {
         let Channel { name, settings: own, segment_bytes, .. } = channel;
-        Self { name, own, replicas: Some(catalogue.copies(channel)), segment_bytes: *segment_bytes }
+        Self {
+            name,
+            own,
+            replicas: Some(super::replicas::assured(catalogue, channel)),
+            segment_bytes: *segment_bytes,
+        }
     }
 }
 
@@ -325,7 +330,7 @@ fn text_of(settings: &Settings, setting: Setting) -> Option<String> {
     settings.get(setting).cloned().or_else(|| setting.default()).map(|value| setting.text(&value))
 }
 
-const fn majority(replicas: u32) -> u32 {
+pub(super) const fn majority(replicas: u32) -> u32 {
     replicas / 2 + 1
 }
 

@@ -1,4 +1,4 @@
-//! Members of the cluster: nodes that leave, and the distribution of replicas and leaders.
+//! Members of the cluster: nodes that leave, and zones.
 //!
 //! Each change is one entry in the meta group that states the target. The broker answers once that
 //! entry is committed, and the cluster then moves towards the target without further requests. The
@@ -10,7 +10,6 @@ use tidelog_state::command::MetaCommand;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
-use tidelog_wire::protocol::Answer;
 use tidelog_wire::zones::is_zone_name;
 
 use super::ClusterAdmin;
@@ -44,7 +43,7 @@ impl ClusterAdmin<'_> {
         self.change_member(node, MetaCommand::DrainNode { node }).await
     }
 
-    /// Cancels the drain of `node`: its remaining replicas stay. Returns once that is committed.
+    /// Cancels the removal of `node`: its remaining replicas stay. Returns once that is committed.
     ///
     /// # Errors
     /// [`BrokerError::InvalidRequest`] if no replica is left on the node; [`BrokerError::Propose`]
@@ -89,33 +88,6 @@ impl ClusterAdmin<'_> {
     pub async fn forget_node(self, node: NodeId) -> Result<(), BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
         self.change_member(node, MetaCommand::ForgetNode { node }).await
-    }
-
-    /// Lists what distributes replicas and leaders evenly, as far as this node can tell, which must
-    /// lead the meta group. Unless `dry_run`, this node also hands over the groups that it should
-    /// not lead. Other leaders hand over without a request. Returns [`Answer::Balance`].
-    ///
-    /// # Errors
-    /// [`BrokerError`] of the first hand-over that failed. The ones before it are done.
-    pub async fn rebalance(self, dry_run: bool) -> Result<Answer, BrokerError> {
-        self.context.check_cluster(if dry_run { Operation::Describe } else { Operation::Alter })?;
-        let handle = self.context.open()?;
-        self.context.check_leads(handle, GroupId::META)?;
-        let (catalogue, alive) = (handle.catalogue(), handle.connected());
-        let preferred = placement::preferred_leaders(&catalogue);
-        let (replicas, mut leaders) = (placement::rebalance(&catalogue, &alive), Vec::new());
-        for status in handle.group_status().iter() {
-            let (group, leader, preferred) = (status.group, status.leader, preferred.get(&status.group));
-            let (Some(from), Some(to)) = (leader, preferred.copied()) else { continue };
-            if from == to || !alive.contains(&to) {
-                continue;
-            }
-            leaders.push(format!("group {group}: leader from node {from} to node {to}"));
-            if !dry_run && from == self.context.node() {
-                handle.transfer(group, Some(to), self.context.limits().request).await?;
-            }
-        }
-        Ok(Answer::Balance { replicas, leaders })
     }
 
     async fn change_member(self, node: NodeId, command: MetaCommand) -> Result<(), BrokerError> {

@@ -74,15 +74,15 @@ impl ClusterAdmin<'_> {
         Ok(MetadataInfo { cluster: handle.identity().cluster, nodes, channels })
     }
 
-    /// Adds the expected leader of each partition that has no replica on this node. Such a node does not
-    /// hear of elections. So it names a connected node that refers clients to the leader, or is it.
+    /// Adds the expected leader of each partition that has no replica on this node. Such a node hears
+    /// of elections late. Meanwhile it names a connected node that refers clients to the leader, or is it.
     /// Also adds the leaders that only peers know, because the link to them is dead.
     pub fn add_expected_leaders(self, found: &mut MetadataInfo) {
         let Ok(handle) = self.context.attached() else { return };
         let partitions = found.channels.iter_mut().flat_map(|channel| &mut channel.partitions);
         let mut expected = None;
         for partition in partitions.filter(|partition| partition.leader.is_none()) {
-            let group = partition.group;
+            let group = handle.readers().after_splits(partition.group, partition.log);
             partition.leader = match handle.status(group) {
                 Some(_) => handle.reported_leader(group),
                 None => expected.get_or_insert_with(|| place::expected_leaders(handle)).get(&group).copied(),
@@ -93,6 +93,19 @@ impl ClusterAdmin<'_> {
     /// The nodes that clients should not use, because they have been down or cut off for some seconds.
     pub fn gone_nodes(self) -> BTreeSet<NodeId> {
         self.context.attached().map(NodeHandle::gone_nodes).unwrap_or_default()
+    }
+
+    /// The nodes whose replica of `group` is new, and does not vote yet. They may lack records.
+    #[must_use]
+    pub fn copying_nodes(self, group: GroupId) -> Vec<NodeId> {
+        let Ok(catalogue) = self.context.attached().map(NodeHandle::catalogue) else { return Vec::new() };
+        let Some(placement @ GroupPlacement { reported: Some(members), .. }) = catalogue.group(group) else {
+            return Vec::new();
+        };
+        let new = placement
+            .wanted()
+            .filter(|(id, one)| one.want == cluster::Want::Voter && !members.voters.contains(id));
+        new.map(|(_, replica)| replica.node).collect()
     }
 
     /// Returns nodes and groups as members, with the target of each group. [`ClusterInfo::current`]
@@ -247,7 +260,7 @@ fn channel_info(handle: &NodeHandle, catalogue: &Catalogue, channel: &Channel) -
     let partition = |(log, group): (LogId, GroupId)| PartitionInfo {
         log,
         group,
-        leader: handle.leader(group),
+        leader: place::known_leader(handle, handle.readers().after_splits(group, log)),
         replicas: replicas(handle, catalogue, group),
     };
     ChannelInfo {

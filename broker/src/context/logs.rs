@@ -17,7 +17,7 @@ pub(crate) type Statuses = watch::Receiver<Arc<Vec<Arc<GroupStatus>>>>;
 
 impl Context {
     pub(crate) fn check_leads(&self, handle: &NodeHandle, group: GroupId) -> Result<(), BrokerError> {
-        let leader = handle.leader(group);
+        let leader = place::known_leader(handle, group);
         if leader == Some(self.shared.node) {
             Ok(())
         } else {
@@ -27,7 +27,7 @@ impl Context {
 
     /// The group that carries `log`. Fails unless this node leads it.
     pub(crate) fn led_group(&self, handle: &NodeHandle, log: LogId) -> Result<GroupId, BrokerError> {
-        let group = place::group_of(&handle.catalogue(), log)?;
+        let group = place::current_group(handle, &handle.catalogue(), log)?;
         self.check_leads(handle, group)?;
         Ok(group)
     }
@@ -41,7 +41,7 @@ impl Context {
         any_replica: bool,
     ) -> Result<(LogReader, bool), BrokerError> {
         let handle = self.open()?;
-        let group = place::group_of(&handle.catalogue(), log)?;
+        let group = place::current_group(handle, &handle.catalogue(), log)?;
         let mut current = check_current(self.shared.node, group, handle.status(group).as_deref());
         if !any_replica {
             if matches!(current, Err(BrokerError::NotReady { .. })) {
@@ -52,6 +52,7 @@ impl Context {
             current.clone()?;
         }
         let reader = handle.reader(log);
+        place::check_stays(handle, group, log)?;
         let may_lag = current.is_err();
         Ok((reader.ok_or_else(|| not_ready!("log {log}"))?, may_lag))
     }

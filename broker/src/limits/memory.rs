@@ -141,6 +141,7 @@ impl MemoryLimit {
                 inflight_bytes_max: scaled(full.limits.inflight_bytes_max, 4 * MIB),
                 applying_bytes_max: scaled(full.limits.applying_bytes_max, 8 * MIB),
                 tail_bytes_kept: scaled(full.limits.tail_bytes_kept, 4 * MIB),
+                catch_up_bytes_max: scaled(full.limits.catch_up_bytes_max, 128 * MIB),
                 ..full.limits
             },
             input_bytes_max: self.scaled(full.input_bytes_max, 32 * MIB),

@@ -6,13 +6,14 @@
 //! 4. The rules in [`findings`] turn that into findings. The worst one is the verdict.
 //!
 //! Steps 3 and 4 are pure functions. No step needs a majority. A group counts as served only if its leader says so
-//! now, so a missing report can only make the verdict worse.
+//! now, so a missing report can only make the verdict worse. The child of a split has a few seconds to start.
 //!
 //! The verdict is a hint for people. It changes nothing in the cluster, except that it records the losses that it
 //! finds. So these stay visible after their traces are gone.
 //!
 //! Not here: how the verdict is shown (front-ends and tools), and the list of losses (the catalogue).
 
+mod balance;
 mod findings;
 mod limit_kinds;
 mod report;
@@ -30,14 +31,16 @@ use tidelog_node::runtime::{Confirmation, NodeHandle};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
-    Answer, EventKind, FindingKind, Health, HealthRequest, Level, NodeReport, OpenRecords, Request,
-    TransactionAnswer, TransactionRequest, UsageRequest,
+    Answer, BalanceConcerns, EventKind, FindingKind, Health, HealthRequest, Level, NodeReport, OpenRecords,
+    Request, TransactionAnswer, TransactionRequest, UsageRequest,
 };
 
 use super::Monitoring;
 use crate::effects::Effects;
 use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::monitoring::usage::queues::{self, NodeQueues};
+use crate::mutex::Mutex;
+use balance::{GroupAges, MoveWatch};
 use survey::Survey;
 
 /// How long a node waits for the reports of the others.
@@ -59,11 +62,15 @@ pub(crate) struct Monitor {
     started: Duration,
     /// The newest verdict, and when its survey began. The lock lets concurrent callers share one survey.
     newest: tokio::sync::Mutex<Option<(Duration, Arc<Health>)>>,
+    ages: Mutex<GroupAges>,
+    /// Empty unless this node leads the meta group.
+    concerns: Mutex<BalanceConcerns>,
 }
 
 impl Monitor {
     pub(crate) fn new(effects: &Effects) -> Self {
-        Self { started: effects.now(), newest: tokio::sync::Mutex::default() }
+        let (newest, ages, concerns) = Default::default();
+        Self { started: effects.now(), newest, ages, concerns }
     }
 }
 
@@ -76,18 +83,24 @@ impl Monitoring<'_> {
     }
 
     /// Computes a verdict every 5 s while this node leads the meta group, until the node stops. So losses are
-    /// recorded, and the log tells when the level changed, although nobody looks.
+    /// recorded, stuck moves are found, and the log tells when the level changed, although nobody looks.
     pub async fn watch_health(self) {
         let watch = async {
-            let (mut level, mut stalled) = (Level::Healthy, Vec::new());
+            let (mut level, mut stalled, mut moves) = (Level::Healthy, Vec::new(), MoveWatch::default());
             loop {
                 self.context.effects().sleep(WATCH_INTERVAL).await;
                 stalled = self.log_stalls(&stalled);
-                let leader = self.context.handle().and_then(|node| node.leader(GroupId::META));
-                if leader == Some(self.context.node())
-                    && let Ok(health) = self.verdict(AGE_MAX).await
-                    && std::mem::replace(&mut level, health.level) != health.level
-                {
+                let Some(handle) = self.context.handle() else { continue };
+                self.new_children(handle, &handle.catalogue());
+                if handle.leader(GroupId::META) != Some(self.context.node()) {
+                    moves = MoveWatch::default();
+                    *self.shared.health.concerns.lock() = BalanceConcerns::default();
+                    continue;
+                }
+                let Ok(health) = self.verdict(AGE_MAX).await else { continue };
+                let concerns = moves.observe(self.shared.own().cluster(), handle, &health).await;
+                *self.shared.health.concerns.lock() = concerns;
+                if std::mem::replace(&mut level, health.level) != health.level {
                     match health.findings.first().filter(|_| level != Level::Healthy) {
                         Some(worst) => {
                             tracing::warn!(
@@ -184,14 +197,20 @@ impl Monitoring<'_> {
         }
         let (begun, own) = (effects.now(), self.shared.own());
         let (time, reports) = Box::pin(own.settled_reports(handle)).await;
-        let (held, queues) =
-            tokio::join!(own.held_partitions(&reports), Box::pin(own.stuck_queues(&reports)));
+        let leader = handle.leader(GroupId::META).filter(|leader| reports.contains_key(leader));
+        let (held, queues, concerns) = tokio::join!(
+            own.held_partitions(&reports),
+            Box::pin(own.stuck_queues(&reports)),
+            Box::pin(own.balance_concerns(leader)),
+        );
         let is_confirmed = handle.confirmation() != Confirmation::Missing;
         let catalogue = handle.catalogue();
         let directories = handle.other_directories();
         let survey = Survey::new(&catalogue, self.context.node(), time, &reports);
         let (stamp, time_doubt) = (handle.append_time(), handle.time_doubt());
-        let survey = Survey { held, queues, directories, stamp, time_doubt, ..survey };
+        let concerns = concerns.unwrap_or_default();
+        let mut survey = Survey { held, queues, concerns, directories, stamp, time_doubt, ..survey };
+        survey.excuse_starts(&self.new_children(handle, &catalogue));
         let (mut health, losses) = findings::judge(survey, is_confirmed);
         if handle.is_retired() {
             findings::blame_retired_directory(&mut health);

@@ -6,12 +6,14 @@
 //! | file | contents |
 //! |---|---|
 //! | `verdict` | the health of the cluster |
+//! | `balance` | moves, and the load of each node |
 //! | `names` | channels and consumer groups, with a bounded number of series |
 //! | `queues` | work queues, by share group and channel |
 //! | `transactions` | open transactions, and how others have ended |
 //! | `process` | processor time, memory and files |
 //! | `samples` | a family whose values are read for one page |
 
+mod balance;
 mod names;
 mod process;
 mod queues;
@@ -99,6 +101,7 @@ impl Monitoring<'_> {
             names::consumer_groups(&mut page, names_max, lags.as_deref());
             let queues = queues.as_deref().and_then(Option::as_ref);
             queues::publish(&mut page, names_max, &handle.catalogue(), queues);
+            balance::publish(&mut page, handle);
             transactions::publish(&mut page, own, handle);
             raft(&mut page, self.context.node(), &handle.group_status());
             if let Some(transport) = handle.transport() {

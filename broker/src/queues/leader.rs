@@ -12,7 +12,8 @@
 //!
 //! A round with an acknowledgement always writes, also if it refuses it: only a commit proves that the pending state was current.
 //!
-//! The task ends when its queue needs no timer and has had no job for a while, or when this node no longer leads.
+//! The task ends when its queue needs no timer and has had no job for a while, or when this node no longer leads. After a
+//! split it continues in the child, as a new leader would.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -153,7 +154,7 @@ struct QueueLeader {
 }
 
 impl Task {
-    async fn run(self, mut inbox: mpsc::Receiver<Job>) {
+    async fn run(mut self, mut inbox: mpsc::Receiver<Job>) {
         let (effects, mut stopped) = (self.shared.own.effects(), self.shared.own.stopped());
         let (mut leader, mut loads, mut jobs) = (None::<QueueLeader>, 0, Vec::new());
         let (mut next, mut idle_at) = (effects.after(TICK), effects.after(IDLE_MAX));
@@ -169,6 +170,9 @@ impl Task {
             let (begun, looping) =
                 (effects.now(), jobs.iter().filter(|job| matches!(job, Job::AcknowledgeAndTake(..))).count());
             loads += 1;
+            if let Ok(handle) = self.shared.own.attached() {
+                self.group = place::group_since(handle, self.group, self.key.log);
+            }
             let (result, is_needed) = match self.load(leader.take(), loads).await {
                 Ok(mut current) => {
                     let result = Box::pin(current.round(std::mem::take(&mut jobs))).await;
@@ -220,6 +224,7 @@ impl Task {
             )
         });
         let known = known
+            .filter(|known| known.task.group == *group)
             .filter(|known| known.term == term && known.state.queue.revision == revision.unwrap_or_default());
         // An earlier leader may have deleted the queue, and a new one would begin at the first record.
         if known.is_none()
@@ -257,6 +262,7 @@ impl Task {
     ) -> Result<QueueLeader, BrokerError> {
         let (key, now) = (&self.key, self.shared.own().queue_clocks(handle));
         let queue = self.stored(handle)?.read(|queues| queues.all().get(key).cloned());
+        place::check_stays(handle, self.group, key.log)?;
         let mut first = channel.first_offset(key.log.partition);
         if seeded!(LaterLogAtEnd) {
             first = handle.reader(key.log).map_or(first, |reader| reader.end());

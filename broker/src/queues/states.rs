@@ -86,10 +86,10 @@ impl WorkQueues<'_> {
             QueueState { info, cause, next, held_back, locks_max, holds_retention }
         };
         let first = || catalogue.first_ever(key.log).unwrap_or_default();
-        Some(handle.readers().queues(group)?.read(|queues| match queues.all().get(&key) {
+        handle.readers().read_queues(group, key.log, |queues| match queues.all().get(&key) {
             Some(queue) => info(queue, queues),
             None => info(&Queue::at(first(), TimestampMs::ZERO), queues),
-        }))
+        })
     }
 
     /// The description in [`WorkQueues::queue_state`], with the channels of its letters. That reads all its dead letters.
@@ -101,8 +101,9 @@ impl WorkQueues<'_> {
         group: GroupId,
     ) -> Option<QueueInfo> {
         let info = self.queue_state(handle, catalogue, key, group)?.info;
-        let found =
-            handle.readers().queues(group)?.read(|queues| queues.all().get(&key).map(letter_channels));
+        let found = handle
+            .readers()
+            .read_queues(group, key.log, |queues| queues.all().get(&key).map(letter_channels))?;
         Some(QueueInfo { letter_channels: found.unwrap_or_default(), ..info })
     }
 

@@ -235,7 +235,10 @@ impl WorkQueues<'_> {
         }
         let mut starts = Vec::with_capacity(wanted.len());
         for (log, start) in wanted {
-            if place::group_of(&catalogue, log)? != stored_by {
+            if place::current_group(handle, &catalogue, log)? != stored_by {
+                if place::group_since(handle, stored_by, log) != stored_by {
+                    return Err(not_ready!("log {log}, which has moved to another raft group,"));
+                }
                 return Err(invalid_request!("group {stored_by} does not have log {log}"));
             }
             let not_open = || not_ready!("log {log}");
@@ -248,8 +251,10 @@ impl WorkQueues<'_> {
             if replaces {
                 let (key, intact_from) = (QueueKey { log, queue }, first.max(goal.keys));
                 let check = |old: &Queue| check_reset(old, log, unseen.end, intact_from);
-                let stored = handle.readers().queues(stored_by).ok_or_else(not_open)?;
-                stored.read(|queues| queues.all().get(&key).map_or(Ok(()), check))?;
+                let checked = handle
+                    .readers()
+                    .read_queues(stored_by, log, |queues| queues.all().get(&key).map_or(Ok(()), check));
+                checked.ok_or_else(not_open)??;
             }
             let reached = reached(&handle.reader(log).ok_or_else(not_open)?, goal);
             starts.push((log, Opening { unseen, goal_sum: goal_sum(reached) }));

@@ -254,7 +254,9 @@ impl WorkQueues<'_> {
         place::group_of(&catalogue, first)?;
         let all = catalogue.channel_of(*generation).into_iter().flat_map(|channel| channel.logs());
         let logs: Vec<LogId> = all
-            .filter(|(_, group)| handle.leader(*group) == Some(self.context.node()))
+            .filter(|(log, group)| {
+                handle.leader(handle.readers().after_splits(*group, *log)) == Some(self.context.node())
+            })
             .map(|(log, _)| log)
             .collect();
         let size = |number: &u32| usize::try_from(*number).unwrap_or(usize::MAX);
@@ -308,7 +310,7 @@ impl WorkQueues<'_> {
             queue.iter().for_each(|_| survey.handle.note_use(first.generation));
             for &log in logs {
                 let look = queue.clone().and_then(|queue| {
-                    let stored_by = place::group_of(&survey.catalogue, log)?;
+                    let stored_by = place::current_group(survey.handle, &survey.catalogue, log)?;
                     self.context.check_leads(survey.handle, stored_by)?;
                     survey.look(QueueKey { log, queue }, stored_by).ok_or_else(|| not_ready!("log {log}"))
                 });
@@ -487,10 +489,10 @@ impl Survey<'_> {
             }
         };
         let first = || self.catalogue.first_ever(key.log).unwrap_or_default();
-        Some(self.handle.readers().queues(group)?.read(|queues| match queues.all().get(&key) {
+        self.handle.readers().read_queues(group, key.log, |queues| match queues.all().get(&key) {
             Some(queue) => look(queue, queues),
             None => look(&Queue::at(first(), self.now.wall), queues),
-        }))
+        })
     }
 
     /// What `holder` has in these queues after its `pending` acknowledgements. `None` if that is a record that must stay
@@ -514,13 +516,13 @@ impl Survey<'_> {
                 let range = ranges.get(ranges.partition_point(|range| range.last < offset));
                 range.is_none_or(|range| range.first > offset || range.kind == AcknowledgeType::Renew)
             };
-            let holds_lone = self.handle.readers().queues(*group)?.read(|queues| {
+            let holds_lone = self.handle.readers().read_queues(*group, key.log, |queues| {
                 let records = queues.all().get(key).into_iter().flat_map(Queue::records);
                 let held = records.filter(|(offset, record)| {
                     record.state == RecordState::Locked(holder) && stays(**offset)
                 });
                 held.map(|(_, record)| record.batch_max == Some(1)).max()
-            });
+            })?;
             match holds_lone {
                 Some(true) => return None,
                 Some(false) => company = Company::EarlierRecords,

@@ -196,14 +196,18 @@ impl Records<'_> {
     }
 
     /// Checks the permission and the leader of a log, unless an earlier log of the request has shown them.
-    /// Returns whether this replica may lack acknowledged records.
-    async fn check_fetch(self, request: &LogFetch, checks: &mut Checks<'_>) -> Result<bool, BrokerError> {
+    /// Returns its group, and whether this replica may lack acknowledged records.
+    async fn check_fetch(
+        self,
+        request: &LogFetch,
+        checks: &mut Checks<'_>,
+    ) -> Result<(GroupId, bool), BrokerError> {
         let LogFetch { log, any_replica, .. } = *request;
         let is_next_channel = checks.readable != Some(log.generation);
         if is_next_channel {
             self.context.check_log(Operation::Read, log)?;
         }
-        let group = place::group_of(&checks.catalogue, log)?;
+        let group = place::current_group(checks.handle, &checks.catalogue, log)?;
         let mut may_lag = false;
         if !checks.led.contains(&group) {
             (_, may_lag) = self.context.reader(log, any_replica).await?;
@@ -213,12 +217,12 @@ impl Records<'_> {
             checks.handle.note_use(log.generation);
             checks.readable = Some(log.generation);
         }
-        Ok(may_lag)
+        Ok((group, may_lag))
     }
 
     async fn part(self, request: &LogFetch, checks: &mut Checks<'_>) -> Result<Part, BrokerError> {
         let LogFetch { log, offset: mut asked, bytes_max, isolation, .. } = *request;
-        let may_lag = self.check_fetch(request, checks).await?;
+        let (group, may_lag) = self.check_fetch(request, checks).await?;
         let open = || {
             let open = checks.handle.readers().reader_with_marks(log);
             open.ok_or_else(|| not_ready!("log {log}"))
@@ -242,6 +246,7 @@ impl Records<'_> {
         let visible = if seeded!(ReadStableOffset) { Isolation::Uncommitted } else { isolation }.visible();
         Ok(Part {
             log,
+            group,
             visible: reader.seeing(visible),
             isolation,
             reader,
@@ -265,7 +270,7 @@ impl Records<'_> {
         let deadline = self.context.effects().after(limits.wait.min(self.context.limits().fetch_wait));
         let bytes_max = limits.bytes_max.min(self.context.limits().fetch_bytes);
         let bytes_min = limits.bytes_min.min(bytes_max).min(USUAL_BATCH_BYTES);
-        let mut deleted = self.deleted(parts.iter().flatten().map(|part| part.log).collect());
+        let mut gone = self.gone(parts.iter().flatten().map(|part| (part.log, part.group)).collect());
         let mut stopped = self.context.stopped();
         let mut gathering = Gathering { parts, bytes: 0, bytes_max, full: false };
         let mut has_news = gathering.is_behind();
@@ -285,7 +290,7 @@ impl Records<'_> {
                 biased;
                 // Without more records, a log has become invalid, and a read says why.
                 () = gathering.advanced() => true,
-                () = &mut deleted => break,
+                () = &mut gone => break,
                 () = budget.wanted(), if gathering.bytes > 0 => break,
                 () = self.context.effects().sleep_until(deadline) => break,
                 () = &mut stopped => break,
@@ -332,18 +337,17 @@ impl Records<'_> {
         }
     }
 
-    /// Completes once the channel of one of the logs is deleted. Its files stay until the next
+    /// Completes once one of the logs is deleted, or has left its group. Its files stay until the next
     /// checkpoint, so a waiting reader learns of it much later.
-    fn deleted(self, mut logs: Vec<LogId>) -> Later<()> {
+    fn gone(self, logs: Vec<(LogId, GroupId)>) -> Later<()> {
         let catalogue = self.context.attached().map(NodeHandle::watch_catalogue);
         Box::pin(async move {
             if let Ok(mut catalogue) = catalogue {
-                logs.dedup_by_key(|log| log.generation);
                 let mut known: Option<Arc<Catalogue>> = None;
                 let is_gone = |now: &Arc<Catalogue>| {
                     let is_same =
-                        known.replace(Arc::clone(now)).is_some_and(|known| now.has_no_deletion_since(&known));
-                    !is_same && logs.iter().any(|log| place::group_of(now, *log).is_err())
+                        known.replace(Arc::clone(now)).is_some_and(|known| now.has_kept_logs_since(&known));
+                    !is_same && logs.iter().any(|(log, group)| check_listed(now, *group, *log).is_err())
                 };
                 if catalogue.wait_for(is_gone).await.is_ok() {
                     return;
@@ -354,14 +358,14 @@ impl Records<'_> {
         })
     }
 
-    /// The results for the logs. While the fetch waited, a channel may have been deleted, or a
+    /// The results for the logs. While the fetch waited, a channel may have been deleted, a group split, or a
     /// permission withdrawn.
     fn fetched(self, parts: Vec<Result<Part, BrokerError>>) -> Vec<Result<Fetched, BrokerError>> {
         let (catalogue, mut readable) = (self.context.attached().map(NodeHandle::catalogue), None);
         let result = |part: Result<Part, BrokerError>| {
-            let Part { log, reader, marks, next, gap_to, batches, .. } = part?;
+            let Part { log, group, reader, marks, next, gap_to, batches, .. } = part?;
             if batches.is_empty() {
-                place::group_of(catalogue.as_ref().map_err(Clone::clone)?, log)?;
+                check_listed(catalogue.as_ref().map_err(Clone::clone)?, group, log)?;
             }
             if readable != Some(log.generation) {
                 self.context.check_log(Operation::Read, log)?;
@@ -465,6 +469,12 @@ impl Records<'_> {
     }
 }
 
+/// Fails if `log` is deleted, or if the catalogue has it in a later group than `group`.
+fn check_listed(catalogue: &Catalogue, group: GroupId, log: LogId) -> Result<(), BrokerError> {
+    let listed = place::group_of(catalogue, log)?;
+    if listed <= group { Ok(()) } else { Err(ProposeError::NoLeader { group: listed }.into()) }
+}
+
 /// Reserves `bytes` in total, unless the response would have to wait for them.
 fn has_at_once(budget: &mut impl ResponseBudget, bytes: usize) -> bool {
     budget.grow(bytes).now_or_never().is_some()
@@ -483,6 +493,7 @@ struct Checks<'a> {
 /// What was read from one log.
 pub(super) struct Part {
     pub(super) log: LogId,
+    group: GroupId,
     pub(super) reader: LogReader,
     /// The same log, up to the end that the isolation allows.
     visible: LogReader,
@@ -720,6 +731,7 @@ mod tests {
             let (reader, next, batches) = (writer.reader(), Offset(0), Vec::new());
             let part = Part {
                 log,
+                group: place::group_of(&node.handle().catalogue(), log).unwrap(),
                 visible: reader.clone(),
                 isolation: Isolation::Uncommitted,
                 reader,

@@ -12,7 +12,7 @@ use tidelog_wire::protocol::OffsetSpec;
 use super::Records;
 use super::committed::Isolation;
 use crate::error::BrokerError;
-use crate::place::{self, read_barrier};
+use crate::place::{self, log_barrier, read_barrier};
 
 /// An offset that [`Records::list_offsets`] finds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,10 @@ impl Records<'_> {
         let rounds: BTreeMap<_, _> = join_all(rounds).await.into_iter().collect();
         let mut found = Vec::with_capacity(queries.len());
         for ((log, query), group) in queries.iter().zip(groups) {
-            let round = group.and_then(|group| rounds.get(&group).cloned().unwrap_or(Ok(())));
+            let round = group.and_then(|group| {
+                rounds.get(&group).cloned().unwrap_or(Ok(()))?;
+                place::check_stays(self.context.open()?, group, *log)
+            });
             found.push(match round {
                 Ok(()) => self.find_offset(*log, *query, isolation).await,
                 Err(error) => Err(error),
@@ -99,7 +102,7 @@ impl Records<'_> {
                 if !any_replica {
                     let handle = self.context.open()?;
                     let group = self.context.led_group(handle, log)?;
-                    read_barrier(handle, group, self.context.limits().request).await?;
+                    log_barrier(handle, group, log, self.context.limits().request).await?;
                 }
                 // Only now, because a snapshot may have replaced the log meanwhile.
                 let (reader, _) = self.context.reader(log, true).await?;
@@ -117,13 +120,16 @@ impl Records<'_> {
     /// Waits until this node's replica of `log` has everything that was acknowledged before the call.
     /// After that, lookups with `any_replica` are exact, although another node may lead.
     pub async fn catch_up(self, log: LogId) -> Result<(), BrokerError> {
-        self.catch_up_group(self.visible_group(log)?).await
+        let group = self.visible_group(log)?;
+        self.catch_up_group(group).await?;
+        place::check_stays(self.context.open()?, group, log)
     }
 
     /// The group of a log that the client may see.
     fn visible_group(self, log: LogId) -> Result<GroupId, BrokerError> {
         self.context.check_log(Operation::Describe, log)?;
-        place::group_of(&self.context.open()?.catalogue(), log)
+        let handle = self.context.open()?;
+        place::current_group(handle, &handle.catalogue(), log)
     }
 
     async fn catch_up_group(self, group: GroupId) -> Result<(), BrokerError> {

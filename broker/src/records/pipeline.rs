@@ -93,6 +93,7 @@ pub struct Produced {
 struct Pending {
     records: Bytes,
     attempt: Option<Attempt>,
+    group: Option<GroupId>,
     permit: Option<Box<Permit>>,
     produced: Produced,
 }
@@ -205,6 +206,17 @@ impl ProducePipeline {
         true
     }
 
+    /// Waits up to 10 s while a split moves the log of one of these batches. Call it before [`ProducePipeline::produce`] if
+    /// refused batches are forwarded: this node may lead the child, and the next batch would then overtake them.
+    pub async fn await_splits(&self, batches: &[PartitionBatch<'_>]) {
+        let logs = self.routes(batches).into_iter().filter_map(|route| match route {
+            Route::Verify(log, _) | Route::Skip(log, _) => Some(log),
+            Route::Refuse(..) => None,
+        });
+        let logs: Vec<_> = logs.collect();
+        unanswered::await_splits(self.records(), logs).boxed().await;
+    }
+
     fn progress(&self, batches: usize) -> Progress {
         Progress::new(batches, self.cannot_retry())
     }
@@ -261,18 +273,19 @@ impl ProducePipeline {
             {
                 self.late_batches.unchecked(attempt.stream(), attempt.epoch, attempt.sequence);
             }
-            let (permit, result) = match target {
+            let (group, permit, result) = match target {
                 Ok((log, group, permit)) => {
                     let (bytes, batch) =
                         (checked.as_ref().map(Checked::len), checked.unwrap_or_else(Checked::skipped));
-                    let append = Append { log, batch, resuming: None, permit: permit.clone() };
+                    let append =
+                        Append { log, group: Some(group), batch, resuming: None, permit: permit.clone() };
                     runs.add(&progress, pending.len(), group, append, bytes);
-                    (permit, None)
+                    (Some(group), permit, None)
                 }
-                Err(error) => (None, Some(Err(error))),
+                Err(error) => (None, None, Some(Err(error))),
             };
             let produced = Produced { log, result, is_behind: false };
-            pending.push(Pending { records: batch.records, attempt, permit, produced });
+            pending.push(Pending { records: batch.records, attempt, group, permit, produced });
         }
         let mut in_flight = Vec::with_capacity(runs.all.len());
         for run in runs.all {
@@ -487,7 +500,8 @@ impl ProducePipeline {
         let (log, resuming) = (batch.produced.log?, batch.attempt.map(|attempt| attempt.producer));
         let checked = self.records().check_transactional(vec![batch.records.clone()]).await.pop()?;
         let bytes = Some(checked.len());
-        let appends = vec![Append { log, batch: checked, resuming, permit: batch.permit.take() }];
+        let appends =
+            vec![Append { log, group: batch.group, batch: checked, resuming, permit: batch.permit.take() }];
         Some(self.propose(progress, Run { places: vec![place], appends, bytes }, deadline).await)
     }
 }

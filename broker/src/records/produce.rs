@@ -68,7 +68,7 @@ impl Records<'_> {
     /// The future fails with [`BrokerError`]. Except for [`ProposeError::MayHaveCommitted`],
     /// nothing was appended.
     pub fn produce(self, log: LogId, batch: impl Into<Checked>) -> Later<Result<Acknowledged, BrokerError>> {
-        let append = Append { log, batch: batch.into(), resuming: None, permit: None };
+        let append = Append { log, group: None, batch: batch.into(), resuming: None, permit: None };
         self.acknowledge(self.submit_run(&mut Progress::single(), [append]))
     }
 
@@ -193,7 +193,10 @@ impl Records<'_> {
         appends: impl IntoIterator<Item = Append>,
     ) -> Submitted {
         let appends = appends.into_iter().map(|append| (append.log, append));
-        self.submit(progress, appends, |to, log, Append { batch, resuming, permit, .. }| {
+        self.submit(progress, appends, |to, log, Append { group, batch, resuming, permit, .. }| {
+            if group.is_some_and(|group| group != to.group) {
+                return Err(ProposeError::NoLeader { group: to.group }.into());
+            }
             let (batch, records) = self.permitted(to, batch, BatchSource::Producer)?;
             let (handle, append_time, owner) = (self.context.attached()?, to.append_time, self.context.owner);
             let resumes = resuming.map(|producer| handle.catalogue().inherits(log.generation, producer));
@@ -303,6 +306,8 @@ pub(super) type ResultInTime = Option<Result<Acknowledged, BrokerError>>;
 #[derive(Clone)]
 pub(super) struct Append {
     pub(super) log: LogId,
+    /// The raft group for which its run was formed and its permit given. Neither is valid in the child of a split.
+    pub(super) group: Option<GroupId>,
     pub(super) batch: Checked,
     /// The batch is the oldest one that this producer still waits for. If the log may have forgotten the producer, it
     /// continues with this batch.

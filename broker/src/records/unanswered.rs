@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tidelog_consensus::core::ProposeError;
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::LogId;
 use tidelog_wire::protocol::{Answer, Request};
 
@@ -21,6 +22,7 @@ use super::produce::Acknowledged;
 use crate::effects::{Effects, Later};
 use crate::error::BrokerError;
 use crate::forwarding::is_worth_repeating;
+use crate::place;
 
 /// Pause before a batch is proposed again.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -52,6 +54,20 @@ pub(super) async fn append<T: Send + 'static, F: Future<Output = bool>>(
         }
         effects.sleep(PAUSE).await;
     }
+}
+
+/// Waits while one of the `logs` is between the plan of its split and the first leader of the child.
+pub(super) async fn await_splits(records: Records<'_>, logs: Vec<LogId>) {
+    let is_moving = |catalogue: &Catalogue, log: &LogId| {
+        place::group_of(catalogue, *log).is_ok_and(|group| {
+            catalogue.planned_split(group).is_some_and(|plan| plan.logs.contains(log))
+                || catalogue.awaits_first_leader(group)
+        })
+    };
+    let ready_by = records.context.effects().after(NOT_READY_MAX);
+    drop(
+        records.context.until(ready_by, |catalogue| !logs.iter().any(|log| is_moving(catalogue, log))).await,
+    );
 }
 
 /// Appends `batch` on the leader of `log`, with the permissions of the client. `None` unless that has acknowledged it.

@@ -3,8 +3,8 @@
 //!
 //! 1. The client reads a log. If it is at the end, it hands the log to the watch, and stops reading it.
 //! 2. The watch hands the log back when it has new records.
-//! 3. It hands all logs back if a read could have another result for any other reason: a channel was deleted, or
-//!    permissions or leaders have changed. It also does that every few seconds, which covers the rest, such as a new log start.
+//! 3. It hands all logs back if a read could have another result for any other reason: a channel was deleted, a group
+//!    was split, or permissions or leaders have changed. It also does that every few seconds, which covers the rest, such as a new log start.
 //!
 //! The watch reads no record. So each read still checks the permission and the leader.
 
@@ -101,11 +101,10 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
         self.catalogue = None;
     }
 
-    /// Whether the reads of the idle logs have seen the same deletions and permissions.
+    /// Whether the reads of the idle logs have seen the same deletions, splits and permissions.
     fn knows(&self, now: &Catalogue) -> bool {
-        let is_same = |known: &Arc<Catalogue>| {
-            now.has_no_deletion_since(known) && Arc::ptr_eq(known.acls(), now.acls())
-        };
+        let is_same =
+            |known: &Arc<Catalogue>| now.has_kept_logs_since(known) && Arc::ptr_eq(known.acls(), now.acls());
         self.catalogue.as_ref().is_some_and(is_same)
     }
 

@@ -124,7 +124,7 @@ impl ZoneReads {
         let catalogue = handle.catalogue();
         let group_of = |read: &ReadFrom| {
             records.context.check_log(Operation::Read, read.log).ok()?;
-            place::group_of(&catalogue, read.log).ok()
+            place::current_group(handle, &catalogue, read.log).ok()
         };
         let reads: Vec<_> = reads.iter().map(|read| (*read, group_of(read))).collect();
         if catalogue.zone_of(records.context.node()) == Some(zone) {

@@ -55,6 +55,7 @@ const FREE: &[(&str, &str)] = &[
     ("limited_client", "says who calls"),
     ("is_cut_off", "state of this node"),
     ("cut_off", "ends the connection"),
+    ("copying_nodes", "shortens a list of replicas that the client may see"),
     ("gone_nodes", "shortens a list that every client may see"),
     ("shows_channel", "is the check"),
     ("with_certificate", "creates a broker with fewer permissions"),

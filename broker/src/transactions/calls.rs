@@ -1,10 +1,10 @@
 //! What the leaders of two raft groups ask each other about a transaction. Every call can be repeated.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_state::transactions::{Decision, Joined, Transaction, TransactionRefusal};
+use tidelog_state::transactions::{Decision, Joined, TRANSACTION_LOGS_MAX, Transaction, TransactionRefusal};
 use tidelog_wire::encode_enum;
-use tidelog_wire::ids::{LogId, NodeId, ProducerEpoch, ProducerId};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch, ProducerId};
 
 encode_enum! {
     /// The transaction protocol of a request. Its version selects it.
@@ -24,8 +24,8 @@ encode_enum! {
         /// To the coordinator: which transaction includes these logs and consumer groups? The new protocol adds them.
         /// `confirms`: answer only after a read barrier.
         1 = Enter { id: String, producer: ProducerEpoch, protocol: Protocol, wanted: Joined, confirms: bool },
-        /// To a participant: carry out this decision.
-        2 = Finish(decision: Decision),
+        /// To a participant: carry out this decision. The coordinator expects it to have these logs.
+        2 = Finish { decision: Decision, logs: BTreeSet<LogId> },
         /// To the coordinator: the timeout of this transaction has passed.
         3 = Overdue { id: String, number: u64 },
         /// To every coordinator: as `Overdue`, for the transaction of this producer. A recovery has lost its number.
@@ -39,8 +39,8 @@ encode_enum! {
     pub(super) enum Reply {
         /// The transaction is open. It includes all wanted consumer groups, and all wanted logs but the `missing` ones.
         1 = Entered { transaction: Transaction, missing: BTreeSet<LogId>, aborted_in: BTreeSet<LogId> },
-        /// The participant has applied the decision.
-        2 = Finished,
+        /// The participant has applied the decision. It has given these of the logs to other groups, which may still need it.
+        2 = Finished { moved: BTreeMap<LogId, GroupId> as map TRANSACTION_LOGS_MAX },
         /// The coordinator will send its decision.
         3 = Pending,
         /// The coordinator has ended the transaction in all participants, or does not know it.

@@ -17,8 +17,8 @@ use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::groups::coordinator_name;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::transactions::{
-    Joined, Permit, Phase, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand, TransactionRefusal,
-    TransactionState, Transactional,
+    Decision, Joined, Permit, Phase, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand,
+    TransactionRefusal, TransactionState, Transactional,
 };
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex};
@@ -154,20 +154,23 @@ impl TransactionCoordinator {
         }
         let open = self.read(coordinator_group, |state| {
             let phase = &state.coordinator.get(id).filter(|known| known.producer == producer)?.phase;
-            Some((phase.open()?, phase.transaction()?.1.participants()))
+            Some((phase.open()?, phase.transaction()?.1.clone()))
         });
-        let Some((number, mut others)) = open.ok_or(ProposeError::NoLeader { group: coordinator_group })?
-        else {
+        let Some((number, joined)) = open.ok_or(ProposeError::NoLeader { group: coordinator_group })? else {
             return Ok(());
         };
-        others.remove(&coordinator_group);
+        let others = || {
+            let of_logs = joined.logs.iter().map(|(log, group)| place::group_since(&self.node, *group, *log));
+            let all = of_logs.chain(joined.consumers.values().copied());
+            all.filter(|group| *group != coordinator_group).collect::<BTreeSet<_>>()
+        };
         // A group is not lost while a replica here has its leader. So most commits need no current catalogue.
         let is_alive =
             |group: &GroupId| self.node.status(*group).is_some_and(|status| status.leader.is_some());
-        if !others.iter().all(is_alive) && !self.node.confirm_catalogue(self.left(deadline)).await {
+        if !others().iter().all(is_alive) && !self.node.confirm_catalogue(self.left(deadline)).await {
             return Err(not_ready!("the catalogue"));
         }
-        let Some(lost) = others.into_iter().find(|group| self.is_lost(*group)) else { return Ok(()) };
+        let Some(lost) = others().into_iter().find(|group| self.is_lost(*group)) else { return Ok(()) };
         let (spare, time) = (Some(self.mint(deadline).await?), self.node.stamp(coordinator_group)?);
         let abort = TransactionCommand::Abort { id: id.to_owned(), number, spare, time };
         match self.propose(coordinator_group, abort, deadline).await? {
@@ -230,11 +233,10 @@ impl TransactionCoordinator {
         deadline: Deadline,
     ) -> Result<(), BrokerError> {
         let ending = self.read(coordinator_group, |state| match &state.coordinator.get(id)?.phase {
-            Phase::Ending { joined, decision, .. } => Some((joined.participants(), *decision)),
+            Phase::Ending { joined, decision, .. } => Some((joined.clone(), *decision)),
             Phase::Idle | Phase::Open { .. } => None,
         });
-        let Some((participants, decision)) =
-            ending.ok_or(ProposeError::NoLeader { group: coordinator_group })?
+        let Some((joined, decision)) = ending.ok_or(ProposeError::NoLeader { group: coordinator_group })?
         else {
             return Ok(());
         };
@@ -242,13 +244,7 @@ impl TransactionCoordinator {
             let done = TransactionCommand::Done { id: id.to_owned(), number: decision.number };
             drop(self.propose(coordinator_group, done, deadline).await);
         }
-        let call = Call::Finish(decision);
-        let others = participants.into_iter().filter(|group| *group != coordinator_group);
-        let replies = join_all(others.map(|group| self.call(group, &call, deadline))).await;
-        // A lost group has nothing left to finish.
-        if !replies.iter().all(|reply| matches!(reply, Some(Reply::Finished | Reply::Past))) {
-            return Err(TransactionRefusal::Ending.into());
-        }
+        self.finish_everywhere(joined, decision, deadline).await?;
         // The next command of this producer follows in the same raft log, so nobody waits.
         let done = TransactionCommand::Done { id: id.to_owned(), number: decision.number };
         let done = self.propose(coordinator_group, done, self.effects.after(CALL_MAX));
@@ -256,12 +252,70 @@ impl TransactionCoordinator {
         Ok(())
     }
 
+    /// Has the groups in `joined` apply the decision, then the groups to which they have given its logs, and so on. Each round
+    /// has higher ids for its logs, so this ends. A later split needs nothing: its child inherits the result.
+    async fn finish_everywhere(
+        &self,
+        mut joined: Joined,
+        decision: Decision,
+        deadline: Deadline,
+    ) -> Result<(), BrokerError> {
+        // The entry of the decision has finished the coordinator, but only if it had joined under its own id.
+        let (mut finished, mut is_complete) = (Some(decision.coordinator), true);
+        while joined.count() > 0 {
+            let mut calls = Vec::new();
+            for group in joined.participants() {
+                let logs = joined.logs.iter().filter(|(_, of)| **of == group).map(|(log, _)| *log).collect();
+                calls.push(self.finish_in(
+                    group,
+                    logs,
+                    (finished != Some(group)).then_some(decision),
+                    deadline,
+                ));
+            }
+            let moved = join_all(calls).await;
+            is_complete &= moved.iter().all(Option::is_some);
+            joined = Joined { logs: moved.into_iter().flatten().flatten().collect(), ..Joined::default() };
+            finished = None;
+            if seeded!(FinishOnlyInParent) {
+                break;
+            }
+        }
+        if is_complete { Ok(()) } else { Err(TransactionRefusal::Ending.into()) }
+    }
+
+    /// Has `group` apply the decision, if there is one. Returns the new groups of the `logs` that have left it, or `None` without an answer.
+    async fn finish_in(
+        &self,
+        group: GroupId,
+        logs: BTreeSet<LogId>,
+        decision: Option<Decision>,
+        deadline: Deadline,
+    ) -> Option<BTreeMap<LogId, GroupId>> {
+        let Some(decision) = decision else { return Some(self.moved(group, logs)) };
+        match self.call(group, &Call::Finish { decision, logs: logs.clone() }, deadline).await {
+            Some(Reply::Finished { moved }) if moved.values().all(|child| *child > group) => Some(moved),
+            // A lost group has nothing left to finish. The call has confirmed the catalogue, which has its children.
+            Some(Reply::Past) => Some(self.moved(group, logs)),
+            _ => None,
+        }
+    }
+
+    /// The new groups of the `logs` that have left `group`, as far as this node knows.
+    fn moved(&self, group: GroupId, logs: BTreeSet<LogId>) -> BTreeMap<LogId, GroupId> {
+        let placed = logs.into_iter().map(|log| (log, place::group_since(&self.node, group, log)));
+        placed.filter(|(_, now)| *now != group).collect()
+    }
+
     /// Has the participants finish a transaction that is not decided yet. Only for a seeded defect.
     async fn finish_early(&self, coordinator_group: GroupId, id: &str, command: &TransactionCommand) {
         let TransactionCommand::End { end, time, .. } = command else { return };
         let open = self.read(coordinator_group, |state| {
             let (transaction, joined) = state.coordinator.get(id)?.phase.transaction()?;
-            Some((joined.participants(), Call::Finish(transaction.decision(*end, *time))))
+            Some((
+                joined.participants(),
+                Call::Finish { decision: transaction.decision(*end, *time), logs: BTreeSet::new() },
+            ))
         });
         let Some((participants, call)) = open.flatten() else { return };
         for group in participants {
@@ -312,9 +366,10 @@ impl TransactionCoordinator {
             Call::Enter { id, producer, protocol, wanted, confirms } => {
                 self.enter(group, Writer { id: &id, producer, protocol }, &wanted, confirms, deadline).await
             }
-            Call::Finish(decision) => {
+            Call::Finish { decision, logs } => {
                 let outcome = self.propose(group, TransactionCommand::Finish(decision), deadline).await;
-                (outcome == Ok(Outcome::TransactionsChanged)).then_some(Reply::Finished)
+                (outcome == Ok(Outcome::TransactionsChanged))
+                    .then(|| Reply::Finished { moved: self.moved(group, logs) })
             }
             Call::Overdue { id, number } => self.overdue(group, id, number, deadline).await,
             Call::Abandon(producer) => self.abandon(group, producer, deadline).await,

@@ -17,9 +17,9 @@ use tidelog_wire::protocol::{EventKind, OpenRecords, OpenSelection, Owner, TRANS
 use tidelog_wire::records::TransactionEnd;
 
 use super::Transactions;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::mutex::Mutex;
-use crate::place::{self, read_barrier};
+use crate::place::{self, log_barrier, read_barrier};
 
 /// When this node first saw a copied transaction hold a log back. No replicated state has the time of its copy.
 pub(super) type FirstSeen = Mutex<BTreeMap<(LogId, Offset), TimestampMs>>;
@@ -32,7 +32,8 @@ impl Transactions<'_> {
         let (catalogue, statuses) = (node.catalogue(), node.group_status());
         let led: BTreeSet<GroupId> = statuses.iter().filter(|one| one.serves).map(|one| one.group).collect();
         let oldest = |log| {
-            let group = place::group_of(&catalogue, log).ok().filter(|group| led.contains(group))?;
+            let group =
+                place::current_group(node, &catalogue, log).ok().filter(|group| led.contains(group))?;
             self.open_records(node, group, log, 1).pop()
         };
         let mut held: Vec<OpenRecords> =
@@ -78,7 +79,13 @@ impl Transactions<'_> {
         let wanted = open.filter(|open| {
             Some((open.log, open.first)) > after && (generation.is_some() || open.owner == Owner::Copied)
         });
-        Ok(wanted.take(TRANSACTIONS_PER_ANSWER_MAX).collect())
+        let page = wanted.take(TRANSACTIONS_PER_ANSWER_MAX).collect();
+        // The client could not ask a child that the catalogue lacks.
+        let splits = node.readers().splits(group).unwrap_or_default();
+        if splits.all().iter().any(|split| catalogue.group(split.plan.child).is_none()) {
+            return Err(not_ready!("the split of group {group}"));
+        }
+        Ok(page)
     }
 
     /// Aborts the copied transaction of `producer` in `log`. Needs `alter` on the cluster, as its copy did.
@@ -86,7 +93,7 @@ impl Transactions<'_> {
         self.context.check_cluster(Operation::Alter)?;
         let (node, within) = (self.context.open()?, self.context.limits().request);
         let group = self.context.led_group(node, log)?;
-        read_barrier(node, group, within).await?;
+        log_barrier(node, group, log, within).await?;
         let (reader, _) = self.context.reader(log, false).await?;
         if !reader.transactions(|known| known.open().contains_key(&producer)) {
             return Ok(());
@@ -120,7 +127,8 @@ impl Transactions<'_> {
                 let part = state.participant.parts().get(&id).filter(|part| part.logs.contains_key(&log));
                 part.map(|part| part.transaction.clone())
             });
-            // It may have ended meanwhile.
+            // It may have moved or ended meanwhile.
+            place::check_stays(node, group, log).ok()?;
             reader.transactions(|known| known.open().get(&id) == Some(&open)).then_some(())?;
             let (owner, since) = if let Some(transaction) = transaction {
                 let is_shown = transaction.coordinator != GroupId::META

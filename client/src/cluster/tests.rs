@@ -1,4 +1,4 @@
-use tidelog_wire::ids::{ChannelUuid, ClusterId, Generation, Partition};
+use tidelog_wire::ids::{ChannelUuid, ClusterId, Generation, GroupId, Partition};
 use tidelog_wire::protocol::ChannelState;
 
 use super::*;
@@ -93,4 +93,23 @@ fn a_channel_is_not_missing_before_a_majority_had_time_to_answer() {
     assert_eq!(wait_for_channels(&info, &other, 1, 3), BETTER_OF_MAJORITY);
     assert_eq!(wait_for_channels(&info, &other, 2, 3), BETTER, "a dead node causes no delay");
     assert_eq!(wait_for_channels(&info, &known, 1, 3), BETTER);
+}
+
+/// Otherwise the two partitions would send each other to the wrong node for ever: a named leader causes no refresh.
+#[tokio::test]
+async fn partitions_of_a_group_that_was_split_get_different_leaders() {
+    let fake = FakeCluster::start().await;
+    let cluster = Cluster::new(fake.profile, ClientOptions::default()).unwrap();
+    let (mut before, after) = (metadata(&[Some(1), Some(1)]), metadata(&[Some(1), None]));
+    before.channels[0].partitions[1].group = GroupId(1);
+    let [kept, moved] = [0, 1].map(|number| before.channels[0].partitions[number].log);
+    cluster.remember(&before, None);
+    cluster.set_leader("flights", moved, Some(NodeId(0)));
+    assert_eq!(
+        [kept, moved].map(|log| cluster.known_leader("flights", log)),
+        [Some(NodeId(1)), Some(NodeId(0))]
+    );
+    for (one, other) in [(&before, &after), (&after, &before)] {
+        assert_eq!(View::default().completed(one.clone(), other.clone()).channels, after.channels);
+    }
 }

@@ -304,13 +304,12 @@ impl Node {
         match &frame.request {
             Request::Metadata { .. } => plain(Ok(Answer::Metadata(self.metadata()))),
             Request::Cluster => {
-                let current = self.state.lock().unwrap().leader == self.id;
-                let (nodes, groups, zones) = Default::default();
+                let (current, (nodes, groups, zones)) = (self.leads(), Default::default());
                 let info = ClusterInfo { cluster: CLUSTER, current, nodes, groups, zones };
                 plain(Ok(Answer::Cluster(Box::new(info))))
             }
             Request::Health(_) => {
-                let (node, current) = (NodeId(self.id), self.state.lock().unwrap().leader == self.id);
+                let (node, current) = (NodeId(self.id), self.leads());
                 let loss_budget = LossBudget { before_unavailable: None, before_loss: None, zones: None };
                 let (level, time) = (Level::Degraded, TimestampMs(0));
                 let (findings, nodes, groups) = (vec![], vec![], vec![]);
@@ -318,8 +317,7 @@ impl Node {
                 plain(Ok(Answer::Health(Box::new(health))))
             }
             Request::Events(_) => {
-                let current = self.state.lock().unwrap().leader == self.id;
-                plain(Ok(Answer::Events(EventPage { events: vec![], dropped: 0, current })))
+                plain(Ok(Answer::Events(EventPage { events: vec![], dropped: 0, current: self.leads() })))
             }
             Request::InitProducer => {
                 let mut state = self.state.lock().unwrap();
@@ -356,6 +354,7 @@ impl Node {
             | Request::DrainNode { .. }
             | Request::ForgetNode { .. }
             | Request::Rebalance { .. }
+            | Request::Balance(_)
             | Request::SetCursor { .. }
             | Request::Cursors { .. }
             | Request::KeepNode { .. }
@@ -371,6 +370,10 @@ impl Node {
             | Request::Transactions(_)
             | Request::Echo { .. } => plain(Err(refusal(ErrorCode::Unsupported, Retry::Never))),
         }
+    }
+
+    fn leads(&self) -> bool {
+        self.state.lock().unwrap().leader == self.id
     }
 
     fn metadata(&self) -> MetadataInfo {

@@ -17,7 +17,7 @@
 //! | vote: this candidate's term and its whole log are durable | asserts that all is durable |
 //! | `TimeoutNow`: from the leader, not during an installation, the log is durable | campaigns for an unknown replica; stops on a compacted or unsynced entry |
 //! | read-index: one entry with a short context, sent to the leader, within the limit for open rounds | indexes an empty list; forwards in circles; grows |
-//! | replica without data: no vote requests, no `TimeoutNow` | votes and campaigns without a log |
+//! | replica without data: no `TimeoutNow`, and vote requests only for a first voter | votes and campaigns without a log |
 //! | snapshot: valid members that include this replica, index and term in range, known format | stops on a configuration that it cannot restore |
 //!
 //! Two checks find evidence against **this** replica, not against the sender: a heartbeat with a
@@ -105,6 +105,11 @@ impl MessageCheck<'_> {
                 self.check_heartbeat(message)
             }
             _ if self.installing => Err(MessageRefusal::NotTaking { group: self.group }.into()),
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
+                if self.membership.is_first_voter && !tidelog_engine::seeded!(BlankVoterAbstains) =>
+            {
+                Ok(())
+            }
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote | MessageType::MsgTimeoutNow
                 if self.raft.store().is_blank() =>
             {

@@ -146,6 +146,8 @@ pub struct CoreLimits {
     pub tail_bytes_max: u64,
     /// Bytes of entries kept in memory for followers that lag but respond, on the node.
     pub tail_bytes_kept: u64,
+    /// Bytes of old entries that the raft log keeps for followers that get a snapshot, on the node.
+    pub catch_up_bytes_max: u64,
     /// Bytes per tick read from the raft log for lagging followers, per group, beyond the bytes of
     /// new entries. One message is always allowed.
     pub read_bytes_per_tick_max: u64,
@@ -170,6 +172,7 @@ impl Default for CoreLimits {
             applying_bytes_max: 32 * MIB,
             tail_bytes_max: 160 * MIB,
             tail_bytes_kept: 32 * MIB,
+            catch_up_bytes_max: 1024 * MIB,
             read_bytes_per_tick_max: 4 * MIB,
             tokens_max: 65_536,
             reads_max: 1_024,

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, HardState, Message};
 use tidelog_engine::replica::{EntryId, Members};
-use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, Term};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::config::ReplicaStart;
 use super::error::{HaltReason, MessageRefusal};
@@ -54,10 +54,15 @@ pub enum Input {
     /// Result of a read requested by [`Effects::log_reads`].
     LogRead { read: LogRead, found: Result<Vec<Entry>, Arc<RaftLogError>> },
     /// A checkpoint was written. Its last entry is `newest`. The raft log may drop the entries that
-    /// the older of the two kept checkpoints includes: those up to `compact_to`.
-    Checkpointed { group: GroupId, newest: EntryId, compact_to: RaftIndex },
+    /// the older of the two kept checkpoints includes: those up to `compact_to`. The disk has
+    /// `spare_bytes` for those that followers still need.
+    Checkpointed { group: GroupId, newest: EntryId, compact_to: RaftIndex, spare_bytes: u64 },
     /// Some entries in the raft log do not verify. The replica does without those that it has applied.
     LogDamaged { group: GroupId },
+    /// A snapshot of another replica proves that this entry is committed. Has no effect unless the raft log has it.
+    Proven { group: GroupId, entry: EntryId },
+    /// This replica was a voter from the beginning, and has never had data. So it may vote before its first snapshot.
+    FirstVoter { group: GroupId, replica: ReplicaId },
     /// The staging of the snapshot requested by [`FetchSnapshot`] ended.
     SnapshotStaged { group: GroupId, snapshot: EntryId, result: Staged },
     /// The installation requested by [`InstallSnapshot`] is finished and durable.

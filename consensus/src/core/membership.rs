@@ -23,6 +23,8 @@ pub(super) struct Membership {
     unknown_senders: BTreeMap<ReplicaId, NodeId>,
     /// Former members.
     removed: BTreeMap<ReplicaId, NodeId>,
+    /// Whether this replica may vote without data.
+    pub(super) is_first_voter: bool,
 }
 
 impl Membership {

@@ -14,24 +14,28 @@ pub(super) struct Memory {
     pub(super) uncommitted: u64,
     /// Given to apply.
     pub(super) applying: u64,
+    /// In the raft log only for followers that get a snapshot. Their index is in memory.
+    pub(super) catch_up: u64,
 }
 
 impl Memory {
     pub(super) const fn plus(self, other: Self) -> Self {
-        let Self { tail, uncommitted, applying } = other;
+        let Self { tail, uncommitted, applying, catch_up } = other;
         Self {
             tail: self.tail + tail,
             uncommitted: self.uncommitted + uncommitted,
             applying: self.applying + applying,
+            catch_up: self.catch_up + catch_up,
         }
     }
 
     pub(super) const fn minus(self, part: Self) -> Self {
-        let Self { tail, uncommitted, applying } = part;
+        let Self { tail, uncommitted, applying, catch_up } = part;
         Self {
             tail: self.tail - tail,
             uncommitted: self.uncommitted - uncommitted,
             applying: self.applying - applying,
+            catch_up: self.catch_up - catch_up,
         }
     }
 }

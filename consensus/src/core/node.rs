@@ -175,6 +175,8 @@ impl NodeCore {
             | Input::LogRead { read: LogRead { group, .. }, .. }
             | Input::Checkpointed { group, .. }
             | Input::LogDamaged { group }
+            | Input::Proven { group, .. }
+            | Input::FirstVoter { group, .. }
             | Input::SnapshotStaged { group, .. }
             | Input::SnapshotInstalled { group, .. }
             | Input::SnapshotExported { group, .. }

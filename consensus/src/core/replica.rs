@@ -14,10 +14,12 @@
 //! | `flow_control` | bytes in flight to a follower |
 //! | `ready` | turns raft's output into effects; **decides which message may leave when** |
 //! | `incoming`, `exports` | installation of a snapshot; snapshots for followers |
+//! | `catch_up` | compaction of the raft log; the entries that a follower needs after its snapshot |
 //! | `damage` | damaged entries in the raft log |
 //! | `hibernation`, `pace` | idle groups; slow disks and lagging followers |
 //! | `leader_transfer` | planned transfer of leadership |
 
+mod catch_up;
 mod damage;
 mod exports;
 mod flow_control;
@@ -47,6 +49,7 @@ use super::memory::Memory;
 use super::propose_error::ProposeError;
 use super::start::{Started, entry_id};
 use super::status::{GroupStatus, PeerStatus};
+use catch_up::CatchUp;
 use damage::Damage;
 use exports::Exports;
 use hibernation::Hibernation;
@@ -84,6 +87,7 @@ pub(super) struct Replica {
     reported_leader: Option<LeaderChange>,
     incoming: Incoming,
     exports: Exports,
+    catch_up: CatchUp,
     damage: Damage,
     hibernation: Hibernation,
     pace: Pace,
@@ -143,6 +147,7 @@ impl Replica {
             reported_leader: None,
             incoming: Incoming::None,
             exports: Exports::default(),
+            catch_up: CatchUp::default(),
             damage: Damage::of(start),
             hibernation: Hibernation::AWAKE,
             routed_log,
@@ -205,6 +210,7 @@ impl Replica {
         let budget = self.raft.limits.read_bytes_per_tick_max;
         self.raft.raw.mut_store().backlog().renew_budget(budget);
         self.exports.tick();
+        self.catch_up.update(&self.raft);
         if self.raft.is_leader() {
             self.exports.retry(&mut self.raft);
             if self.pace.update(&self.raft, self.held.front().map(|oldest| oldest.since)) {
@@ -236,7 +242,8 @@ impl Replica {
     /// The bytes of entries that it holds.
     pub(super) fn memory(&self) -> Memory {
         let uncommitted = if self.raft.is_leader() { wide(self.raft.state().uncommitted_size()) } else { 0 };
-        Memory { tail: self.raft.raw.store().tail.bytes(), uncommitted, applying: self.applying_bytes }
+        let (tail, catch_up) = (self.raft.raw.store().tail.bytes(), self.catch_up.bytes());
+        Memory { tail, uncommitted, applying: self.applying_bytes, catch_up }
     }
 
     /// Tells it what the other replicas of the node hold.
@@ -301,10 +308,18 @@ impl Replica {
                     self.damage.skip_applied(&mut self.raft);
                 }
             }
-            Input::Checkpointed { newest, compact_to, .. } => {
+            Input::Proven { entry, .. } => {
+                if !self.is_switching() && !self.raft.is_leader() {
+                    self.raft.raw.raft.raft_log.maybe_commit(entry.index.get(), entry.term.get());
+                }
+            }
+            Input::FirstVoter { replica, .. } => {
+                self.raft.membership.is_first_voter |= replica == self.raft.id;
+            }
+            Input::Checkpointed { newest, compact_to, spare_bytes, .. } => {
                 self.damage.checkpointed(newest.index);
                 if !self.is_switching() {
-                    self.exports.compact(&mut self.raft, compact_to, effects);
+                    self.catch_up.compact(&mut self.raft, compact_to, spare_bytes, effects);
                 }
             }
             Input::SnapshotStaged { snapshot, result, .. } => {

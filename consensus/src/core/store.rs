@@ -48,6 +48,8 @@ pub(super) struct ReplicaStore {
     hard_state: HardState,
     pub(super) terms: Terms,
     pub(super) tail: Tail,
+    /// Bytes of all entries that were added since the start.
+    pub(super) appended_bytes: u64,
     pub(super) exported: Option<Snapshot>,
     wants_snapshot: Cell<bool>,
     /// The last entry that changed the members. An older snapshot may lack a member.
@@ -75,6 +77,7 @@ impl ReplicaStore {
             hard_state,
             terms,
             tail,
+            appended_bytes: 0,
             exported: None,
             wants_snapshot: Cell::new(false),
             members_since,
@@ -94,7 +97,9 @@ impl ReplicaStore {
             .map_err(|found| found.of(self.group, last))?;
         self.terms.replace(entries);
         self.tail.replace(entries);
-        self.backlog().raise_budget(entries.iter().map(entry_bytes).sum());
+        let bytes: u64 = entries.iter().map(entry_bytes).sum();
+        self.appended_bytes += bytes;
+        self.backlog().raise_budget(bytes);
         Ok(())
     }
 

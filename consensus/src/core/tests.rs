@@ -1,6 +1,7 @@
 //! Tests of the core: several cores, logs in memory, and a network that the test controls.
 
 mod backlog;
+mod catch_up;
 mod changes;
 mod cluster;
 mod flow_control;

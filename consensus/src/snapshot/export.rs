@@ -2,7 +2,7 @@
 //!
 //! A manifest is built from a kept checkpoint, so its files exist. The caller passes a pin of the
 //! engine that keeps them during the export. An export ends if no node has fetched new bytes
-//! for a while, if it is too old, or if a newer one of its group replaces it. The core is then told, and
+//! for a while, if it is old and the disk is full, or if a newer one of its group replaces it. The core is then told, and
 //! no longer sends its metadata.
 //!
 //! Bytes that a node fetches again do not keep an export. They may be damaged in a file that only the export
@@ -36,7 +36,7 @@ use crate::transport::{BulkObject, BulkSource, ServeError};
 
 /// Maximum time in which no node fetches new bytes of an export, in milliseconds.
 const IDLE_MS_MAX: u64 = 60_000;
-/// Maximum age of an export, in milliseconds.
+/// Maximum age of an export on a full disk, in milliseconds. With a bandwidth limit, a copy may take far longer.
 const AGE_MS_MAX: u64 = 3_600_000;
 /// Maximum total length of the files in all exports.
 const BYTES_MAX: u64 = 1 << 42;
@@ -198,10 +198,16 @@ impl Exports {
     /// [`Input::SnapshotWithdrawn`](crate::core::Input).
     pub fn expire(&self, now_ms: u64) -> Vec<(GroupId, EntryId)> {
         self.now_ms.store(now_ms, Ordering::Relaxed);
-        let over = |export: &Export| {
-            now_ms.saturating_sub(locked(&export.progress).at_ms) > IDLE_MS_MAX
-                || now_ms.saturating_sub(export.since_ms) > AGE_MS_MAX
-        };
+        self.end_if(|export| now_ms.saturating_sub(locked(&export.progress).at_ms) > IDLE_MS_MAX)
+    }
+
+    /// For a full disk: ends the old exports, which may keep removed files. Returns them as [`Exports::expire`] does.
+    pub fn expire_old(&self) -> Vec<(GroupId, EntryId)> {
+        let now_ms = self.now_ms.load(Ordering::Relaxed);
+        self.end_if(|export| now_ms.saturating_sub(export.since_ms) > AGE_MS_MAX)
+    }
+
+    fn end_if(&self, over: impl Fn(&Export) -> bool) -> Vec<(GroupId, EntryId)> {
         let mut exports = locked(&self.exports);
         let over = exports.extract_if(.., |_, export| over(export));
         over.map(|(group, export)| (group, export.manifest.snapshot)).collect()

@@ -118,6 +118,20 @@ pub fn are_in_place(engine: &Engine, staged: &StagedSnapshot) -> Result<bool, Sn
     Ok(true)
 }
 
+/// The checkpoint of the staged snapshot with this digest. `None` if its manifest is gone.
+///
+/// # Errors
+/// [`SnapshotError::Io`], [`SnapshotError::Manifest`].
+pub fn staged_checkpoint(
+    engine: &Engine,
+    group: GroupId,
+    digest: u64,
+) -> Result<Option<Checkpoint>, SnapshotError> {
+    let manifest = staging_of(engine, group).manifest(digest)?;
+    let checkpoint = manifest.map(|(manifest, _)| manifest.checkpoint()).transpose();
+    checkpoint.map_err(|fault| SnapshotError::Manifest { group, digest, fault })
+}
+
 fn staging_of(engine: &Engine, group: GroupId) -> Staging {
     Staging::new(Arc::clone(engine.storage()), engine.dir(), group)
 }

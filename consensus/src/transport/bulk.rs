@@ -188,7 +188,9 @@ async fn transfer(
             }
         };
         let len = bytes.len();
-        shared.pace.wait(len).await;
+        if let Some(delay) = object.delay(len) {
+            tokio::time::sleep(delay).await;
+        }
         // A peer that reads nothing loses its slot. It can fetch the rest later.
         match timeout(stall, send.write_chunk(bytes)).await {
             Ok(Ok(())) => {}

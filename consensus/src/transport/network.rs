@@ -189,4 +189,9 @@ pub trait BulkObject: Send + 'static {
     /// # Errors
     /// The transfer ends at this position.
     fn read(&mut self, position: u64, bytes_max: usize) -> io::Result<Bytes>;
+
+    /// Counts bytes that were read against a bandwidth limit, and returns how long they must wait. Never blocks.
+    fn delay(&self, _bytes: usize) -> Option<Duration> {
+        None
+    }
 }

@@ -18,7 +18,7 @@ use super::network::{AskSource, BulkSource, Dropped, Later, Network, Transfer};
 use super::pairing;
 use super::pieces::Pieces;
 use super::settings::{PeerEvents, TransportConfig};
-use super::shared::{Echoes, HANDSHAKES_MAX, Pace, Shared};
+use super::shared::{Echoes, HANDSHAKES_MAX, Shared};
 use crate::core::Lane;
 use crate::metrics::TransportMetrics;
 
@@ -94,7 +94,6 @@ impl Transport {
             ask_slots: Semaphore::new(ANSWERED_MAX),
             handshake_slots: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
             no_warning_before: Mutex::default(),
-            pace: Pace::new(tuning.bulk_bytes_per_second),
             runtime: runtime.clone(),
             echoes: Echoes::default(),
             stopping: watch::Sender::new(false),

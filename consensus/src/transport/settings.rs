@@ -62,8 +62,6 @@ pub struct TransportTuning {
     pub bulk_served_max: usize,
     /// Limit of bulk transfers from one peer at the same time. More have to wait.
     pub bulk_fetched_max: usize,
-    /// Rate limit for all served bulk transfers together, in bytes per second. `None`: no limit.
-    pub bulk_bytes_per_second: Option<u64>,
     /// Time without data after which a bulk transfer is cancelled.
     pub bulk_stall: Duration,
 }
@@ -80,7 +78,6 @@ impl Default for TransportTuning {
             stream_window_bytes: STREAM_WINDOW_BYTES,
             bulk_served_max: 3,
             bulk_fetched_max: 3,
-            bulk_bytes_per_second: None,
             bulk_stall: Duration::from_secs(10),
         }
     }

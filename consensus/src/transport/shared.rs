@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::Duration;
 
 use tidelog_engine::directory::identity::Identity;
 use tidelog_tls::{Credentials, TlsError};
@@ -59,7 +58,6 @@ pub(super) struct Shared {
     pub(super) handshake_slots: Arc<Semaphore>,
     /// Until this time, failures of accepted connections are logged at debug level only.
     pub(super) no_warning_before: Mutex<Option<Instant>>,
-    pub(super) pace: Pace,
     pub(super) runtime: tokio::runtime::Handle,
     pub(super) echoes: Echoes,
     pub(super) stopping: watch::Sender<bool>,
@@ -183,29 +181,6 @@ impl Shared {
         if stopping.wait_for(|stopping| *stopping).await.is_err() {
             tracing::debug!("the stop signal was dropped");
         }
-    }
-}
-
-/// Rate limiter for all served transfers.
-#[derive(Debug)]
-pub(super) struct Pace {
-    bytes_per_second: Option<u64>,
-    free_at: tokio::sync::Mutex<Option<Instant>>,
-}
-
-impl Pace {
-    pub(super) fn new(bytes_per_second: Option<u64>) -> Self {
-        Self { bytes_per_second, free_at: tokio::sync::Mutex::new(None) }
-    }
-
-    pub(super) async fn wait(&self, bytes: usize) {
-        let Some(rate) = self.bytes_per_second else { return };
-        let micros = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_mul(1_000_000) / rate.max(1);
-        let mut free_at = self.free_at.lock().await;
-        let start = free_at.map_or_else(Instant::now, |at| at.max(Instant::now()));
-        *free_at = start.checked_add(Duration::from_micros(micros));
-        drop(free_at);
-        tokio::time::sleep_until(start).await;
     }
 }
 

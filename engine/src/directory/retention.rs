@@ -193,10 +193,15 @@ impl FileRetention {
         state.writes_in_doubt.remove(&group);
     }
 
-    /// Forgets the checkpoints of a group that are newer than `entry`.
-    pub(crate) fn forget_newer(&self, group: GroupId, entry: EntryId) {
+    /// The entries of the kept checkpoints of a group, newest first.
+    pub(crate) fn kept(&self, group: GroupId) -> Vec<EntryId> {
+        locked(&self.state).named.get(&group).into_iter().flatten().map(|named| named.entry).collect()
+    }
+
+    /// Forgets all checkpoints of a group but those that are `kept`.
+    pub(crate) fn retain(&self, group: GroupId, kept: impl Fn(EntryId) -> bool) {
         if let Some(known) = locked(&self.state).named.get_mut(&group) {
-            known.retain(|named| named.entry <= entry);
+            known.retain(|named| kept(named.entry));
         }
     }
 

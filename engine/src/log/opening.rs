@@ -66,6 +66,7 @@ impl DataDirectory {
             epochs,
             segments,
             segment_bytes,
+            appended_bytes: 0,
             ended: None,
             transactions: Default::default(),
         };

@@ -38,6 +38,8 @@ pub(crate) struct View {
     pub(crate) segments: Segments,
     /// The writer's segment size, for readers.
     pub(crate) segment_bytes: u64,
+    /// Bytes of the frames that this session has appended.
+    pub(crate) appended_bytes: u64,
     /// Why the session has ended.
     pub(crate) ended: Option<Ended>,
     pub(crate) transactions: LogTransactions,

@@ -308,13 +308,20 @@ impl Target {
         }));
     }
 
+    /// The newest checkpoint with a log. During a split two groups have one, and the child has the higher raft index.
+    #[must_use]
+    pub fn checkpoint_of(&self, log: LogId) -> Option<&Checkpoint> {
+        let naming = self.checkpoints.iter().filter(|known| known.logs.iter().any(|found| found.log == log));
+        naming.max_by_key(|known| known.applied.index)
+    }
+
     /// What the checkpoints state about a log.
     fn known(&self, log: LogId) -> Durability {
-        for checkpoint in &self.checkpoints {
-            if let Some(found) = checkpoint.logs.iter().find(|found| found.log == log) {
-                let consensus = checkpoint.group != GroupId::META;
-                return Durability::Checkpoint { state: found.state.clone(), consensus };
-            }
+        if let Some(checkpoint) = self.checkpoint_of(log)
+            && let Some(found) = checkpoint.logs.iter().find(|found| found.log == log)
+        {
+            let consensus = checkpoint.group != GroupId::META;
+            return Durability::Checkpoint { state: found.state.clone(), consensus };
         }
         if self.is_complete { Durability::Unnamed } else { Durability::Nothing }
     }
@@ -324,7 +331,9 @@ impl Target {
         let may_write_ahead = |Checkpoint { apply_version, members, logs, .. }: &Checkpoint| {
             // A damaged checkpoint may be newer, and a former voter keeps its frames.
             let is_able = *apply_version >= Checkpoint::REFERENCES_VERSION || !self.is_complete;
+            // A checkpoint without members names the files of a former replica.
             let is_shared = members.voters.len() > 1
+                || members.is_empty() && *apply_version >= Checkpoint::REFERENCES_VERSION
                 || self.identity.is_some_and(|identity| !members.count_only_on(identity.node));
             is_able && is_shared && logs.iter().any(|found| Some(found.log) == log)
         };
@@ -423,12 +432,13 @@ impl Target {
                     continue;
                 }
                 let consensus = checkpoint.group != GroupId::META;
+                let known = self.known(log);
                 self.logs.push(LogFiles {
                     dir: data.join("logs").join(log.generation.to_string()).join(log.partition.to_string()),
                     log: Some(log),
                     cluster: self.identity.map(|identity| identity.cluster),
                     is_identified: self.identity.is_some(),
-                    known: Durability::Checkpoint { state: state.clone(), consensus },
+                    known,
                     consensus,
                     unproven_from: None,
                     segments: Vec::new(),

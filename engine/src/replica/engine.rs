@@ -9,8 +9,8 @@ use tidelog_wire::batch::{BatchHeader, HEADER_BYTES};
 use tidelog_wire::ids::{GroupId, Incarnation, LeaderEpoch, LogId, Offset, ProducerId, RaftIndex};
 
 use crate::checkpoint::{
-    Checkpoint, CheckpointError, CheckpointFault, LoadedCheckpoint, LogCheckpoint, LogConfig, LogState,
-    VerifiedCheckpoints, store,
+    Checkpoint, CheckpointError, CheckpointFault, EntryId, LoadedCheckpoint, LogCheckpoint, LogConfig,
+    LogState, VerifiedCheckpoints, store,
 };
 use crate::classifier::table::Mode;
 use crate::data_directory::{self, DataDirectory, NewIdentity, Options};
@@ -214,8 +214,42 @@ impl Engine {
     /// As [`Engine::write_checkpoint`]. Newer checkpoints may remain, so call it again before the group
     /// is opened.
     pub fn adopt_checkpoint(&self, checkpoint: &Checkpoint) -> Result<(), CheckpointError> {
-        self.core.retention.forget_newer(checkpoint.group, checkpoint.applied);
+        self.core.retention.retain(checkpoint.group, |entry| entry <= checkpoint.applied);
         self.write_checkpoint(checkpoint)
+    }
+
+    /// Removes the checkpoints of a group that do not cover the entry `index`, durably. Call it after one that does is written.
+    ///
+    /// # Errors
+    /// [`CheckpointError::Io`]: they may remain.
+    pub fn remove_checkpoints_before(&self, group: GroupId, index: RaftIndex) -> Result<(), CheckpointError> {
+        let is_kept = |entry: &EntryId| entry.index >= index;
+        let (kept, older): (Vec<_>, Vec<_>) = self.core.retention.kept(group).into_iter().partition(is_kept);
+        if !kept.is_empty() && !older.is_empty() {
+            store::remove_others(
+                self.core.storage.as_ref(),
+                &store::group_dir(&self.core.data_dir, group),
+                &kept,
+            )?;
+            self.core.retention.retain(group, |entry| is_kept(&entry));
+        }
+        Ok(())
+    }
+
+    /// The entry of the oldest checkpoint that a start may find for a group, readable or not.
+    ///
+    /// # Errors
+    /// [`CheckpointError::Io`].
+    pub fn oldest_checkpoint(&self, group: GroupId) -> Result<Option<EntryId>, CheckpointError> {
+        let files = store::list(self.core.storage.as_ref(), &store::group_dir(&self.core.data_dir, group))?;
+        // A removal is durable only once the checkpoint is no longer kept.
+        Ok(files.into_iter().chain(self.core.retention.kept(group)).min())
+    }
+
+    /// The entry of the newest valid checkpoint of a group. Reads no file.
+    #[must_use]
+    pub fn newest_checkpoint(&self, group: GroupId) -> Option<EntryId> {
+        self.core.retention.kept(group).first().copied()
     }
 
     /// Copies damaged checkpoints of a group to quarantine and writes `checkpoint` in their place.
@@ -397,6 +431,15 @@ impl Engine {
         self.core.unlink_unnamed_of(log);
         drop(removal);
         Ok(())
+    }
+
+    /// As [`Engine::remove_log`], unless a split has given the log of `group` to a later group of this node.
+    ///
+    /// # Errors
+    /// Those of [`Engine::remove_log`].
+    pub fn remove_log_of(&self, group: GroupId, log: LogId) -> Result<(), LogError> {
+        let has_moved = self.core.retention.naming(log).iter().any(|(other, _)| *other > group);
+        if has_moved { Ok(()) } else { self.remove_log(log) }
     }
 
     /// The segment files in the directory of a log: base offset of each and of the next one.

@@ -76,6 +76,7 @@ struct State {
     free_bytes: u64,
     chance: Chance,
     changes: u64,
+    written_bytes: u64,
     stop_at: Option<u64>,
     trace: u64,
 }
@@ -94,6 +95,7 @@ impl SimDisk {
             free_bytes: FREE_BYTES_DEFAULT,
             chance: Chance::new(seed),
             changes: 0,
+            written_bytes: 0,
             stop_at: None,
             trace: 0,
         };
@@ -175,6 +177,12 @@ impl SimDisk {
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.state().changes
+    }
+
+    /// Bytes of all writes so far.
+    #[must_use]
+    pub fn written_bytes(&self) -> u64 {
+        self.state().written_bytes
     }
 
     /// Stops the machine when [`SimDisk::changes`] reaches `changes`. From then on every operation
@@ -377,6 +385,7 @@ impl State {
         self.reserve_space(ino, position, bytes)?;
         if !bytes.is_empty() {
             self.names.contents_mut(ino)?.write(position, bytes);
+            self.written_bytes += tidelog_wire::lengths::wide(bytes.len());
         }
         Ok(())
     }

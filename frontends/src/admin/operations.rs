@@ -8,6 +8,7 @@
 
 mod access;
 mod backups;
+mod balance;
 mod channels;
 mod dead_letters;
 mod groups;
@@ -29,6 +30,7 @@ use tidelog_wire::protocol::{
 
 pub(crate) use access::*;
 pub(crate) use backups::*;
+pub(crate) use balance::*;
 pub(crate) use channels::*;
 pub(crate) use dead_letters::*;
 pub(crate) use groups::*;

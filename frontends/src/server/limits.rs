@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::core::{CoreLimits, Ticks};
-use tidelog_node::runtime::{CheckpointPace, NodeTuning, ScrubPace};
+use tidelog_node::runtime::{CheckpointPace, NodeTuning, ParallelApply, ScrubPace};
 use tidelog_state::versions::{APPLY_VERSION, TEST_APPLY_VERSION};
 use tidelog_wire::lengths::narrow;
 
@@ -70,6 +70,11 @@ pub(super) fn apply_version_max(settings: &Settings) -> u16 {
     known.unwrap_or(APPLY_VERSION).min(TEST_APPLY_VERSION)
 }
 
+/// Half of the processors, because the network threads have the others.
+fn apply_threads() -> usize {
+    std::thread::available_parallelism().map_or(1, |processors| (processors.get() / 2).clamp(1, 16))
+}
+
 /// The timing and the budgets of consensus and of maintenance.
 pub(super) fn tuning(settings: &Settings, memory: MemoryLimit) -> NodeTuning {
     let ticks = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
@@ -86,6 +91,10 @@ pub(super) fn tuning(settings: &Settings, memory: MemoryLimit) -> NodeTuning {
         checkpoints: CheckpointPace {
             bytes: settings.checkpoint_bytes.unwrap_or(fitted.checkpoints.bytes),
             interval: Duration::from_secs(settings.checkpoint_seconds),
+        },
+        apply: ParallelApply {
+            threads: settings.apply_threads.map_or_else(apply_threads, narrow),
+            ..fitted.apply
         },
         apply_version_max: apply_version_max(settings),
         retention_pause: Duration::from_millis(settings.maintenance_interval_ms),

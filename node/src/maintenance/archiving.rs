@@ -9,7 +9,7 @@
 //! 4. It reads back the segments that the local limits no longer keep, and removes them from the nodes
 //!    ([`removal`]).
 //! 5. It copies the newest checkpoint of the group. A restore takes settings, cursors and offsets of
-//!    consumer groups from it.
+//!    consumer groups from it. After a split, the archive first gets a checkpoint of the child.
 //! 6. It deletes the archived segments below the log start that no backup keeps ([`sweeping`]).
 //!
 //! At regular intervals it also restores a segment, to prove that this works ([`drill`]). On request, it takes
@@ -38,16 +38,17 @@ mod saving;
 mod sweeping;
 mod uploading;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, Check, history_up_to};
 use tidelog_engine::log::LogReader;
-use tidelog_engine::replica::EntryId;
+use tidelog_engine::replica::{Checkpoint, EntryId};
 use tidelog_engine::storage::Storage;
 use tidelog_state::cluster::events::one_line;
+use tidelog_state::splits::splits_in;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term};
 use tidelog_wire::protocol::EVENT_TEXT_BYTES_MAX;
 use tokio::sync::mpsc;
@@ -107,6 +108,8 @@ struct Archiving {
     failures: Failures,
     /// The newest archived checkpoint of each group, and when the store had it.
     checkpoints: BTreeMap<GroupId, (EntryId, Duration)>,
+    /// The children of splits of which the store has had a checkpoint.
+    children: BTreeSet<GroupId>,
     /// Sizes and times of archived segments.
     details: BTreeMap<ArchivedSegment, Details>,
     /// The logs whose old segments were all held by the listed backups, with the term and the log start of that time.
@@ -136,6 +139,7 @@ impl Archiving {
             uploader,
             scheduler,
             checkpoints: BTreeMap::new(),
+            children: BTreeSet::new(),
             details: BTreeMap::new(),
             swept: BTreeMap::new(),
             backups_at: Duration::ZERO,
@@ -355,6 +359,7 @@ impl Archiving {
         if was_stored && last.is_some_and(|(_, age)| age < CHECK_EVERY) {
             return Ok(());
         }
+        self.copy_children(&checkpoint).await?;
         let copy = async move {
             if was_stored
                 && archive.newest_checkpoint(group).await?.whole.is_some_and(|(found, _)| found == at)
@@ -365,6 +370,29 @@ impl Archiving {
         };
         self.uploader.blocking(copy).await?;
         self.checkpoints.insert(group, (at, now));
+        Ok(())
+    }
+
+    /// Copies this node's checkpoint of each child of which the store has none. A child may have no leader for long, and
+    /// `parent` replaces the last checkpoints with its cursors and queues.
+    async fn copy_children(&mut self, parent: &Checkpoint) -> Result<(), ReplicaError> {
+        for split in splits_in(parent) {
+            let (child, archive) = (split.plan.child, self.archive.clone());
+            if self.children.contains(&child) {
+                continue;
+            }
+            // Without a readable one, a restore takes an older checkpoint of the parent, and says so.
+            let own = self.uploader.newest_checkpoint(child).await.ok().flatten();
+            let Some(own) = own.filter(|own| own.applied.index >= split.entry.index) else { continue };
+            let copy = async move {
+                if archive.newest_checkpoint(child).await?.whole.is_none() {
+                    archive.store_checkpoint(None, child, own.applied, own.encode()).await?;
+                }
+                Ok(())
+            };
+            self.uploader.blocking(copy).await?;
+            self.children.insert(child);
+        }
         Ok(())
     }
 }

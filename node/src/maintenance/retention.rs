@@ -159,7 +159,8 @@ impl Retention {
             let must_wait = ends_segment(due) && self.scheduler.node.is_out_of_space(limited.group);
             let is_needed =
                 matches!(due, Due::Start(removal) if !removal.is_allowed(&self.scheduler.node, limited.log));
-            current == Some(limited.limits) && !must_wait && !is_needed
+            let has_moved = self.scheduler.node.group_of(limited.log) != Some(limited.group);
+            current == Some(limited.limits) && !has_moved && !must_wait && !is_needed
         });
         self.rotation.limit(&mut due, |(limited, due)| (ends_segment(due), limited.log));
         due

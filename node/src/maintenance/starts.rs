@@ -14,7 +14,9 @@ impl NodeHandle {
         let described = self.with_files(move |_, _| {
             let Some(channel) = catalogue.channel_of(generation) else { return Vec::new() };
             let limits = Limits::of(&catalogue, channel);
-            let led = channel.logs().filter(|(_, group)| node.leader(*group) == here);
+            let led = channel
+                .logs()
+                .filter(|(log, group)| node.leader(node.readers().after_splits(*group, *log)) == here);
             led.filter_map(|(log, _)| starts(&node, log, &limits)).collect()
         });
         described.await.unwrap_or_default()

@@ -123,8 +123,11 @@ impl UnusedChannels {
         let lacks_member = catalogue.members().any(|(id, member)| {
             member.takes_part() && id != node.identity().node && !connected.contains(&id)
         });
-        let is_unled =
-            |group: &GroupId| node.status(*group).map_or(lacks_member, |status| status.leader.is_none());
+        let is_unled = |group: &GroupId| {
+            catalogue.planned_split(*group).is_some()
+                || catalogue.awaits_first_leader(*group)
+                || node.status(*group).map_or(lacks_member, |status| status.leader.is_none())
+        };
         // Only the broker knows which setting names the dead-letter channel. So each value of a setting may do so.
         let mut names = BTreeSet::new();
         for (_, group) in catalogue.share_groups().iter() {

@@ -1,5 +1,6 @@
 //! The preferred leader of each group. Every node computes the same result, and each node leads
-//! about the same number of groups.
+//! about the same number of groups, unless the planner has chosen their leaders. A node that an operator keeps
+//! leaders off is preferred only if the group has no other voter.
 //!
 //! 1. The groups are assigned in the order of their ids. Candidates are the nodes with a voter that
 //!    stays. The candidate with the fewest groups so far wins. Ties are broken by the group id, so
@@ -13,12 +14,14 @@ use tidelog_state::cluster::{GroupPlacement, NodeState, Want};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId};
 
+use super::removal::voters_of;
+
 /// The preferred leader of each group. A group without a voter that stays has none.
 #[must_use]
 pub fn preferred_leaders(catalogue: &Catalogue) -> BTreeMap<GroupId, NodeId> {
     let mut spread = Spread::default();
     for (group, placement) in catalogue.groups() {
-        spread.give(group, staying(catalogue, placement));
+        spread.give(group, candidates(catalogue, group, placement));
     }
     // Each exchange makes the distribution more even, so the number of groups limits their number.
     for _ in 0..spread.leaders.len() {
@@ -46,6 +49,28 @@ pub fn expected_leaders(catalogue: &Catalogue, connected: &BTreeSet<NodeId>) -> 
         true
     });
     leaders
+}
+
+/// The nodes that may be the preferred leader of the group, ascending.
+fn candidates(catalogue: &Catalogue, group: GroupId, placement: &GroupPlacement) -> Vec<NodeId> {
+    let mut nodes = staying(catalogue, placement);
+    let mut prefer = |is_better: &dyn Fn(&NodeId) -> bool| {
+        if nodes.iter().any(is_better) {
+            nodes.retain(is_better);
+        }
+    };
+    prefer(&|node| !catalogue.balance().without_leaders.contains(node));
+    if let Some(chosen) = catalogue.chosen_leader(group) {
+        // Clients ask the preferred leader, and one that still gets its copy cannot answer.
+        let voters = voters_of(placement);
+        prefer(&|node| voters.contains(node));
+        prefer(&|node| *node == chosen);
+    }
+    if group == GroupId::META && catalogue.supports_balance() {
+        // Its leader has the history of the loads, so it stays while other groups move. Release 0.1 lacks this rule.
+        nodes.truncate(1);
+    }
+    nodes
 }
 
 /// The nodes with a voter of the group that stays, ascending.

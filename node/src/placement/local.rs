@@ -24,7 +24,7 @@ use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 pub(crate) enum StartAs {
     /// The group's first checkpoint.
     Genesis,
-    /// Empty.
+    /// Empty, unless a split has left its first checkpoint.
     Blank,
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn local(
             || seeded!(ReplaceBeforeAccepted);
         let may_replace = |before: &ReplicaId| *before < replica && (taken_in || !known(group, *before));
         if running.get(&group).is_none_or(may_replace) {
-            let genesis = placement.genesis.contains(&(replica, node));
+            let genesis = catalogue.genesis_of(group, replica, node).is_some();
             let start_as = if genesis { StartAs::Genesis } else { StartAs::Blank };
             changes.start.push((group, replica, start_as));
         }

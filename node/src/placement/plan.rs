@@ -1,14 +1,14 @@
-//! The next changes of the catalogue's intent.
+//! The next changes of the catalogue's intent that the cluster needs, whatever its balance.
 //!
 //! For each group, the first of these steps that is needed:
 //! 1. Add a replica of the meta group on every active node.
 //! 2. Add voters up to the [`target`](super::target::target()): promote a learner, or add a replica on the
-//!    node with the fewest.
+//!    node with the lowest share that has space.
 //! 3. Add learners up to the target.
 //! 4. Move a replica that was placed on a node and never became a voter before the node failed.
 //! 5. Remove replicas from draining nodes, once enough others are intended. The replica of the meta
 //!    group is removed last, because through it the node receives the intent for the others.
-//! 6. Remove a surplus voter, from the node with the most replicas, once all other voters are
+//! 6. Remove a surplus voter: the one that moves, or that of the node with the most replicas. Do so once all other voters are
 //!    actual members. With zones it is removed at once, and the group swaps it for its successor.
 //! 7. If a zone has more than its share of the voters, add one in another zone. Step 6 follows.
 //!
@@ -20,18 +20,15 @@
 //! The group then makes one change and never has two voters, of which it would need both.
 //!
 //! If no group is changing, a cluster with more nodes than groups gets a new group, until there are
-//! as many groups of each kind as nodes. So each node can lead one. After that, one replica moves
-//! from the node with the most to the node with the fewest, if this improves the balance. An empty
-//! draining node is removed.
+//! as many groups of each kind as nodes. So each node can lead one. An empty draining node is removed.
 //!
 //! **A failed node is not replaced.** It may restart. An operator decides that it will not, by
 //! removing it or by starting it with an empty data directory. Moving all replicas off a node that
-//! only reboots would cost more than it saves.
+//! only reboots would cost more than it saves. The operator can also set a time for that (`super::redundancy`).
 //!
 //! **Limited concurrency.** A settled group starts to change only while fewer than
 //! [`UNSETTLED_MAX`] groups are changing. A missing voter is always added at once.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_engine::seeded;
@@ -42,7 +39,9 @@ use tidelog_state::command::{MetaCommand, items};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
+use super::loads::Loads;
 use super::removal::voters_of;
+use super::shares::Shares;
 use super::target::{Target, swaps_voters, target};
 
 /// Maximum number of commands in one result.
@@ -55,7 +54,31 @@ pub const UNSETTLED_MAX: usize = 16;
 /// none if the intent is final.
 #[must_use]
 pub fn plan(catalogue: &Catalogue, alive: &BTreeSet<NodeId>) -> Vec<MetaCommand> {
-    let mut planner = Planner::new(catalogue, alive);
+    run(Planner::new(catalogue, alive))
+}
+
+/// As [`plan`], but chooses the nodes of new replicas by their shares and their space. That looks at each partition.
+pub(crate) fn plan_by_load(
+    catalogue: &Catalogue,
+    alive: &BTreeSet<NodeId>,
+    loads: &Loads,
+) -> Vec<MetaCommand> {
+    let commands = plan(catalogue, alive);
+    if !needs_loads(&commands) {
+        return commands;
+    }
+    run(Planner { shares: Some(Shares::new(catalogue, loads)), ..Planner::new(catalogue, alive) })
+}
+
+/// Whether [`plan_by_load`] may differ from this result of [`plan`].
+pub(crate) fn needs_loads(commands: &[MetaCommand]) -> bool {
+    commands
+        .iter()
+        .any(|command| matches!(command, MetaCommand::PlaceReplica { group, .. } if *group != GroupId::META))
+}
+
+fn run(mut planner: Planner<'_>) -> Vec<MetaCommand> {
+    let catalogue = planner.catalogue;
     let mut commands = Vec::new();
     for (group, placement) in catalogue.groups() {
         if commands.len() >= PLAN_MAX {
@@ -68,7 +91,7 @@ pub fn plan(catalogue: &Catalogue, alive: &BTreeSet<NodeId>) -> Vec<MetaCommand>
     }
     commands.extend(planner.forgotten());
     if commands.is_empty() && planner.unsettled == 0 {
-        commands.extend(planner.missing_group().or_else(|| planner.balance()));
+        commands.extend(planner.missing_group());
     }
     commands.truncate(PLAN_MAX);
     commands
@@ -77,14 +100,7 @@ pub fn plan(catalogue: &Catalogue, alive: &BTreeSet<NodeId>) -> Vec<MetaCommand>
 /// Whether the actual members of a group are those that the catalogue intends.
 #[must_use]
 pub fn is_settled(placement: &GroupPlacement) -> bool {
-    let Some(reported) = &placement.reported else { return false };
-    let of_kind = |kind: Want| -> Vec<ReplicaId> {
-        placement.wanted().filter(|(_, replica)| replica.want == kind).map(|(id, _)| id).collect()
-    };
-    reported.outgoing.is_empty()
-        && reported.voters == of_kind(Want::Voter)
-        && reported.learners == of_kind(Want::Learner)
-        && placement.replicas.values().all(|replica| replica.want != Want::Gone)
+    placement.is_settled()
 }
 
 struct Planner<'a> {
@@ -94,6 +110,7 @@ struct Planner<'a> {
     layout: ZoneLayout<'a>,
     /// Intended number of data replicas on each active node.
     load: BTreeMap<NodeId, usize>,
+    shares: Option<Shares>,
     unsettled: usize,
 }
 
@@ -123,7 +140,7 @@ impl<'a> Planner<'a> {
             !is_settled(placement) && begins(placement) && !catalogue.is_group_lost(*group)
         };
         let unsettled = catalogue.groups().filter(moves).count();
-        Self { catalogue, alive, layout: catalogue.zone_layout(), load, unsettled }
+        Self { catalogue, alive, layout: catalogue.zone_layout(), load, shares: None, unsettled }
     }
 
     /// Counts a proposed replica at once, so that one result does not place everything on one node.
@@ -134,6 +151,9 @@ impl<'a> Planner<'a> {
             && let Some(count) = self.load.get_mut(node)
         {
             *count = count.saturating_add(1);
+            if let Some(shares) = &mut self.shares {
+                shares.add_replica(*group, *node);
+            }
         }
     }
 
@@ -144,7 +164,7 @@ impl<'a> Planner<'a> {
     fn for_group(&mut self, group: GroupId, placement: &GroupPlacement) -> [Option<MetaCommand>; 2] {
         // A group without a report may never have started. Its intent does not change before the
         // first report.
-        if placement.reported.is_none() {
+        if placement.reported.is_none() || self.catalogue.is_splitting(group) {
             return [None, None];
         }
         let want = target(group, placement.replication, &self.layout);
@@ -201,18 +221,19 @@ impl<'a> Planner<'a> {
             return None;
         }
         // If a zone is down, a voter in a full zone is better than none. It moves later.
-        let (node, _) = self.next_voter(placement, self.share(group, want))?;
+        let (node, _) = self.next_voter(group, placement, self.share(group, want))?;
         Some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
     }
 
     /// The best node for another voter, and whether its zone has less than `share` voters.
-    fn next_voter(&self, placement: &GroupPlacement, share: usize) -> Option<(NodeId, bool)> {
+    fn next_voter(&self, group: GroupId, placement: &GroupPlacement, share: usize) -> Option<(NodeId, bool)> {
         let voters = self.voter_nodes(placement);
         let fits = |node: NodeId| self.layout.in_zone_of(node, &voters) < share;
         let learners = self.staying(placement, Want::Learner).map(|(_, replica)| replica.node);
-        let candidates = learners.filter(|node| self.alive.contains(node)).chain(self.free_nodes(placement));
+        let candidates =
+            learners.filter(|node| self.alive.contains(node)).chain(self.free_nodes(group, placement));
         let node = candidates
-            .min_by_key(|node| (!fits(*node), placement.on(*node).is_none(), self.weight(*node)))?;
+            .min_by_key(|node| (!fits(*node), placement.on(*node).is_none(), self.rank(group, *node)))?;
         Some((node, fits(node)))
     }
 
@@ -224,7 +245,7 @@ impl<'a> Planner<'a> {
         {
             return None;
         }
-        let (node, fits) = self.next_voter(placement, share)?;
+        let (node, fits) = self.next_voter(group, placement, share)?;
         fits.then_some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
     }
 
@@ -252,19 +273,30 @@ impl<'a> Planner<'a> {
         if group == GroupId::META || all >= want.voters.saturating_add(want.learners) {
             return None;
         }
-        let node = self.free_node(placement)?;
+        let node = self.free_node(group, placement)?;
         Some(MetaCommand::PlaceReplica { group, node, want: Want::Learner })
     }
 
-    /// The reachable node with the fewest replicas that has none of this group.
-    fn free_node(&self, placement: &GroupPlacement) -> Option<NodeId> {
-        self.free_nodes(placement).min_by_key(|node| self.weight(*node))
+    /// The best of the [free nodes](Self::free_nodes).
+    fn free_node(&self, group: GroupId, placement: &GroupPlacement) -> Option<NodeId> {
+        self.free_nodes(group, placement).min_by_key(|node| self.rank(group, *node))
     }
 
-    fn free_nodes(&self, placement: &GroupPlacement) -> impl Iterator<Item = NodeId> {
+    /// The reachable nodes that have no replica of this group, and space for one.
+    fn free_nodes(&self, group: GroupId, placement: &GroupPlacement) -> impl Iterator<Item = NodeId> {
         self.load.keys().copied().filter(move |node| {
-            self.can_take(*node) && placement.replicas.values().all(|replica| replica.node != *node)
+            self.can_take(*node)
+                && placement.replicas.values().all(|replica| replica.node != *node)
+                && self.rank(group, *node).0.is_some()
         })
+    }
+
+    /// The best node for a new replica has the lowest rank. A node without space has no cost.
+    fn rank(&self, group: GroupId, node: NodeId) -> (Option<i64>, (usize, NodeId)) {
+        (
+            self.shares.as_ref().map_or(Some(0), |shares| shares.cost_of_replica(group, node)),
+            self.weight(node),
+        )
     }
 
     fn can_take(&self, node: NodeId) -> bool {
@@ -285,10 +317,12 @@ impl<'a> Planner<'a> {
             !counted && !self.alive.contains(&replica.node)
         };
         let (replica, known) = placement.wanted().find(stranded).filter(|_| group != GroupId::META)?;
-        if known.want == Want::Voter && self.is_active(known.node) && swaps_voters(want, &self.layout) {
+        let is_successor =
+            swaps_voters(want, &self.layout) || placement.replicas.values().any(|one| one.want == Want::Gone);
+        if known.want == Want::Voter && self.is_active(known.node) && is_successor {
             return self.instead_of_stranded(group, placement, want, known.node);
         }
-        self.free_node(placement)?;
+        self.free_node(group, placement)?;
         Some(MetaCommand::RetireReplica { group, replica })
     }
 
@@ -315,8 +349,8 @@ impl<'a> Planner<'a> {
                 && self.alive.contains(&replica.node)
                 && !self.catalogue.is_lost(group, *id)
         });
-        let able = self.free_nodes(placement).filter(|node| fits(node) || !still_votes);
-        let node = able.min_by_key(|node| (!fits(node), self.weight(*node)))?;
+        let able = self.free_nodes(group, placement).filter(|node| fits(node) || !still_votes);
+        let node = able.min_by_key(|node| (!fits(node), self.rank(group, *node)))?;
         Some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
     }
 
@@ -340,8 +374,9 @@ impl<'a> Planner<'a> {
         let reported = placement.reported.as_ref()?;
         let voters: Vec<(ReplicaId, &Replica)> = self.staying(placement, Want::Voter).collect();
         let learners = self.staying(placement, Want::Learner).count();
-        let most = |(_, replica): &(ReplicaId, &Replica)| {
-            (!self.alive.contains(&replica.node), self.weight(replica.node))
+        let moving = self.catalogue.moving_replica(group);
+        let most = |(id, replica): &(ReplicaId, &Replica)| {
+            (!self.alive.contains(&replica.node), Some(*id) == moving, self.weight(replica.node))
         };
         if voters.len() > want.voters {
             let (nodes, share) = (self.voter_nodes(placement), self.share(group, want));
@@ -371,8 +406,8 @@ impl<'a> Planner<'a> {
         empty.map(|(node, _)| MetaCommand::ForgetNode { node }).collect()
     }
 
-    /// Creates a group if a kind has fewer groups than there are nodes. Existing logs stay in their
-    /// groups; new channels prefer the new group.
+    /// Creates a group if a kind has fewer groups than there are nodes. So a new channel can use
+    /// every node from its first record on.
     fn missing_group(&self) -> Option<MetaCommand> {
         let mut kinds: BTreeMap<Replication, usize> = BTreeMap::new();
         for (_, placement) in self.catalogue.groups().filter(|(group, _)| *group != GroupId::META) {
@@ -398,38 +433,6 @@ impl<'a> Planner<'a> {
             let nodes = self.layout.choose(nodes.iter().copied(), replicas);
             (nodes.len() == replicas).then_some(MetaCommand::CreateGroup { group, replication, nodes })
         })
-    }
-
-    /// Moves one replica from the node with the most to the one with the fewest, as far as the zones
-    /// allow. This adds the new replica; a later step removes the surplus one.
-    fn balance(&self) -> Option<MetaCommand> {
-        if self.load.values().max()?.saturating_sub(*self.load.values().min()?) < 2 {
-            return None;
-        }
-        let movable = |(group, placement): &(GroupId, &GroupPlacement)| {
-            *group != GroupId::META && placement.reported.is_some() && !self.catalogue.is_group_lost(*group)
-        };
-        let moves = self.catalogue.groups().filter(movable);
-        let moves = moves.filter_map(|(group, placement)| Some((group, self.best_move(group, placement)?)));
-        let (group, (_, node)) = moves.min_by_key(|&(_, (from, to))| self.rank(from, to))?;
-        Some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
-    }
-
-    /// The nodes from and to which a voter of the group can move to improve the balance most.
-    fn best_move(&self, group: GroupId, placement: &GroupPlacement) -> Option<(NodeId, NodeId)> {
-        let voters = self.voter_nodes(placement);
-        let share = self.share(group, target(group, placement.replication, &self.layout));
-        let pairs = self.free_nodes(placement).flat_map(|to| voters.iter().map(move |from| (*from, to)));
-        let improves = |&(from, to): &(NodeId, NodeId)| {
-            self.weight(from).0 >= self.weight(to).0.saturating_add(2)
-                && (self.layout.in_zone_of(to, &[from]) == 1 || self.layout.in_zone_of(to, &voters) < share)
-        };
-        pairs.filter(improves).min_by_key(|&(from, to)| self.rank(from, to))
-    }
-
-    /// The best move has the lowest rank.
-    fn rank(&self, from: NodeId, to: NodeId) -> (Reverse<(usize, NodeId)>, (usize, NodeId)) {
-        (Reverse(self.weight(from)), self.weight(to))
     }
 }
 

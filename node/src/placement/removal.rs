@@ -1,15 +1,19 @@
-//! Checks whether a node can be removed, before anything changes.
+//! Checks whether a node can be removed or drained, or a channel can get more replicas, before anything changes.
 
 use std::collections::BTreeSet;
 
 use tidelog_engine::seeded;
-use tidelog_state::cluster::{GroupPlacement, NodeState};
+use tidelog_state::channels::Channel;
+use tidelog_state::cluster::{GroupPlacement, NodeState, Want};
+use tidelog_state::command::items;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId};
 
+use super::balance::FREE_PERCENT_MIN;
+use super::loads::{Loads, total};
 use super::target::target;
 
-/// The reason why a node cannot be removed now.
+/// The reason why a change is not possible now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum RemovalRefusal {
@@ -43,6 +47,62 @@ pub enum RemovalRefusal {
          its zone or in a new one, or accept that with `tidelog cluster remove-node {node} --force`"
     )]
     WouldNeedZone { group: GroupId, node: NodeId },
+    /// The node has failed while it took over from another one, and no third one can.
+    #[error(
+        "group {group} was moving to node {node}, and no other node can take its place: start that node, or add one first"
+    )]
+    NoSuccessor { group: GroupId, node: NodeId },
+    /// No other node could take the leaders.
+    #[error("node {node} is the last reachable one that may lead: start another node, or undo its drain")]
+    LastLeader { node: NodeId },
+    /// The disks cannot take the new replicas.
+    #[error(
+        "{copies} replicas of channel `{channel}` do not fit: too few other nodes have space for {bytes} more bytes; \
+         free some, or add a node"
+    )]
+    NoSpace { channel: String, copies: u32, bytes: u64 },
+}
+
+/// Returns why leaders cannot be kept off `node` now. `alive` are the reachable nodes.
+#[must_use]
+pub fn refuse_drain(catalogue: &Catalogue, node: NodeId, alive: &BTreeSet<NodeId>) -> Option<RemovalRefusal> {
+    if catalogue.node_state(node).is_none_or(|state| state == NodeState::Removed) {
+        return Some(RemovalRefusal::Unknown { node });
+    }
+    let has_other = catalogue.leading_nodes().any(|other| other != node && alive.contains(&other));
+    (!has_other).then_some(RemovalRefusal::LastLeader { node })
+}
+
+/// Returns a refusal if the disks are known to be too small for so many `copies` of a channel. The catalogue checks the rest.
+#[must_use]
+pub fn refuse_replicas(
+    catalogue: &Catalogue,
+    channel: &Channel,
+    copies: u32,
+    loads: &Loads,
+) -> Option<RemovalRefusal> {
+    let free = |node| match loads.disks.get(&node) {
+        Some(disk) => disk
+            .free_bytes
+            .checked_sub(disk.free_bytes_min.saturating_add(disk.usable_bytes() / 100 * FREE_PERCENT_MIN))
+            .filter(|_| !disk.is_full),
+        None => Some(u64::MAX),
+    };
+    let active = catalogue.members().filter(|(_, known)| known.takes_part());
+    let mut space: Vec<(Option<u64>, NodeId)> = active.map(|(node, _)| (free(node), node)).collect();
+    for group in channel.groups.iter().copied().collect::<BTreeSet<_>>() {
+        let placement = catalogue.group(group).filter(|_| items(copies) <= space.len())?;
+        let bytes = total(channel.logs_on(group).filter_map(|log| Some(loads.logs.get(&log)?.bytes)));
+        space.sort_unstable();
+        let others = space.iter_mut().rev().filter(|(_, node)| placement.on(*node).is_none());
+        for (left, _) in others.take(items(copies).saturating_sub(placement.wanted().count())) {
+            *left = left.and_then(|left| left.checked_sub(bytes));
+            if left.is_none() {
+                return Some(RemovalRefusal::NoSpace { channel: channel.name.clone(), copies, bytes });
+            }
+        }
+    }
+    None
 }
 
 /// Returns a refusal if the meta group or the group of a channel can be spread over the zones only with `node`.
@@ -101,6 +161,13 @@ pub fn refuse_removal(
         let voters = target(group, placement.replication, &layout).voters;
         if left_alive.saturating_mul(2) <= voters {
             return Some(RemovalRefusal::WouldLoseQuorum { group, node, voters, alive: left_alive });
+        }
+        let is_leaving = |other: NodeId| {
+            placement.on(other).is_none()
+                && placement.replicas.values().any(|one| one.node == other && one.want == Want::Gone)
+        };
+        if !alive.contains(&node) && left.iter().filter(|other| !is_leaving(**other)).count() < voters {
+            return Some(RemovalRefusal::NoSuccessor { group, node });
         }
     }
     None

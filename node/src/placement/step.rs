@@ -20,7 +20,7 @@
 use std::collections::BTreeSet;
 
 use tidelog_consensus::core::{GroupStatus, MemberChange, Role};
-use tidelog_state::cluster::{GroupPlacement, NodeState, UNBOUND, Want};
+use tidelog_state::cluster::{GroupPlacement, NodeState, Replication, UNBOUND, Want};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
@@ -55,7 +55,7 @@ pub fn next_step(catalogue: &Catalogue, status: &GroupStatus, hands_back: impl F
         return Step::Change(MemberChange::default());
     }
     let view = View::new(catalogue, placement, status);
-    if let Some(report) = view.report(group) {
+    if let Some(report) = view.report(group, catalogue.awaits_first_leader(group)) {
         return if status.members_kept { Step::Report(report) } else { Step::Wait };
     }
     view.learners().or_else(|| view.voters(hands_back)).unwrap_or(Step::Settled)
@@ -87,7 +87,7 @@ impl<'a> View<'a> {
         Self { placement, status, gone, is_provisional: shrinks || placement.voters() < target.voters }
     }
 
-    fn report(&self, group: GroupId) -> Option<MetaCommand> {
+    fn report(&self, group: GroupId, is_awaited: bool) -> Option<MetaCommand> {
         let members = &self.status.members;
         let sorted = |replicas: &[ReplicaId]| {
             let mut replicas = replicas.to_vec();
@@ -105,7 +105,7 @@ impl<'a> View<'a> {
             .iter()
             .any(|(id, replica)| replica.want == Want::Gone && !members.contains(*id));
         let index = self.status.applied;
-        (!known || pending).then_some(MetaCommand::ReportMembers {
+        (!known || pending || is_awaited).then_some(MetaCommand::ReportMembers {
             group,
             index,
             voters,
@@ -158,7 +158,7 @@ impl<'a> View<'a> {
         } else if self.is_provisional && self.voters_after(&change).is_multiple_of(2) {
             change.promote.pop();
         }
-        let nothing = change.is_empty();
+        let nothing = change.is_empty() || self.shrinks_too_early(&change);
         Some(if nothing || !self.keeps_quorum(&change) { Step::Wait } else { Step::Change(change) })
     }
 
@@ -177,6 +177,21 @@ impl<'a> View<'a> {
             }
         }
         change.demote.clear();
+    }
+
+    /// Whether a group with a lower number of replicas would give up complete copies while one that stays still lags.
+    fn shrinks_too_early(&self, change: &MemberChange) -> bool {
+        let complete = change.remove.iter().filter(|id| self.is_ready(**id)).count();
+        let mut staying = self
+            .status
+            .members
+            .voters
+            .iter()
+            .filter(|id| **id != self.status.replica && self.wants(**id, Want::Voter));
+        self.placement.replication != Replication::Auto
+            && change.remove.len() > change.promote.len() + 1
+            && complete > 0
+            && staying.any(|id| self.is_heard(*id) && !self.is_ready(*id))
     }
 
     fn voters_after(&self, change: &MemberChange) -> usize {

@@ -1,5 +1,6 @@
 //! Drives the intent and the actual members towards each other, with leaders that fail in between.
 
+mod balancing;
 mod lost_disks;
 mod model;
 mod readiness;
@@ -19,6 +20,40 @@ use tidelog_wire::ids::{ChannelUuid, GroupId, Incarnation, NodeId, RaftIndex, Re
 use super::local::LocalChanges;
 use super::*;
 use model::{Model, nodes};
+
+/// The dry run as text.
+fn rebalance(catalogue: &Catalogue, alive: &BTreeSet<NodeId>) -> Vec<String> {
+    coming_moves(catalogue, alive, &Loads::default()).iter().map(ToString::to_string).collect()
+}
+
+/// Regression: the successor of a voter on a removed node failed while it copied. The old voter left at once, and the
+/// group had two copies until another one was complete.
+#[test]
+fn a_leaving_voter_stays_if_its_successor_fails() {
+    for seed in 1..10 {
+        let (mut model, group) = (Model::new(5, 1, seed * 2), GroupId(1));
+        model.settle();
+        let before = model.voters(group);
+        model.apply(MetaCommand::DrainNode { node: *before.last().unwrap() });
+        for _ in 0..2 {
+            let is_of_group = |command: &MetaCommand| {
+                matches!(
+                    command,
+                    MetaCommand::PlaceReplica { group: GroupId(1), .. }
+                        | MetaCommand::RetireReplica { group: GroupId(1), .. }
+                )
+            };
+            model.apply(plan(&model.catalogue, &model.alive).into_iter().find(is_of_group).unwrap());
+        }
+        let successor = model.catalogue.group(group).unwrap().wanted().last().unwrap().1.node;
+        model.alive.remove(&successor);
+        for _ in 0..600 {
+            model.step();
+            assert!(model.voters(group).len() >= 3, "seed {seed}");
+        }
+        assert_ne!(model.voters(group), before);
+    }
+}
 
 /// A cluster of one node grows to three: first new learners, then one change to three voters.
 #[test]
@@ -224,7 +259,7 @@ fn copies_are_fewer_than_nodes_and_evenly_spread() {
     let words = rebalance(&model.catalogue, &model.alive);
     model.settle();
     assert_eq!(model.spread(), [5, 5, 5, 5, 5, 5]);
-    assert!(words.iter().any(|line| line.contains("add a voter on node 5")), "{words:#?}");
+    assert!(words.iter().any(|line| line.contains("to node 5")), "{words:#?}");
     assert!(rebalance(&model.catalogue, &model.alive).is_empty(), "no moves are left");
 }
 
@@ -235,7 +270,7 @@ fn the_dry_run_predicts_the_actual_moves() {
     model.settle();
     model.join(NodeId(3));
     let places =
-        rebalance(&model.catalogue, &model.alive).iter().filter(|line| line.contains("add a voter")).count();
+        rebalance(&model.catalogue, &model.alive).iter().filter(|line| line.contains("to node 3")).count();
     model.settle();
     let moved: usize = model.spread().into_iter().last().unwrap();
     assert_eq!(places, moved);

@@ -8,6 +8,7 @@
 //! | `replacement` | whether a new directory may replace the old one of its node by itself |
 //! | `retirement` | stops a directory that the cluster has retired |
 //! | `membership` | brings replicas and members of groups closer to the catalogue's intent |
+//! | `balancing`, `load_meter` | collects the loads of all nodes and plans with them; measures those of this node |
 //! | `lost_replicas` | shows what replicas that have lost state still have, and requests their replacement |
 //! | `entry_repairs` | asks other nodes for the damaged raft entries of replicas |
 //! | `question` | the format of requests to other nodes |
@@ -22,10 +23,12 @@
 //!
 //! Not here: connections (`tidelog_consensus::transport`), and where replicas belong (`crate::placement`).
 
+mod balancing;
 pub(super) mod cluster_time;
 pub(super) mod confirmation;
 mod entry_repairs;
 mod founding_rounds;
+mod load_meter;
 pub(super) mod lost_replicas;
 pub(super) mod member_state;
 pub(super) mod membership;

@@ -31,6 +31,7 @@ use super::founding::{FoundingError, FoundingPlan};
 use super::observer::Observer;
 use super::threads::checkpoint_pace::CheckpointPace;
 use crate::metrics::NodeMetrics;
+use crate::placement::BalancePace;
 
 /// Configuration of a node.
 #[derive(Clone, Debug)]
@@ -159,6 +160,10 @@ pub struct NodeTuning {
     pub checkpoints: CheckpointPace,
     /// When small frames of a log share one write call.
     pub write_buffers: WriteBuffers,
+    /// When several groups are applied at once.
+    pub apply: ParallelApply,
+    /// How soon the cluster balances itself while this node leads the meta group.
+    pub balance: BalancePace,
     /// Options of the raft log.
     pub raft_log: EngineLogOptions,
     /// Limits and timing of the transport.
@@ -199,6 +204,21 @@ impl Default for ScrubPace {
     }
 }
 
+/// The threads of apply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ParallelApply {
+    /// Most groups that are applied at the same time.
+    pub threads: usize,
+    /// No thread is woken for less work. An entry counts as its data and 2 KiB.
+    pub bytes_min: usize,
+}
+
+impl Default for ParallelApply {
+    fn default() -> Self {
+        Self { threads: 1, bytes_min: 64 << 10 }
+    }
+}
+
 /// Limits of the write buffers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteBuffers {
@@ -231,6 +251,8 @@ impl Default for NodeTuning {
             input_bytes_max: 256 << 20,
             checkpoints: CheckpointPace::default(),
             write_buffers: WriteBuffers::default(),
+            apply: ParallelApply::default(),
+            balance: BalancePace::default(),
             raft_log: EngineLogOptions::default(),
             transport: TransportTuning::default(),
             apply_version_max: APPLY_VERSION,

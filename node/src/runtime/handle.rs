@@ -37,7 +37,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::archive_link::ArchiveLink;
 use super::cluster::cluster_time::ClusterTime;
-use super::cluster::member_state::{BrokerService, Confirmed, LastReadiness, PeerViews};
+use super::cluster::member_state::{BrokerService, Confirmed, LastReadiness, LoadState, PeerViews};
 use super::cluster::recent_peers::RecentPeers;
 use super::config::Reformat;
 use super::events::outbox::Outbox;
@@ -102,6 +102,7 @@ pub(super) struct Shared {
     pub(super) readiness: LastReadiness,
     pub(super) confirmed: Confirmed,
     pub(super) peer_views: PeerViews,
+    pub(super) load: LoadState,
     pub(super) broker: Mutex<Option<Arc<BrokerService>>>,
     /// Threads and tasks. The call that ends the node takes them.
     pub(super) running: Mutex<Option<Running>>,

@@ -30,7 +30,7 @@ pub(super) fn committed(index: u64, command: Command) -> Committed {
     Committed { index: RaftIndex(index), term: Term(2), token: None, members: None, entry }
 }
 
-fn batch(value: &[u8], producer: Option<ProducerStamp>) -> Bytes {
+pub(super) fn batch(value: &[u8], producer: Option<ProducerStamp>) -> Bytes {
     let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
     assert_eq!(batch.push(TimestampMs(1), None, Some(value), &[]).unwrap(), Pushed::Taken);
     batch.build(producer).unwrap().into_bytes()

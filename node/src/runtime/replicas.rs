@@ -20,6 +20,7 @@
 //! | file | content |
 //! |---|---|
 //! | `beginning` | with which data a replica starts |
+//! | `splits` | when the child of a split may open its logs |
 //! | `opening` | opens its logs, and keeps the frames that its raft log needs |
 //! | `resuming` | when a halted replica restarts |
 //! | `repair` | when a damaged replica is repaired |
@@ -37,6 +38,7 @@ mod opening;
 pub(super) mod repair;
 pub(super) mod resuming;
 pub(super) mod scrubbing;
+mod splits;
 #[cfg(test)]
 mod tests;
 
@@ -93,7 +95,7 @@ pub(super) struct Replicas {
 
 impl Replicas {
     /// Starts `replica` of `group` on this node. `genesis` is the placement of the group if the
-    /// replica is one of its first members.
+    /// replica is one of its first members. For a data group, [`Replicas::claim_logs`] must have succeeded.
     ///
     /// # Errors
     /// The reason why the replica was not started. The caller may retry.
@@ -111,8 +113,11 @@ impl Replicas {
             };
         }
         self.halt(group).await?;
-        let Beginning { named, first, start } =
-            self.held(group, replica).await?.begin(group, replica, genesis);
+        let mut held = self.held(group, replica).await?;
+        if held.log.replica.is_none() && held.checkpoint.is_none() && group != GroupId::META {
+            held.checkpoint = self.first_checkpoint(group).await?;
+        }
+        let Beginning { named, first, start } = held.begin(group, replica, genesis);
         if let Some(named) = named {
             let engine = Arc::clone(&self.engine);
             self.blocking(move || Ok(forget_repair(&engine, group)?)).await?;
@@ -187,6 +192,13 @@ impl Replicas {
         if self.successor(group, replica).is_some() {
             return;
         }
+        let (digest, can_apply) =
+            (staged.digest, self.published.status(group).is_some_and(|status| status.halted.is_none()));
+        let check =
+            move |snapshots: Arc<SnapshotManager>| async move { Ok(snapshots.check_splits(group, digest)?) };
+        if can_apply && let Err(reason) = self.snapshots.run(check).await {
+            return tracing::warn!(%group, "cannot repair damaged segments yet: {reason}");
+        }
         let put = async {
             self.transfer_leadership(group).await;
             self.halt(group).await?;
@@ -244,7 +256,7 @@ impl Replicas {
             let logs = if logs.is_empty() { logs_named(&engine, group) } else { logs };
             engine.forget_group(group)?;
             for log in logs {
-                engine.remove_log(log)?;
+                engine.remove_log_of(group, log)?;
             }
             Ok(())
         })

@@ -18,7 +18,9 @@
 //!
 //! Not here: manifests, staging, and the steps of the installation (`tidelog_consensus::snapshot`).
 
+pub(super) mod bandwidth;
 pub(super) mod repair;
+mod splits;
 pub(super) mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +50,7 @@ use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::inbox::Inbox;
 use crate::metrics::NodeMetrics;
 use crate::mutex::locked;
+use bandwidth::{Bandwidth, Limited};
 use transfers::Transfers;
 
 /// How long an export waits for a new checkpoint.
@@ -69,6 +72,7 @@ pub(super) struct SnapshotManager {
     pub(super) executor: Arc<dyn Executor>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) transfers: Transfers,
+    pub(super) bandwidth: Arc<Bandwidth>,
     fatal: Fatal,
     /// `None` once the node has ended.
     open: Mutex<Option<Open>>,
@@ -129,6 +133,7 @@ impl SnapshotManager {
             executor,
             clock,
             transfers: Transfers::default(),
+            bandwidth: Arc::default(),
             fatal,
             open: Mutex::new(Some(open)),
             fetches: Mutex::new(fetches),
@@ -182,6 +187,13 @@ impl SnapshotManager {
         locked(&self.tasks).retain_mut(is_running);
         self.remind(now);
         self.sweep(now);
+    }
+
+    /// Ends old exports, because the disk is full.
+    pub(super) fn expire_old(&self) {
+        for (group, snapshot) in self.files().map(|open| open.exports.expire_old()).unwrap_or_default() {
+            self.inbox.push_input(Input::SnapshotWithdrawn { group, snapshot });
+        }
     }
 
     /// Finishes the installation of a snapshot if the group's raft log has an install mark. Then
@@ -285,15 +297,16 @@ impl BulkSource for SnapshotManager {
     fn open(&self, peer: NodeId, request: Bytes) -> Result<Box<dyn BulkObject>, ServeError> {
         let Open { engine, exports, .. } = self.files().ok_or(ReplicaError::Stopping)?;
         let SnapshotRequest { group, digest, part } = SnapshotRequest::decode(&request)?;
+        let (bandwidth, clock) = (Arc::clone(&self.bandwidth), Arc::clone(&self.clock));
         if let SnapshotPart::Copy { log, at } = part
             && let Some(copy) = engine.serve_copy(log, at)?
         {
-            return Ok(Box::new(copy));
+            return Ok(Box::new(Limited { object: Box::new(copy), group, bandwidth, clock }));
         }
         if part == SnapshotPart::Newest {
             self.offer_newest(group, RaftIndex(digest))?;
         }
-        exports.open(peer, request)
+        Ok(Box::new(Limited { object: exports.open(peer, request)?, group, bandwidth, clock }))
     }
 }
 
@@ -312,6 +325,7 @@ fn switch(
     before: &[LogId],
 ) -> Result<Checkpoint, SnapshotError> {
     let is_full = |error: &SnapshotError| matches!(error, SnapshotError::RaftLog(RaftLogError::Full { .. }));
+    let _pin = splits::keep_files(engine, request.group, request.mark.digest)?;
     let attempt = || install(engine, raft_log, request);
     let checkpoint = engine.with_reserve(attempt, is_full)?;
     remove_deleted(engine, &checkpoint, before);
@@ -322,7 +336,7 @@ fn switch(
 fn remove_deleted(engine: &Engine, checkpoint: &Checkpoint, before: &[LogId]) {
     let stays = |log: &LogId| checkpoint.logs.iter().any(|kept| kept.log == *log);
     for log in before.iter().filter(|log| !stays(log)) {
-        if let Err(error) = engine.remove_log(*log) {
+        if let Err(error) = engine.remove_log_of(checkpoint.group, *log) {
             tracing::warn!(%log, "cannot remove the files of a deleted log: {error}");
         }
     }
@@ -529,8 +543,9 @@ impl SnapshotManager {
             true => self.fetch_all(offer, Vec::new()).await,
             false => return,
         };
-        let FetchSnapshot { group, snapshot, .. } = offer;
-        let staged = match result {
+        let FetchSnapshot { group, snapshot, digest, .. } = offer;
+        let check = |staged| self.check_splits(group, digest).map(|()| staged);
+        let staged = match result.and_then(|staged| staged.map(check).transpose()) {
             Ok(Some((staged, pin))) => {
                 let StagedSnapshot { fetched_bytes, file_bytes, .. } = staged;
                 tracing::info!(%group, %snapshot, fetched_bytes, file_bytes, "staged a snapshot");

@@ -37,7 +37,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::archive_link::ArchiveLink;
 use super::cluster::cluster_time::ClusterTime;
 use super::cluster::cluster_time::memory::Memory;
-use super::cluster::member_state::{Confirmed, LastReadiness, PeerViews};
+use super::cluster::member_state::{Confirmed, LastReadiness, LoadState, PeerViews};
 use super::cluster::membership::{Membership, State, directory};
 use super::cluster::meta_requests::Answers;
 use super::cluster::peers::{FromPeers, ToPeers};
@@ -58,6 +58,7 @@ use super::threads::apply_thread::{ApplyLoop, ApplyState, ApplyThread};
 use super::threads::checkpointer::{Checkpointer, CheckpointerInput, Measured};
 use super::threads::inbox::Inbox;
 use super::threads::log_reader::LogReader;
+use super::threads::pool::{POOL_THREAD, Pool};
 use super::threads::published::Published;
 use super::threads::raft_thread::{RaftLoop, RaftThread};
 use super::threads::waiters::Waiters;
@@ -182,6 +183,7 @@ pub(crate) fn start(
         readiness: LastReadiness::default(),
         confirmed: Confirmed::default(),
         peer_views: PeerViews::default(),
+        load: LoadState::new(config.tuning.free_bytes_min),
         broker: Mutex::default(),
         running: Mutex::new(None),
     };
@@ -191,7 +193,7 @@ pub(crate) fn start(
     let tasks = start_membership(&node, config, replicas, loss, reported);
     let running = Running { threads, ending: wiring.ending.0, tasks };
     *locked(&node.shared.running) = Some(running);
-    start_tasks(&node, memory);
+    start_tasks(&node, config, memory);
     Ok(node)
 }
 
@@ -215,7 +217,8 @@ fn start_membership(
 }
 
 /// Starts the tasks that need only the handle.
-fn start_tasks(node: &NodeHandle, memory: Memory) {
+fn start_tasks(node: &NodeHandle, config: &NodeConfig, memory: Memory) {
+    node.spawn("balancing", Pace::Regular, node.clone().balance_regularly(config.tuning.balance));
     node.spawn("confirmation", Pace::Regular, node.clone().confirm_regularly());
     node.spawn("peer views", Pace::Regular, node.clone().exchange_views());
     node.spawn("cluster time", Pace::Regular, node.clone().sync_time());
@@ -234,6 +237,29 @@ impl Wiring {
             executor: Arc::clone(&config.executor),
             clock: Arc::clone(&config.clock),
             fatal: config.fatal.clone(),
+        }
+    }
+
+    fn checkpointer(
+        &self,
+        config: &NodeConfig,
+        engine: &Arc<Engine>,
+        raft_log: &Arc<dyn RaftLog>,
+        snapshots: &Arc<SnapshotManager>,
+    ) -> Checkpointer {
+        Checkpointer {
+            inputs: self.checkpointer.1.clone(),
+            apply: Arc::clone(&self.apply),
+            raft_log: Arc::clone(raft_log),
+            engine: Arc::clone(engine),
+            snapshots: Arc::clone(snapshots),
+            catalogue: self.published.catalogue.subscribe(),
+            full_disks: Arc::clone(&self.full_disks),
+            free_bytes_min: config.tuning.free_bytes_min,
+            metrics: Arc::clone(&config.metrics),
+            clock: Arc::clone(&config.clock),
+            fatal: config.fatal.clone(),
+            measured: Measured::default(),
         }
     }
 
@@ -289,21 +315,9 @@ fn start_threads(
     transport: Option<Arc<dyn Network>>,
 ) -> Result<Threads, StartError> {
     let Work { engine, raft_log, votes, machines, core } = work;
-    let checkpointer = Checkpointer {
-        inputs: wiring.checkpointer.1.clone(),
-        apply: Arc::clone(&wiring.apply),
-        raft_log: Arc::clone(&raft_log),
-        engine: Arc::clone(&engine),
-        snapshots: Arc::clone(snapshots),
-        catalogue: wiring.published.catalogue.subscribe(),
-        full_disks: Arc::clone(&wiring.full_disks),
-        free_bytes_min: config.tuning.free_bytes_min,
-        metrics: Arc::clone(&config.metrics),
-        clock: Arc::clone(&config.clock),
-        fatal: config.fatal.clone(),
-        measured: Measured::default(),
-    };
+    let checkpointer = wiring.checkpointer(config, &engine, &raft_log, snapshots);
     let groups: Vec<_> = machines.all_applied().into_iter().map(|(group, _)| group).collect();
+    let pool = Pool::start(config.tuning.apply.threads, config.executor.as_ref(), &config.fatal);
     let apply = ApplyThread {
         machines,
         reports,
@@ -314,6 +328,8 @@ fn start_threads(
         published: Arc::clone(&wiring.published),
         clock: Arc::clone(&config.clock),
         observer: config.observer.clone(),
+        pool: pool.map_err(|source| StartError::Thread { name: POOL_THREAD, source })?,
+        bandwidth: Arc::clone(&snapshots.bandwidth),
         state: ApplyState::new(&config.tuning, &groups, config.clock.now()),
     };
     let log_reader = wiring.log_reader(&raft_log);

@@ -6,6 +6,7 @@
 //! | `inbox`, `raft_thread`, `deferred` | the queue of the raft core, and the executor of its effects |
 //! | `writer_queue`, `writer` | write the raft log and the votes |
 //! | `apply_queue`, `apply_thread` | apply committed entries to logs and catalogue |
+//! | `pool` | the threads with which apply works on several groups at once |
 //! | `checkpoint_pace`, `checkpointer` | when a group takes a checkpoint; writing it |
 //! | `log_reader` | reads old entries for lagging followers |
 //! | `combining_queue`, `locks` | a queue whose producers do the work themselves |
@@ -21,6 +22,7 @@ pub(super) mod deferred;
 pub(super) mod inbox;
 mod locks;
 pub(super) mod log_reader;
+pub(super) mod pool;
 pub(super) mod published;
 pub(super) mod raft_thread;
 pub(super) mod waiters;

@@ -10,7 +10,7 @@
 //!
 //! Each group is checked by the rules of a start (`tidelog_consensus::core`). If a checkpoint names a replica
 //! that the raft log does not have, the raft log is not the newest one of this node, and no group
-//! is intact.
+//! is intact. The exception is the child of a split that has not started.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,6 +27,7 @@ use tidelog_state::machine::Machines;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::RecoverError;
+use super::splits::is_unstarted;
 use crate::runtime::Held;
 
 /// Maximum size of entries applied in one step, in bytes.
@@ -70,7 +71,7 @@ pub(super) fn groups(
     checkpoints: &BTreeMap<GroupId, Checkpoint>,
 ) -> Result<Vec<IntactGroup>, RaftLogError> {
     let mut intact = Vec::new();
-    if lacks_replicas(raft_log, checkpoints)? {
+    if lacks_replicas(raft_log, votes, checkpoints)? {
         return Ok(intact);
     }
     for (group, Checkpoint { members, .. }) in checkpoints {
@@ -103,7 +104,41 @@ pub(super) fn groups(
             });
         }
     }
+    add_children(engine, raft_log, votes, checkpoints, &mut intact)?;
     Ok(intact)
+}
+
+/// Adds the children that have not started, unless no group is `intact`. [`keep`] may leave new ones.
+///
+/// # Errors
+/// As for [`groups`].
+pub(super) fn add_children(
+    engine: &Engine,
+    raft_log: &dyn RaftLog,
+    votes: &BTreeMap<GroupId, Vote>,
+    checkpoints: &BTreeMap<GroupId, Checkpoint>,
+    intact: &mut Vec<IntactGroup>,
+) -> Result<(), RaftLogError> {
+    for (&group, first) in checkpoints {
+        if !intact.is_empty()
+            && intact.iter().all(|known| known.group != group)
+            && is_unstarted(raft_log, votes, first)?
+        {
+            let (members, last, reach) = (first.members.clone(), first.applied, Reach::Committed);
+            let replica = members.replica_on(engine.identity().node).unwrap_or_default();
+            intact.push(IntactGroup {
+                group,
+                replica,
+                span: None,
+                last,
+                commit: last.index,
+                term: last.term,
+                members,
+                reach,
+            });
+        }
+    }
+    Ok(())
 }
 
 /// Whether a checkpoint has members although the raft log names no replica of its group.
@@ -112,10 +147,13 @@ pub(super) fn groups(
 /// As for [`groups`].
 pub(super) fn lacks_replicas(
     raft_log: &dyn RaftLog,
+    votes: &BTreeMap<GroupId, Vote>,
     checkpoints: &BTreeMap<GroupId, Checkpoint>,
 ) -> Result<bool, RaftLogError> {
-    for (group, _) in checkpoints.iter().filter(|(_, known)| !known.members.is_empty()) {
-        if unless_damaged(raft_log.replica(*group))?.flatten().is_none() {
+    for (group, known) in checkpoints.iter().filter(|(_, known)| !known.members.is_empty()) {
+        if unless_damaged(raft_log.replica(*group))?.flatten().is_none()
+            && !is_unstarted(raft_log, votes, known)?
+        {
             return Ok(true);
         }
     }

@@ -42,11 +42,13 @@ use tidelog_engine::replica::{Checkpoint, Engine, Members};
 use tidelog_engine::storage::Storage;
 use tidelog_state::cluster::events::listed;
 use tidelog_state::machine::Catalogue;
+use tidelog_state::splits::{TERMS_SKIPPED, is_first_checkpoint};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId, TimestampMs};
 
 use super::action::Action;
 use super::evidence::{Condition, Remaining, ReplicaEvidence, has_majority};
 use super::intact::{self, IntactGroup, Reach, unless_damaged};
+use super::splits::{has_run_elsewhere, placed_replica};
 use super::state::State;
 use super::{RecoverError, Remains, gather, open_engine, open_raft_log, unreported};
 use crate::entry_repair::DamagedLog;
@@ -104,7 +106,10 @@ pub fn replica_evidence(
     for group in groups {
         let (replica, last, committed, condition) =
             match opened.intact.iter().find(|known| known.group == group) {
-                Some(known) if known.replica == ReplicaId::ZERO => continue,
+                Some(known) if known.replica == ReplicaId::ZERO => match opened.state.skipped_split(group) {
+                    Some((_, applied)) => (ReplicaId::ZERO, applied, applied.index, Condition::Intact),
+                    None => continue,
+                },
                 Some(known) => (known.replica, known.last, known.commit, Condition::Intact),
                 None => {
                     let Remains { last, committed, .. } = opened.remains(group)?;
@@ -167,23 +172,29 @@ pub fn accept(
     }
     let all: Vec<IntactGroup> = intact
         .into_iter()
-        .filter(|known| continues(known.group))
+        .filter(|known| continues(known.group) && !known.members.is_empty())
         .map(|known| IntactGroup { reach: Reach::Everything, ..known })
         .collect();
     if let Some(raft_log) = &raft_log {
         intact::keep(&engine, raft_log, &all)?;
     }
-    let action = |_: &Catalogue, group, _: &Members| {
-        Some(if continues(group) { Action::Alone } else { Action::Unchanged })
-    };
-    let mut state = State::read_with(&engine, &votes, action)?;
+    let mut state = State::read_with(&engine, &votes, |_, _, _| Some(Action::Unchanged))?;
     if !continues(GroupId::META) {
         // It may be that of another node. It is not written here.
-        state.catalogue = examined.catalogue;
+        state.set_catalogue(examined.catalogue.clone());
     }
+    state.new_children =
+        state.checkpoints.keys().copied().filter(|group| !examined.checkpoints.contains_key(group)).collect();
+    // Only the entries that were just applied show such a child.
+    let with_children = |catalogue: &Catalogue, group: GroupId| {
+        let is_new = !examined.knows(group) && !examined.checkpoints.contains_key(&group);
+        let has_id = continues(GroupId::META) || placed_replica(catalogue, group, examined.node).is_some();
+        continues(group) || is_new && has_id && !has_run_elsewhere(catalogue, group, evidence)
+    };
+    state.continue_alone(with_children);
     let old_log = raft_log.as_ref().map(|raft_log| -> &dyn RaftLog { raft_log });
-    state
-        .salvage(&engine, old_log, Reach::Everything, |group| all.iter().all(|known| known.group != group))?;
+    let is_lost = |group| all.iter().all(|known| known.group != group);
+    state.salvage(&engine, old_log, Reach::Everything, is_lost, with_children)?;
     state.lost_nodes.clone_from(lost);
     for known in &all {
         state.note_term(known.group, known.term);
@@ -194,6 +205,7 @@ pub fn accept(
         super::end_retirement(&engine)?;
         left.unknown_logs = state.loss(&engine)?.unknown_logs;
     }
+    settle_children(&engine, &mut state, evidence, &mut left.unknown_logs)?;
     if !left.unknown_logs.is_empty() {
         let gathered = gather(storage.as_ref(), dir, &left.unknown_logs)?;
         left.moved_to = Some(engine.quarantine(&gathered, WHY)?.piece);
@@ -206,6 +218,34 @@ pub fn accept(
     };
     state.write(&engine, &raft_log, newest)?;
     Ok(left)
+}
+
+/// Names the replicas of the new children that continue here. The others lose their checkpoints, because their splits may be
+/// uncommitted. Adds their logs to `unknown`, unless another node has them.
+fn settle_children(
+    engine: &Engine,
+    state: &mut State,
+    evidence: &[ReplicaEvidence],
+    unknown: &mut Vec<LogId>,
+) -> Result<(), RecoverError> {
+    let mut on_disk: BTreeSet<LogId> = engine.logs_on_disk()?.into_iter().collect();
+    on_disk.retain(|log| !unknown.contains(log));
+    for child in state.new_children.clone() {
+        if state.is_alone(child) {
+            state
+                .named
+                .extend(placed_replica(&state.catalogue, child, state.node).map(|replica| (child, replica)));
+            continue;
+        }
+        if engine.newest_checkpoint(child).is_some() {
+            engine.forget_group(child)?;
+        }
+        if !evidence.iter().any(|other| other.group == child && other.last.index > RaftIndex(1)) {
+            let logs = state.checkpoints.get(&child).into_iter().flat_map(|known| &known.logs);
+            unknown.extend(logs.map(|known| known.log).filter(|log| on_disk.contains(log)));
+        }
+    }
+    Ok(())
 }
 
 /// The text of the loss if `groups` continue without the nodes `lost`.
@@ -268,6 +308,9 @@ impl Opened {
             intact::keep(&engine, raft_log, &intact)?;
         }
         let state = read()?;
+        if let Some(raft_log) = &raft_log {
+            intact::add_children(&engine, raft_log, &votes, &state.checkpoints, &mut intact)?;
+        }
         Ok(Self { engine, raft_log, votes, intact, state })
     }
 
@@ -288,7 +331,7 @@ impl Opened {
         if held.log.install.is_some() {
             return Ok(Condition::Unknown);
         }
-        let is_repairable = !intact::lacks_replicas(raft_log, &self.state.checkpoints)?
+        let is_repairable = !intact::lacks_replicas(raft_log, &self.votes, &self.state.checkpoints)?
             && DamagedLog::read(raft_log, &held.start_of(group, replica))?.is_some();
         Ok(if is_repairable { Condition::Damaged } else { Condition::Lost })
     }
@@ -305,7 +348,10 @@ impl Opened {
     fn forgotten(&self) -> Result<BTreeMap<GroupId, ReplicaId>, RaftLogError> {
         let State { node, catalogue, checkpoints, .. } = &self.state;
         let mut replicas = BTreeMap::new();
-        if self.raft_log().map_or(Ok(true), |raft_log| intact::lacks_replicas(raft_log, checkpoints))? {
+        if self
+            .raft_log()
+            .map_or(Ok(true), |raft_log| intact::lacks_replicas(raft_log, &self.votes, checkpoints))?
+        {
             let wanted = catalogue.groups().filter_map(|(group, known)| Some((group, known.on(*node)?.0)));
             replicas.extend(wanted);
             for group in checkpoints.keys() {
@@ -335,22 +381,33 @@ impl Opened {
             let Self { engine, state, .. } = Self::new(storage, dir, now)?;
             if engine.identity().cluster == self.engine.identity().cluster && applied(&state) > newest {
                 newest = applied(&state);
-                self.state.catalogue = state.catalogue;
+                self.state.set_catalogue(state.catalogue);
             }
         }
         let left = self.left(lost, evidence)?;
         if left.groups.iter().any(|group| group.judge(evidence).longer.is_none()) {
-            self.check_catalogue()?;
+            self.check_catalogue(newest, evidence)?;
         }
         Ok(left)
     }
 
     /// Refuses if this node has a group or a log that was created after the catalogue's state. The new
-    /// checkpoints would lack it, and the next start would delete its files.
-    fn check_catalogue(&self) -> Result<(), RecoverError> {
+    /// checkpoints would lack it, and the next start would delete its files. It also refuses if another node has the child of a
+    /// split after the entry `applied` of the catalogue. A group here may still have its logs.
+    fn check_catalogue(
+        &self,
+        applied: Option<RaftIndex>,
+        evidence: &[ReplicaEvidence],
+    ) -> Result<(), RecoverError> {
         let State { catalogue, checkpoints, .. } = &self.state;
         let log = self.engine.logs_on_disk()?.into_iter().find(|log| catalogue.predates_log(*log));
         let group = checkpoints.keys().find(|group| catalogue.predates_group(**group));
+        let is_behind =
+            evidence.iter().any(|other| other.group == GroupId::META && Some(other.committed) > applied);
+        let is_child = |other: &&ReplicaEvidence| {
+            other.last.term.get() > TERMS_SKIPPED && !self.state.knows(other.group)
+        };
+        let group = group.or(evidence.iter().find(is_child).filter(|_| is_behind).map(|other| &other.group));
         let newer =
             log.map(|log| format!("log {log}")).or_else(|| group.map(|group| format!("group {group}")));
         newer.map_or(Ok(()), |newer| {
@@ -368,14 +425,16 @@ impl Opened {
         let others = self.state.others().into_iter().filter(|other| !lost.contains(other)).collect();
         let mut left = Left { node, others, ..Left::default() };
         let mut still_counted = None;
-        for (group, checkpoint) in &self.state.checkpoints {
+        let groups: BTreeSet<GroupId> =
+            self.state.checkpoints.keys().copied().chain(catalogue.data_groups()).collect();
+        for group in &groups {
             let with = |condition| {
                 evidence.iter().filter(move |other| other.group == *group && other.condition == condition)
             };
             if with(Condition::Leads).next().is_some() {
                 continue;
             }
-            let Some(remaining) = self.remaining(*group, checkpoint)? else { continue };
+            let Some(remaining) = self.candidate(*group, &left.groups, evidence)? else { continue };
             if let Some(other) = with(Condition::Unknown).next() {
                 return Err(RecoverError::Unexamined { dir: dir(), group: *group, node: other.node });
             }
@@ -412,6 +471,7 @@ impl Opened {
         }
         if meta {
             left.elsewhere = self.elsewhere(lost);
+            left.elsewhere.retain(|group, _| left.groups.iter().all(|here| here.group != *group));
             let is_dead = |group: &GroupId| left.elsewhere.get(group).is_some_and(Vec::is_empty);
             let channels = catalogue.channels().filter(|channel| channel.groups.iter().any(is_dead));
             left.lost_channels = channels.map(|channel| channel.name.clone()).collect();
@@ -419,10 +479,38 @@ impl Opened {
         Ok(left)
     }
 
-    /// The state of this node's replica, if there is one.
+    /// What could continue `group` on this node. `earlier` has the groups with lower ids that have lost their majority.
+    fn candidate(
+        &self,
+        group: GroupId,
+        earlier: &[Remaining],
+        evidence: &[ReplicaEvidence],
+    ) -> Result<Option<Remaining>, RecoverError> {
+        let continuing = |group: GroupId| {
+            earlier.iter().find(|left| left.group == group && left.judge(evidence).longer.is_none())
+        };
+        let unsplit =
+            self.state.unsplit_ancestor(group).map(|parent| (continuing(parent.group), parent.entry));
+        let found = match (self.state.checkpoints.get(&group), unsplit) {
+            (_, Some((None, _))) | (None, None) => None,
+            (Some(checkpoint), _) => match self.state.skipped_split(group) {
+                Some((split, applied)) => self.state.inherited(group, self.remains(group)?, applied, split),
+                None => self.remaining(group, checkpoint)?,
+            },
+            (None, Some((Some(&Remaining { last, gapless, committed, applied, .. }), split))) => {
+                self.state.inherited(group, Remains { last, gapless, committed }, applied, split)
+            }
+        };
+        // Only the meta group can assign an id.
+        Ok(found.filter(|found| found.replica != ReplicaId::ZERO || continuing(GroupId::META).is_some()))
+    }
+
+    /// The state of this node's replica, if there is one. A learner of a parent has the first checkpoint of the child, but perhaps no id.
     fn remaining(&self, group: GroupId, checkpoint: &Checkpoint) -> Result<Option<Remaining>, RecoverError> {
         let is_member = checkpoint.members.replica_on(self.state.node).is_some();
-        let Some(replica) = self.replica(group)?.filter(|_| is_member) else { return Ok(None) };
+        let placed = placed_replica(&self.state.catalogue, group, self.state.node).unwrap_or_default();
+        let placed = is_first_checkpoint(&checkpoint.into()).then_some(placed);
+        let Some(replica) = self.replica(group)?.filter(|_| is_member).or(placed) else { return Ok(None) };
         let intact = self.intact.iter().find(|known| known.group == group);
         let Some((known, raft_log)) = intact.zip(self.raft_log()) else {
             // It has lost entries, or a crash interrupted an earlier recovery.
@@ -439,7 +527,8 @@ impl Opened {
                 configurations,
             }));
         };
-        let (replica, last, committed) = (known.replica, known.last, known.commit);
+        let replica = if known.replica == ReplicaId::ZERO { replica } else { known.replica };
+        let (last, committed) = (known.last, known.commit);
         let configurations = configurations(raft_log, checkpoint, known)?;
         Ok(Some(Remaining {
             group,
@@ -464,7 +553,9 @@ impl Opened {
             let node_of = |voter: &ReplicaId| placement.replicas.get(voter).map(|replica| replica.node);
             let is_left = |node: &NodeId| !lost.contains(node);
             let count = voters.iter().filter_map(node_of).filter(is_left).count();
-            if !self.state.checkpoints.contains_key(&group) && count.saturating_mul(2) <= voters.len() {
+            let is_here =
+                self.state.checkpoints.contains_key(&group) && self.state.unsplit_ancestor(group).is_none();
+            if !is_here && count.saturating_mul(2) <= voters.len() {
                 let nodes = placement.replicas.values().map(|replica| replica.node).filter(is_left);
                 elsewhere.insert(group, nodes.collect());
             }

@@ -17,14 +17,14 @@
 //! producers would judge a later batch differently ([`DryRun`]).
 //!
 //! The catalogue has the list of the group's logs, and the first offset of each. So an empty log that
-//! continues an earlier generation of its channel still does.
+//! continues an earlier generation of its channel still does. It also has the splits. Without them, a repeated entry would split
+//! the group again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_consensus::core::lets_another_count;
 use tidelog_consensus::raft_log::{RaftLog, RaftLogError};
-use tidelog_engine::log::LogError;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, Members};
 use tidelog_state::archived::ARCHIVE_CACHE;
 use tidelog_state::channels::{Channel, ChannelState};
@@ -33,6 +33,7 @@ use tidelog_state::cluster::GroupPlacement;
 use tidelog_state::command;
 use tidelog_state::logs::EXPIRY_MS;
 use tidelog_state::machine::Catalogue;
+use tidelog_state::splits::{first_entry, split_checkpoint};
 use tidelog_state::versions::TRANSACTIONS_VERSION;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId, Term};
 
@@ -105,7 +106,7 @@ pub(super) fn restore(
         known.apply_version = apply_version;
         if apply_version >= TRANSACTIONS_VERSION {
             let first = |(channel, log, _): (&Channel, LogId, _)| (log, channel.begin(log.partition).start);
-            let firsts = channel_logs(catalogue, *group).map(first).collect();
+            let firsts = channel_logs(catalogue, *group, newest.index).map(first).collect();
             follow_producers::<RecoverError>(engine, &mut known, &firsts)?;
             follow_transactions::<RecoverError>(engine, &mut known, &firsts)?;
         }
@@ -113,6 +114,17 @@ pub(super) fn restore(
             known = salvage(engine, None, catalogue, Reach::Alone, &known)?;
             known.applied = later(*last, Some(known.applied));
             known.last_durable = known.applied;
+        }
+        let applied = known.applied.index;
+        for split in catalogue.splits_of(*group).iter().filter(|split| split.entry.index <= applied) {
+            let child = split_checkpoint(&mut known, split)?;
+            if split.entry.index > newest.index && engine.oldest_checkpoint(child.group)?.is_none() {
+                engine.write_checkpoint(&Checkpoint {
+                    applied: first_entry(split.entry),
+                    last_durable: split.entry,
+                    ..child
+                })?;
+            }
         }
         let members = Members::of_voters(vec![(replica, node)]);
         engine.replace_damaged::<RecoverError>(&Checkpoint { members, ..known }, WHY)?;
@@ -126,16 +138,22 @@ fn checkpoint(
     group: GroupId,
     placement: &GroupPlacement,
     newest: EntryId,
-) -> Result<Checkpoint, LogError> {
+) -> Result<Checkpoint, RecoverError> {
+    let on_disk = engine.logs_on_disk()?;
     let is_closed = |channel: &Channel| {
         channel.state == ChannelState::Deleting && !channel.pending_reports.contains(&group)
     };
     let has_archive = engine.storage().list(&engine.dir().join(ARCHIVE_CACHE)).is_ok();
     let (mut logs, mut archived_from) = (Vec::new(), BTreeMap::new());
-    for (channel, log, config) in channel_logs(catalogue, group) {
+    for (channel, log, config) in channel_logs(catalogue, group, newest.index) {
         let mut known = engine.log_as_of(log, config, newest.index, EXPIRY_MS)?;
         let begin = channel.begin(log.partition);
         let first = begin.start;
+        // The child will open it. It may be newer than the split, whose entry would then leave it here.
+        let is_pending = |owner: GroupId| owner != group && channel.pending_reports.contains(&owner);
+        if channel.group(log.partition).is_some_and(is_pending) && !on_disk.contains(&log) {
+            continue;
+        }
         if known.state.end < begin.end {
             known.state = begin;
         }
@@ -149,13 +167,18 @@ fn checkpoint(
     Ok(Checkpoint { applied: newest, last_durable: newest, logs, state, ..group_genesis(group, placement) })
 }
 
-/// The logs of a group according to the catalogue.
+/// The logs of a group after its entry `applied`, according to the catalogue. They include those of later children.
 pub(super) fn channel_logs(
     catalogue: &Catalogue,
     group: GroupId,
+    applied: RaftIndex,
 ) -> impl Iterator<Item = (&Channel, LogId, LogConfig)> {
+    let is_here = move |(_, owner): &(LogId, GroupId)| {
+        *owner == group
+            || catalogue.ancestors(*owner).any(|parent| parent.group == group && parent.entry.index > applied)
+    };
     catalogue.channels().flat_map(move |channel| {
         let config = LogConfig { segment_bytes: channel.segment_bytes, epoch_base: channel.epoch_base };
-        channel.logs_on(group).map(move |log| (channel, log, config))
+        channel.logs().filter(is_here).map(move |(log, _)| (channel, log, config))
     })
 }

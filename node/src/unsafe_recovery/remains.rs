@@ -24,6 +24,7 @@ use tidelog_engine::replica::{
 use tidelog_state::channels::ChannelState;
 use tidelog_state::checkpoint::{follow_producers, follow_transactions};
 use tidelog_state::machine::{Catalogue, Machines};
+use tidelog_state::splits::splits_in;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId, Term};
 
 use super::RecoverError;
@@ -82,10 +83,10 @@ impl Remains {
 }
 
 /// Returns `checkpoint` with everything that the replica still has. Its files are durable on return. The
-/// checkpoint itself is not written. `reach` says which member changes are refused.
+/// checkpoint itself is not written, but the first one of a child is. `reach` says which member changes are refused.
 ///
 /// # Errors
-/// [`RecoverError`]. The checkpoints are unchanged.
+/// [`RecoverError`]. The checkpoints of the group are unchanged.
 pub(super) fn salvage(
     engine: &Arc<Engine>,
     raft_log: Option<&dyn RaftLog>,
@@ -104,6 +105,7 @@ pub(super) fn salvage(
         let mut machines = Machines::open(Arc::clone(engine), &[group])?;
         intact::apply(engine.dir(), &mut machines, raft_log, &known, span)?;
         if let Some(job) = machines.checkpoint_job(group, last) {
+            job.store_children()?;
             kept = job.checkpoint().clone();
         }
     }
@@ -160,8 +162,12 @@ fn readable(
 fn logs(catalogue: &Catalogue, group: GroupId, checkpoint: Option<&Checkpoint>) -> Vec<LogCheckpoint> {
     let known = checkpoint.into_iter().flat_map(|checkpoint| &checkpoint.logs);
     let mut logs: BTreeMap<LogId, LogCheckpoint> = known.map(|known| (known.log, known.clone())).collect();
-    for (channel, log, config) in channel_logs(catalogue, group) {
-        if channel.state != ChannelState::Deleting {
+    let applied = checkpoint.map_or(RaftIndex(u64::MAX), |known| known.applied.index);
+    let splits = checkpoint.map(splits_in).unwrap_or_default();
+    for (channel, log, config) in channel_logs(catalogue, group, applied) {
+        if channel.state != ChannelState::Deleting
+            && !splits.iter().any(|split| split.plan.logs.contains(&log))
+        {
             logs.entry(log).or_insert_with(|| LogCheckpoint {
                 log,
                 config,

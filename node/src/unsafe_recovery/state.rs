@@ -13,18 +13,21 @@ use tidelog_consensus::votes::Vote;
 use tidelog_engine::replica::{Checkpoint, CheckpointError, Engine, EntryId, Members};
 use tidelog_state::checkpoint::{continue_queues, fence_transactional_ids, keep_logs};
 use tidelog_state::cluster::{INDEXES_JUMPED, NodeState};
+use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::{ApplyError, Catalogue};
+use tidelog_state::splits::{Parent, TERMS_SKIPPED, first_entry, split_checkpoint, splits_in};
 use tidelog_wire::ids::{Generation, GroupId, Incarnation, LogId, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::action::Action;
 use super::intact::Reach;
 use super::rebuild::only_voter;
 use super::remains::salvage;
+use super::splits::has_split;
 use super::{Loss, RecoverError};
 
-/// How far terms are raised: more than a node can use between two checkpoints. The term
+/// How far terms are raised: more than a node can use between two checkpoints, also if lost splits have moved a log 8 times. The term
 /// is limited, because a leader epoch is a log's epoch base plus the term, in 31 bits.
-const TERMS_JUMPED: u64 = 1_000;
+const TERMS_JUMPED: u64 = 1_000 + 8 * TERMS_SKIPPED;
 
 /// The state according to the checkpoints and votes.
 pub(super) struct State {
@@ -43,6 +46,8 @@ pub(super) struct State {
     pub(super) skipped: BTreeMap<GroupId, EntryId>,
     /// Groups whose raft log has lost nothing.
     pub(super) intact: BTreeSet<GroupId>,
+    /// The children whose checkpoints this recovery has made.
+    pub(super) new_children: BTreeSet<GroupId>,
     /// Whether all groups with checkpoints are intact.
     pub(super) is_whole: bool,
     /// The recovery action of each group with a checkpoint.
@@ -91,7 +96,8 @@ impl State {
             }
         }
         let meta = checkpoints.get(&GroupId::META).ok_or_else(no_catalogue)?;
-        let catalogue = Catalogue::decode(&meta.state).map_err(|_| no_catalogue())?;
+        let mut catalogue = Catalogue::decode(&meta.state).map_err(|_| no_catalogue())?;
+        catalogue.learn_splits(&checkpoints);
         let unusable = |group: &GroupId, _: &mut EntryId| only_voter(&catalogue, *group, node).is_none();
         let unusable = unreadable.extract_if(.., unusable).map(|(group, _)| group).collect();
         let action = |(group, known): (&GroupId, &Checkpoint)| {
@@ -118,6 +124,7 @@ impl State {
             continuing: BTreeSet::new(),
             skipped: BTreeMap::new(),
             intact: BTreeSet::new(),
+            new_children: BTreeSet::new(),
             is_whole: false,
             actions,
             moved,
@@ -127,28 +134,87 @@ impl State {
         })
     }
 
+    /// Lets these groups continue here alone.
+    pub(super) fn continue_alone(&mut self, continues: impl Fn(&Catalogue, GroupId) -> bool) {
+        for (_, action) in self.actions.iter_mut().filter(|(group, _)| continues(&self.catalogue, **group)) {
+            *action = Action::Alone;
+        }
+    }
+
+    /// Takes a newer catalogue than that of the checkpoint.
+    pub(super) fn set_catalogue(&mut self, catalogue: Catalogue) {
+        self.catalogue = catalogue;
+        self.catalogue.learn_splits(&self.checkpoints);
+    }
+
     /// Adds what their replicas still have to the checkpoints of the groups that continue here alone and are
-    /// `lost`. Only [`State::write`] writes them.
+    /// `lost`. Then it finishes their splits; `continues` decides about each new child. Only [`State::write`] writes them.
     pub(super) fn salvage(
         &mut self,
         engine: &Arc<Engine>,
         raft_log: Option<&dyn RaftLog>,
         reach: Reach,
         lost: impl Fn(GroupId) -> bool,
+        continues: impl Fn(&Catalogue, GroupId) -> bool,
     ) -> Result<(), RecoverError> {
-        // The meta group comes first, because its catalogue lists the logs of the others.
-        for group in self.checkpoints.keys().copied().collect::<Vec<_>>() {
-            let is_due = lost(group) && self.action(group) == Some(Action::Alone);
-            let Some(checkpoint) = self.checkpoints.get(&group).filter(|_| is_due) else { continue };
-            let kept = salvage(engine, raft_log, &self.catalogue, reach, checkpoint)?;
-            if group == GroupId::META {
-                let no_catalogue = |_| RecoverError::NoCatalogue { dir: engine.dir().to_path_buf() };
-                self.catalogue = Catalogue::decode(&kept.state).map_err(no_catalogue)?;
+        // The meta group comes first, because its catalogue lists the logs of the others. A child follows its parent.
+        let mut waiting: BTreeSet<GroupId> = self.checkpoints.keys().copied().collect();
+        while let Some(group) = waiting.pop_first() {
+            let is_alone = self.is_alone(group);
+            if let Some(checkpoint) = self.checkpoints.get(&group).filter(|_| is_alone && lost(group)) {
+                let kept = salvage(engine, raft_log, &self.catalogue, reach, checkpoint)?;
+                if group == GroupId::META {
+                    let no_catalogue = |_| RecoverError::NoCatalogue { dir: engine.dir().to_path_buf() };
+                    self.set_catalogue(Catalogue::decode(&kept.state).map_err(no_catalogue)?);
+                }
+                self.note_term(group, kept.applied.term);
+                self.checkpoints.insert(group, kept);
             }
-            self.note_term(group, kept.applied.term);
-            self.checkpoints.insert(group, kept);
+            if !is_alone && !self.new_children.contains(&group) {
+                continue;
+            }
+            for child in self.finish_splits(engine, group)? {
+                let action =
+                    if continues(&self.catalogue, child.group) { Action::Alone } else { Action::Unchanged };
+                self.actions.insert(child.group, action);
+                self.note_term(child.group, child.applied.term);
+                self.new_children.insert(child.group);
+                waiting.insert(child.group);
+                self.checkpoints.insert(child.group, child);
+            }
         }
         Ok(())
+    }
+
+    /// Gives the checkpoint of `group` and the catalogue the same splits. Returns the checkpoints of the children that had none.
+    fn finish_splits(&mut self, engine: &Engine, group: GroupId) -> Result<Vec<Checkpoint>, RecoverError> {
+        let (Some(mut parent), mut children) = (self.checkpoints.remove(&group), Vec::new()) else {
+            return Ok(Vec::new());
+        };
+        for split in splits_in(&parent) {
+            self.catalogue.apply(MetaCommand::ReportSplit { group, split });
+        }
+        for mut split in self.catalogue.splits_of(group) {
+            let child = split.plan.child;
+            let known = self.checkpoints.get(&child);
+            // The catalogue no longer lists those of deleted channels.
+            split.plan.logs.extend(known.iter().flat_map(|known| &known.logs).map(|known| known.log));
+            if !has_split(&parent, child) {
+                let derived = split_checkpoint(&mut parent, &split)?;
+                children
+                    .extend((known.is_none() && !self.unreadable.contains_key(&child)).then_some(derived));
+            } else if known.is_none() && engine.newest_checkpoint(child).is_some() {
+                children.extend(engine.load_checkpoint(child)?.map(|loaded| loaded.newest));
+            }
+            self.note_term(group, split.entry.term);
+        }
+        self.checkpoints.insert(group, parent);
+        Ok(children)
+    }
+
+    /// Whether the group continues here as the only voter.
+    pub(super) fn is_alone(&self, group: GroupId) -> bool {
+        self.action(group) == Some(Action::Alone)
     }
 
     /// Adds a term of the group from the raft log.
@@ -211,10 +277,16 @@ impl State {
             known.logs.iter().map(|log| (log.log, *group)).collect::<Vec<_>>()
         };
         let salvaged: BTreeMap<LogId, GroupId> = self.checkpoints.iter().flat_map(logs).collect();
+        let is_unsplit = |parent: Parent| {
+            self.unreadable.get(&parent.group).is_some_and(|newest| newest.index < parent.entry.index)
+        };
+        let is_rebuilt = |group: GroupId| {
+            self.unreadable.contains_key(&group) || self.catalogue.ancestors(group).any(is_unsplit)
+        };
         let named = |log: &LogId| {
             engine.checkpoints_naming(*log).iter().any(|(group, _)| keeps(*log, *group))
                 || salvaged.get(log).is_some_and(|group| keeps(*log, *group))
-                || carrier(log).is_some_and(|group| self.unreadable.contains_key(&group))
+                || carrier(log).is_some_and(is_rebuilt)
         };
         let unknown_logs = engine.logs_on_disk()?.into_iter().filter(|log| !named(log)).collect();
         let alone = self.checkpoints.iter().filter(|(group, _)| self.action(**group) == Some(Action::Alone));
@@ -268,12 +340,16 @@ impl State {
         newest: Option<Generation>,
     ) -> Result<(), RecoverError> {
         let replicas = self.settle(engine.identity().incarnation, newest)?;
+        self.name_children(raft_log, &replicas)?;
         let mut named = Vec::new();
         // The meta group has the lowest id, so the reverse order writes it last.
         for (group, mut checkpoint) in std::mem::take(&mut self.checkpoints).into_iter().rev() {
             let replica = match (self.action(group), replicas.get(&group)) {
                 (_, Some(replica)) => {
-                    let index = RaftIndex(checkpoint.applied.index.get().saturating_add(INDEXES_JUMPED));
+                    let splits = splits_in(&checkpoint).into_iter().map(|split| split.entry);
+                    let splits = splits.chain(self.catalogue.parent(group).map(|parent| parent.entry));
+                    let last = splits.fold(checkpoint.applied, EntryId::max);
+                    let index = RaftIndex(last.index.get().saturating_add(INDEXES_JUMPED));
                     checkpoint.applied = EntryId { index, term: self.term_after(group) };
                     checkpoint.members = Members::of_voters(vec![(*replica, self.node)]);
                     // A producer whose batches were all in lost entries must be able to continue.
@@ -300,9 +376,28 @@ impl State {
         Ok(raft_log.write(&named, true)?)
     }
 
+    /// Names the children that have not started. Otherwise a repetition would take their new checkpoints for the sign of a lost
+    /// raft log, and give up the entries of all groups.
+    fn name_children(
+        &self,
+        raft_log: &dyn RaftLog,
+        replicas: &BTreeMap<GroupId, ReplicaId>,
+    ) -> Result<(), RecoverError> {
+        for (&group, &replica) in replicas {
+            if self.catalogue.parent(group).is_some() && matches!(raft_log.replica(group), Ok(None)) {
+                raft_log.write(
+                    &[GroupWrite { clear: true, replica: Some(replica), ..GroupWrite::new(group) }],
+                    true,
+                )?;
+            }
+        }
+        Ok(())
+    }
+
     /// A term in which no replica here can have voted.
     fn term_after(&self, group: GroupId) -> Term {
-        let term = self.terms.get(&group).copied().unwrap_or_default();
+        let first = self.catalogue.parent(group).map(|parent| first_entry(parent.entry).term);
+        let term = self.terms.get(&group).copied().max(first).unwrap_or_default();
         Term(term.get().saturating_add(TERMS_JUMPED))
     }
 
@@ -314,7 +409,15 @@ impl State {
         checkpoint: Checkpoint,
     ) -> Result<GroupWrite, RecoverError> {
         let (group, applied) = (checkpoint.group, checkpoint.applied);
+        let is_parent = !splits_in(&checkpoint).is_empty();
         engine.write_checkpoint(&Checkpoint { last_durable: applied, ..checkpoint })?;
+        // No start may fall back to a checkpoint with the logs of a child.
+        if is_parent {
+            engine.remove_checkpoints_before(group, applied.index)?;
+        }
+        for parent in self.catalogue.ancestors(group) {
+            engine.remove_checkpoints_before(parent.group, parent.entry.index)?;
+        }
         let (term, commit) = (self.term_after(group).get(), applied.index.get());
         Ok(GroupWrite {
             clear: true,

@@ -1,6 +1,7 @@
 //! A node whose archive is slow, unavailable or damaged.
 
 mod backups;
+mod copies;
 mod losses;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

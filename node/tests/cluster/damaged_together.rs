@@ -114,7 +114,8 @@ async fn damaged_batches_that_checkpoints_cover_cost_nothing() {
     fill(&cluster, log, &ALL).await;
     let before = cluster.voters_are(&ALL).await;
     until_settled(&cluster).await;
-    for (node, record, bytes) in [(2, RECORDS - 1, 100), (1, 5, 512), (0, 0, 512)] {
+    // The damage reaches into the next batch. After the last record, that may be the note of the stop, which no checkpoint need cover.
+    for (node, record, bytes) in [(2, RECORDS - 2, 100), (1, 5, 512), (0, 0, 512)] {
         cluster.stop(node).await;
         cluster.overwrite_from_entry(node, &text(record), &vec![0x5a; bytes]);
     }

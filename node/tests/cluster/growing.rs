@@ -1,8 +1,8 @@
 //! Nodes that join and leave.
 
-use tidelog_state::cluster::NodeState;
+use tidelog_state::cluster::{BalanceChange, NodeState};
 use tidelog_state::command::{Command, MetaCommand};
-use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::ids::{GroupId, NodeId, Offset};
 
 use super::nodes::Cluster;
 
@@ -30,6 +30,24 @@ async fn a_cluster_of_one_grows_to_three_while_it_is_written() {
     // The cluster no longer needs the first node.
     cluster.kill(0).await;
     cluster.append(log, "after").await;
+}
+
+/// Two copies of 1 MiB share 512 KiB per second. A slow machine only takes longer.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_transport_keeps_the_bandwidth_limit_of_the_catalogue() {
+    let mut cluster = Cluster::bootstrap(1).await;
+    let log = cluster.create_channel("flights", 1).await;
+    let limit = || BalanceChange::LimitCopies { bytes_per_second: Some(512 << 10) };
+    cluster.propose(GroupId::META, || Command::Meta(MetaCommand::ChangeBalance(limit()))).await;
+    for _ in 0..8 {
+        cluster.append(log, &"x".repeat(128 << 10)).await;
+    }
+    let begun = tokio::time::Instant::now();
+    cluster.join().await;
+    cluster.join().await;
+    cluster.voters_are(&[0, 1, 2]).await;
+    cluster.caught_up(2, log, Offset(8)).await;
+    assert!(begun.elapsed().as_secs() >= 3, "{:?}", begun.elapsed());
 }
 
 /// A node that is killed while it joins continues after a restart with the same command.

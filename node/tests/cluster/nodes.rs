@@ -23,8 +23,8 @@ use tidelog_engine::storage::os::OsStorage;
 use tidelog_node::Node;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{
-    Addresses, CheckpointPace, Fatal, NodeConfig, NodeHandle, NodeTuning, Reformat, Start, StartError,
-    TokioExecutor,
+    Addresses, CheckpointPace, Fatal, NodeConfig, NodeHandle, NodeTuning, ParallelApply, Reformat, Start,
+    StartError, TokioExecutor,
 };
 use tidelog_state::channels::{ChannelState, NewChannel};
 use tidelog_state::command::{Command, MetaCommand};
@@ -130,6 +130,7 @@ impl Cluster {
         let mut config = config(number, &addresses, dir.path(), &self.authority, &self.clock);
         config.start = Start::Join;
         config.tuning = self.configs[0].tuning;
+        config.archive.clone_from(&self.configs[0].archive);
         self.configs.push(config);
         self.dirs.push(dir);
         self.nodes.push(None);
@@ -307,6 +308,7 @@ fn config(
         },
         // Checkpoints do not depend on how long a test takes.
         checkpoints: CheckpointPace { interval: Duration::from_secs(3_600), ..CheckpointPace::default() },
+        apply: ParallelApply { threads: 3, bytes_min: 0 },
         ..NodeTuning::default()
     };
     NodeConfig {

@@ -50,10 +50,9 @@ impl Template {
     /// catalogue does not know it.
     pub(crate) fn new(name: String, catalogue: Option<&Catalogue>, generation: Generation) -> Self {
         let known = catalogue.and_then(|catalogue| Some((catalogue, catalogue.channel_of(generation)?)));
-        let group = known.and_then(|(catalogue, channel)| catalogue.group(*channel.groups.first()?));
         Self {
             name,
-            replicas: group.and_then(|group| match group.replication {
+            replicas: known.and_then(|(catalogue, channel)| match catalogue.replication(channel) {
                 Replication::Fixed(replicas) => Some(replicas),
                 Replication::Auto => None,
             }),

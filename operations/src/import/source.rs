@@ -12,7 +12,8 @@ use tidelog_engine::storage::{DirectoryLock, Storage};
 use tidelog_state::channels::ChannelState;
 use tidelog_state::checkpoint::{Positions, Uncovered};
 use tidelog_state::command::LOGS_PER_ENTRY_MAX;
-use tidelog_state::machine::Catalogue;
+use tidelog_state::machine::{ApplyError, Catalogue};
+use tidelog_state::splits::{split_checkpoint, splits_in};
 use tidelog_wire::batch::{AnyBatch, BatchHeader, BatchLimits};
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, Partition, RaftIndex};
 use tidelog_wire::lengths::narrow;
@@ -90,7 +91,7 @@ impl Source {
         read_raft_log: impl Fn(&Path) -> Result<Uncovered, String>,
     ) -> Result<Self> {
         let (mut held, mut uncovered, mut logs) = (Vec::new(), Vec::new(), Vec::<LogFiles>::new());
-        let mut newest: BTreeMap<GroupId, Checkpoint> = BTreeMap::new();
+        let mut checkpoints = Vec::new();
         for dir in &dirs {
             let refused = |why: String| OperationError::BadSource { path: dir.clone(), why };
             held.push(lock::take(storage.as_ref(), dir).map_err(|error| refused(error.to_string()))?);
@@ -105,12 +106,7 @@ impl Source {
             // record.
             let has_records = |files: &LogFiles| files.segments.iter().any(|segment| segment.len > 0);
             logs.extend(found.logs.into_iter().filter(has_records));
-            for checkpoint in found.checkpoints {
-                let known = newest.get(&checkpoint.group);
-                if known.is_none_or(|known| known.applied.index < checkpoint.applied.index) {
-                    newest.insert(checkpoint.group, checkpoint);
-                }
-            }
+            checkpoints.extend(found.checkpoints);
         }
         let mut source = Self {
             storage,
@@ -123,8 +119,10 @@ impl Source {
             uncovered,
             _held: held,
         };
-        for (group, checkpoint) in newest {
-            source.add(group, checkpoint)?;
+        for checkpoint in
+            newest_of_each_group(checkpoints).map_err(|error| source.refused(error.to_string()))?
+        {
+            source.add(checkpoint.group, checkpoint)?;
         }
         Ok(source)
     }
@@ -133,6 +131,12 @@ impl Source {
         let unread = |why: String| format!("its checkpoint of group {group} cannot be read: {why}");
         let applied = checkpoint.applied.index;
         self.covered.extend(checkpoint.logs.iter().map(|log| (log.log, (applied, log.config.epoch_base))));
+        if checkpoint.logs.iter().any(|log| self.states.contains_key(&log.log)) {
+            let moved: BTreeSet<LogId> = checkpoint.logs.iter().map(|log| log.log).collect();
+            for ancestor in &mut self.positions {
+                ancestor.retain_logs(|log| !moved.contains(&log));
+            }
+        }
         self.states.extend(checkpoint.logs.into_iter().map(|log| (log.log, log.state)));
         if checkpoint.state.is_empty() {
             // An embedded engine has neither channels nor cursors.
@@ -422,6 +426,24 @@ impl Source {
     pub(super) fn start(&self, log: LogId) -> Option<Offset> {
         self.states.get(&log).map(|state| state.start)
     }
+}
+
+/// The newest checkpoint of each group, by raft index. So a child follows each ancestor that still has its logs. An older checkpoint
+/// of a parent also counts for its later children, because no directory may have one of their own.
+fn newest_of_each_group(mut all: Vec<Checkpoint>) -> Result<Vec<Checkpoint>, ApplyError> {
+    let mut chosen: Vec<Checkpoint> = Vec::new();
+    while let Some(group) = all.iter().map(|known| known.group).min() {
+        let mut older: Vec<_> = all.extract_if(.., |known| known.group == group).collect();
+        older.sort_by_key(|known| known.applied.index);
+        let Some(newest) = older.pop() else { break };
+        for split in splits_in(&newest).iter().filter(|split| split.plan.child > group) {
+            if let Some(before) = older.iter_mut().rfind(|known| known.applied.index < split.entry.index) {
+                all.push(split_checkpoint(before, split)?);
+            }
+        }
+        chosen.insert(chosen.partition_point(|known| known.applied.index <= newest.applied.index), newest);
+    }
+    Ok(chosen)
 }
 
 /// Whether a frame is that of the entry `last` or of a later one. A replaced leader may have written frames ahead for

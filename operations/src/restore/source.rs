@@ -1,7 +1,8 @@
 //! The archive of a cluster, as a source: the state in the checkpoints of its groups, and the stored logs.
 //!
 //! If a checkpoint is lost, an older one of its group takes its place, and the result says so. A newer one would
-//! have cursors and offsets beyond the point of the backup, so its consumers would skip records.
+//! have cursors and offsets beyond the point of the backup, so its consumers would skip records. For the child of a split, the
+//! older one may be that of an ancestor.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,8 +75,7 @@ impl Source {
         }
         let points = newest(&points, 1);
         self.read(&points, checkpoints, restored).await?;
-        self.note_unknown_groups(&points, restored);
-        Ok(())
+        self.read_unknown_groups(&points, checkpoints, restored).await
     }
 
     async fn read_backup(
@@ -103,7 +103,7 @@ impl Source {
         }
         restored.missing.push(format!("the proof that backup {name} is complete: {why}"));
         self.read(&points, checkpoints, restored).await?;
-        self.note_unknown_groups(&points, restored);
+        self.read_unknown_groups(&points, checkpoints, restored).await?;
         let logs = self.state.backup_logs(&self.archive, &self.stored, &[]).await?;
         self.backup = Some(Backup {
             created: now,
@@ -139,6 +139,7 @@ impl Source {
                     }
                 }
                 None => {
+                    self.read_ancestor(*group, checkpoints).await?;
                     self.state.add_lost(*group);
                     restored.missing.push(format!("{what}: {why}"));
                 }
@@ -148,12 +149,43 @@ impl Source {
         Ok(())
     }
 
-    /// Notes the groups of the catalogue of which the archive has no trace.
-    fn note_unknown_groups(&self, points: &Points, restored: &mut Restored) {
-        let groups = self.state.catalogue.iter().flat_map(Catalogue::groups_in_use);
-        for group in groups.filter(|group| !has_group(points, *group)) {
+    /// Reads what the logs of `child` had before their split, if a checkpoint of an ancestor is that old.
+    async fn read_ancestor(&mut self, child: GroupId, checkpoints: &[StoredCheckpoint]) -> Result<()> {
+        let mut group = child;
+        while let Some((parent, entry)) =
+            self.state.splits.get(&group).map(|(parent, split)| (*parent, split.entry))
+        {
+            let before = EntryId { index: RaftIndex(entry.index.get().saturating_sub(1)), ..entry };
+            if let Some((_, bytes)) = self.archive.checkpoint_up_to(checkpoints, parent, before).await?.whole
+            {
+                return Ok(self.state.add_from_ancestor(child, &bytes)?);
+            }
+            group = parent;
+        }
+        Ok(())
+    }
+
+    /// Notes the groups of which the archive has no trace: those of the catalogue, and children that are newer.
+    async fn read_unknown_groups(
+        &mut self,
+        points: &Points,
+        checkpoints: &[StoredCheckpoint],
+        restored: &mut Restored,
+    ) -> Result<()> {
+        let catalogue = self.state.catalogue.as_ref();
+        let mut groups = catalogue.map(Catalogue::groups_in_use).unwrap_or_default();
+        groups.extend(
+            self.state
+                .splits
+                .keys()
+                .filter(|child| catalogue.is_none_or(|known| known.group(**child).is_none())),
+        );
+        groups.retain(|group| !has_group(points, *group));
+        for group in groups {
+            self.read_ancestor(group, checkpoints).await?;
             restored.missing.push(format!("{}: the archive has no checkpoint of it", contents_of(group)));
         }
+        Ok(())
     }
 }
 

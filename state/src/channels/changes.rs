@@ -19,7 +19,6 @@ use super::channel::{Channel, ChannelState, PARTITIONS_PER_CHANNEL_MAX};
 use super::command::ChannelChange;
 use super::settings::Settings;
 use crate::channels::settings::Setting;
-use crate::cluster::Replication;
 use crate::command::items;
 use crate::logs::CLOSED_MAX;
 use crate::machine::catalogue::{Catalogue, count};
@@ -52,6 +51,7 @@ impl Catalogue {
                 let added = self.place_more(channel, partitions)?;
                 self.add_logs(generation, &added);
             }
+            ChannelChange::Replicas { count: replicas } => self.change_replicas(generation, replicas)?,
         }
         Ok(Outcome::Noted)
     }
@@ -90,12 +90,18 @@ impl Catalogue {
         }
         let more = asked.saturating_sub(present);
         self.check_total(more)?;
-        let first = channel.groups.first().and_then(|group| self.groups.get(group));
-        let replication = first.map_or(Replication::Auto, |placement| placement.replication);
         let newer = self.next_generation.get().saturating_sub(generation.get());
         let is_old = usize::try_from(newer).map_or(true, |newer| newer > CLOSED_MAX);
-        let groups = self
-            .choose_groups(generation, more, replication, |group| !is_old || channel.groups.contains(group));
+        // A split may take the last log of the channel from its group.
+        if is_old && channel.groups.iter().any(|group| self.planned_split(*group).is_some()) {
+            return Err(Refusal::ChannelNotOpen { generation });
+        }
+        let may = |group: &GroupId| !is_old || channel.groups.contains(group);
+        let mut groups = self.choose_groups(generation, more, self.replication(channel), may);
+        if groups.is_empty() {
+            // No group has the new number of replicas yet. The new logs get it together with the others.
+            groups = self.choose_groups(generation, more, self.first_replication(channel), may);
+        }
         if groups.len() < items(more) {
             return Err(Refusal::TooManyPartitions { asked: more, max: 0 });
         }

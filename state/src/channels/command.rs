@@ -49,5 +49,7 @@ encode_enum! {
         1 = Settings { set: Settings, reset: Vec<Setting> as list Setting::ALL.len() } since set.since(reset),
         /// More partitions: their new number.
         2 = Partitions { count: u32 } since 1,
+        /// Another number of replicas: 1, 3 or 5.
+        3 = Replicas { count: u32 } since 2,
     }
 }

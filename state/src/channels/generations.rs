@@ -73,12 +73,11 @@ impl Catalogue {
         self.channels.get(self.uuids.get(&uuid)?)
     }
 
-    /// A channel that was created with more copies than `nodes`, and its number of copies.
+    /// A channel that should have more copies than `nodes`, and its number of copies.
     #[must_use]
     pub fn asks_for_more(&self, nodes: usize) -> Option<(&Channel, u32)> {
         self.channels.values().filter(|channel| channel.is_live()).find_map(|channel| {
-            // All groups of a channel have the same replication.
-            match self.groups.get(channel.groups.first()?)?.replication {
+            match self.replication(channel) {
                 Replication::Fixed(copies) if items(copies) > nodes => Some((channel, copies)),
                 Replication::Fixed(_) | Replication::Auto => None,
             }
@@ -132,16 +131,17 @@ impl Catalogue {
             && Arc::ptr_eq(&self.defaults, &other.defaults)
     }
 
-    /// Whether certainly no deletion of a channel has begun or ended since the catalogue `earlier`. Then all
-    /// logs that existed in between still exist, on the same groups. Visits only channels with missing reports.
+    /// Whether certainly no deletion of a channel has begun or ended since the catalogue `earlier`, and no group was split.
+    /// Then all logs that existed in between still exist, on the same groups. Visits only channels with missing reports.
     #[must_use]
-    pub fn has_no_deletion_since(&self, earlier: &Self) -> bool {
+    pub fn has_kept_logs_since(&self, earlier: &Self) -> bool {
         let is_deleting = |catalogue: &Self, generation: &Generation| {
             catalogue.channel_of(*generation).is_some_and(|channel| channel.state == ChannelState::Deleting)
         };
         let mut pending = self.pending_reports.values().flatten();
         // After a bug, the catalogue falls back to its checkpoint.
         self.next_generation >= earlier.next_generation
+            && self.groups.len() == earlier.groups.len()
             && self.ended.ptr_eq(&earlier.ended)
             && pending.all(|generation| !is_deleting(self, generation) || is_deleting(earlier, generation))
     }
@@ -155,8 +155,14 @@ impl Catalogue {
     /// The intended number of copies of a channel's logs.
     #[must_use]
     pub fn copies(&self, channel: &Channel) -> u32 {
-        let placement = channel.groups.first().and_then(|group| self.groups.get(group));
-        placement.map_or(0, |placement| count(placement.wanted().count()))
+        match self.replication(channel) {
+            Replication::Fixed(copies) => copies,
+            Replication::Auto => {
+                let placement = channel.groups.first().and_then(|group| self.groups.get(group));
+                // A group has one more while a replica moves.
+                placement.map_or(0, |placement| count(placement.wanted().count()).min(AUTO_COPIES))
+            }
+        }
     }
 
     /// Whether this generation was ever assigned. If it was and has no channel, the channel is
@@ -308,7 +314,7 @@ impl Catalogue {
 
     /// Places each partition on the group with the fewest logs, among those that `may` have it.
     /// Ties are broken by a position that depends on the generation, so channels with one partition
-    /// are spread too.
+    /// are spread too. `super::spread` has the rule that follows this one.
     pub(super) fn choose_groups(
         &self,
         generation: Generation,
@@ -316,10 +322,14 @@ impl Catalogue {
         replication: Replication,
         may: impl Fn(&GroupId) -> bool,
     ) -> Vec<GroupId> {
+        let mut short = self.groups_short_of_voters();
+        short.retain(|group| {
+            self.channel_of(generation).is_none_or(|channel| !channel.groups.contains(group))
+        });
         let of_kind = |group: &&GroupId| {
             let kind = self.groups.get(group).map(|placement| placement.replication);
             let is_lost = self.is_group_lost(**group) && !seeded!(PlaceOnLostGroup);
-            kind == Some(replication) && !is_lost && may(group)
+            kind == Some(replication) && !is_lost && !short.contains(*group) && may(group)
         };
         let kind: Vec<GroupId> = self.load.keys().filter(of_kind).copied().collect();
         let turn = usize::try_from(generation.get()).unwrap_or(0).checked_rem(kind.len()).unwrap_or(0);
@@ -329,6 +339,9 @@ impl Catalogue {
             .chain(before)
             .map(|group| (self.load.get(group).copied().unwrap_or(0), *group))
             .collect();
+        if self.spreads_channels() {
+            return self.spread(generation, partitions, &load);
+        }
         let mut groups = Vec::new();
         for _ in 0..partitions {
             // `min_by_key` returns the first minimum.
@@ -391,6 +404,9 @@ impl Catalogue {
         if !self.load.contains_key(&group) {
             return Err(Refusal::UnknownGroup { group });
         }
+        if self.planned_split(group).is_some() {
+            return Ok(Outcome::Noted);
+        }
         for (generation, partitions) in opened {
             let Some(channel) = self.channels.get(generation) else { continue };
             let is_current = channel.partitions() == *partitions && channel.state != ChannelState::Deleting;
@@ -414,7 +430,12 @@ impl Catalogue {
 
     /// Records the report of a group for a channel in `state`. Returns whether it was the last
     /// missing one.
-    fn record_report(&mut self, group: GroupId, generation: Generation, state: ChannelState) -> bool {
+    pub(crate) fn record_report(
+        &mut self,
+        group: GroupId,
+        generation: Generation,
+        state: ChannelState,
+    ) -> bool {
         let Some(channel) = self.channels.get_mut(&generation).filter(|channel| channel.state == state)
         else {
             return false;
@@ -455,6 +476,7 @@ impl Catalogue {
     fn finish(&mut self, generation: Generation) {
         if let Some(channel) = self.channels.get(&generation).cloned() {
             self.channels.remove_mut(&generation);
+            self.balance.replicas.remove(&generation);
             debug_assert!(channel.pending_reports.is_empty(), "a channel is deleted with its last report");
             for group in &channel.groups {
                 if let Some(logs) = self.load.get_mut(group) {

@@ -52,7 +52,7 @@ pub fn reconcile(
     let mut commands = Vec::new();
     for group in catalogue.groups_pending() {
         let leads = leading.contains(&group);
-        if !leads && !leads_meta {
+        if !leads && !leads_meta || catalogue.planned_split(group).is_some() {
             continue;
         }
         let mut wanted = Wanted::default();

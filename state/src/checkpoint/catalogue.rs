@@ -22,12 +22,13 @@ use crate::channels::{
 };
 use crate::cluster::events::FAILED_DRILLS_MAX;
 use crate::cluster::{
-    GROUPS_MAX, GroupPlacement, INCARNATIONS_RETIRED_MAX, MEMBERS_MAX, NODES_MAX, Node, Replica,
-    ReportedMembers, UNBOUND,
+    BalanceState, GROUPS_MAX, GroupPlacement, INCARNATIONS_RETIRED_MAX, MEMBERS_MAX, NODES_MAX, Node,
+    Replica, ReportedMembers, UNBOUND,
 };
 use crate::command::items;
 use crate::groups::CLAIMS_MAX;
 use crate::machine::catalogue::Catalogue;
+use crate::splits::Lineage;
 
 /// Format version of a machine's state in a checkpoint.
 pub(super) const STATE_VERSION: u16 = 1;
@@ -39,6 +40,10 @@ const WITH_SHARE_GROUPS: u16 = 3;
 const WITH_TOMBSTONES: u16 = 4;
 /// The version of a catalogue with an archive in a directory.
 const WITH_ARCHIVES: u16 = 5;
+/// The version of a catalogue with splits.
+const WITH_SPLITS: u16 = 6;
+/// The version of a catalogue with settings or decisions for the balance.
+const WITH_BALANCE: u16 = 7;
 /// Maximum number of replicas of one group in a checkpoint, including those that are to leave.
 const REPLICAS_MAX: usize = 4 * MEMBERS_MAX;
 
@@ -84,7 +89,7 @@ impl Catalogue {
     ///
     /// | field             | size | meaning                                                       |
     /// |-------------------|-----:|---------------------------------------------------------------|
-    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, or 5 with an archive in a directory; a reader refuses every value it does not know |
+    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, or 7 with a balance; a reader refuses every value it does not know |
     /// | `kind`            |    1 | 1, a catalogue                                                |
     /// | reserved          |    1 | zero, enforced                                                |
     /// | `next_generation` |    8 | never decreases                                               |
@@ -115,6 +120,9 @@ impl Catalogue {
     /// | `share_groups`    | list | from version 3 on, and not empty in that: text name, list of: text setting, text value; list of: text channel, number (8), active (1); all ascending by name |
     /// | `tombstones`      | list | from version 4 on, optional: hash of a removal (8); ascending |
     /// | `archives`        | list | from version 5 on, and not empty in that: text URL; ascending |
+    /// | `planned`         | list | from version 6 on: parent (8), plan of a split as in entries; ascending by parent |
+    /// | `parents`         | list | from version 6 on: child (8), parent (8), index (8) and term (8) of the split, next replica id at its report (8); ascending by child |
+    /// | `balance`         | list | from version 7 on: paused (1), optional limit of copies (8), optional time until a rebuild (8), list of nodes without leaders (8); optional list of: group (8), leader (8); list of: group (8), moving replica (8); list of: generation (8), replicas (4); all ascending |
     ///
     /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
     /// setting (1), value (8). Both are ascending.
@@ -150,12 +158,22 @@ impl Catalogue {
         if self.state_version() >= WITH_ARCHIVES {
             out.set(&self.archives, items(NODES_MAX));
         }
+        if self.state_version() >= WITH_SPLITS {
+            out.put(&self.lineage);
+        }
+        if self.state_version() >= WITH_BALANCE {
+            out.put(&self.balance);
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this catalogue.
     fn state_version(&self) -> u16 {
-        if !self.archives.is_empty() {
+        if self.balance != BalanceState::default() {
+            WITH_BALANCE
+        } else if self.lineage != Lineage::default() {
+            WITH_SPLITS
+        } else if !self.archives.is_empty() {
             WITH_ARCHIVES
         } else if self.tombstones.is_some() {
             WITH_TOMBSTONES
@@ -175,7 +193,7 @@ impl Catalogue {
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(bytes);
         let version: u16 = from.get("version")?;
-        if !(STATE_VERSION..=WITH_ARCHIVES).contains(&version) {
+        if !(STATE_VERSION..=WITH_BALANCE).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_CATALOGUE, 0])?;
@@ -223,6 +241,12 @@ impl Catalogue {
         }
         if version >= WITH_ARCHIVES {
             catalogue.archives = from.set("archives", items(NODES_MAX))?;
+        }
+        if version >= WITH_SPLITS {
+            catalogue.lineage = from.get("lineage")?;
+        }
+        if version >= WITH_BALANCE {
+            catalogue.balance = from.get("balance")?;
         }
         if version != catalogue.state_version() {
             return Err(MalformedField { field: "version", problem: "newer than the state needs" });

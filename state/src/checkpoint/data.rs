@@ -12,6 +12,7 @@ use crate::command::items;
 use crate::groups::{ConsumerState, offsets_max};
 use crate::logs::{ClosedGenerations, Marks, OwnedProducers};
 use crate::queues::{Queue, QueueKey, Queues};
+use crate::splits::Splits;
 use crate::transactions::{Participant, TransactionState};
 
 /// Maximum number of logs in a group.
@@ -25,6 +26,8 @@ const WITH_TRANSACTIONS: u16 = 2;
 const WITH_QUEUES: u16 = 3;
 /// The version of a state with producers that have an owner.
 const WITH_OWNERS: u16 = 4;
+/// The version of a state with splits.
+const WITH_SPLITS: u16 = 5;
 
 /// The named positions in a checkpoint of a data group, for a restore from the archive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -64,6 +67,13 @@ impl Positions {
         })
     }
 
+    /// Removes all that is stored with the logs for which `kept` is false. Offsets of consumer groups stay.
+    pub fn retain_logs(&mut self, kept: impl Fn(LogId) -> bool) {
+        self.marks.retain(|log, _| kept(*log));
+        self.in_logs.retain(|log, _| kept(*log));
+        self.queues.retain(|key, _| kept(key.log));
+    }
+
     /// Takes what describes the logs from a `later` state of the group. The readers stay where they are.
     pub(crate) fn advance_logs(&mut self, later: Self) {
         let Self { marks, closed_ends, in_logs, holds, has_transactions, consumers: _, queues: _ } = later;
@@ -92,11 +102,12 @@ pub(crate) struct DataState {
     pub(crate) queues: Queues,
     /// The producers with an owner, for each log that has any. The checkpoint stores the others with their log.
     pub(crate) producers: BTreeMap<LogId, OwnedProducers>,
+    pub(crate) splits: Splits,
 }
 
 impl DataState {
     /// Removes the marks of all logs for which `kept` is false.
-    pub(super) fn retain(&mut self, kept: impl Fn(LogId) -> bool) {
+    pub(crate) fn retain(&mut self, kept: impl Fn(LogId) -> bool) {
         self.marks.retain(|log, _| kept(*log));
         self.in_logs.retain(|log, _| kept(*log));
         self.producers.retain(|log, _| kept(*log));
@@ -107,7 +118,7 @@ impl DataState {
     ///
     /// | field             | size | meaning                                                    |
     /// |-------------------|-----:|------------------------------------------------------------|
-    /// | `version`         |    2 | 1 to 4; a reader refuses every value it does not know      |
+    /// | `version`         |    2 | 1 to 5; a reader refuses every value it does not know      |
     /// | `kind`            |    1 | 2, a data machine                                          |
     /// | reserved          |    1 | zero, enforced                                             |
     /// | `forgotten_to`    |    8 | all generations up to this one are closed, unless their logs are open |
@@ -121,7 +132,7 @@ impl DataState {
     ///
     /// Version 2 continues with the fields of [`TransactionState`], with those of [`LogTransactions`] by log, and with the
     /// staged offsets of each consumer group that has any. Version 3 then has the [`Queues`], and version 4 the
-    /// [`OwnedProducers`] by log.
+    /// [`OwnedProducers`] by log. Version 5 ends with the [`Splits`].
     pub(crate) fn encode(&self) -> Vec<u8> {
         let staged: Vec<_> = self.consumers.groups().filter(|(_, group)| !group.staged.is_empty()).collect();
         let version = self.version();
@@ -140,11 +151,17 @@ impl DataState {
         if version >= WITH_OWNERS {
             out.map(&self.producers, logs_max);
         }
+        if version >= WITH_SPLITS {
+            out.put(&self.splits);
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this state.
     fn version(&self) -> u16 {
+        if !self.splits.all().is_empty() {
+            return WITH_SPLITS;
+        }
         if !self.producers.is_empty() {
             return WITH_OWNERS;
         }
@@ -162,7 +179,7 @@ impl DataState {
     pub(crate) fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(state);
         let (version, logs_max) = (from.get::<u16>("version")?, items(LOGS_PER_GROUP_MAX));
-        if !(STATE_VERSION..=WITH_OWNERS).contains(&version) {
+        if !(STATE_VERSION..=WITH_SPLITS).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_DATA, 0])?;
@@ -189,6 +206,9 @@ impl DataState {
         }
         if version >= WITH_OWNERS {
             state.producers = from.map("producers", logs_max)?;
+        }
+        if version >= WITH_SPLITS {
+            state.splits = from.get("splits")?;
         }
         if version != state.version() {
             return Err(MalformedField { field: "version", problem: "newer than the state needs" });

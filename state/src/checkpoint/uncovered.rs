@@ -1,6 +1,7 @@
 //! What the entries after a checkpoint have changed, for a tool that reads only checkpoints and segments.
 //!
-//! Nothing is applied. So an entry also counts if it is uncommitted, or if apply would refuse it.
+//! Nothing is applied. So an entry also counts if it is uncommitted, or if apply would refuse it. Only the entries for a log that
+//! a split has taken away do not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,11 +56,16 @@ impl Uncovered {
                 Open { epoch, number, logs: part.logs.keys().copied().collect(), is_ended: false },
             );
         }
+        let mut moved: BTreeSet<LogId> =
+            state.splits.all().iter().flat_map(|split| &split.plan.logs).copied().collect();
         for (at, command) in commands {
+            if let Command::Split(plan) = &command {
+                moved.extend(&plan.logs);
+            }
             self.moves_readers |= moves_readers(&command) || has_staged && command.is_of_transactions();
             let appended = command.batch().map(|(log, _)| log);
             let logs = appended.into_iter().chain(committed_logs(&mut open, &command));
-            self.last_frames.extend(logs.map(|log| (log, at)));
+            self.last_frames.extend(logs.filter(|log| !moved.contains(log)).map(|log| (log, at)));
         }
         Ok(())
     }
@@ -114,7 +120,7 @@ fn committed_logs(open: &mut BTreeMap<ProducerId, Open>, command: &Command) -> B
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::ids::{RaftIndex, Term};
+    use tidelog_wire::ids::{GroupId, RaftIndex, Term};
     use tidelog_wire::records::TransactionEnd::Aborted;
 
     use super::*;
@@ -157,6 +163,15 @@ mod tests {
             let expected = Uncovered { last_frames: expected.collect(), ..Uncovered::default() };
             assert_eq!(uncovered(commands.clone()), expected, "{commands:?}");
         }
+    }
+
+    #[test]
+    fn a_batch_after_the_split_of_its_log_is_no_frame() {
+        let replication = crate::cluster::Replication::Auto;
+        let plan = crate::splits::SplitPlan { child: GroupId(9), replication, logs: [log(1)].into() };
+        let batch = |generation| append(log(generation), &permit(7, 10), 1);
+        let found = uncovered(vec![batch(1), Command::Split(plan), batch(1), batch(2)]);
+        assert_eq!(found.last_frames, [(log(1), at(100)), (log(2), at(103))].into());
     }
 
     /// Regression: an import of a killed node left out the offsets of a consumer group without a word.

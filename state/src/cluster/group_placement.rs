@@ -86,7 +86,7 @@ impl GroupPlacement {
 
     /// Marks the group as lost with all its replicas. From now on, nothing waits for its members,
     /// and no replica is placed.
-    pub(super) fn abandon(&mut self) {
+    pub(crate) fn abandon(&mut self) {
         self.replicas.clear();
         self.genesis.clear();
         self.reported = None;
@@ -120,9 +120,27 @@ impl GroupPlacement {
         self.wanted().filter(|(_, replica)| replica.want == Want::Voter).count()
     }
 
+    /// Whether the replica is an intended voter.
+    #[must_use]
+    pub fn is_voter(&self, replica: ReplicaId) -> bool {
+        self.replicas.get(&replica).is_some_and(|replica| replica.want == Want::Voter)
+    }
+
+    /// Whether the actual members are the intended ones.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        let Some(reported) = &self.reported else { return false };
+        let of_kind =
+            |kind: Want| self.replicas.iter().filter(move |(_, one)| one.want == kind).map(|(id, _)| id);
+        reported.outgoing.is_empty()
+            && of_kind(Want::Voter).eq(&reported.voters)
+            && of_kind(Want::Learner).eq(&reported.learners)
+            && of_kind(Want::Gone).next().is_none()
+    }
+
     /// Whether the replica is the only intended voter.
     #[must_use]
     pub fn is_last_voter(&self, replica: ReplicaId) -> bool {
-        self.voters() == 1 && self.replicas.get(&replica).is_some_and(|replica| replica.want == Want::Voter)
+        self.voters() == 1 && self.is_voter(replica)
     }
 }

@@ -282,6 +282,7 @@ impl Catalogue {
             return Err(Refusal::Exhausted { counter: "retired data directories".to_owned() });
         }
         let outcome = self.move_node(node, NodeEvent::Forgotten)?;
+        self.balance.settings.without_leaders.remove(&node);
         if let Some(known) = self.nodes.get_mut(&node) {
             known.record = None;
             if known.incarnation != UNBOUND {

@@ -46,6 +46,9 @@ impl Catalogue {
     /// another node has sent the same.
     #[must_use]
     pub fn awaits(&self, report: &MetaCommand) -> bool {
+        if let MetaCommand::ReportSplit { split, .. } = report {
+            return self.group(split.plan.child).is_none();
+        }
         let MetaCommand::ReportLogs { group, .. } = report else { return true };
         self.pending_reports.contains_key(group)
     }
@@ -81,7 +84,9 @@ impl Catalogue {
     /// group's leader must have reported its members since.
     #[must_use]
     pub fn has_left(&self, group: GroupId, replica: ReplicaId) -> bool {
-        let reported = self.groups.get(&group).and_then(|placement| placement.reported.as_ref());
+        // The first replicas of a child have ids from before its split, so an older catalogue knows them.
+        let Some(placement) = self.groups.get(&group) else { return false };
+        let reported = placement.reported.as_ref();
         self.was_replica_minted(replica)
             && (self.assigned_since_recovery(replica)
                 || reported.is_some_and(|members| !members.names(replica)))
@@ -140,6 +145,13 @@ impl Catalogue {
         (replica.incarnation == incarnation).then_some(id)
     }
 
+    /// The placement of a group that begins empty, if this replica is one of its first members. It can then build the first checkpoint.
+    #[must_use]
+    pub fn genesis_of(&self, group: GroupId, replica: ReplicaId, node: NodeId) -> Option<&GroupPlacement> {
+        self.group(group)
+            .filter(|known| known.genesis.contains(&(replica, node)) && self.parent(group).is_none())
+    }
+
     pub(crate) fn create_group(
         &mut self,
         group: GroupId,
@@ -167,7 +179,7 @@ impl Catalogue {
     /// Creates the next group, with a replica on each of `nodes`. An odd number of them are voters
     /// and the first members. If the number of nodes is even, the last one gets a learner.
     fn begin_group(&mut self, replication: Replication, nodes: BTreeSet<NodeId>) -> Result<Outcome, Refusal> {
-        if count(self.groups.len()) >= GROUPS_MAX {
+        if self.groups_left() == 0 {
             return Err(Refusal::TooManyGroups { max: GROUPS_MAX });
         }
         let group = self.next_group;
@@ -204,7 +216,8 @@ impl Catalogue {
     pub(crate) fn ensure_groups(&mut self, replication: Replication) -> Result<(), Refusal> {
         let copies = replication.number();
         let of_kind = self.groups.iter().filter(|(_, placement)| placement.replication == replication);
-        if of_kind.into_iter().any(|(group, _)| !self.is_group_lost(*group)) {
+        let short = self.groups_short_of_voters();
+        if of_kind.into_iter().any(|(group, _)| !self.is_group_lost(*group) && !short.contains(group)) {
             return Ok(());
         }
         let mut load: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -289,6 +302,7 @@ impl Catalogue {
         // A missing replica has left already.
         if let Some(known) = placement.replicas.get_mut(&replica) {
             known.want = Want::Gone;
+            self.balance.moving.remove(&group);
         }
         Ok(Outcome::Noted)
     }
@@ -323,6 +337,7 @@ impl Catalogue {
         index: RaftIndex,
         members: [Vec<ReplicaId>; 3],
     ) -> Result<Outcome, Refusal> {
+        let may_vote_in_child = self.planned_split(group).is_some();
         let placement = self.groups.get_mut(&group).ok_or(Refusal::UnknownGroup { group })?;
         // With equal indexes, the later report wins: a leader knows its members slightly before it
         // has applied the entry.
@@ -335,7 +350,9 @@ impl Catalogue {
         });
         let reported = ReportedMembers { index, voters, outgoing, learners };
         placement.cancel_replacement(&reported);
-        placement.replicas.retain(|id, replica| replica.want != Want::Gone || reported.names(*id));
+        placement
+            .replicas
+            .retain(|id, replica| replica.want != Want::Gone || reported.names(*id) || may_vote_in_child);
         if group == GroupId::META {
             let admitted: Vec<NodeId> = placement
                 .wanted()

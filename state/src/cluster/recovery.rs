@@ -24,6 +24,7 @@ impl Catalogue {
     /// Removes nodes whose disks are lost permanently. Their data directories can never rejoin, so
     /// a disk that is found later gets no vote.
     pub fn remove_lost_nodes(&mut self, lost: &BTreeSet<NodeId>) {
+        self.balance.settings.without_leaders.retain(|node| !lost.contains(node));
         for (_, known) in self.nodes.iter_mut().filter(|(node, _)| lost.contains(node)) {
             let may_retire = self.retired.len() < items(INCARNATIONS_RETIRED_MAX);
             if known.incarnation != UNBOUND && may_retire {
@@ -66,6 +67,8 @@ impl Catalogue {
         let mut replicas = BTreeMap::new();
         let died: BTreeSet<GroupId> =
             self.groups.keys().copied().filter(|group| self.is_group_lost(*group)).collect();
+        let children: Vec<GroupId> =
+            self.data_groups().filter(|group| self.parent(*group).is_some()).collect();
         for (group, placement) in &mut self.groups {
             // The leader of a group reports its members again, unless the group is lost.
             placement.reported = placement.reported.take().filter(|_| died.contains(group));
@@ -73,6 +76,10 @@ impl Catalogue {
                 let id = ReplicaId(next);
                 next = next.saturating_add(1);
                 placement.replicas = BTreeMap::from([(id, Replica { node, incarnation, want: Want::Voter })]);
+                if placement.genesis.is_empty() && children.contains(group) {
+                    // It counted as lost, because this node had its logs only as a member of its parent.
+                    placement.genesis.push((id, node));
+                }
                 replicas.insert(*group, id);
             }
         }
@@ -181,6 +188,7 @@ mod tests {
         let mut catalogue = Catalogue::genesis(&[ours, theirs], &[here, there]);
         let (placed, unknown) = (catalogue.group(theirs).cloned(), ReplicaId(3));
         assert!(!catalogue.has_left(theirs, unknown), "the id is not assigned yet");
+        assert!(!catalogue.has_left(GroupId(9), ReplicaId(1)), "a later split may have made that group");
         let replicas =
             catalogue.recover_on(here, Incarnation(1), None, &BTreeMap::from([(ours, BTreeSet::new())]));
         assert_eq!(replicas.keys().copied().collect::<Vec<_>>(), [ours]);

@@ -4,6 +4,8 @@
 //! proposal was committed. A command that allocates an id names what it expects, so a repeat
 //! allocates nothing: a new group names its id, a new replica names its node.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use tidelog_wire::encode_enum;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{Generation, GroupId, NodeId, RaftIndex, ReplicaId};
@@ -13,8 +15,9 @@ use crate::access::AccessChange;
 use crate::channels::settings::{Setting, Settings};
 use crate::channels::{ChannelChange, ChannelStart, ClosedLogs, NewChannel};
 use crate::cluster::events::{Cause, NOTES_PER_ENTRY_MAX, Note, Sender};
-use crate::cluster::{MEMBERS_MAX, NodeRecord, Replication, Want};
+use crate::cluster::{BalanceChange, MEMBERS_MAX, NodeRecord, Replication, Want};
 use crate::queues::ShareChange;
+use crate::splits::{Split, SplitPlan};
 use Proposer::{Leader, Member, Subject};
 
 /// The nodes from which the leader of the meta group accepts a command.
@@ -128,6 +131,24 @@ encode_enum! {
         25 = ChangeShareGroup { name: String, change: ShareChange } since change.since() => Member,
         /// Notes that the directory with this URL has an archive of the cluster. A known one is not an error.
         26 = UseArchive { url: String } since 2 => Member,
+        /// Plans a split of a data group. The child must have the next id, so a repeated or late command is refused.
+        27 = PlanSplit { group: GroupId, plan: SplitPlan } since 2 => Leader,
+        /// A split that a data group has applied. Adds the child, unless it is known.
+        28 = ReportSplit { group: GroupId, split: Split } since 2 => Member,
+        /// Changes what operators have set for the balance.
+        29 = ChangeBalance(change: BalanceChange) since 2 => Member,
+        /// Chooses the leaders of these groups. Skips a node without a replica. From the first such command on, new
+        /// partitions are spread for each channel.
+        30 = PreferLeaders(leaders: BTreeMap<GroupId, NodeId>) since 2 => Leader,
+        /// Places a voter on the node `to`, as the successor of `replica`. Refused while the group changes.
+        31 = MoveReplica { group: GroupId, replica: ReplicaId, to: NodeId } since 2 => Leader,
+        /// Gives a group the number of replicas that all its channels ask for. Its voters leave, except those that are
+        /// `staying`. Refused while the group changes.
+        32 = SetReplication {
+            group: GroupId,
+            copies: u32,
+            staying: BTreeSet<ReplicaId> as set MEMBERS_MAX,
+        } since 2 => Leader,
     }
 }
 
@@ -163,7 +184,7 @@ impl MetaCommand {
 }
 
 /// The numbers of the commands that can have a cause.
-const AUDITED: [u8; 11] = [3, 4, 5, 12, 13, 14, 16, 17, 21, 23, 24];
+const AUDITED: [u8; 12] = [3, 4, 5, 12, 13, 14, 16, 17, 21, 23, 24, 29];
 
 /// A command with its cause. [`MetaCommand::caused_by`] makes it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -173,6 +173,7 @@ fn may_change(command: &Command, log: LogId) -> bool {
     }
     match command {
         Command::CloseLogs { .. }
+        | Command::Split(_)
         | Command::Transactions(_)
         | Command::RaiseApplyVersion { .. }
         | Command::Meta(_) => true,

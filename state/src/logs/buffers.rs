@@ -22,6 +22,12 @@ impl Machines {
         self.engine.end_write_buffers();
     }
 
+    /// Whether some frames of `group` are only in memory.
+    #[must_use]
+    pub fn has_buffers(&self, group: GroupId) -> bool {
+        self.logs_of(group).is_some_and(DataMachine::has_buffers)
+    }
+
     /// Writes the frames of `group` that are only in memory, also if its apply has stopped.
     ///
     /// # Errors
@@ -51,7 +57,7 @@ impl DataMachine {
     }
 
     /// Tries all logs, and returns the worst error. `index` is the last applied entry.
-    fn flush_buffers(&mut self, index: RaftIndex) -> Result<(), ApplyError> {
+    pub(crate) fn flush_buffers(&mut self, index: RaftIndex) -> Result<(), ApplyError> {
         if !self.has_buffers() {
             return Ok(());
         }

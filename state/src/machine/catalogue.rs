@@ -33,11 +33,12 @@ use crate::access::{self, Acls};
 use crate::channels::settings::Settings;
 use crate::channels::{Channel, EndedGeneration, RecentEnds};
 use crate::cluster::events::{self, FailedDrill};
-use crate::cluster::{GroupPlacement, Node, NodeState, Replica, Replication, UNBOUND, Want};
+use crate::cluster::{BalanceState, GroupPlacement, Node, NodeState, Replica, Replication, UNBOUND, Want};
 use crate::command::{Audited, MetaCommand};
 use crate::groups::Claim;
 use crate::outcome::{Outcome, Refusal};
 use crate::queues::ShareGroups;
+use crate::splits::Lineage;
 use crate::versions::GENESIS_VERSION;
 
 /// The state of the meta group.
@@ -92,6 +93,8 @@ pub struct Catalogue {
     pub(crate) failed_drills: PersistentMap<LogId, FailedDrill>,
     /// The URLs of the directories in which the cluster has archived.
     pub(crate) archives: BTreeSet<String>,
+    pub(crate) lineage: Lineage,
+    pub(crate) balance: BalanceState,
 }
 
 impl Catalogue {
@@ -146,12 +149,15 @@ impl Catalogue {
             losses: events::Losses::default(),
             failed_drills: PersistentMap::default(),
             archives: BTreeSet::new(),
+            lineage: Lineage::default(),
+            balance: BalanceState::default(),
         }
     }
 
     /// Applies `command`, or refuses it and changes nothing.
     pub fn apply(&mut self, command: MetaCommand) -> Outcome {
         let outcome = self.try_apply(command).unwrap_or_else(Outcome::Refused);
+        self.drop_abandoned_splits();
         self.skip_abandoned_groups();
         outcome
     }
@@ -167,6 +173,14 @@ impl Catalogue {
             MetaCommand::RemoveZone { zone } => self.remove_zone(zone),
             MetaCommand::CreateGroup { group, replication, nodes } => {
                 self.create_group(group, replication, &nodes)
+            }
+            MetaCommand::PlanSplit { group, plan } => self.plan_split(group, plan),
+            MetaCommand::ReportSplit { group, split } => self.report_split(group, &split),
+            MetaCommand::ChangeBalance(change) => self.change_balance(change),
+            MetaCommand::PreferLeaders(leaders) => Ok(self.prefer_leaders(leaders)),
+            MetaCommand::MoveReplica { group, replica, to } => self.move_replica(group, replica, to),
+            MetaCommand::SetReplication { group, copies, staying } => {
+                self.set_replication(group, copies, &staying)
             }
             MetaCommand::PlaceReplica { group, node, want } => self.place_replica(group, node, want),
             MetaCommand::RetireReplica { group, replica } => self.retire_replica(group, replica),

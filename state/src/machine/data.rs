@@ -33,6 +33,7 @@ use crate::logs::{
     LogCommand, Marks, OpenLog, Producers, SharedMarks, SharedProducers, expire_before,
 };
 use crate::queues::{Queues, SharedQueues};
+use crate::splits::{FirstCheckpoint, Splits};
 use crate::transactions::{SharedTransactions, TransactionState};
 use tidelog_consensus::invariants::{GroupInvariant, at_most};
 use tidelog_engine::log::{LogError, LogWriter, SyncJob};
@@ -86,7 +87,10 @@ pub(crate) struct DataMachine {
     /// The consumer groups whose offsets this group stores.
     pub(crate) consumers: ConsumerGroups,
     pub(crate) transactions: SharedTransactions,
-    queues: SharedQueues,
+    pub(crate) queues: SharedQueues,
+    pub(crate) splits: Arc<Splits>,
+    /// The first checkpoints of the children that were split off since the restore.
+    pub(crate) children: Vec<FirstCheckpoint>,
     /// Number of cursors in all logs.
     pub(crate) cursors: usize,
     /// Logs with producers to expire.
@@ -124,10 +128,12 @@ impl DataMachine {
             mut in_logs,
             queues,
             mut producers,
+            splits,
         } = DataState::decode(&state).map_err(bad_state)?;
         let (consumers, transactions) =
             (ConsumerGroups::new(consumers), SharedTransactions::new(transactions));
-        let queues = SharedQueues::new(queues);
+        let (queues, splits) = (SharedQueues::new(queues), Arc::new(splits));
+        readers.publish_splits(group, Arc::clone(&splits));
         readers.publish_group(group, Some((consumers.clone(), transactions.clone(), queues.clone())));
         let mut machine = Self {
             group,
@@ -140,6 +146,8 @@ impl DataMachine {
             consumers,
             transactions,
             queues,
+            splits,
+            children: Vec::new(),
             cursors: 0,
             expiring: BTreeSet::new(),
             producers: GroupProducers::default(),
@@ -277,12 +285,15 @@ impl DataMachine {
                 ),
             Command::Transactions(command) => self.apply_transactions(at, command),
             Command::Queues(command) => {
+                if let Some(refusal) = command.find_in_logs(|log| self.moved(log)) {
+                    return Ok(Outcome::Refused(refusal));
+                }
                 let end_of = |log| self.logs.get(&log).map(|opened| opened.writer.state().end);
                 Ok(self.queues.change(|queues| queues.apply(at.index, command, end_of)))
             }
             Command::Consumers { command, .. } => Ok(self.consumers.apply(command)),
-            // `Machines` raises the apply version of every group itself.
-            Command::Meta(_) | Command::RaiseApplyVersion { .. } => {
+            // `Machines` raises the apply version of every group itself, and has the members for a split.
+            Command::Meta(_) | Command::Split(_) | Command::RaiseApplyVersion { .. } => {
                 Ok(Outcome::Refused(Refusal::WrongGroup { group: self.group }))
             }
         }
@@ -305,10 +316,25 @@ impl DataMachine {
     }
 
     pub(crate) fn not_open(&self, log: LogId) -> Outcome {
-        Outcome::Refused(match self.closed.last_epoch(log.generation) {
+        Outcome::Refused(self.moved(log).unwrap_or(match self.closed.last_epoch(log.generation) {
             Some(_) => Refusal::LogClosed { log },
             None => Refusal::LogUnknown { log },
-        })
+        }))
+    }
+
+    /// The refusal for a log that a split has taken away.
+    pub(crate) fn moved(&self, log: LogId) -> Option<Refusal> {
+        self.splits.child_with(log).map(|group| Refusal::LogMoved { log, group })
+    }
+
+    /// Takes an open log out of this machine, in the entry `at`. Its files and its queues stay.
+    pub(crate) fn release(&mut self, at: EntryId, log: LogId) -> Result<Option<OpenedLog>, ApplyError> {
+        let Some(opened) = self.logs.remove(&log) else { return Ok(None) };
+        self.readers.remove(log);
+        self.uncount_cursors(at, opened.marks.read(|marks| marks.cursors.len()))?;
+        self.expiring.remove(&log);
+        self.producers.subtract(opened.producers.view().counts());
+        Ok(Some(opened))
     }
 
     fn cannot(&self, log: LogId, action: &'static str, source: LogError) -> ApplyError {
@@ -327,8 +353,8 @@ impl DataMachine {
         let queues = self.queues.read(Queues::clone);
         let producers = self.logs.iter().map(|(log, opened)| (*log, opened.producers.view().owned.clone()));
         let producers = producers.filter(|(_, owned)| !owned.is_empty()).collect();
-        let consumers = self.consumers.all();
-        DataState { closed, ends, consumers, marks, transactions, in_logs, queues, producers }
+        let (consumers, splits) = (self.consumers.all(), Splits::clone(&self.splits));
+        DataState { closed, ends, consumers, marks, transactions, in_logs, queues, producers, splits }
     }
 
     /// The logs for a checkpoint, and the syncs that must finish before it is written.
@@ -374,7 +400,7 @@ impl DataMachine {
     pub(crate) fn remove_closed(&mut self) -> Result<(), ApplyError> {
         while let Some(log) = self.leaving.first().copied() {
             self.engine
-                .remove_log(log)
+                .remove_log_of(self.group, log)
                 .map_err(|source| self.cannot(log, "remove the closed log", source))?;
             self.leaving.remove(&log);
         }
@@ -399,7 +425,11 @@ impl Drop for DataMachine {
 impl DataMachine {
     fn open_logs(&mut self, logs: &[OpenLog]) -> Result<Outcome, ApplyError> {
         // A generation with open logs is not closed, however old it is. So it can get more partitions.
-        let is_new = |open: &&OpenLog| !self.is_open(open.log) && self.closed(open.log.generation).is_none();
+        let is_new = |open: &&OpenLog| {
+            !self.is_open(open.log)
+                && self.closed(open.log.generation).is_none()
+                && self.moved(open.log).is_none()
+        };
         let new: BTreeMap<LogId, &OpenLog> =
             logs.iter().filter(is_new).map(|open| (open.log, open)).collect();
         let all = self.logs.len() + new.len();
@@ -430,14 +460,10 @@ impl DataMachine {
             let mut last_epoch = LeaderEpoch(0);
             let (mut ends, mut space) = (Ends::new(), CURSORS_CONTINUED_MAX);
             for log in logs {
-                self.readers.remove(log);
-                if let Some(opened) = self.logs.remove(&log) {
+                if let Some(opened) = self.release(at, log)? {
                     let end = opened.end(space);
                     space -= end.cursors.len();
                     ends.insert(log.partition, end);
-                    self.uncount_cursors(at, opened.marks.read(|marks| marks.cursors.len()))?;
-                    self.expiring.remove(&log);
-                    self.producers.subtract(opened.producers.view().counts());
                     let epoch = leader_epoch(opened.writer.config(), at).unwrap_or(LeaderEpoch(i32::MAX));
                     last_epoch = last_epoch.max(epoch);
                     self.leaving.insert(log);

@@ -6,6 +6,7 @@
 //! closed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
@@ -13,8 +14,9 @@ use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use crate::groups::ConsumerGroups;
 use crate::logs::{Producers, SharedMarks, SharedProducers};
-use crate::queues::SharedQueues;
+use crate::queues::{Queues, SharedQueues};
 use crate::shared::Shared;
+use crate::splits::Splits;
 use crate::transactions::SharedTransactions;
 
 /// What readers know of an open log.
@@ -36,6 +38,7 @@ pub struct LogReaders {
     with_goal: Shared<BTreeSet<LogId>>,
     by_group: Shared<BTreeMap<GroupId, OfGroup>>,
     versions: Shared<BTreeMap<GroupId, u16>>,
+    splits: Shared<BTreeMap<GroupId, Arc<Splits>>>,
 }
 
 impl LogReaders {
@@ -131,6 +134,34 @@ impl LogReaders {
 
     pub(super) fn publish_version(&self, group: GroupId, version: u16) {
         self.versions.write().insert(group, version);
+    }
+
+    /// The splits of `group`, as far as this node has applied them. A split shows here before its logs and queues disappear.
+    #[must_use]
+    pub fn splits(&self, group: GroupId) -> Option<Arc<Splits>> {
+        self.splits.view().get(&group).cloned()
+    }
+
+    /// The group that has `log` after all splits that this node has applied, if `group` once had it. A catalogue may be older
+    /// than these splits.
+    #[must_use]
+    pub fn after_splits(&self, group: GroupId, log: LogId) -> GroupId {
+        let splits = self.splits.view();
+        let child = |parent: &GroupId| splits.get(parent)?.child_with(log).filter(|child| child > parent);
+        std::iter::successors(Some(group), child).last().unwrap_or(group)
+    }
+
+    /// Reads the queues of `group` for a question about `log`. `None` if the group has no replica here, or has given the
+    /// log away. So a missing queue was never stored.
+    pub fn read_queues<T>(&self, group: GroupId, log: LogId, read: impl FnOnce(&Queues) -> T) -> Option<T> {
+        let found = self.queues(group)?.read(read);
+        (self.after_splits(group, log) == group).then_some(found)
+    }
+
+    pub(crate) fn publish_splits(&self, group: GroupId, splits: Arc<Splits>) {
+        if !splits.all().is_empty() {
+            self.splits.write().insert(group, splits);
+        }
     }
 
     fn open(&self, log: LogId) -> Option<Open> {

@@ -55,6 +55,17 @@ encode_enum! {
     }
 }
 
+impl QueueCommand {
+    /// The first result of `find` for a log of this command.
+    pub(crate) fn find_in_logs<T>(&self, find: impl Fn(LogId) -> Option<T>) -> Option<T> {
+        match self {
+            Self::Open { starts, .. } => starts.iter().find_map(|(log, _)| find(*log)),
+            Self::Change { key, .. } | Self::Restore { key, .. } => find(key.log),
+            Self::Delete { keys } => keys.iter().find_map(|key| find(key.log)),
+        }
+    }
+}
+
 encode_enum! {
     /// Changes a share group in the catalogue. A repeated change has no further effect.
     #[derive(Clone, Debug, PartialEq, Eq)]

@@ -95,7 +95,8 @@ impl DataMachine {
             if participants.remove(&self.group) {
                 self.finish(at, decision)?;
             }
-            if participants.is_empty() {
+            let has_moved = joined.logs.keys().any(|log| self.moved(*log).is_some());
+            if participants.is_empty() && !has_moved {
                 next = next.done(decision.number);
             }
         }

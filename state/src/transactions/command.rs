@@ -75,7 +75,7 @@ encode_enum! {
 /// Logs and consumer groups of a transaction, each with the raft group that stores it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Joined {
-    /// The logs.
+    /// The logs. A split may have given one to a child of its raft group, before or after it joined.
     pub logs: BTreeMap<LogId, GroupId>,
     /// The consumer groups, by name.
     pub consumers: BTreeMap<String, GroupId>,

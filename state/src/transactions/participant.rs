@@ -138,6 +138,21 @@ impl Participant {
         }
     }
 
+    /// Gives the parts in `logs` to the child of a split. That also knows the finished transactions, and so refuses their late batches.
+    pub(crate) fn split_off(&mut self, logs: &BTreeSet<LogId>) -> Self {
+        let mut child = self.clone();
+        child.parts.retain(|_, part| {
+            part.consumers.clear();
+            part.logs.retain(|log, _| logs.contains(log));
+            !part.logs.is_empty()
+        });
+        self.parts.retain(|_, part| {
+            part.logs.retain(|log, _| !logs.contains(log));
+            !part.logs.is_empty() || !part.consumers.is_empty()
+        });
+        child
+    }
+
     /// Notes that the entry `at` has finished a transaction. Removes its part, and that of an older one.
     pub(super) fn finish(&mut self, at: RaftIndex, Decision { coordinator, number, producer, .. }: Decision) {
         if self.parts.get(&producer).is_some_and(|part| part.transaction.number <= number) {

@@ -34,7 +34,8 @@ const NODES: u64 = 3;
 /// Number of additional nodes that may join.
 const SPARE_NODES: u64 = 2;
 /// Small files and frequent checkpoints, so that even a short run creates many.
-const SETTINGS: [&str; 3] = ["--segment-bytes=256KiB", "--checkpoint-bytes=2MiB", "--checkpoint-seconds=4"];
+const SETTINGS: [&str; 4] =
+    ["--segment-bytes=256KiB", "--checkpoint-bytes=2MiB", "--checkpoint-seconds=4", "--raft-apply-threads=3"];
 /// Time between two faults, in milliseconds.
 const CALM_MS: RangeInclusive<u64> = 500..=2500;
 /// A run of this length or more must include every kind of fault.

@@ -38,7 +38,8 @@ pub const fn catcher(defect: Defect) -> Catcher {
         | EndAfterRefusedCheckpoint | LeaveDamage | LeaveHaltedReplica | IgnoreReplicaCount
         | HaltForCoveredDamage | GiveUpWithoutMajority | FoundWithoutSilentHosts | ReplaceNeededDirectory
         | RunRetiredReplicas | IgnoreProducerOwner | EvictActiveProducer | ReferBeforeSync
-        | WriteAheadOfAnything | CheckpointOfBuffer => Search(None),
+        | WriteAheadOfAnything | CheckpointOfBuffer | StartChildEarly
+        | SplitWithoutProducers => Search(None),
         StopForOneGroup | EndAfterRefusedRead
         | EndAfterRefusedWrite => Search(Some(Focus::RefusedOperations)),
         WaitForLostGroup => Search(Some(Focus::OnlyReplicas)),
@@ -58,10 +59,11 @@ pub const fn catcher(defect: Defect) -> Catcher {
         | CompactAborted | CompactOpen => Search(Some(Focus::Transactions)),
         CheckpointWithoutWaiting | IgnoreRevision | ConfirmBeforeCommit | DeliverBeforeCommit | KeepOldTimer
         | ReleaseAnyLock | NewSequenceForLetter | FinishWithoutLetter | MarkWithoutOffset | SkipByClock
-        | LaterLogAtEnd | SkipCompactedJobs | LettersWithoutRights => Search(Some(Focus::Queues)),
+        | LaterLogAtEnd | SkipCompactedJobs | LettersWithoutRights | SplitWithoutQueues => Search(Some(Focus::Queues)),
 
         ReleaseBeforeEnds | CommitOpenTransactions => Search(Some(Focus::Backups)),
         SkipKeptDataSync => Test("engine/tests/scenarios/recovery_under_consensus.rs"),
+        ParentBeforeChild => Test("testing/crash/src/workloads/tests.rs"),
         ReportMembersEarly => Test("consensus/src/core/tests/members.rs"),
         SearchOnlyOldEntries => Test("consensus/src/core/tests/memory.rs"),
         RepeatReadNumbers => Test("consensus/src/core/tests/stalls.rs"),
@@ -72,6 +74,8 @@ pub const fn catcher(defect: Defect) -> Catcher {
         RefuseRepeatedReplacement => Test("testing/sim/tests/nodes/lost_replicas.rs"),
         DeleteUnusedJobs => Test("testing/sim/tests/nodes/queues.rs"),
         ForgetFetch | KeepCancelledFetch => Test("testing/sim/tests/nodes/staging.rs"),
+        SnapshotSkipsSplit | BlankVoterAbstains => Test("testing/sim/tests/nodes/missed_splits.rs"),
+        FinishOnlyInParent => Test("testing/sim/tests/nodes/splits.rs"),
         RepairOverReferences => Test("testing/sim/tests/nodes/write_once.rs"),
         RepairByIndexAlone | OpenLogsBeforeRepair => Test("testing/sim/tests/nodes/entry_repair.rs"),
     }

@@ -15,10 +15,11 @@ use tidelog_engine::storage::read_whole;
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_node::placement::{Step, next_step, plan};
 use tidelog_node::runtime::NodeHandle;
-use tidelog_state::cluster::{NodeState, Replica, Replication, Want};
+use tidelog_state::cluster::{GroupPlacement, NodeState, Replica, Replication, Want};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
+use tidelog_wire::lengths::narrow;
 
 use crate::coverage::Seen;
 use crate::environment::store::at_once;
@@ -57,6 +58,7 @@ impl World {
             self.damage_segment(&self.node_ids());
         }
         self.calm = true;
+        self.scaling.dead = None;
         self.calm_since = self.schedule.now();
         self.end_second_machine()?;
         self.node_ids().into_iter().for_each(|node| self.mount_right_volume(node));
@@ -90,6 +92,7 @@ impl World {
         self.switch_off_removed();
         self.rejoin_retired();
         let waiting = self.unsettled_node().or_else(|| missing(&self.intent(), &self.looks()));
+        let waiting = waiting.or_else(|| self.unfinished_split());
         let unfinished = self.unfinished_transaction(waiting.is_none())?;
         let waiting = waiting.or(unfinished);
         let record = if waiting.is_none() { self.unfinished_record() } else { None };
@@ -97,6 +100,7 @@ impl World {
         let waiting = waiting.or_else(|| self.clients.waiting()).or_else(|| self.unfinished_channel());
         let waiting =
             waiting.or_else(|| self.node_with_wrong_time()).or_else(|| self.backups.as_ref()?.waiting());
+        let waiting = waiting.or_else(|| self.wrong_replica_count()).or_else(|| self.drained_leader());
         let damaged = self.damaged_log()?;
         let waiting = waiting.or(damaged).or_else(|| self.unwritten_checkpoint());
         // The cluster may still have to move voters into other zones.
@@ -135,9 +139,14 @@ impl World {
             let property = crowded.or(record).map_or("eventual full redundancy", |found| found.property);
             return Err(Violation::of(property, format!("{waiting}; {}", steps.join("; "))));
         }
-        // Repairs and compaction take long.
-        let pause =
-            if is_damaged || is_compacted && compares { LOOK_MICROS.saturating_mul(10) } else { LOOK_MICROS };
+        // Repairs and compaction take long, and each comparison reads all files.
+        let calm = self.schedule.now().0.saturating_sub(self.calm_since.0);
+        let pause = if is_damaged { 10 * LOOK_MICROS } else { LOOK_MICROS };
+        let pause = if is_compacted && compares {
+            (calm / 2).clamp(10 * LOOK_MICROS, LAST_MICROS / 2)
+        } else {
+            pause
+        };
         // Each drill adds an event to the meta group. If the nodes take turns, every second has one.
         let pause = if self.schedule.now().after(LAST_MICROS) > limit { LOOK_MICROS / 10 } else { pause };
         self.schedule.after(pause, Event::CheckConvergence);
@@ -283,27 +292,41 @@ impl World {
         Ok(())
     }
 
-    /// A channel with a requested number of replicas must be in groups that keep this number.
-    fn check_replica_counts(&self) -> Result<(), Violation> {
-        let Some(catalogue) = self.newest_catalogue() else { return Ok(()) };
-        for channel in catalogue.channels() {
-            let Some(wanted) = self.replica_counts.get(&channel.uuid) else { continue };
-            for group in &channel.groups {
-                let found = catalogue.group(*group).map(|placement| placement.replication);
-                if found == Some(Replication::Auto) {
-                    let name = &channel.name;
-                    let seen =
-                        format!("{name} was created with {wanted} replicas, but group {group} has {found:?}");
-                    return Err(Violation::of("replica count", seen));
-                }
-            }
-        }
-        Ok(())
+    /// Describes a channel with a requested number of replicas in a group that does not keep this number, if there is one.
+    fn wrong_replica_count(&self) -> Option<String> {
+        let catalogue = self.newest_catalogue()?;
+        catalogue.channels().find_map(|channel| {
+            // An even number is rounded up.
+            let (name, wanted) = (&channel.name, *self.replica_counts.get(&channel.generation)? | 1);
+            let is_wrong = |found: &&GroupPlacement| {
+                found.replication != Replication::Fixed(wanted)
+                    || found.replicas.len() != narrow(wanted.into()).min(self.nodes.len())
+            };
+            let found = channel.groups.iter().filter_map(|group| catalogue.group(*group)).find(is_wrong)?;
+            Some(format!("{name} must have {wanted} replicas, but one of its groups has {found:?}"))
+        })
+    }
+
+    /// Describes a split that is not finished, if there is one.
+    fn unfinished_split(&self) -> Option<String> {
+        let catalogue = self.newest_catalogue()?;
+        let (group, _) = catalogue.groups().find(|(group, _)| catalogue.is_splitting(*group))?;
+        Some(format!("group {group} is still splitting: {:?}", catalogue.planned_split(group)))
+    }
+
+    /// Describes a drained node that leads although another voter could, if there is one.
+    fn drained_leader(&self) -> Option<String> {
+        let catalogue = self.newest_catalogue()?;
+        let may_lead = |node: NodeId| !catalogue.balance().without_leaders.contains(&node);
+        catalogue.groups().filter_map(|(group, _)| self.leader(group)).find_map(|(node, status)| {
+            let mut voters = status.members.voters.iter().filter_map(|voter| status.members.node_of(*voter));
+            (!may_lead(node) && voters.any(may_lead))
+                .then(|| format!("drained node {node} leads group {}", status.group))
+        })
     }
 
     /// Compares the state machines and files of all nodes, and reads all logs completely.
     fn compare(&mut self) -> Result<(), Violation> {
-        self.check_replica_counts()?;
         let mut comparison = Comparison::default();
         for node in self.node_ids() {
             let checkpoints = self.nodes.get(&node).map(|state| state.checkpoints(false)).unwrap_or_default();

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use tidelog_engine::defects::Defect;
 use tidelog_sim::defects::{self, Catcher, SEEDS_MAX};
-use tidelog_sim::run::{Summary, play, play_all};
+use tidelog_sim::run::{Summary, has_focus, play, play_chosen};
 use tidelog_sim::settings::{Focus, Settings};
 
 /// In a run with this many seeds or more, every counted event must occur.
@@ -31,6 +31,9 @@ struct Arguments {
     /// Simulate only the seeds of the range that concentrate on this kind of trouble.
     #[arg(long, value_parser = focus, conflicts_with_all = ["seed", "defects"])]
     focus: Option<Focus>,
+    /// Simulate only the seeds of the range that force splits.
+    #[arg(long, conflicts_with_all = ["seed", "defects"])]
+    splits: bool,
     /// Print all events of the seed.
     #[arg(long, requires = "seed")]
     trace: bool,
@@ -116,7 +119,10 @@ fn one(seed: u64, arguments: &Arguments, out: &mut impl Write) -> io::Result<End
 
 fn many(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> {
     let began = now();
-    let summary = play_all(&arguments.seeds, arguments.focus, arguments.defect, arguments.threads);
+    let chosen = |seed| {
+        has_focus(seed, arguments.focus) && (!arguments.splits || Settings::of(seed).scaling.has_splits())
+    };
+    let summary = play_chosen(&arguments.seeds, &chosen, arguments.defect, arguments.threads);
     let seconds = now().duration_since(began).as_secs_f64();
     if arguments.json {
         writeln!(out, "{}", summary.json(seconds))?;

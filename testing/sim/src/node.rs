@@ -27,13 +27,15 @@ use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_node::Node;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{
-    Addresses, ArchiveConfig, CheckpointPace, Executor, Fatal, NodeConfig, NodeHandle, NodeTuning, Readiness,
-    Reformat, Start, StartError, WhenDiskFull, WriteBuffers,
+    Addresses, ArchiveConfig, CheckpointPace, Executor, Fatal, NodeConfig, NodeHandle, NodeTuning,
+    ParallelApply, Readiness, Reformat, Start, StartError, WhenDiskFull, WriteBuffers,
 };
 use tidelog_state::machine::{Catalogue, Machines};
 use tidelog_state::outcome::Outcome;
 use tidelog_state::versions::TEST_APPLY_VERSION;
-use tidelog_wire::ids::{ClusterId, GroupId, Incarnation, LogId, NodeId, Offset, ReplicaId, TimestampMs};
+use tidelog_wire::ids::{
+    ClusterId, GroupId, Incarnation, LogId, NodeId, Offset, RaftIndex, ReplicaId, TimestampMs,
+};
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::chance::Chance;
@@ -361,6 +363,8 @@ impl SimNode {
                 interval: Duration::from_micros(settings.checkpoint_micros),
             },
             write_buffers: WriteBuffers { logs_max: settings.write_buffers, entries_per_second_min: 0 },
+            // Replicas must agree, whether they have a pool or not.
+            apply: ParallelApply { threads: 1 + usize::from(self.id.get().is_multiple_of(2)), bytes_min: 0 },
             producer_expiry_delay: Duration::from_micros(settings.expiry_micros),
             retention_pause: Duration::from_micros(settings.maintenance_micros),
             // One of four nodes needs several runs.
@@ -369,6 +373,7 @@ impl SimNode {
             reserve_bytes: settings.reserve_bytes,
             free_bytes_min: settings.free_bytes_min,
             raft_log: EngineLogOptions { purge_bytes: settings.purge_bytes, ..EngineLogOptions::SERVER },
+            balance: settings.scaling.pace,
             // So that a seed always gives the same run.
             open_threads: 1,
             apply_version_max: self.apply_version_max,
@@ -439,6 +444,13 @@ impl SimNode {
         groups.filter_map(newest).collect()
     }
 
+    /// The last entry in the oldest checkpoint of a group that a start could find, also after a power cut.
+    #[must_use]
+    pub fn oldest_checkpoint(&self, group: GroupId) -> Option<RaftIndex> {
+        let oldest = |is_cut| Some(self.open_copy(is_cut)?.oldest_checkpoint(group).ok()??.index);
+        [false, true].into_iter().filter_map(oldest).min()
+    }
+
     /// The catalogue that the node would have after a power cut.
     #[must_use]
     pub fn durable_catalogue(&self) -> Option<Arc<Catalogue>> {
@@ -471,6 +483,7 @@ fn limits(little_memory: bool) -> CoreLimits {
     };
     let little = CoreLimits {
         entry_bytes_max: 3 << 10,
+        catch_up_bytes_max: 64 << 10,
         message_bytes_max: 2 << 10,
         inflight_bytes_max: 2 << 10,
         uncommitted_bytes_max: 2 << 10,

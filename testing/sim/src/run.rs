@@ -119,7 +119,8 @@ impl Summary {
 }
 
 /// Whether a seed has this focus. `None` matches all seeds.
-pub(crate) fn has_focus(seed: u64, focus: Option<Focus>) -> bool {
+#[must_use]
+pub fn has_focus(seed: u64, focus: Option<Focus>) -> bool {
     focus.is_none() || Settings::of(seed).focus == focus
 }
 
@@ -129,6 +130,17 @@ pub(crate) fn has_focus(seed: u64, focus: Option<Focus>) -> bool {
 pub fn play_all(
     seeds: &RangeInclusive<u64>,
     focus: Option<Focus>,
+    defect: Option<Defect>,
+    threads: usize,
+) -> Summary {
+    play_chosen(seeds, &|seed| has_focus(seed, focus), defect, threads)
+}
+
+/// As [`play_all`], for the seeds that are `chosen`.
+#[must_use]
+pub fn play_chosen(
+    seeds: &RangeInclusive<u64>,
+    chosen: &(dyn Fn(u64) -> bool + Sync),
     defect: Option<Defect>,
     threads: usize,
 ) -> Summary {
@@ -144,7 +156,7 @@ pub fn play_all(
                     if seed > *seeds.end() {
                         return;
                     }
-                    if !has_focus(seed, focus) {
+                    if !chosen(seed) {
                         continue;
                     }
                     let report = play(seed, defect, false);

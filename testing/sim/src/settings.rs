@@ -15,6 +15,7 @@ use crate::faults::operator::NODES_MAX;
 mod channels;
 mod focus;
 mod queues;
+mod scaling;
 
 pub use channels::Kept;
 pub use focus::Focus;
@@ -22,6 +23,8 @@ pub use focus::Focus;
 pub(crate) use queues::Backoff;
 pub(crate) use queues::{DEAD_LETTERS, Letters};
 pub use queues::{QueueSettings, ShareGroup};
+pub(crate) use scaling::ScalingKind;
+pub use scaling::ScalingSettings;
 
 /// Conditions of the network between nodes.
 #[derive(Clone, Copy, Debug)]
@@ -98,6 +101,8 @@ pub struct Settings {
     pub queues: QueueSettings,
     /// The backups.
     pub backups: BackupSettings,
+    /// Splits and moves.
+    pub scaling: ScalingSettings,
     /// Whether a user reads whose permission comes and goes.
     pub has_guest: bool,
     /// The quota of all producers together, on each node. `None` in most runs.
@@ -364,6 +369,7 @@ impl Settings {
             transactions: TransactionSettings::default(),
             queues: QueueSettings::default(),
             backups: BackupSettings::default(),
+            scaling: ScalingSettings::default(),
             has_guest: chance.one_in(4),
             quota_bytes_per_second: Chance::new(seed).fork(170).sometimes(5, 4_000..=30_000),
             // Longer than the broker's own limit, or much shorter.
@@ -432,6 +438,7 @@ impl Settings {
             .with_write_buffers(Chance::new(seed).fork(58))
             .with_founding()
             .with_volumes(Chance::new(seed).fork(43))
+            .with_scaling(Chance::new(seed).fork(590))
     }
 
     /// A quarter of the runs has a few transactions beside its other clients.

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_node::runtime::{NodeHandle, Start, StartError};
 use tidelog_state::versions::TEST_APPLY_VERSION;
-use tidelog_wire::ids::{ChannelUuid, GroupId, NodeId, Term};
+use tidelog_wire::ids::{Generation, GroupId, NodeId, Term};
 
 use crate::backups::Backups;
 use crate::chance::Chance;
@@ -31,6 +31,7 @@ use crate::faults::clocks::Clocks;
 use crate::faults::copies::OldDisk;
 use crate::faults::focus::Focused;
 use crate::faults::operator::{Loss, Survey};
+use crate::faults::scaling::Scaling;
 use crate::faults::volumes::Volumes;
 use crate::faults::{FaultEnd, clock_error};
 use crate::node::{Report, Running, SimNode};
@@ -58,6 +59,8 @@ pub(crate) enum Event {
     /// Looks at the state of all nodes.
     Sample,
     Operate,
+    /// The next split, or another change that makes groups move.
+    Scale,
     /// Lets the next planned loss happen, if all nodes are ready.
     LoseNext,
     Fault,
@@ -141,12 +144,13 @@ pub(crate) struct World {
     /// The last look found nothing to wait for.
     pub(crate) has_settled: bool,
     /// The number of replicas that was requested for a channel.
-    pub(crate) replica_counts: BTreeMap<ChannelUuid, u32>,
+    pub(crate) replica_counts: BTreeMap<Generation, u32>,
     /// Since when the cluster has been whole again, and no client has begun transactions.
     pub(crate) transactions_left: Option<Micros>,
     pub(crate) converged: bool,
     pub(crate) focused: Focused,
     pub(crate) volumes: Volumes,
+    pub(crate) scaling: Scaling,
     /// `None` in a run without backups.
     pub(crate) backups: Option<Backups>,
 }
@@ -198,6 +202,7 @@ impl World {
             converged: false,
             focused: Focused::default(),
             volumes: Volumes::default(),
+            scaling: Scaling::of(&settings),
             settings,
         };
         world.instruct_checkers();
@@ -239,6 +244,9 @@ impl World {
         if self.settings.founds_by_rule {
             let delay = self.chance.below(400_000);
             self.schedule.after(delay, Event::DisturbFounding);
+        }
+        if self.settings.scaling.has_splits() {
+            self.schedule.after(800_000, Event::Scale);
         }
         if self.settings.unmounts {
             self.schedule.after(1_000_000, Event::Volumes);
@@ -322,6 +330,10 @@ impl World {
                 self.sample()
             }
             Event::Operate => self.operate(),
+            Event::Scale => {
+                self.scale();
+                Ok(())
+            }
             Event::LoseNext => {
                 self.lose_next();
                 Ok(())
@@ -500,6 +512,9 @@ impl World {
 
     /// Starts a node, unless it is running.
     pub(crate) fn restart(&mut self, node: NodeId) {
+        if self.scaling.dead == Some(node) {
+            return;
+        }
         self.prepare_clocks_for(node);
         let is_taken = self.is_taken(node) || self.start_on_wrong_volume(node);
         let Some(state) = self.nodes.get_mut(&node) else { return };

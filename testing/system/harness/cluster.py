@@ -104,6 +104,7 @@ class Cluster(Sandbox):
     def start(self, *options, nodes=NODES, settings=None, server=None):
         """Creates the cluster with the `options` of `tidelog up`, and with `settings` in each configuration."""
         self.callback(self.kill_all)
+        self.settings = settings or {}
         # `tidelog up` chooses ports before the nodes open them. Meanwhile, another test could choose the same.
         with install.locked("ports"):
             if settings:
@@ -129,6 +130,24 @@ class Cluster(Sandbox):
 
     def restart(self, node, *options):
         self.run("restart-node", "--dir", self.dir, "--node", node, *options)
+
+    def add_nodes(self, count):
+        """They get the settings of `start`, and their shares only after this call."""
+        self.run("cluster", "rebalance", "--pause")
+        for node in range(max(self.admin) + 1, max(self.admin) + 1 + count):
+            self.attempt("cluster", "add-node", "--dir", self.dir, "--tidelogd", "/bin/false")
+            configure(self.node(node) / "config.toml", self.settings)
+            self.run("cluster", "add-node", "--dir", self.dir, "--tidelogd", self.programs / "tidelogd")
+        self.up()
+        self.run("cluster", "rebalance", "--resume")
+
+    def shares(self, channel):
+        """Waits for the balance. Returns how many partitions each node leads, and how many it stores."""
+        self.run("cluster", "rebalance", "--wait", "--change-seconds", 2 * SECONDS_MAX)
+        partitions = self.json("channel", "describe", channel)["partitions"]
+        led = [sum(one["leader"] == node for one in partitions) for node in self.admin]
+        stored = [replica["node"] for one in partitions for replica in one["replicas"]]
+        return led, [stored.count(node) for node in self.admin]
 
     def settle(self):
         """Waits until the cluster has spread its leaders. Two clients fail a transaction if its leader moves."""

@@ -26,7 +26,7 @@ TIMES = {
 class Load:
     """A Kafka producer that writes numbered records to all partitions of `topic`, which it creates if need be."""
 
-    def __init__(self, sandbox, kafka, topic, partitions=6):
+    def __init__(self, sandbox, kafka, topic, partitions=6, pause=PAUSE_SECONDS):
         self.kafka, self.topic, self.partitions, self.errors = kafka, topic, range(partitions), []
         until(f"the topic {topic}", self.create)
         # The value for each partition and offset.
@@ -34,7 +34,7 @@ class Load:
         # By partition: the records that have not failed, and those of them that are acknowledged.
         self.sent, self.progress = collections.Counter(), collections.Counter()
         self.producer = kafka.producer(TIMES | {"error_cb": self.errors.append})
-        self.loop = sandbox.loop(self.produce, PAUSE_SECONDS)
+        self.loop = sandbox.loop(self.produce, pause)
 
     def create(self):
         try:
@@ -84,6 +84,53 @@ class Load:
         assert not lost, f"{len(lost)} acknowledged records are lost or changed, first {lost[:5]}"
         assert len(set(found.values())) == len(found), f"{self.topic} has a record twice"
         return len(self.acknowledged)
+
+
+class Ledger:
+    """Writes the number of each transaction to all partitions, and aborts every third. Begins again after an error."""
+
+    def __init__(self, cluster, partitions, pause=PAUSE_SECONDS):
+        self.partitions, self.errors = range(partitions), []
+        self.kafka, self.producer, self.number, self.committed, self.unknown = cluster.kafka, None, 0, [], set()
+        self.loop = cluster.loop(self.attempt, pause)
+
+    def attempt(self):
+        try:
+            if self.producer is None:
+                self.producer = self.kafka.producer({"transactional.id": "ledger"})
+                self.producer.init_transactions(5)
+            self.write(self.producer)
+        except KafkaException as error:
+            self.errors.append(error)
+            self.producer = None
+            self.loop.stopping.wait(0.2)
+
+    def write(self, producer):
+        self.number += 1
+        producer.begin_transaction()
+        for partition in self.partitions:
+            producer.produce("ledger", str(self.number), partition=partition)
+        producer.flush(30)
+        if self.number % 3 == 0:
+            return producer.abort_transaction(30)
+        self.unknown.add(self.number)
+        producer.commit_transaction(30)
+        self.unknown.remove(self.number)
+        self.committed.append(self.number)
+
+    def wait_for_progress(self, transactions=2):
+        goal = len(self.committed) + transactions
+        until("transactions", lambda: self.loop.check() or len(self.committed) >= goal)
+
+    def finish(self):
+        self.wait_for_progress(20)
+        self.loop.close()
+
+    def verify(self):
+        read = [self.kafka.read("ledger", [partition]) for partition in self.partitions]
+        first, *others = ([int(record.value()) for record in records] for records in read)
+        assert all(other == first for other in others), "a transaction is torn"
+        assert [number for number in first if number not in self.unknown] == self.committed, "a transaction has changed"
 
 
 class NativeLoad:

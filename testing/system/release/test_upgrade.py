@@ -8,6 +8,7 @@
    So do work queues. Until then, share groups and the settings of queues must be refused.
 3. Each acknowledged record must be at its offset. Commits and a cursor must have their values, and the replicas must be
    equal and intact. The same must be true after a restart of all nodes.
+4. The cluster grows to six nodes. The topic of the older build must spread over them, and step 3 must hold again.
 """
 
 import functools
@@ -19,13 +20,13 @@ from confluent_kafka import KafkaException, ShareConsumer, TopicPartition
 
 from system.harness import install
 from system.harness.kafka import Kafka, compare
-from system.harness.load import Load, NativeLoad
+from system.harness.load import Ledger, Load, NativeLoad
 from system.harness.processes import ROOT, attempt, poll, run, until
 
 STEPS = [(0, "new"), (1, "new"), (0, "old"), (0, "new"), (2, "new")]
 # The apply versions that introduced transactions and work queues.
 TRANSACTIONS_VERSION = QUEUES_VERSION = 2
-PARTITIONS = {"kafka": 6, "native": 1, "ledger": 3}
+PARTITIONS = {"kafka": 24, "native": 1, "ledger": 3}
 
 
 def build(commit, programs):
@@ -82,48 +83,6 @@ class Member:
         self.loop.close()
         self.consumer.close()
         compare(sorted(self.seen.items()), sorted(acknowledged.items()))
-
-
-class Ledger:
-    """Writes the number of each transaction to all partitions, and aborts every third. Begins again after an error."""
-
-    def __init__(self, cluster):
-        self.kafka, self.producer, self.number, self.committed, self.unknown = cluster.kafka, None, 0, [], set()
-        self.loop = cluster.loop(self.attempt, 0.02)
-
-    def attempt(self):
-        try:
-            if self.producer is None:
-                self.producer = self.kafka.producer({"transactional.id": "ledger"})
-                self.producer.init_transactions(5)
-            self.write(self.producer)
-        except KafkaException:
-            self.producer = None
-            self.loop.stopping.wait(0.2)
-
-    def write(self, producer):
-        self.number += 1
-        producer.begin_transaction()
-        for partition in range(PARTITIONS["ledger"]):
-            producer.produce("ledger", str(self.number), partition=partition)
-        producer.flush(30)
-        if self.number % 3 == 0:
-            return producer.abort_transaction(30)
-        self.unknown.add(self.number)
-        producer.commit_transaction(30)
-        self.unknown.remove(self.number)
-        self.committed.append(self.number)
-
-    def finish(self):
-        goal = len(self.committed) + 20
-        until("transactions", lambda: len(self.committed) >= goal)
-        self.loop.close()
-
-    def verify(self):
-        read = [self.kafka.read("ledger", [partition]) for partition in range(PARTITIONS["ledger"])]
-        first, *others = ([int(record.value()) for record in records] for records in read)
-        assert all(other == first for other in others), "a transaction is torn"
-        assert [number for number in first if number not in self.unknown] == self.committed, "a transaction has changed"
 
 
 class Queues:
@@ -230,8 +189,8 @@ def verify(cluster, load, member, native, ledger):
     cluster.run("cluster", "compare", "--deep")
     ledger.verify()
     load.verify()
-    for node in cluster.admin:
-        read = [(one["offset"], one["value"]) for one in cluster.records("native", "--node", node)]
+    for replica in cluster.json("channel", "describe", "native")["partitions"][0]["replicas"]:
+        read = [(one["offset"], one["value"]) for one in cluster.records("native", "--node", replica["node"])]
         compare(read, list(enumerate(native.sent)))
     commits = {one["partition"]: one["committed"] for one in cluster.json("group", "describe", "readers")["partitions"]}
     assert commits == member.committed
@@ -245,10 +204,11 @@ def test_upgrade(cluster, builds):
     for channel, partitions in PARTITIONS.items():
         cluster.create(channel, "--segment-bytes", "16KiB", partitions=partitions)
     until("the cursor", lambda: cluster.succeeds("cursor", "set", "native", "reader", 0))
-    load, member, native = Load(cluster, cluster.kafka, "kafka"), Member(cluster), NativeLoad(cluster, "native")
+    load = Load(cluster, cluster.kafka, "kafka", PARTITIONS["kafka"], pause=0.08)
+    member, native = Member(cluster), NativeLoad(cluster, "native")
     load.wait_for_progress(records=200)
     until("the first commit", lambda: member.committed)
-    ledger, queues = Ledger(cluster), Queues(cluster, builds["new"])
+    ledger, queues = Ledger(cluster, PARTITIONS["ledger"]), Queues(cluster, builds["new"])
 
     roll(cluster, builds, load, ledger, queues)
     ledger.finish()
@@ -260,4 +220,11 @@ def test_upgrade(cluster, builds):
     verify(cluster, load, member, native, ledger)
     cluster.down()
     cluster.up()
+    verify(cluster, load, member, native, ledger)
+
+    cluster.add_nodes(3)
+    led, stored = cluster.shares("kafka")
+    print(f"six nodes lead {led} partitions, and store {stored}")
+    # The four groups of the older build could have only four leaders.
+    assert all(3 <= count <= 5 for count in led) and all(9 <= count <= 15 for count in stored)
     verify(cluster, load, member, native, ledger)

@@ -6,13 +6,14 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 use serde_json::json;
 use tidelog_client::{
-    ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, Client, ClientError, LogStarts, NewChannel,
-    Outcome, SettingInfo, channel_portions,
+    BalanceRequest, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, Client, ClientError, LogStarts,
+    NewChannel, Outcome, ReplicaProgress, SettingInfo, channel_portions,
 };
 use tidelog_wire::ids::{Generation, Offset};
 use tokio::time::{Duration, Instant};
 
 use crate::arguments::Channel;
+use crate::commands::cluster::settle::{self, Look};
 use crate::commands::status::view::partition_table;
 use crate::commands::{status, transaction};
 use crate::error::{CliError, Result};
@@ -69,8 +70,14 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
                 }
             }
         }
-        Channel::Configure { name, retention, set, reset, partitions } => {
-            client.configure_channel(&name, partitions, retention.with(set), reset).await?;
+        Channel::Configure { name, retention, set, reset, partitions, replicas, waiting } => {
+            let set = retention.with(set);
+            if replicas.is_none() || partitions.is_some() || !set.is_empty() || !reset.is_empty() {
+                client.configure_channel(&name, partitions, set, reset).await?;
+            }
+            if let Some(count) = replicas {
+                Box::pin(set_replicas(client, &name, count, waiting.change_seconds)).await?;
+            }
             describe(client, &name, output).await?;
         }
         Channel::List => list(client, output).await?,
@@ -94,20 +101,40 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
     Ok(())
 }
 
+/// Changes the number of replicas, and waits until every partition has it.
+async fn set_replicas(client: &Client, name: &str, count: u32, seconds: u64) -> Result<()> {
+    client
+        .change_balance(BalanceRequest::SetReplicas { channel: name.to_owned(), generation: None, count })
+        .await?;
+    let look = async || {
+        let found = client.replica_progress(name).await?;
+        let is_done = found.replicas == count && found.partitions_done == found.partitions;
+        Ok(if is_done { Look::Complete(()) } else { Look::Missing(replication(found)) })
+    };
+    settle::poll("changing the channel", seconds, look).await
+}
+
+fn replication(ReplicaProgress { replicas, partitions, partitions_done }: ReplicaProgress) -> String {
+    format!("replicas: {replicas}, complete for {partitions_done} of {partitions} partitions")
+}
+
 /// Shows a channel, or the default settings of all channels with a prefix.
 async fn describe(client: &Client, name: &str, output: &Output) -> Result<()> {
     let (partitions, json, warning) = if name.ends_with('*') {
         (String::new(), json!({ "name": name }), None)
     } else {
-        let (channel, held, starts) = tokio::join!(
+        let (replicas, channel, held, starts) = tokio::join!(
+            Box::pin(tokio::time::timeout(STARTS_WITHIN, client.replica_progress(name))),
             Box::pin(status::channel(client, name)),
             Box::pin(transaction::held(client, name)),
             Box::pin(tokio::time::timeout(STARTS_WITHIN, client.log_starts(name)))
         );
         let (channel, starts) = (channel?, starts.ok().and_then(|answer| answer.ok()).unwrap_or_default());
         let partitions = partition_table(std::slice::from_ref(&channel), true);
-        let text = format!("\n\n{partitions}\n\n{}", starts_table(channel.partitions.len(), &starts));
-        let json = with(json!(channel), "starts", json!(starts));
+        let replicas = replicas.ok().and_then(|answer| answer.ok());
+        let line = replicas.map(|found| format!("\n{}", replication(found))).unwrap_or_default();
+        let text = format!("\n\n{partitions}{line}\n\n{}", starts_table(channel.partitions.len(), &starts));
+        let json = with(with(json!(channel), "starts", json!(starts)), "replication", json!(replicas));
         match held {
             Ok((held, views)) => (format!("{text}{held}"), with(json, "held", views), None),
             Err(cause) => (text, json, Some(format!("open transactions are unknown: {cause}"))),

@@ -9,7 +9,8 @@
 //! | `init`, `bundle`, `install` | prepare a cluster of several machines |
 //! | `status` | shows nodes, groups and changes in progress, also when the meta group has no leader |
 //! | `members` | adds, removes and replaces nodes, and manages their processes on this machine |
-//! | `balance` | transfers leadership, spreads replicas |
+//! | `leaders` | transfers leadership, drains nodes |
+//! | `rebalance` | shows the plan of moves, waits for it, changes its settings |
 //! | `zones` | lists, adds and removes zones |
 //! | `compare` | verifies that replicas are equal |
 //! | `copies` | checks whether the cluster can do without a node |
@@ -19,17 +20,18 @@
 //! | `settle` | waits until a change is complete |
 
 pub(crate) mod arguments;
-mod balance;
 mod bundle;
 pub(crate) mod compare;
 pub(crate) mod copies;
 mod init;
 mod install;
+mod leaders;
 mod members;
 pub(crate) mod named;
 mod raft_log;
+mod rebalance;
 mod recover;
-mod settle;
+pub(crate) mod settle;
 mod status;
 mod survivor;
 mod zones;
@@ -53,8 +55,9 @@ pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Outpu
         Cluster::RemoveNode(remove) => Box::pin(members::remove(remove, profile, output)).await,
         Cluster::ReplaceNode(replace) => Box::pin(members::replace(replace, profile, output)).await,
         Cluster::Zone(zone) => zones::run(zone, &client().await?, output).await,
-        Cluster::TransferLeader(transfer) => balance::transfer(&transfer, &client().await?, output).await,
-        Cluster::Rebalance { dry_run } => balance::rebalance(dry_run, &client().await?, output).await,
+        Cluster::TransferLeader(transfer) => leaders::transfer(&transfer, &client().await?, output).await,
+        Cluster::Drain(drain) => Box::pin(leaders::drain(&drain, &client().await?, output)).await,
+        Cluster::Rebalance(asked) => Box::pin(rebalance::run(&asked, &client().await?, output)).await,
         Cluster::ConfirmTime => {
             let (client, time) = (client().await?, times::now());
             client.confirm_time(time).await?;

@@ -288,7 +288,7 @@ fn note_tails(target: &Target, verified: &Verified, survey: Option<&Survey>, rep
 
 /// The group whose checkpoint has the log.
 fn group_of(target: &Target, log: LogId) -> Option<GroupId> {
-    let carrier = target.checkpoints.iter().find(|known| known.logs.iter().any(|carried| carried.log == log));
+    let carrier = target.checkpoint_of(log);
     carrier.map(|checkpoint| checkpoint.group)
 }
 

@@ -54,7 +54,7 @@ fn a_cluster_grows_from_one_node_to_three_under_load() {
 /// Begins to remove a node and cancels that. Returns `false` if the removal was faster.
 fn is_cancelled(cluster: &Cluster, remove: &[&str], node: u64) -> bool {
     let removing = cluster.command(remove).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    cluster.wait_for(&["cluster", "status"], "the drain begins", |status| {
+    cluster.wait_for(&["cluster", "status"], "the removal begins", |status| {
         matches!(state(status, node), Some("draining" | "removed"))
     });
     let cancelled = output(&mut cluster.command(&[remove, &["--cancel"]].concat()));
@@ -76,6 +76,7 @@ fn a_removal_is_cancelled_repeated_and_refused_for_a_replica_count() {
     let mut number_text = node.to_string();
     while !is_cancelled(&cluster, &["cluster", "remove-node", &number_text, "--dir", cluster.text()], node) {
         node = number(&cluster.json(&["cluster", "add-node", "--dir", cluster.text()]), "/node");
+        cluster.json(&["cluster", "rebalance", "--wait", "--change-seconds", "120"]);
         number_text = node.to_string();
     }
     stream.go_on(500);

@@ -15,6 +15,7 @@ mod import;
 mod kafka_log;
 mod members;
 mod outcomes;
+mod rebalance;
 mod recovery;
 mod recreated;
 pub(crate) mod restored_clients;

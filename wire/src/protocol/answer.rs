@@ -4,6 +4,7 @@ use bincode::{Decode, Encode};
 use serde::Serialize;
 
 use super::backup::{ArchiveInfo, BackupProgress};
+use super::balance::BalanceAnswer;
 use super::browse::Browsed;
 use super::cluster::ClusterInfo;
 use super::consumers::{ConsumerGroupInfo, ConsumerGroupSummary};
@@ -133,6 +134,8 @@ pub enum Answer {
     Queues(QueueAnswer),
     /// To `AccessRequest::Restore`, instead of `Done`: all or a part of the item stays removed.
     StaysRemoved,
+    /// To `Balance`, unless it changes something.
+    Balancing(BalanceAnswer),
 }
 
 impl Answer {
@@ -256,7 +259,7 @@ pub struct ChannelInfo {
     pub uuid: ChannelUuid,
     /// Whether the channel is ready for records.
     pub state: ChannelState,
-    /// Number of replicas of each partition.
+    /// Intended number of replicas of each partition.
     pub replicas: u32,
     /// Size at which a segment is sealed.
     pub segment_bytes: u64,

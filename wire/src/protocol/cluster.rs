@@ -52,7 +52,7 @@ pub enum NodeState {
     Joining,
     /// A member.
     Active,
-    /// A member that moves its replicas to other nodes before it leaves.
+    /// A member that moves its replicas to other nodes before it leaves. This is a removal, not `tidelog cluster drain`.
     Draining,
     /// Left the cluster. Its data directory can never join again.
     Removed,

@@ -38,7 +38,7 @@ enum_table! {
     #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
     #[serde(rename_all = "snake_case")]
     pub enum Level {
-        /// The cluster needs no attention. A finding of this level is a notice: a tenant has caused it for itself.
+        /// The cluster needs no attention. A finding of this level is a notice: a tenant has caused it, or it is about the balance.
         Healthy => "healthy",
         /// Everything is served, but with less safety, or not for long.
         Degraded => "degraded",
@@ -94,6 +94,12 @@ impl Health {
     pub fn has_unavailable(&self) -> bool {
         let is_unserved = |group: &GroupHealth| !group.state.is_served();
         self.groups.iter().any(is_unserved) || self.findings.iter().any(|one| one.level == Level::Unavailable)
+    }
+
+    /// Whether an operator keeps leaders off this node.
+    #[must_use]
+    pub fn is_drained(&self, node: NodeId) -> bool {
+        self.findings.iter().any(|one| one.kind == FindingKind::NodeDrained && one.nodes.contains(&node))
     }
 
     /// The state of a raft group, and so of its partitions.
@@ -194,6 +200,14 @@ enum_table! {
         DeadLetters => "dead_letters",
         /// Work queues have lost unfinished records within the last 24 hours.
         JobsRemoved => "jobs_removed",
+        /// The split of a raft group, or the move of a replica, makes no progress.
+        MoveStuck => "move_stuck",
+        /// The load stays uneven, because balancing is paused or blocked.
+        Unbalanced => "unbalanced",
+        /// One partition has more load than a node should have.
+        HotPartition => "hot_partition",
+        /// An operator keeps leaders off a node.
+        NodeDrained => "node_drained",
     }
 
     /// The stable name in JSON, in the labels of metrics, and in `docs/operations/health.md`.
@@ -341,7 +355,7 @@ pub struct GroupHealth {
     pub leader: Option<NodeId>,
     /// The nodes that vote.
     pub voters: Vec<NodeId>,
-    /// Those of them that run and have all committed records. Empty without a leader.
+    /// Those of them that run and have all committed records. Empty if it is not served.
     pub in_sync: Vec<NodeId>,
 }
 

@@ -4,6 +4,7 @@ use bincode::{Decode, Encode};
 
 use super::access::AccessRequest;
 use super::backup::{BackupStep, BarrierStep};
+use super::balance::BalanceRequest;
 use super::browse::BrowseRequest;
 use super::consumers::ConsumerRequest;
 use super::events::EventsRequest;
@@ -47,13 +48,14 @@ pub enum Request {
     TransferLeader { group: GroupId, to: NodeId },
     /// Returns the nodes and groups with their membership. Any node answers.
     Cluster,
-    /// Moves all replicas off a node, so that it can leave. The node answers when the drain is
+    /// Moves all replicas off a node, so that it can leave. The node answers when the removal is
     /// committed. The cluster then moves the replicas in the background. Without `force`, the node refuses
     /// if the cluster would no longer survive the loss of a zone.
     DrainNode { node: NodeId, force: bool },
     /// Ends the membership of a node that holds no replicas any more.
     ForgetNode { node: NodeId },
-    /// Spreads replicas and leaders evenly over the nodes. A dry run only returns the planned steps.
+    /// Returns the steps of repairs and removals, and the changes of leaders. Unless `dry_run`, the node hands its
+    /// groups over to their preferred leaders at once. `Balance` has the whole plan.
     Rebalance { dry_run: bool },
     /// Moves a cursor to an offset, or deletes it if `None`.
     SetCursor { log: LogId, name: String, offset: Option<Offset> },
@@ -124,6 +126,8 @@ pub enum Request {
     ExpiringBackup { step: BackupStep, keep_ms: u64 },
     /// As `Copy`, but the limits of the channel hold for every client.
     Import { log: LogId, base: Offset, chain: Chain, after: Option<Chain> },
+    /// Shows or steers the balance of the cluster, or changes a channel's number of replicas.
+    Balance(BalanceRequest),
 }
 
 /// Most channels in one request.
@@ -219,6 +223,7 @@ impl Request {
             Self::DrainNode { .. } => "DrainNode",
             Self::ForgetNode { .. } => "ForgetNode",
             Self::Rebalance { .. } => "Rebalance",
+            Self::Balance(_) => "Balance",
             Self::SetCursor { .. } => "SetCursor",
             Self::Cursors { .. } => "Cursors",
             Self::Echo { .. } => "Echo",
@@ -270,6 +275,7 @@ impl Request {
             | Self::ExpiringBackup { .. }
             | Self::Backup(_) => true,
             Self::Rebalance { dry_run } => !*dry_run,
+            Self::Balance(request) => request.has_side_effects(),
             Self::Health(request) => {
                 matches!(request, HealthRequest::Acknowledge { .. } | HealthRequest::ConfirmTime { .. })
             }

@@ -1,5 +1,6 @@
 //! Tests of the protocol: every message survives encoding, and malformed bytes only cause errors.
 
+mod balance;
 mod barrier;
 mod certificates;
 mod copies;
@@ -37,6 +38,7 @@ fn requests() -> Vec<Request> {
         samples::requests(),
         certificates::requests(),
         copies::requests(),
+        balance::requests(),
         barrier::requests(),
         monitoring::requests(),
         queues::requests(),
@@ -52,6 +54,7 @@ fn answers() -> Vec<Result<Answer, ErrorReply>> {
         samples::answers(),
         certificates::answers(),
         copies::answers(),
+        balance::answers(),
         barrier::answers(),
         monitoring::answers(),
         queues::answers(),

@@ -11,6 +11,7 @@
 //! | `transactions` | open transactions that hold partitions back |
 //! | `queues` | work queues that cannot go on, have dead letters or have lost jobs |
 //! | `zones` | groups that need one zone |
+//! | `balance` | stuck splits and moves, uneven load, drained nodes |
 //!
 //! A cause and its consequence are two findings. Only the cause has a step that acts, and the consequence waits for
 //! it. No command to paste deletes records. That is a task for a person, and begins with a copy.
@@ -18,6 +19,7 @@
 //! Scripts wait for a healthy verdict before they restart the next node. So whatever a tenant can cause alone is only a
 //! [notice](draft::NOTICE).
 
+mod balance;
 mod directories;
 mod draft;
 mod losses;
@@ -49,6 +51,7 @@ pub(super) fn judge(survey: Survey<'_>, is_confirmed: bool) -> (Health, Vec<NewL
         transactions::find,
         queues::find,
         zones::find,
+        balance::find,
     ] {
         findings.extend(rules(&survey));
     }

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_node::runtime::{OtherDirectory, TimeDoubt};
-use tidelog_state::channels::Channel;
-use tidelog_state::cluster::{GroupPlacement, LOST_STATE, NodeState, Want};
+use tidelog_state::channels::{AUTO_COPIES, Channel};
+use tidelog_state::cluster::{GroupPlacement, LOST_STATE, NodeState, Replication, Want, odd};
+use tidelog_state::command::items;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
-    Affected, GroupHealth, GroupState, NodeHealth, NodeReport, OpenRecords, Presence, ReplicaReport,
+    Affected, BalanceConcerns, GroupHealth, GroupState, NodeHealth, NodeReport, OpenRecords, Presence,
+    ReplicaReport,
 };
 
 use crate::cluster::views::member_node;
@@ -33,6 +35,10 @@ pub(super) struct Survey<'a> {
     pub(super) held: Vec<OpenRecords>,
     /// The work queues that are stuck, have dead letters or have lost records.
     pub(super) queues: NodeQueues,
+    /// The most replicas that a channel of each group has asked for, as far as the cluster has nodes for them.
+    pub(super) promised: BTreeMap<GroupId, usize>,
+    /// What the leader of the meta group knows about the balance.
+    pub(super) concerns: BalanceConcerns,
     /// The members that run with another data directory than the catalogue lists.
     pub(super) directories: BTreeMap<NodeId, OtherDirectory>,
 }
@@ -56,6 +62,8 @@ impl<'a> Survey<'a> {
             groups,
             held,
             queues,
+            promised: promised_voters(catalogue),
+            concerns: BalanceConcerns::default(),
             directories,
         };
         let members = catalogue.members().filter(|(_, member)| member.state != NodeState::Removed);
@@ -130,9 +138,44 @@ impl<'a> Survey<'a> {
         // The leader learns late that a follower has stopped.
         let runs = |node: &NodeId| self.replicas(group).any(|(at, one)| at == *node && one.halted.is_none());
         let in_sync: Vec<NodeId> = replica.in_sync.iter().copied().filter(runs).collect();
-        let wanted = placement.map_or(0, GroupPlacement::voters).max(replica.voters.len());
-        let state = if in_sync.len() < wanted { GroupState::UnderReplicated } else { GroupState::Replicated };
+        let state = self.served_state(group, &replica.voters, &in_sync);
         GroupHealth { group, state, leader: Some(leader), voters: replica.voters.clone(), in_sync }
+    }
+
+    /// The further voter that a move adds is not missing while it is being copied.
+    fn served_state(&self, group: GroupId, voters: &[NodeId], in_sync: &[NodeId]) -> GroupState {
+        let needed = self.catalogue.group(group).map_or(0, |placement| match placement.replication {
+            _ if group == GroupId::META => placement.voters(),
+            Replication::Auto => placement.voters().min(items(AUTO_COPIES)),
+            Replication::Fixed(copies) => placement.voters().min(items(copies)),
+        });
+        let needed = needed.max(self.promised.get(&group).copied().unwrap_or(0));
+        if in_sync.len() < needed.max(voters.len()) {
+            GroupState::UnderReplicated
+        } else {
+            GroupState::Replicated
+        }
+    }
+
+    /// Lets the replicas of these new `children` of splits start. A voter that is in sync with the parent has the records
+    /// of the child. So it counts, unless its replica of the child has halted.
+    pub(super) fn excuse_starts(&mut self, children: &BTreeSet<GroupId>) {
+        for child in children.iter().copied() {
+            let Some((parent, found)) = self.catalogue.parent(child).zip(self.group(child)) else { continue };
+            let parent = self.group(parent.group).cloned().unwrap_or_else(|| self.group_health(parent.group));
+            let counts = |node: &NodeId| {
+                let has_halted = self.replicas(child).any(|(at, one)| at == *node && one.halted.is_some());
+                found.in_sync.contains(node) || (parent.in_sync.contains(node) && !has_halted)
+            };
+            let in_sync: Vec<NodeId> = found.voters.iter().copied().filter(counts).collect();
+            let state = self.served_state(child, &found.voters, &in_sync);
+            if found.state != GroupState::Lost
+                && in_sync.len() * 2 > found.voters.len()
+                && let Some(found) = self.groups.iter_mut().find(|found| found.group == child)
+            {
+                (found.state, found.in_sync) = (state, in_sync);
+            }
+        }
     }
 
     /// Whether the data directories of all members are gone. A learner, or a replica that has only lost state, still
@@ -167,6 +210,18 @@ impl<'a> Survey<'a> {
     pub(super) fn affected(&self, logs: &[LogId]) -> Affected {
         self.catalogue.affected(logs.iter().copied())
     }
+}
+
+fn promised_voters(catalogue: &Catalogue) -> BTreeMap<GroupId, usize> {
+    let (possible, mut promised) = (odd(catalogue.zone_layout().nodes()), BTreeMap::new());
+    for channel in catalogue.channels().filter(|channel| channel.is_live()) {
+        let Replication::Fixed(copies) = catalogue.replication(channel) else { continue };
+        for group in &channel.groups {
+            let most = promised.entry(*group).or_default();
+            *most = items(copies).min(possible).max(*most);
+        }
+    }
+    promised
 }
 
 /// The nodes that voted when a leader last reported, or else those that should vote.

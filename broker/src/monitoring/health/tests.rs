@@ -1,6 +1,6 @@
 //! Verdicts for reports that a test makes up. Scenarios with running nodes are in the simulator.
 
-use tidelog_state::channels::NewChannel;
+use tidelog_state::channels::{ChannelChange, NewChannel};
 use tidelog_state::cluster::NodeRecord;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
@@ -135,6 +135,21 @@ fn three_replicas_survive_one_failure_and_one_replica_survives_none() {
         assert_eq!((health.level, health.findings), (Level::Healthy, Vec::new()));
         assert_eq!(health.loss_budget, budget(Some(spare), Some(spare)));
     }
+}
+
+#[test]
+fn a_channel_that_has_asked_for_more_replicas_is_under_replicated_before_any_is_placed() {
+    let mut world = World::new(Some(1));
+    let (generation, change) = (world.log().generation, ChannelChange::Replicas { count: 3 });
+    for group in world.catalogue.channel("orders").unwrap().groups.clone() {
+        world.catalogue.apply(MetaCommand::ReportLogs {
+            group,
+            opened: vec![(generation, 3)],
+            closed: Vec::new(),
+        });
+    }
+    world.catalogue.apply(MetaCommand::ChangeChannel { generation, change });
+    assert_eq!(world.found(), [(FindingKind::UnderReplicated, Level::Degraded)]);
 }
 
 /// The leader still counts the node as in sync, and the node cannot confirm that.

@@ -109,8 +109,16 @@ fn merge(
 ) -> Vec<ChannelUsage> {
     let (mut counted, mut all_rates) = (Counted::new(), BTreeMap::<Generation, Traffic>::new());
     let rank = |size: &ReplicaSize| (size.partitions, size.leads, size.records);
+    let mut listed = BTreeMap::<_, u64>::new();
+    for (log, group) in catalogue.channels().flat_map(Channel::logs) {
+        *listed.entry((log.generation, group)).or_default() += 1;
+    }
+    // Around a split, nodes count the same logs for different groups.
+    let fits = |size: &ReplicaSize| {
+        listed.get(&(size.generation, size.group)).is_some_and(|logs| u64::from(size.partitions) <= *logs)
+    };
     for (sizes, rates) in parts {
-        for size in sizes {
+        for size in sizes.into_iter().filter(fits) {
             let best = counted.entry((size.generation, size.group)).or_insert(size);
             *best = std::cmp::max_by_key(*best, size, rank);
         }
@@ -172,5 +180,8 @@ mod tests {
         );
         assert_eq!(merged(vec![node(1, false, 11), node(1, false, 9), node(2, true, 5)]), (Some(16), None));
         assert_eq!(merged(vec![node(1, true, 10), node(1, false, 10)]), (None, None));
+        let (mut before_split, rates) = node(1, false, 15);
+        before_split[0].partitions = 2;
+        assert_eq!(merged(vec![(before_split, rates), node(1, true, 10), node(2, true, 5)]).0, Some(15));
     }
 }

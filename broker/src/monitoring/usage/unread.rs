@@ -184,7 +184,7 @@ impl Monitoring<'_> {
         let (catalogue, effects) = (handle.catalogue(), self.context.effects());
         let (mut leaders, mut by_node) = (BTreeMap::new(), BTreeMap::<NodeId, Vec<ReadPosition>>::new());
         for position in positions {
-            let Ok(group) = place::group_of(&catalogue, position.log) else { continue };
+            let Ok(group) = place::current_group(handle, &catalogue, position.log) else { continue };
             for node in leaders.entry(group).or_insert_with(|| possible_leaders(handle, group)) {
                 by_node.entry(*node).or_default().push(position);
             }
@@ -227,7 +227,7 @@ impl Monitoring<'_> {
     ) -> Vec<Option<Unread>> {
         let (catalogue, led) = (handle.catalogue(), self.served_groups(handle));
         let backlog = |ReadPosition { log, committed }: &ReadPosition| {
-            place::group_of(&catalogue, *log).ok().filter(|group| led.contains(group))?;
+            place::current_group(handle, &catalogue, *log).ok().filter(|group| led.contains(group))?;
             let (reader, marks) = handle.readers().reader_with_marks(*log)?;
             let first = committed.unwrap_or(Offset::ZERO).max(marks.log_start(&reader));
             // A group with a commit beyond the end is stuck, or skips records. It has no lag that could be 0.

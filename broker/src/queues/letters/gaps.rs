@@ -29,7 +29,7 @@ use tokio::sync::Mutex;
 use super::lost::{read_exposed, with_dead_letters};
 use crate::effects::Deadline;
 use crate::error::{BrokerError, not_ready};
-use crate::place::read_barrier;
+use crate::place::log_barrier;
 use crate::queues::WorkQueues;
 use crate::queues::pages::Pages;
 use crate::records::committed::Isolation;
@@ -113,7 +113,7 @@ impl WorkQueues<'_> {
         let (handle, effects) = (self.context.open()?, self.context.effects());
         let group = self.context.led_group(handle, log)?;
         if known.is_none() || known != gaps_of(handle, log) {
-            read_barrier(handle, group, self.context.limits().request).await?;
+            log_barrier(handle, group, log, self.context.limits().request).await?;
         }
         let gaps = gaps_of(handle, log).ok_or_else(|| not_ready!("log {log}"))?;
         let (mut pages, mut exist, deadline) =

@@ -26,7 +26,7 @@ use super::notices::{alone, names, only_notice, reason, report};
 use super::writing::bytes_of;
 use crate::error::{BrokerError, not_ready};
 use crate::forwarding::PAYLOAD_BYTES_MAX;
-use crate::place::read_barrier;
+use crate::place::log_barrier;
 use crate::queues::jobs::{Job, Settling};
 use crate::queues::pages::Pages;
 use crate::queues::{QueueLocation, WorkQueues};
@@ -160,7 +160,7 @@ impl WorkQueues<'_> {
             Ok(place) => place,
             Err(error) => return Err(self.confirmed(error).await),
         };
-        read_barrier(self.context.open()?, place.group, self.context.limits().request).await?;
+        log_barrier(self.context.open()?, place.group, log, self.context.limits().request).await?;
         Ok(place)
     }
 
@@ -170,9 +170,12 @@ impl WorkQueues<'_> {
         QueueLocation { key, group }: QueueLocation,
         read: impl FnOnce(&Queue) -> T,
     ) -> Result<T, BrokerError> {
-        let not_open = || not_ready!("log {}", key.log);
-        let stored = self.context.open()?.readers().queues(group).ok_or_else(not_open)?;
-        Ok(stored.read(|queues| queues.all().get(&key).map(read).unwrap_or_default()))
+        let found = self
+            .context
+            .open()?
+            .readers()
+            .read_queues(group, key.log, |queues| queues.all().get(&key).map(read));
+        Ok(found.ok_or_else(|| not_ready!("log {}", key.log))?.unwrap_or_default())
     }
 
     /// Answers [`QueueRequest::ReadLetters`]: at least the first letter, and more up to 2 MiB.
@@ -185,7 +188,7 @@ impl WorkQueues<'_> {
         let (mut letters, mut bytes) = (Vec::new(), 0);
         self.context.check_cluster(Operation::Alter)?;
         let handle = self.context.open()?;
-        read_barrier(handle, self.context.led_group(handle, log)?, self.context.limits().request).await?;
+        log_barrier(handle, self.context.led_group(handle, log)?, log, self.context.limits().request).await?;
         let end = handle.reader(log).ok_or_else(|| not_ready!("log {log}"))?.end();
         let mut pages = Pages::new(log, Isolation::Uncommitted);
         for offset in offsets.into_iter().take(DEAD_LETTERS_PER_REQUEST_MAX) {

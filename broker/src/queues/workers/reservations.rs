@@ -98,10 +98,11 @@ impl State {
             records.any(|record| record.state == RecordState::Locked(holder))
         };
         let holds = |(holder, asked): (&Holder, &BTreeMap<QueueKey, GroupId>)| {
-            let mut led =
-                asked.iter().filter(|(_, group)| handle.leader(**group) == Some(handle.identity().node));
+            let asked =
+                asked.iter().map(|(key, group)| (key, handle.readers().after_splits(*group, key.log)));
+            let mut led = asked.filter(|(_, group)| handle.leader(*group) == Some(handle.identity().node));
             led.any(|(key, group)| {
-                let stored = handle.readers().queues(*group);
+                let stored = handle.readers().queues(group);
                 stored.is_some_and(|stored| stored.read(|queues| has_locks(*holder, key, queues)))
             })
         };

@@ -1,10 +1,11 @@
-//! Snapshots for followers: which one they get, when it is sent again, and which entries it needs.
+//! Snapshots for followers: which one they get, and when it is sent again.
 //!
 //! A follower gets a snapshot only if the snapshot's members include it, because it would refuse
 //! any other. If the newest checkpoint is older than the follower's membership, the leader requests
 //! a newer one.
 //!
-//! Not here: the data of a snapshot ([`SnapshotData`]), and its files (`crate::snapshot`).
+//! Not here: the data of a snapshot ([`SnapshotData`]), its files (`crate::snapshot`), and the
+//! entries after it (`super::catch_up`).
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::RaftIndex;
 
 use super::raft_node::RaftNode;
-use crate::core::io::{Compaction, Effects, ExportRequest, SnapshotMetadata};
+use crate::core::io::{Effects, ExportRequest, SnapshotMetadata};
 use crate::core::members::conf_state;
 use crate::core::snapshot_metadata::SnapshotData;
 
@@ -55,22 +56,6 @@ impl Exports {
                 raft.raw.report_snapshot(peer, SnapshotStatus::Failure);
             }
         }
-    }
-
-    /// Drops log entries that neither a kept checkpoint nor the current snapshot needs.
-    pub(super) fn compact(&self, raft: &mut RaftNode, compact_to: RaftIndex, effects: &mut Effects) {
-        let mut to = compact_to.get().min(raft.state().raft_log.applied);
-        let store = raft.raw.mut_store();
-        if !self.waiting.is_empty()
-            && let Some(snapshot) = &store.exported
-        {
-            to = to.min(snapshot.get_metadata().index);
-        }
-        if to <= store.terms.base().index.get() || !store.terms.compact(RaftIndex(to)) {
-            return;
-        }
-        let first_kept = RaftIndex(to.saturating_add(1));
-        effects.compactions.push(Compaction { group: raft.group, first_kept });
     }
 
     /// Offers a snapshot to the followers that need one.

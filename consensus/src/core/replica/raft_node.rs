@@ -130,8 +130,12 @@ impl RaftNode {
     /// raft's own flag is not used: each quorum check clears it, so right after one all members
     /// look inactive.
     pub(super) fn heard_lately(&self, member: ReplicaId) -> bool {
-        let timeout = u64::from(self.ticks.election_max);
-        self.heard_at.get(&member).is_some_and(|at| self.clock.saturating_sub(*at) <= timeout)
+        self.heard_within(member, self.ticks.election_max)
+    }
+
+    /// Whether a member was heard from within so many ticks.
+    pub(super) fn heard_within(&self, member: ReplicaId, ticks: u32) -> bool {
+        self.heard_at.get(&member).is_some_and(|at| self.clock.saturating_sub(*at) <= u64::from(ticks))
     }
 
     /// Makes a follower campaign soon, because the connection to the leader is lost.

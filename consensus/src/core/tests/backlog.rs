@@ -127,7 +127,8 @@ fn entries_compacted_during_a_read_are_sent_as_a_snapshot() {
     for in_time in [true, false] {
         let (mut cluster, leader, read, entries) = asked();
         let (newest, compact_to) = (entry(60, 2), RaftIndex(50));
-        cluster.input(leader, Input::Checkpointed { group: GROUP, newest, compact_to });
+        cluster
+            .input(leader, Input::Checkpointed { group: GROUP, newest, compact_to, spare_bytes: u64::MAX });
         let found = if in_time { Ok(entries) } else { Err(compacted()) };
         cluster.input(leader, Input::LogRead { read, found });
         assert_eq!(cluster.machines[leader].effects.exports.len(), 1, "a snapshot is wanted at once");

@@ -275,7 +275,10 @@ impl Cluster {
         machine.saved = machine.applied.clone();
         let members = machine.members.clone();
         machine.checkpoint = CheckpointFacts { applied: newest, last_durable: durable.max(newest), members };
-        self.input(node, Input::Checkpointed { group: GROUP, newest, compact_to: older });
+        self.input(
+            node,
+            Input::Checkpointed { group: GROUP, newest, compact_to: older, spare_bytes: u64::MAX },
+        );
     }
 
     /// Applies one entry, and checks that no node saw another entry committed at its index.

@@ -358,10 +358,16 @@ fn compaction_keeps_what_the_older_checkpoint_needs_and_forgets_the_rest() {
     cluster.propose_all(leader, 0..30, "x");
     cluster.settle();
     let newest = entry(20, 2);
-    cluster.input(leader, Input::Checkpointed { group: GROUP, newest, compact_to: RaftIndex(10) });
+    cluster.input(
+        leader,
+        Input::Checkpointed { group: GROUP, newest, compact_to: RaftIndex(10), spare_bytes: u64::MAX },
+    );
     assert_eq!(cluster.status(leader).first, RaftIndex(11));
     assert_eq!(cluster.machines[leader].log.term_at(GROUP, 10), None);
-    cluster.input(leader, Input::Checkpointed { group: GROUP, newest, compact_to: RaftIndex(10_000) });
+    cluster.input(
+        leader,
+        Input::Checkpointed { group: GROUP, newest, compact_to: RaftIndex(10_000), spare_bytes: u64::MAX },
+    );
     assert_eq!(cluster.status(leader).first, RaftIndex(cluster.status(leader).applied.get() + 1));
 }
 

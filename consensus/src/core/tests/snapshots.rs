@@ -18,7 +18,10 @@ fn left_behind() -> (Cluster, usize, usize) {
         index: RaftIndex(30),
         term: Term(cluster.machines[leader].log.term_at(GROUP, 30).unwrap()),
     };
-    cluster.input(leader, Input::Checkpointed { group: GROUP, newest, compact_to: RaftIndex(20) });
+    cluster.input(
+        leader,
+        Input::Checkpointed { group: GROUP, newest, compact_to: RaftIndex(20), spare_bytes: u64::MAX },
+    );
     cluster.start(lagging);
     (cluster, leader, lagging)
 }
@@ -124,8 +127,15 @@ fn the_leader_keeps_the_entries_after_a_snapshot_while_it_is_fetched() {
     offer(&mut cluster, leader);
     cluster.run_until("the offer arrives", |cluster| !cluster.machines[lagging].effects.fetches.is_empty());
     cluster.tick_all();
-    cluster
-        .input(leader, Input::Checkpointed { group: GROUP, newest: entry(40, 2), compact_to: RaftIndex(40) });
+    cluster.input(
+        leader,
+        Input::Checkpointed {
+            group: GROUP,
+            newest: entry(40, 2),
+            compact_to: RaftIndex(40),
+            spare_bytes: u64::MAX,
+        },
+    );
     assert_eq!(cluster.status(leader).first, RaftIndex(31));
 }
 
@@ -192,7 +202,10 @@ fn a_newer_leaders_snapshot_replaces_the_older_one() {
     let (mut cluster, leader, lagging) = left_behind();
     let other = 3 - leader - lagging;
     let newest = entry(30, cluster.machines[leader].log.term_at(GROUP, 30).unwrap());
-    cluster.input(other, Input::Checkpointed { group: GROUP, newest, compact_to: RaftIndex(20) });
+    cluster.input(
+        other,
+        Input::Checkpointed { group: GROUP, newest, compact_to: RaftIndex(20), spare_bytes: u64::MAX },
+    );
     offer(&mut cluster, leader);
     cluster.run_until("the offer arrives", |cluster| !cluster.machines[lagging].effects.fetches.is_empty());
     let first = cluster.machines[lagging].effects.fetches.remove(0);

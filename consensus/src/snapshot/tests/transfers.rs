@@ -217,9 +217,10 @@ fn a_slow_transfer_keeps_its_export() {
     while let ask @ Next::Ask { .. } = fetcher.next_step().unwrap() {
         now_ms += 50_000;
         assert_eq!(leader.exports.expire(now_ms), []);
-        leader.serve(&mut fetcher, &ask, 1_000).unwrap();
+        leader.serve(&mut fetcher, &ask, 100).unwrap();
     }
-    assert!(now_ms > 500_000);
+    assert!(now_ms > 3_600_000);
+    assert_eq!(leader.exports.expire_old().len(), 1, "only a full disk would have ended it");
 }
 
 #[test]

@@ -209,14 +209,3 @@ async fn one_transfer_too_many_is_refused_not_queued() {
     drop(release);
     read_all(&mut first).await.unwrap();
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rate_limit_spreads_a_transfer_over_time() {
-    let tuning = TransportTuning { bulk_bytes_per_second: Some(4 * MIB), ..long_timeouts() };
-    let (_zero, one) = serving_pair(plain(), tuning).await;
-    let started = Instant::now();
-    let mut reader = one.transport.shared.fetch(NodeId(0), MIB.to_string().into(), 0).await.unwrap();
-    read_all(&mut reader).await.unwrap();
-    // Seven pauses for 128 KiB each at 4 MiB per second. A slow machine only takes longer.
-    assert!(started.elapsed() >= Duration::from_millis(200), "{:?}", started.elapsed());
-}

@@ -118,6 +118,12 @@ impl LogReader {
         self.segment_files().iter().fold(0, |sum, file| sum.saturating_add(file.bytes))
     }
 
+    /// The bytes of all frames that were appended since the log was opened. Reads no file.
+    #[must_use]
+    pub fn appended_bytes(&self) -> u64 {
+        self.shared.view().appended_bytes
+    }
+
     /// The size at which the writer seals segments now.
     #[must_use]
     pub fn segment_bytes(&self) -> u64 {

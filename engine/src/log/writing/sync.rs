@@ -91,7 +91,7 @@ impl SyncJob {
         self.carry_out()
     }
 
-    /// Like [`SyncJob::run`], for a job that is run at most once through a reference.
+    /// Like [`SyncJob::run`], through a reference. A repetition never retries a failed sync, because that has fenced the log.
     pub(crate) fn carry_out(&self) -> Result<(), SyncError> {
         let syncing = self.log.syncing();
         if self.log.is_fenced() {

@@ -443,6 +443,7 @@ impl LogWriter {
         self.append_time = last.header.append_time;
         let mut view = self.shared.view();
         for frame in planned {
+            view.appended_bytes += frame.end().get() - frame.position.get();
             if view.epochs.last().is_none_or(|(epoch, _)| *epoch < frame.batch.leader_epoch) {
                 view.epochs.push((frame.batch.leader_epoch, frame.batch.base_offset));
             }

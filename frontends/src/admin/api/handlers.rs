@@ -17,7 +17,8 @@ use tidelog_wire::access::{Acl, Operation, ResourceKind};
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 use tidelog_wire::lengths::narrow;
 use tidelog_wire::protocol::{
-    BrowseFrom, Browsed, ConsumerPartitionInfo, DeadLetterAction, DeadLetterInfo, EventsRequest,
+    BalanceRequest, BrowseFrom, Browsed, ConsumerPartitionInfo, DeadLetterAction, DeadLetterInfo,
+    EventsRequest,
 };
 use tidelog_wire::quotas::{Entity, Rates};
 
@@ -114,6 +115,58 @@ pub(super) async fn history(call: Call) -> Answered {
 
 pub(super) async fn list_backups(call: Call) -> Answered {
     operations::backups(&call.caller).await.map(shown)
+}
+
+pub(super) async fn describe_balance(call: Call) -> Answered {
+    operations::balance_plan(&call.caller).await.map(shown)
+}
+
+pub(super) async fn pause_balancing(call: Call) -> Answered {
+    operations::change_balance(&call.caller, BalanceRequest::Pause { paused: true }).await.map(done)
+}
+
+pub(super) async fn resume_balancing(call: Call) -> Answered {
+    operations::change_balance(&call.caller, BalanceRequest::Pause { paused: false }).await.map(done)
+}
+
+pub(super) async fn limit_copies(call: Call) -> Answered {
+    let requests::Bandwidth { bytes_per_second } = call.body()?;
+    operations::change_balance(&call.caller, BalanceRequest::LimitCopies { bytes_per_second }).await.map(done)
+}
+
+pub(super) async fn set_rebuild(call: Call) -> Answered {
+    let requests::Rebuild { after_ms } = call.body()?;
+    operations::change_balance(&call.caller, BalanceRequest::RebuildAfter { ms: after_ms }).await.map(done)
+}
+
+pub(super) async fn drain_node(call: Call) -> Answered {
+    let requests::NodePath { node } = call.parameters()?;
+    operations::change_balance(&call.caller, BalanceRequest::KeepLeadersOff { node, off: true })
+        .await
+        .map(done)
+}
+
+pub(super) async fn undo_drain(call: Call) -> Answered {
+    let requests::NodePath { node } = call.parameters()?;
+    operations::change_balance(&call.caller, BalanceRequest::KeepLeadersOff { node, off: false })
+        .await
+        .map(done)
+}
+
+pub(super) async fn describe_replication(call: Call) -> Answered {
+    let requests::ChannelPath { channel } = call.parameters()?;
+    operations::replica_progress(&call.caller, channel).await.map(shown)
+}
+
+pub(super) async fn set_replication(call: Call) -> Answered {
+    let requests::ChannelPath { channel } = call.parameters()?;
+    let requests::Replication { generation, replicas: count } = call.body()?;
+    operations::change_balance(
+        &call.caller,
+        BalanceRequest::SetReplicas { channel, generation: Some(generation), count },
+    )
+    .await
+    .map(done)
 }
 
 pub(super) async fn list_channels(call: Call) -> Answered {

@@ -5,7 +5,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{Generation, Offset, Partition, TimestampMs};
+use tidelog_wire::ids::{Generation, NodeId, Offset, Partition, TimestampMs};
 use tidelog_wire::quotas::RATE_MAX;
 
 use crate::admin::operations::{COMPARED_MAX, QueuedRecord};
@@ -36,6 +36,34 @@ pub(super) struct EventsQuery {
     #[serde(default)]
     #[schemars(range(max = 30_000))]
     pub(super) wait_ms: u32,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct NodePath {
+    /// Id of the node.
+    pub(super) node: NodeId,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[schemars(extend("required" = ["bytes_per_second"]))]
+pub(super) struct Bandwidth {
+    /// At least 65536, or `None` for no limit.
+    pub(super) bytes_per_second: Option<u64>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[schemars(extend("required" = ["after_ms"]))]
+pub(super) struct Rebuild {
+    /// At least 10000, or `None` for never.
+    pub(super) after_ms: Option<u64>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct Replication {
+    /// The generation that you saw. The request fails if the channel was created again.
+    pub(super) generation: Generation,
+    /// 1, 3 or 5.
+    pub(super) replicas: u32,
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -6,7 +6,7 @@ use axum::response::Response;
 use schemars::JsonSchema;
 use serde_json::{Map, Value};
 use tidelog_broker::{Broker, ClusterView, Later};
-use tidelog_wire::protocol::{EventPage, GroupLags, Health, QueueUsage};
+use tidelog_wire::protocol::{BalancePlan, EventPage, GroupLags, Health, QueueUsage, ReplicaProgress};
 
 use super::schema::{Describe, of};
 use super::{Call, answers, handlers, requests};
@@ -131,6 +131,31 @@ pub(crate) const ROUTES: &[Route] = routes! {
     GET "/v1/history", Viewing => Call(history) { answers: &[(200, json::<answers::History>())] }
     /// The backups in the store.
     GET "/v1/backups", Viewing => Call(list_backups) { answers: &[(200, json::<operations::Backups>())] }
+
+    /// Whether the cluster is balanced, the load of each node, and the coming moves with their progress.
+    GET "/v1/balance", Viewing => Call(describe_balance) { answers: &[(200, json::<BalancePlan>())] }
+    /// Pauses balancing. Repairs, removals and moves that have begun go on.
+    PUT "/v1/balance/pause", Acting => Call(pause_balancing) {}
+    /// Resumes balancing.
+    DELETE "/v1/balance/pause", Acting => Call(resume_balancing) {}
+    /// Limits what each node sends for copies of replicas, also for running ones.
+    PUT "/v1/balance/bandwidth", Acting => Call(limit_copies) { body: Some(of::<requests::Bandwidth>()) }
+    /// Sets how long a node is down before the others rebuild its replicas.
+    PUT "/v1/balance/rebuild", Acting => Call(set_rebuild) { body: Some(of::<requests::Rebuild>()) }
+    /// Keeps leaders off a node. It keeps its replicas. The verdict shows the groups that it still leads.
+    PUT "/v1/nodes/{node}/drain", Acting => Call(drain_node) { parameters: of::<requests::NodePath>() }
+    /// Lets a drained node lead again.
+    DELETE "/v1/nodes/{node}/drain", Acting => Call(undo_drain) { parameters: of::<requests::NodePath>() }
+    /// The number of replicas of a channel, and how many partitions have it.
+    GET "/v1/channels/{channel}/replication", Viewing => Call(describe_replication) {
+        parameters: of::<requests::ChannelPath>(),
+        answers: &[(200, json::<ReplicaProgress>())],
+    }
+    /// Changes that number. The cluster copies or removes replicas in the background.
+    PUT "/v1/channels/{channel}/replication", Acting => Call(set_replication) {
+        parameters: of::<requests::ChannelPath>(),
+        body: Some(of::<requests::Replication>()),
+    }
 
     /// All channels, with size and rates.
     GET "/v1/channels", Viewing => Call(list_channels) { answers: &[(200, json::<answers::Channels>())] }

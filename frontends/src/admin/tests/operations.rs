@@ -64,6 +64,29 @@ async fn channels_and_records(client: &Client) {
     assert_eq!(client.get(ORDERS).await.refusal(), "404 E2103");
 }
 
+async fn balance(client: &Client) {
+    client.ok("PUT", "/v1/balance/pause", NONE).await;
+    client.ok("PUT", "/v1/balance/bandwidth", json!({ "bytes_per_second": 1_000_000 })).await;
+    client.ok("PUT", "/v1/balance/rebuild", json!({ "after_ms": 60_000 })).await;
+    let expected = json!({ "paused": true, "copy_bytes_per_second": 1_000_000, "rebuild_after_ms": 60_000 });
+    assert_eq!(client.read("/v1/balance").await["settings"], expected);
+    client.ok("DELETE", "/v1/balance/pause", NONE).await;
+
+    // The only node cannot be drained, so this route can only refuse.
+    assert_eq!(client.json("PUT", "/v1/nodes/0/drain", NONE).await.status, 400);
+    client.succeeded.lock().unwrap().insert("drain_node");
+    client.ok("DELETE", "/v1/nodes/0/drain", NONE).await;
+
+    let created = client.ok("POST", "/v1/channels", json!({ "name": "scratch", "partitions": 2 })).await;
+    let path = "/v1/channels/scratch/replication";
+    let change = |replicas: u32| json!({ "generation": created["generation"], "replicas": replicas });
+    for replicas in [2, 3] {
+        assert_eq!(client.json("PUT", path, change(replicas)).await.status, 400, "{replicas} replicas");
+    }
+    client.ok("PUT", path, change(1)).await;
+    assert_eq!(client.read(path).await["replicas"], 1);
+}
+
 async fn consumer_groups(client: &Client) {
     let generation = create(client, 1).await;
     produce(client, &generation, "first").await;
@@ -145,6 +168,7 @@ async fn every_route_does_what_it_says_and_answers_as_the_document_says() {
     let client = served.client();
     losses(&client, &node).await;
     channels_and_records(&client).await;
+    balance(&client).await;
     consumer_groups(&client).await;
     served.broker.queues().subscribe("mailer", "jobs", Vec::new()).await.unwrap();
     assert_eq!(client.read("/v1/share-groups").await["subscriptions"][0]["channel"], "jobs");

@@ -206,14 +206,18 @@ fn partition(
     // A leader without an address for Kafka clients cannot be used.
     let leader = leader.filter(|leader| brokers.iter().any(|broker| broker.node_id == *leader));
     let replicas = leader_first(&info.replicas, info.leader);
-    let (isr_nodes, offline_replicas) = in_sync(&replicas, connected);
+    let (mut isr_nodes, offline_replicas) = in_sync(&replicas, connected);
+    for node in broker.cluster().copying_nodes(info.group).iter().filter(|node| Some(**node) != info.leader) {
+        isr_nodes.retain(|in_sync| Some(*in_sync) != id(node));
+    }
     MetadataResponsePartition {
         error_code: if leader.is_some() { ErrorCode::NONE } else { ErrorCode::LEADER_NOT_AVAILABLE },
         partition_index: i32::try_from(info.log.partition.get()).unwrap_or(i32::MAX),
         leader_id: leader.unwrap_or(-1),
         leader_epoch: leader
-            .and_then(|_| broker.channels().leader_epoch(info.log))
-            .map_or(-1, |epoch| epoch.get()),
+            .and_then(|_| broker.channels().leadership(info.log))
+            .filter(|(_, of_epoch)| of_epoch.is_none() || *of_epoch == info.leader)
+            .map_or(-1, |(epoch, _)| epoch.get()),
         replica_nodes: replicas.iter().filter_map(id).collect(),
         isr_nodes,
         offline_replicas,

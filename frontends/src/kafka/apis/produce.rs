@@ -65,7 +65,10 @@ pub(super) async fn begin(
             PartitionBatch { channel, partition: data.index, records, refusal }
         })
     });
-    let batches = batches.collect();
+    let batches: Vec<_> = batches.collect();
+    if forwards {
+        client.pipeline.await_splits(&batches).await;
+    }
     let transaction = transactional_id
         .as_deref()
         .map(|id| InTransaction { id, protocol: protocol(version, NEW_TRANSACTIONS_FROM) });

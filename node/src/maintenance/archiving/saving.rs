@@ -10,6 +10,9 @@
 //! 5. begins again with a later state if a removal has cost it records (`super::overtaking`). The tool then makes a new
 //!    barrier.
 //!
+//! It also begins again after a split: its lease does not bind the leader of the child. It ends only after the catalogue has all
+//! its children. So the tool finds a group that it has not saved.
+//!
 //! The meta group comes last. So a channel that is deleted meanwhile is not in the backup, and one that is
 //! created meanwhile has no record that was acknowledged before. It:
 //! 1. takes its checkpoint in the same way,
@@ -28,6 +31,7 @@ use tidelog_archive::{Archive, ArchiveError, Backup, BackupLog, BackupName, Chec
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, EntryId, LogCheckpoint};
 use tidelog_state::archived::{ArchivedState, UnknownCheckpoint, is_wanted};
+use tidelog_state::cluster::GROUPS_MAX;
 use tidelog_state::cluster::events::{Topic, quoted};
 use tidelog_state::command::Command;
 use tidelog_state::logs::LogCommand;
@@ -75,6 +79,11 @@ enum Setback {
          trims, or correct what `tidelog health` finds, and repeat the backup"
     )]
     Overtaken { of: String },
+    #[error(
+        "E1279 a split has moved partitions to group {child} during the backup, which does not have that group: repeat the \
+         backup with the `tidelog` of this release"
+    )]
+    Split { child: GroupId },
     #[error(transparent)]
     Checkpoint(#[from] UnknownCheckpoint),
     #[error(transparent)]
@@ -151,11 +160,15 @@ impl Saving {
     }
 
     async fn save(mut self) -> Result<BackupProgress, Setback> {
-        for _ in 1..STATES_MAX {
+        let mut overtaken = 0;
+        for _ in 0..GROUPS_MAX {
             let saved = Box::pin(self.save_state()).await;
             match saved {
                 // This attempt has checked the older segments, and each upload reads its segment back.
-                Err(Setback::Overtaken { .. }) => self.step.reads_back = false,
+                Err(Setback::Overtaken { .. }) if overtaken + 1 < STATES_MAX => {
+                    (self.step.reads_back, overtaken) = (false, overtaken + 1);
+                }
+                Err(Setback::Split { .. }) if self.step.group != GroupId::META => {}
                 ended => return ended,
             }
         }
@@ -265,6 +278,17 @@ impl Saving {
         Ok(BackupProgress::Saved { term: at.term, index: at.index })
     }
 
+    /// Checks that `state` and the catalogue have each split that this node has applied.
+    fn check_splits(&self, state: &ArchivedState) -> Result<(), Setback> {
+        let (node, group) = (&self.uploader.node, self.step.group);
+        let splits = node.readers().splits(group).unwrap_or_default();
+        let Some(child) = splits.all().last().map(|split| split.plan.child) else { return Ok(()) };
+        if node.catalogue().group(child).is_none() {
+            return Err(Setback::waiting(format_args!("group {group} reports its split to the meta group")));
+        }
+        if state.splits.contains_key(&child) { Ok(()) } else { Err(Setback::Split { child }) }
+    }
+
     /// Checks that no removal has overtaken the backup of `state`, which the store has now.
     async fn check_kept(&self, state: &ArchivedState, term: Term) -> Result<(), Setback> {
         let (node, lease @ (group, _)) = (&self.uploader.node, (self.step.group, self.step.token));
@@ -273,6 +297,7 @@ impl Saving {
         if node.leader(group) != Some(node.identity().node) {
             return Err(Setback::waiting(format_args!("another node leads group {group}")));
         }
+        self.check_splits(state)?;
         for log in state.logs.keys() {
             if self.name_of(*log).is_some()
                 && self.uploader.is_overtaken(state, term, lease, *log, self.check()).await?
@@ -316,6 +341,7 @@ impl Saving {
         at: &watch::Sender<Offset>,
         end: Offset,
     ) -> Result<(), Setback> {
+        self.check_splits(state)?;
         let (node, check) = (&self.uploader.node, self.check());
         let Some(channel) = self.name_of(log) else { return Ok(()) };
         let waiting =
@@ -457,6 +483,14 @@ fn check_replicas_left(state: &ArchivedState, wanted: &[String]) -> Result<(), S
     Ok(())
 }
 
+/// Refuses a log that had left its parent, if no child is saved with it. It would look empty in the backup.
+fn check_children(state: &ArchivedState, logs: &[BackupLog]) -> Result<(), Setback> {
+    let mut unsaved = logs.iter().filter(|saved| !state.logs.contains_key(&saved.log));
+    let moved = unsaved
+        .find_map(|saved| state.splits.values().rfind(|(_, split)| split.plan.logs.contains(&saved.log)));
+    moved.map_or(Ok(()), |(_, split)| Err(Setback::Split { child: split.plan.child }))
+}
+
 /// Checks the parts of all groups against the store, and stores the catalogue and the manifest.
 async fn complete(
     archive: &Archive,
@@ -483,6 +517,7 @@ async fn complete(
     }
     let mut stored = archive.stored_logs().await?;
     let logs = state.backup_logs(archive, &stored, &step.channels).await?;
+    check_children(&state, &logs)?;
     for BackupLog { channel, log, end, segment_end, .. } in &logs {
         let (stored, start) = (
             stored.remove(log).unwrap_or_default().for_backup(),

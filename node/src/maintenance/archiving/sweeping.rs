@@ -1,7 +1,7 @@
 //! Deletes expired backups, and the archived segments that neither a log nor a backup needs.
 //!
 //! For segments, the order of the steps matters:
-//! 1. Read the log start, and check that this node still leads in the same term.
+//! 1. Read the log start, and check that this node still leads in the same term, and that no split has moved the log.
 //! 2. Choose the segments below it that nothing holds.
 //! 3. List the backups again.
 //! 4. Delete the chosen segments that still nothing holds.
@@ -70,7 +70,11 @@ impl Archiving {
         let is_due = self.swept.get(&log) != Some(&(term, start)) && self.may_try(Part::Expiry(log));
         let is_recorded =
             || self.archived.knows(log, term) && self.archived.other_starts(log, start).is_none();
-        if !is_due || !is_recorded() || self.node.status(group)?.term != term {
+        if !is_due
+            || !is_recorded()
+            || self.node.status(group)?.term != term
+            || self.node.group_of(log) != Some(group)
+        {
             return None;
         }
         let old = Some(self.archived.below(log, start)).filter(|old| !old.is_empty())?;
@@ -109,7 +113,11 @@ impl Archiving {
 
     async fn list_backups(&mut self, led: &LedLogs) -> Result<Arc<KeptBackups>, ReplicaError> {
         let (before, now) = (self.archived.backups().unwrap_or_default(), self.node.clock().now());
-        let groups: BTreeSet<GroupId> = led.groups.keys().copied().collect();
+        let (catalogue, mut groups) = (self.node.catalogue(), BTreeSet::new());
+        for &group in led.groups.keys() {
+            // A backup from before a split has these logs in the checkpoint of an ancestor.
+            groups.extend(catalogue.ancestors(group).map(|parent| parent.group).chain([group]));
+        }
         let (known, archive) = (Arc::clone(&before), self.archive.clone());
         let renewed = async move { Ok(known.renewed(&archive, &groups, now).await?) };
         let backups = Arc::new(self.uploader.blocking(renewed).await?);

@@ -250,9 +250,18 @@ impl Model {
         }
     }
 
+    fn plan(&self) -> Vec<MetaCommand> {
+        let commands = plan(&self.catalogue, &self.alive);
+        if commands.is_empty() {
+            balance::balance(&self.catalogue, &self.alive, &Loads::default())
+        } else {
+            commands
+        }
+    }
+
     /// The leader of the meta group proposes its plan and may fail after any proposal.
     fn step_plan(&mut self) {
-        let commands = plan(&self.catalogue, &self.alive);
+        let commands = self.plan();
         let committed = self.draw(commands.len() + 1);
         let committed = if self.commits_all { commands.len() } else { committed.max(1) };
         for command in commands.into_iter().take(committed) {
@@ -390,11 +399,11 @@ impl Model {
             let facts = self.facts();
             self.step();
             unchanged = if facts == self.facts() && before == self.catalogue { unchanged + 1 } else { 0 };
-            if unchanged > 200 && self.all_caught_up() && plan(&self.catalogue, &self.alive).is_empty() {
+            if unchanged > 200 && self.all_caught_up() && self.plan().is_empty() {
                 return;
             }
         }
-        panic!("not settled: {:#?}", plan(&self.catalogue, &self.alive));
+        panic!("not settled: {:#?}", self.plan());
     }
 
     /// The members of each group, and which of them have caught up.

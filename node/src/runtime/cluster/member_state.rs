@@ -5,16 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_consensus::transport::Later;
 use tidelog_wire::encode_struct;
-use tidelog_wire::ids::{BootEpoch, GroupId, NodeId};
+use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, Term};
 
+use super::load_meter::LoadMeter;
 use crate::mutex::locked;
-use crate::placement::ReplicaReadiness;
+use crate::placement::{Loads, ReplicaReadiness};
 
 /// A confirmation is recent for this time.
 pub(super) const RECENT: Duration = Duration::from_secs(2);
@@ -54,6 +55,14 @@ pub(super) struct View {
 
 encode_struct!(View { serving: set LISTED_MAX, leaders: map LISTED_MAX });
 
+/// The groups that a peer leads.
+#[derive(Debug)]
+pub(super) struct LedGroups {
+    pub(super) terms: BTreeMap<GroupId, Term>,
+}
+
+encode_struct!(LedGroups { terms: map LISTED_MAX });
+
 /// What a node knows about the others.
 #[derive(Debug, Default)]
 pub(in crate::runtime) struct PeerViews(Mutex<LastViews>);
@@ -62,6 +71,8 @@ pub(in crate::runtime) struct PeerViews(Mutex<LastViews>);
 pub(super) struct LastViews {
     /// The answers to the last question.
     pub(super) views: BTreeMap<NodeId, View>,
+    /// The newest term of each group in the last [`LedGroups`], and its leader.
+    pub(super) leaders: BTreeMap<GroupId, (Term, NodeId)>,
     /// Which start of each node is absent, and since when.
     pub(super) absent: BTreeMap<NodeId, (BootEpoch, Duration)>,
 }
@@ -87,6 +98,23 @@ impl PeerViews {
         if at.saturating_sub(before) >= RECENT {
             self.known().absent.retain(|_, (_, since)| before.saturating_sub(*since) >= GONE);
         }
+    }
+}
+
+/// What a node knows about loads.
+#[derive(Debug, Default)]
+pub(in crate::runtime) struct LoadState {
+    pub(super) meter: Arc<tokio::sync::Mutex<LoadMeter>>,
+    /// Those of the cluster, while this node leads the meta group.
+    pub(super) known: Mutex<Arc<Loads>>,
+    /// Only one dry run computes at a time.
+    pub(super) dry_run: Arc<tokio::sync::Mutex<()>>,
+    pub(super) free_bytes_min: u64,
+}
+
+impl LoadState {
+    pub(in crate::runtime) fn new(free_bytes_min: u64) -> Self {
+        Self { free_bytes_min, ..Self::default() }
     }
 }
 

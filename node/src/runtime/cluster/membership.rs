@@ -8,7 +8,7 @@
 //!    requests a replacement for those that have lost state (`super::lost_replicas`), and repairs
 //!    damaged segments (`crate::runtime::replicas::repair`) and entries (`super::entry_repairs`).
 //! 4. For each group that this node leads, it takes the next step. If its disk is full
-//!    (`crate::runtime::full_disks`), it transfers the leadership. Otherwise it changes members or
+//!    (`crate::runtime::full_disks`) or leaders are kept off it, it transfers the leadership. Otherwise it changes members or
 //!    sends a report. At last it transfers the leadership to the preferred leader, once that node has
 //!    served and kept up for a while.
 //! 5. If this node leads the meta group, it proposes the next changes of the intent.
@@ -20,7 +20,7 @@
 //! Not here: the registration of this node (`super::register`), and how replicas start and stop
 //! (`crate::runtime::replicas`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ use tidelog_consensus::core::{GroupStatus, Input, MemberChange, Members, Role};
 use tidelog_consensus::transport::{Directory, KnownIncarnation, KnownNode, Network, Seen};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_state::cluster::{NodeState, UNBOUND};
-use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, RaftIndex, ReplicaId};
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -38,11 +38,12 @@ use super::entry_repairs::EntryRepairs;
 use super::lost_replicas::LostReplicas;
 use super::meta_requests::ask_leader;
 use super::question::Question;
-use crate::placement::{self, StartAs, Step};
+use crate::placement::{self, Loads, StartAs, Step};
 use crate::runtime::executor::is_running;
 use crate::runtime::executor::watchdog::failures::note_attempt;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::replicas::Replicas;
+use crate::runtime::replicas::error::ReplicaError;
 use crate::runtime::replicas::repair::Repairs;
 use crate::runtime::replicas::resuming::{Help, Stopped};
 
@@ -62,8 +63,9 @@ const HANDED_MAX: usize = 4;
 const ASKS_MAX: usize = 32;
 /// Maximum number of reports that are handled at once.
 const REPORTS_MAX: usize = 1024;
-/// Time limit until a placement proposal is applied.
-const PLAN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The catalogue, the connected nodes and the loads.
+type PlanInput = (Arc<Catalogue>, BTreeSet<NodeId>, Arc<Loads>);
 
 /// The state and the connections of the task.
 pub(in crate::runtime) struct Membership {
@@ -92,6 +94,8 @@ pub(in crate::runtime) struct State {
     recheck_soon: bool,
     /// Running requests to the leader of the meta group.
     asks: Vec<oneshot::Receiver<()>>,
+    /// The input of the last plan, if that was empty.
+    planned: Option<PlanInput>,
     stopped: Stopped,
     lost: LostReplicas,
     repairs: Repairs,
@@ -152,7 +156,8 @@ impl Membership {
         if self.node.needs_rejoin() {
             return;
         }
-        self.change_replicas().await;
+        self.state.recheck_soon |= self.change_replicas().await;
+        self.finish_splits().await;
         self.resume_stopped().await;
         self.state.entry_repairs.start_due(&self.node, &self.replicas);
         self.state.lost.replace(&self.node, &catalogue, &statuses);
@@ -169,7 +174,7 @@ impl Membership {
         // The steps for these groups become due by time alone.
         let halted = statuses.iter().any(|status| status.halted.is_some());
         self.state.recheck_soon |= halted || !self.state.kept_up.is_empty();
-        self.plan(&catalogue).await;
+        self.plan().await;
     }
 
     fn update_transport(&mut self, catalogue: &Catalogue) {
@@ -203,7 +208,8 @@ impl Membership {
         }
     }
 
-    async fn change_replicas(&self) {
+    /// Returns whether a replica waits for a checkpoint of its parent.
+    async fn change_replicas(&self) -> bool {
         // Read the statuses with the lock held: another task may be replacing a replica.
         let replicas = self.replicas.lock().await;
         let (catalogue, statuses) = (self.node.catalogue(), self.node.group_status());
@@ -211,6 +217,7 @@ impl Membership {
         let running: BTreeMap<GroupId, ReplicaId> =
             statuses.iter().map(|status| (status.group, status.replica)).collect();
         let changes = placement::local(&catalogue, identity.node, identity.incarnation, &running);
+        let mut awaits_split = false;
         for (group, replica, start_as) in changes.start {
             // A recovery has made this replica the only voter. Its first report cancels the replacement.
             let is_only_voter = |status: Arc<GroupStatus>| {
@@ -220,10 +227,15 @@ impl Membership {
                 continue;
             }
             let genesis = catalogue.group(group).filter(|_| start_as == StartAs::Genesis);
-            let begun = replicas.begin(group, replica, genesis).await;
+            let begun = match replicas.claim_logs(&catalogue, group).await {
+                Ok(()) => replicas.begin(group, replica, genesis).await,
+                refused => refused,
+            };
             note_attempt("membership", format_args!("raft group {group}"), begun.as_ref().err());
-            if let Err(reason) = begun {
-                tracing::warn!(%group, %replica, "cannot start a replica yet: {reason}");
+            match begun {
+                Ok(()) => {}
+                Err(ReplicaError::AwaitsSplit { .. }) => awaits_split = true,
+                Err(reason) => tracing::warn!(%group, %replica, "cannot start a replica yet: {reason}"),
             }
         }
         for group in changes.stop {
@@ -231,6 +243,31 @@ impl Membership {
             note_attempt("membership", format_args!("raft group {group}"), ended.as_ref().err());
             if let Err(reason) = ended {
                 tracing::warn!(%group, "cannot stop a replica yet: {reason}");
+            }
+        }
+        awaits_split
+    }
+
+    /// Lets the voters that have missed a split vote in its child, and removes the files of children that run elsewhere.
+    async fn finish_splits(&self) {
+        // A catalogue from before this start may list a replica that has left and forgotten its votes.
+        if self.node.may_be_retired() {
+            return;
+        }
+        let (replicas, catalogue) = (self.replicas.lock().await, self.node.catalogue());
+        for (group, placement) in catalogue.groups().filter(|(group, _)| catalogue.parent(*group).is_some()) {
+            if let Some(status) = self.node.status(group) {
+                let is_first = placement.genesis.iter().any(|(first, _)| *first == status.replica);
+                if is_first
+                    && status.members.voters.is_empty()
+                    && placement.replicas.contains_key(&status.replica)
+                {
+                    self.node.push_input(Input::FirstVoter { group, replica: status.replica });
+                }
+            } else if let Err(reason) = replicas.start_leaving_voter(&catalogue, group).await {
+                tracing::debug!(%group, "cannot start a voter that leaves yet: {reason}");
+            } else if let Err(reason) = replicas.discard_unstarted(&catalogue, group).await {
+                tracing::debug!(%group, "cannot remove the files of a split yet: {reason}");
             }
         }
     }
@@ -340,6 +377,16 @@ impl Membership {
                 }
                 continue;
             }
+            if catalogue.balance().without_leaders.contains(&self.node.identity().node) {
+                let preferred = preferred.get_or_insert_with(|| placement::preferred_leaders(catalogue));
+                if let Some(to) = self.drain_target(catalogue, status, preferred.get(&group).copied()) {
+                    if self.take_step(status, &Step::HandOver(to)) {
+                        tracing::info!(%group, %to, "leaders are kept off this node: transferring leadership");
+                        self.node.push_input(Input::TransferLeader { group, to: Some(to) });
+                    }
+                    continue;
+                }
+            }
             if self.state.settled.get(&group).is_some_and(|then| Arc::ptr_eq(then, status)) {
                 continue;
             }
@@ -401,23 +448,44 @@ impl Membership {
     }
 
     /// Proposes the next changes of the intent, if this node leads the meta group.
-    async fn plan(&self, catalogue: &Catalogue) {
+    async fn plan(&mut self) {
         let leads = self.node.status(GroupId::META).is_some_and(|meta| meta.serves);
-        if !leads {
+        let (catalogue, alive, loads) = (self.node.catalogue(), self.node.connected(), self.node.loads());
+        let is_same = |then: &PlanInput| {
+            Arc::ptr_eq(&then.0, &catalogue) && then.1 == alive && Arc::ptr_eq(&then.2, &loads)
+        };
+        self.state.planned = self.state.planned.take().filter(is_same);
+        if !leads || self.state.planned.is_some() {
             return;
         }
+        let mut commands = placement::plan(&catalogue, &alive);
+        let input = (catalogue, alive, loads);
+        if placement::needs_loads(&commands) {
+            let (catalogue, alive, loads) = input.clone();
+            let planning = async move { placement::plan_by_load(&catalogue, &alive, &loads) };
+            commands = self.node.shared.executor.start_blocking(planning).await.unwrap_or_default();
+        }
+        self.state.planned = commands.is_empty().then_some(input);
+        self.node.propose_placement(commands).await;
+    }
 
-        let mut proposed = Vec::new();
-        for command in placement::plan(catalogue, &self.node.connected()) {
-            tracing::info!(?command, "proposing a placement to the meta group");
-            let command = command.caused_by(self.node.cause(None));
-            let submitted = self.node.submit(GroupId::META, Command::Meta(command), PLAN_TIMEOUT);
-            proposed.push(self.node.shared.executor.start(submitted));
-        }
-        for outcome in proposed {
-            let outcome = outcome.await;
-            tracing::debug!(?outcome, "the meta group answered the placement proposal");
-        }
+    /// The node that should lead the group because an operator keeps leaders off this one, if any can.
+    fn drain_target(
+        &self,
+        catalogue: &Catalogue,
+        status: &GroupStatus,
+        preferred: Option<NodeId>,
+    ) -> Option<NodeId> {
+        let placement = catalogue.group(status.group)?;
+        let able = status.peers.iter().filter(|peer| {
+            peer.active
+                && peer.caught_up
+                && !peer.learner
+                && placement.is_voter(peer.replica)
+                && !catalogue.balance().without_leaders.contains(&peer.node)
+                && !self.node.would_hand_back(peer.node, status)
+        });
+        able.map(|peer| peer.node).max_by_key(|node| Some(*node) == preferred)
     }
 }
 

@@ -291,9 +291,11 @@ impl AskSource for Answers {
                 {
                     return Ok(Bytes::new());
                 }
-                Question::Copies(_) if !peer.member => return Ok(Bytes::new()),
+                Question::Copies(_) | Question::Load if !peer.member => return Ok(Bytes::new()),
+                Question::Load => return Ok(or_empty(node.load_report().await)),
                 Question::Copies(request) => return Ok(node.answer_copies(request).await),
                 Question::CatalogueIndex => return Ok(or_empty(node.own_catalogue_index().await)),
+                Question::LedGroups => return Ok(or_empty(peer.member.then(|| node.led_terms()))),
                 Question::View(groups) => return Ok(node.view_for(peer.hello.node, groups).to_bytes()),
                 Question::Broker(request) => return Ok(node.answer_broker(request.0).await),
                 Question::Relay(command) => {

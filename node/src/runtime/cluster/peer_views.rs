@@ -5,6 +5,7 @@
 //! 1. The nodes that serve: the peer and its connected members, without those that are cut off
 //!    (`super::confirmation`).
 //! 2. The leaders of the groups for which the asking node knows none.
+//! 3. The groups that the peer leads, with their terms, unless the asking node has a replica of every group.
 //!
 //! A node is **absent** if neither this node nor a peer finds that it serves. It is **gone** if it
 //! was absent for [`GONE`], and this node has confirmed its catalogue after that. A node that is cut
@@ -15,11 +16,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidelog_consensus::core::GroupStatus;
-use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_consensus::core::{GroupStatus, Role};
+use tidelog_wire::ids::{GroupId, NodeId, Term};
 
 use super::confirmation::Confirmation;
-use super::member_state::{GONE, LISTED_MAX, View};
+use super::member_state::{GONE, LISTED_MAX, LedGroups, View};
 use super::question::Question;
 use crate::runtime::handle::NodeHandle;
 
@@ -74,6 +75,37 @@ impl NodeHandle {
         self.leader(group).or_else(|| self.shared.peer_views.leader(group).map(|(_, leader)| leader))
     }
 
+    /// The term and the leader of a group without a replica on this node, as that leader has told them about a second ago.
+    #[must_use]
+    pub fn remote_leader(&self, group: GroupId) -> Option<(Term, NodeId)> {
+        let told = self.shared.peer_views.known().leaders.get(&group).copied();
+        told.filter(|_| self.status(group).is_none())
+    }
+
+    /// The answer to [`Question::LedGroups`].
+    pub(super) fn led_terms(&self) -> LedGroups {
+        let statuses = self.group_status();
+        let led = statuses.iter().filter(|status| status.role == Role::Leader).take(LISTED_MAX);
+        LedGroups { terms: led.map(|status| (status.group, status.term)).collect() }
+    }
+
+    /// Asks the peers which groups they lead. Only the releases with transactions know the question.
+    async fn ask_for_leaders(&self) {
+        let (catalogue, mut leaders) = (self.catalogue(), BTreeMap::new());
+        let lacks_replica = catalogue.groups().any(|(group, _)| self.status(group).is_none());
+        if lacks_replica && catalogue.has_transactions() {
+            let asked = self.ask_peers(Question::LedGroups, |peer, led: LedGroups| {
+                for (group, term) in led.terms {
+                    let newest = leaders.entry(group).or_insert((term, peer));
+                    *newest = (term, peer).max(*newest);
+                }
+                None::<()>
+            });
+            self.shared.executor.timeout(ANSWER_MAX, asked).await.unwrap_or_default();
+        }
+        self.shared.peer_views.known().leaders = leaders;
+    }
+
     /// The node that should lead the group instead of this one, because this one is cut off. Without a
     /// voter that serves, a transfer would gain nothing.
     pub(super) fn serving_successor(&self, status: &GroupStatus) -> Option<NodeId> {
@@ -120,7 +152,9 @@ impl NodeHandle {
                 None::<()>
             });
             // The peers that did not answer in time have no view.
-            self.shared.executor.timeout(ANSWER_MAX, asked).await.unwrap_or_default();
+            let (answered, ()) =
+                tokio::join!(self.shared.executor.timeout(ANSWER_MAX, asked), self.ask_for_leaders());
+            answered.unwrap_or_default();
             self.shared.peer_views.known().views = views;
             self.note_absences();
             self.shared.executor.sleep(INTERVAL).await;

@@ -84,6 +84,10 @@ encode_enum! {
         /// Send copies of these raft entries. The answer is `Copies`, or empty if the disk refuses a read. Release 0.1
         /// does not know this question.
         18 = Copies(request: CopyRequest),
+        /// What is your load? The answer is a `LoadReport`, or empty. Release 0.1 does not know this question.
+        19 = Load,
+        /// Which groups do you lead? The answer is `LedGroups`. Release 0.1 does not know this question.
+        20 = LedGroups,
     }
 }
 

@@ -24,7 +24,7 @@ use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::seeded;
 use tidelog_engine::storage::bytes_below;
 use tidelog_state::groups::Opaque;
-use tidelog_state::machine::Catalogue;
+use tidelog_state::machine::{Catalogue, LogReaders};
 use tidelog_state::versions::GENESIS_VERSION;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
@@ -33,6 +33,7 @@ use super::member_state::LISTED_MAX;
 use super::question::Question;
 use super::registration_step::NotRegistered;
 use crate::runtime::handle::NodeHandle;
+use crate::runtime::replicas::repair::group_of;
 
 /// How long a member tries to confirm its catalogue.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
@@ -111,10 +112,7 @@ impl NodeHandle {
 
     /// The answer to [`Question::DamagedGroups`].
     pub(super) fn damaged_groups(&self) -> BTreeSet<GroupId> {
-        let mut logs = self.readers().damaged_logs();
-        // Damage below the log start costs no record.
-        logs.retain(|log| self.reader(*log).is_none_or(|reader| !reader.damage().is_empty()));
-        logs.into_iter().chain(self.readers().refused_logs()).filter_map(|log| self.group_of(log)).collect()
+        damaged_groups(self.readers(), &self.catalogue())
     }
 
     /// The first answer from a current catalogue, or else any answer.
@@ -152,4 +150,15 @@ impl NodeHandle {
         };
         peers.into_iter().filter(|(_, is_member)| !is_member).filter_map(|(hello, _)| kind(hello)).collect()
     }
+}
+
+/// The groups with records that this node cannot read.
+pub(super) fn damaged_groups(readers: &LogReaders, catalogue: &Catalogue) -> BTreeSet<GroupId> {
+    let mut logs = readers.damaged_logs();
+    // Damage below the log start costs no record.
+    logs.retain(|log| readers.reader(*log).is_none_or(|reader| !reader.damage().is_empty()));
+    logs.into_iter()
+        .chain(readers.refused_logs())
+        .filter_map(|log| group_of(log, catalogue, readers))
+        .collect()
 }

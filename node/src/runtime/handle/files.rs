@@ -70,7 +70,7 @@ impl NodeHandle {
 
     /// The group of a log, if the catalogue has it.
     pub(crate) fn group_of(&self, log: LogId) -> Option<GroupId> {
-        group_of(log, &self.catalogue())
+        group_of(log, &self.catalogue(), self.readers())
     }
 
     /// Whether this node's replica has damage, and its last repair has failed.

@@ -9,6 +9,7 @@
 //! 3. An initial member of the group also gets the group's first checkpoint, unless it has ever had
 //!    any data. So a crash between the name and the checkpoint does no harm: the next start writes
 //!    the checkpoint.
+//! 4. A first voter of a split continues from the checkpoint that its parent has left, as after a snapshot. Without one it is blank.
 //!
 //! Not here: whether the replica has lost votes or entries (`tidelog_consensus::core`), and stopping its
 //! predecessor (`crate::runtime::replicas`).
@@ -21,6 +22,7 @@ use tidelog_engine::replica::{Checkpoint, Engine, EntryId};
 use tidelog_engine::seeded;
 use tidelog_state::checkpoint::group_genesis;
 use tidelog_state::cluster::GroupPlacement;
+use tidelog_state::splits::is_first_checkpoint;
 use tidelog_wire::ids::{GroupId, ReplicaId};
 
 /// What the disk has of one group.
@@ -96,6 +98,20 @@ impl Held {
     ) -> Beginning {
         let continues = self.log.replica == Some(replica);
         let named = GroupWrite { clear: true, replica: Some(replica), ..GroupWrite::new(group) };
+        if let Some(first) =
+            self.checkpoint.clone().filter(|_| !continues && self.is_unstarted_child(replica))
+        {
+            let (term, commit) = (first.applied.term.get(), first.applied.index.get());
+            let hard_state = HardState { term, commit, ..HardState::default() };
+            let log =
+                GroupLog { replica: Some(replica), hard_state: hard_state.clone(), ..GroupLog::default() };
+            let start = ReplicaStart { group, replica, checkpoint: first, log, vote: None };
+            return Beginning {
+                named: Some(GroupWrite { hard_state: Some(hard_state), ..named }),
+                first: None,
+                start,
+            };
+        }
         let mut start =
             if continues { self.start_of(group, replica) } else { ReplicaStart::blank(group, replica) };
         let genesis = genesis.filter(|_| !continues || !seeded!(StartWithoutFirstCheckpoint));
@@ -104,6 +120,15 @@ impl Held {
             start.checkpoint = CheckpointFacts::from(first);
         }
         Beginning { named: (!continues).then_some(named), first, start }
+    }
+
+    /// Whether a split has left the checkpoint for `replica`, which has not run since.
+    pub(crate) fn is_unstarted_child(&self, replica: ReplicaId) -> bool {
+        let is_first =
+            |known: &CheckpointFacts| is_first_checkpoint(known) && known.members.contains(replica);
+        self.checkpoint.as_ref().is_some_and(is_first)
+            && self.log.replica.is_none()
+            && self.vote.is_none_or(|vote| vote.replica != replica)
     }
 
     /// Whether the replica can restart from `snapshot`: it must not be older than the newest checkpoint,

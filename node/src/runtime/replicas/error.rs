@@ -72,6 +72,12 @@ pub(crate) enum ReplicaError {
          which end at entry {snapshot}; they are fetched again automatically"
     )]
     Outdated { group: GroupId, snapshot: RaftIndex, last: RaftIndex },
+    /// The parent of a split may still use the logs.
+    #[error(
+        "E1275 group {group} waits until group {parent} has a checkpoint of its split at entry {index} on this node; it is \
+         retried automatically: if this lasts, follow the errors of group {parent}"
+    )]
+    AwaitsSplit { group: GroupId, parent: GroupId, index: RaftIndex },
 }
 
 impl ReplicaError {
@@ -98,6 +104,7 @@ impl ReplicaError {
             | Self::NoAnswer { .. }
             | Self::Replaced { .. }
             | Self::OtherReplica { .. }
+            | Self::AwaitsSplit { .. }
             | Self::Outdated { .. } => false,
         };
         match (lost, self.is_bug()) {
@@ -122,6 +129,7 @@ impl ReplicaError {
             | Self::NoAnswer { .. }
             | Self::Replaced { .. }
             | Self::OtherReplica { .. }
+            | Self::AwaitsSplit { .. }
             | Self::Outdated { .. } => false,
         }
     }

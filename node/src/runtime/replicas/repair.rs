@@ -135,7 +135,7 @@ fn damaged_here(catalogue: &Catalogue, readers: &LogReaders) -> BTreeMap<GroupId
     let mut damaged: BTreeMap<GroupId, Damage> = BTreeMap::new();
     for log in readers.damaged_logs() {
         let damage = damage_of(&[log], readers);
-        if let Some(group) = group_of(log, catalogue).filter(|_| !damage.is_empty()) {
+        if let Some(group) = group_of(log, catalogue, readers).filter(|_| !damage.is_empty()) {
             damaged.entry(group).or_default().extend(damage);
         }
     }
@@ -154,12 +154,16 @@ fn damage_of(logs: &[LogId], readers: &LogReaders) -> Damage {
 }
 
 fn logs_of(group: GroupId, catalogue: &Catalogue, readers: &LogReaders) -> Vec<LogId> {
-    readers.logs().into_iter().filter(|log| group_of(*log, catalogue) == Some(group)).collect()
+    readers.logs().into_iter().filter(|log| group_of(*log, catalogue, readers) == Some(group)).collect()
 }
 
-/// The group of a log, if the catalogue has it.
-pub(in crate::runtime) fn group_of(log: LogId, catalogue: &Catalogue) -> Option<GroupId> {
-    catalogue.channel_of(log.generation)?.group(log.partition)
+/// The group of a log, if the catalogue has it. Includes the splits that only the replicas of this node know.
+pub(in crate::runtime) fn group_of(
+    log: LogId,
+    catalogue: &Catalogue,
+    readers: &LogReaders,
+) -> Option<GroupId> {
+    Some(readers.after_splits(catalogue.channel_of(log.generation)?.group(log.partition)?, log))
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub(in crate::runtime) struct Repair {
     pub(in crate::runtime) group: GroupId,
     /// The last entry in the staged checkpoint.
     pub(in crate::runtime) snapshot: EntryId,
-    digest: u64,
+    pub(in crate::runtime) digest: u64,
     /// The node that sent the manifest.
     from: NodeId,
     /// The records that the repair restores.
@@ -167,6 +167,7 @@ impl SnapshotManager {
         let _guard = staging_lock.lock().await;
         let Open { engine, .. } = self.files().ok_or(ReplicaError::Stopping)?;
         let before = logs_named(&engine, *group);
+        let _pin = super::splits::keep_files(&engine, *group, *digest)?;
         let checkpoint =
             repair(&engine, *group, *snapshot, *digest).map_err(|error| self.end_if_fatal(error))?;
         remove_deleted(&engine, &checkpoint, &before);

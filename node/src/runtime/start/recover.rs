@@ -18,7 +18,8 @@
 //!   (`crate::runtime::cluster::registration_step`). A single node stays readable up to its
 //!   checkpoints.
 //!
-//! There are three special cases:
+//! There are four special cases:
+//! - A split has left the checkpoint, and its replica has never voted. It starts once the catalogue has the group.
 //! - The directory has noted that it is retired. None of its replicas starts.
 //! - The catalogue lists another incarnation than that of the directory: the node has joined again.
 //!   Nothing of the older incarnation is started or served. Snapshots can reuse its files.
@@ -41,7 +42,7 @@ use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::{Checkpoint, Engine};
 use tidelog_engine::seeded;
 use tidelog_state::checkpoint::genesis_checkpoint;
-use tidelog_state::cluster::{GroupPlacement, UNBOUND};
+use tidelog_state::cluster::UNBOUND;
 use tidelog_state::command::routed_log;
 use tidelog_state::machine::{Catalogue, Machines};
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, ReplicaId, Term};
@@ -317,6 +318,12 @@ impl Disk<'_> {
                     halted(group, &error.into(), if alone { BY_FILES } else { "" }),
                 );
             }
+            // The child of a split has not run yet. Its start reads the checkpoint again.
+            (Err(_), None)
+                if machines.catalogue().parent(group).is_some() && !self.votes.contains_key(&group) =>
+            {
+                return GroupStart::Nothing;
+            }
             (Err(error), None) if self.may_have(&machines.catalogue(), group) => {
                 return GroupStart::Forgotten(ReplicaId::ZERO, error.to_string());
             }
@@ -344,18 +351,25 @@ impl Disk<'_> {
                 )
             }
             (None, Some(checkpoint)) => match checkpoint.members.replica_on(node) {
-                Some(replica) => self.unnamed(machines, replica, checkpoint),
-                None => GroupStart::Nothing,
+                Some(replica) if !self.is_unstarted_child(&checkpoint, replica) => {
+                    self.unnamed(machines, replica, checkpoint)
+                }
+                Some(_) | None => GroupStart::Nothing,
             },
             (None, None) => GroupStart::Nothing,
         }
     }
 
+    fn is_unstarted_child(&self, checkpoint: &Checkpoint, replica: ReplicaId) -> bool {
+        let vote = self.votes.get(&checkpoint.group).copied();
+        Held { checkpoint: Some(checkpoint.into()), vote, ..Held::default() }.is_unstarted_child(replica)
+    }
+
     fn named(&self, machines: &mut Machines, group: GroupId, replica: ReplicaId, held: Held) -> GroupStart {
         let catalogue = machines.catalogue();
         let placement = catalogue.group(group);
-        let is_new = |known: &&GroupPlacement| known.genesis.contains(&(replica, self.identity.node));
-        let Beginning { first, start, .. } = held.begin(group, replica, placement.filter(is_new));
+        let genesis = catalogue.genesis_of(group, replica, self.identity.node);
+        let Beginning { first, start, .. } = held.begin(group, replica, genesis);
         if let Some(first) = first {
             if let Err(error) = self.engine.write_checkpoint(&first) {
                 return GroupStart::Lost(replica, halted(group, &error.into(), ""));

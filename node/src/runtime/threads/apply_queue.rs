@@ -42,8 +42,8 @@ pub(in crate::runtime) enum ApplyInput {
     Apply(ApplyTask),
     /// Whether this node leads the group.
     Leads { group: GroupId, here: bool },
-    /// A checkpoint is durable.
-    Checkpointed(CheckpointDone),
+    /// A checkpoint is durable, and the disk of the raft log has so many bytes to spare.
+    Checkpointed(CheckpointDone, u64),
     /// A checkpoint could not be written. The older ones are still valid. A bug halts the replica.
     CheckpointFailed(GroupId, Option<Box<ApplyError>>),
     /// The raft log cannot delete old files until these groups have new checkpoints.

@@ -2,7 +2,7 @@
 //!
 //! 1. It applies the entries from the core, publishes the applied index, and sends each proposer
 //!    its outcome. It does not sync: the raft log is the durable copy until the next checkpoint. A busy node
-//!    writes many small frames of a log together ([`buffering`]).
+//!    writes many small frames of a log together ([`buffering`]), and applies several groups at once ([`parallel`]).
 //! 2. If a checkpoint of a group is due, the checkpointer syncs and writes it while apply
 //!    continues. A group has at most one running checkpoint.
 //! 3. After a change of the catalogue, the logs or the leaders, it proposes what brings its groups
@@ -30,9 +30,10 @@ use tidelog_engine::directory::Clock;
 use tidelog_state::checkpoint::CheckpointDone;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::logs::Expiries;
-use tidelog_state::machine::{ApplyError, Machines};
+use tidelog_state::machine::{Applied, ApplyError, Machines};
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId};
+use tidelog_wire::lengths::wide;
 use tokio::sync::{mpsc, oneshot};
 
 use buffering::{Buffering, Flushed};
@@ -43,13 +44,15 @@ use super::checkpoint_pace::Pacer;
 use super::checkpointer::CheckpointerInput;
 use super::combining_queue::{Worked, Worker};
 use super::inbox::Inbox;
+use super::pool::Pool;
 use super::published::Published;
 use super::waiters::Waiters;
-use crate::runtime::config::NodeTuning;
+use crate::runtime::config::{NodeTuning, ParallelApply};
 use crate::runtime::executor::watchdog::failures::note_attempt;
 use crate::runtime::executor::{NextStep, NodeThread};
 use crate::runtime::observer::Observer;
 use crate::runtime::replicas::error::ReplicaError;
+use crate::runtime::snapshots::bandwidth::Bandwidth;
 
 /// Entries that did not fit on the disk are applied again after this time.
 const STALL_RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -70,6 +73,9 @@ pub(in crate::runtime) struct ApplyThread {
     /// Sends reports to the meta group if another node leads it.
     pub(in crate::runtime) reports: mpsc::Sender<MetaCommand>,
     pub(in crate::runtime) observer: Option<Arc<dyn Observer>>,
+    /// `None` if one thread applies all groups.
+    pub(in crate::runtime) pool: Option<Pool>,
+    pub(in crate::runtime) bandwidth: Arc<Bandwidth>,
     pub(in crate::runtime) state: ApplyState,
 }
 
@@ -79,6 +85,7 @@ pub(in crate::runtime) struct ApplyState {
     leading: BTreeSet<GroupId>,
     pacer: Pacer,
     buffering: Buffering,
+    parallel: ParallelApply,
     /// A group takes an early checkpoint if a log can then write this many bytes ahead.
     worth_a_checkpoint: u64,
     /// Entries that do not fit on the disk now. The core bounds them.
@@ -107,11 +114,34 @@ struct Stalled {
     again_at: Duration,
 }
 
+/// A task that its machine has applied.
+struct Executed {
+    applied: Applied,
+    /// The number and the size of its entries.
+    count: usize,
+    bytes: u64,
+    /// Whether one of them [leaves several voters](leaves_several_voters).
+    several: bool,
+    /// The entries, for an observer.
+    observed: Option<Vec<Committed>>,
+}
+
+impl Executed {
+    fn by(machines: &mut Machines, task: ApplyTask, is_observed: bool) -> Self {
+        let size = |entry: &raft::eraftpb::Entry| wide(entry.data.len().saturating_add(entry.context.len()));
+        let bytes = task.entries.iter().map(|committed| size(&committed.entry)).sum();
+        let (count, several) = (task.entries.len(), task.entries.iter().any(leaves_several_voters));
+        let observed = is_observed.then(|| task.entries.clone());
+        Self { applied: machines.apply(task), count, bytes, several, observed }
+    }
+}
+
 impl ApplyState {
     pub(in crate::runtime) fn new(tuning: &NodeTuning, groups: &[GroupId], now: Duration) -> Self {
         Self {
             pacer: Pacer::new(tuning.checkpoints, groups, now),
             buffering: Buffering::new(tuning.write_buffers, now),
+            parallel: tuning.apply,
             worth_a_checkpoint: (tuning.checkpoints.bytes / 2).max(1),
             expiries: Expiries::after(tuning.producer_expiry_delay),
             ..Self::default()
@@ -189,10 +219,19 @@ impl Worker<ApplyInput> for ApplyThread {
     fn work(&mut self, inputs: &mut Vec<ApplyInput>) {
         let begun = self.clock.now();
         let round = inputs.iter().any(|input| matches!(input, ApplyInput::Round));
+        let mut tasks = Vec::new();
         for input in inputs.drain(..) {
+            if self.pool.is_some()
+                && let ApplyInput::Apply(task) = input
+            {
+                tasks.push(task);
+                continue;
+            }
+            self.apply_together(&mut tasks);
             self.published.set_apply_began(self.clock.now());
             self.take(input);
         }
+        self.apply_together(&mut tasks);
         let slow = self.clock.now().saturating_sub(begun) >= SLOW;
         match (slow, round) {
             (true, _) => self.mailbox.mark_slow(),
@@ -200,6 +239,7 @@ impl Worker<ApplyInput> for ApplyThread {
             (false, false) => {}
         }
         if round {
+            self.bandwidth.update(self.machines.catalogue().balance().copy_bytes_per_second, begun);
             self.flush_due_buffers();
             self.try_stalled();
             self.reconcile();
@@ -227,7 +267,7 @@ impl ApplyThread {
                 }
                 self.state.reconcile_due = true;
             }
-            ApplyInput::Checkpointed(done) => self.checkpointed(&done),
+            ApplyInput::Checkpointed(done, spare_bytes) => self.checkpointed(&done, spare_bytes),
             ApplyInput::CheckpointFailed(group, bug) => {
                 if let Some(error) = bug {
                     self.machines.stop(group, &error);
@@ -326,12 +366,15 @@ impl ApplyThread {
 
     fn apply_now(&mut self, task: ApplyTask) {
         let group = task.group;
-        let size = |entry: &raft::eraftpb::Entry| entry.data.len().saturating_add(entry.context.len());
-        let bytes: usize = task.entries.iter().map(|committed| size(&committed.entry)).sum();
-        let several = task.entries.iter().any(leaves_several_voters);
-        let observed = self.observer.is_some().then(|| task.entries.clone());
-        self.state.buffering.applied(task.entries.len());
-        let applied = self.machines.apply(task);
+        let executed = Executed::by(&mut self.machines, task, self.observer.is_some());
+        self.report(group, executed);
+    }
+
+    /// Publishes the result of a task, and answers its proposers. Uses the machine of no other data group.
+    fn report(&mut self, group: GroupId, executed: Executed) {
+        let Executed { applied, count, bytes, several, observed } = executed;
+        self.state.buffering.applied(count);
+        self.bandwidth.applied(group, bytes);
         if let (Some(observer), Some(entries)) = (&self.observer, observed) {
             debug_assert!(applied.rest.len() <= entries.len(), "the rest is a part of the task");
             let done = entries.len().saturating_sub(applied.rest.len());
@@ -342,7 +385,7 @@ impl ApplyThread {
             // alone.
             self.state.pacer.soon(group);
         }
-        if self.state.pacer.applied(group, u64::try_from(bytes).unwrap_or(u64::MAX)) || several {
+        if self.state.pacer.applied(group, bytes) || several {
             self.mailbox.call();
         }
         for sync in self.machines.early_syncs(group) {
@@ -362,6 +405,10 @@ impl ApplyThread {
             // An older release learns from the checkpoint that it must not start: see `crate::downgrade`.
             if matches!(outcome, Outcome::CheckpointDue | Outcome::ApplyVersionRaised { .. }) {
                 self.state.pacer.soon(group);
+            }
+            if let Outcome::GroupSplit { .. } = outcome {
+                self.state.pacer.soon(group);
+                self.mailbox.call();
             }
             match token {
                 // A refused proposal is not repeated until something else changes.
@@ -492,14 +539,14 @@ impl ApplyThread {
         }
     }
 
-    fn checkpointed(&mut self, done: &CheckpointDone) {
+    fn checkpointed(&mut self, done: &CheckpointDone, spare_bytes: u64) {
         let removed = self.machines.checkpoint_done(done);
         note_attempt("deleting files", format_args!("raft group {}", done.group), removed.as_ref().err());
         if let Err(error) = removed {
             tracing::warn!("{error}");
         }
         let (group, newest, compact_to) = (done.group, done.newest, done.compact_to);
-        self.raft.push_input(Input::Checkpointed { group, newest, compact_to });
+        self.raft.push_input(Input::Checkpointed { group, newest, compact_to, spare_bytes });
         self.checkpoint_ended(group);
     }
 }
@@ -516,6 +563,7 @@ fn leaves_several_voters(committed: &Committed) -> bool {
 }
 
 mod buffering;
+mod parallel;
 mod proposing;
 mod removals;
 #[cfg(test)]

@@ -109,6 +109,8 @@ pub(in crate::runtime) struct Measured {
     walked_at: Option<Duration>,
     /// The free bytes on the disk of the raft log, while it has no space for a large dead letter.
     scarce_bytes: Option<u64>,
+    /// What the raft log may still take before the node refuses appends.
+    spare_bytes: u64,
 }
 
 impl NodeThread for Checkpointer {
@@ -193,7 +195,7 @@ impl Checkpointer {
             Ok(done) => {
                 self.metrics.checkpoint_time.observe(self.clock.now().saturating_sub(begun));
                 unless_full(self.raft_log.confirm_entries())?;
-                self.apply.push(ApplyInput::Checkpointed(done));
+                self.apply.push(ApplyInput::Checkpointed(done, self.measured.spare_bytes));
                 self.snapshots.checkpointed(group);
                 Ok(())
             }
@@ -311,6 +313,11 @@ impl Checkpointer {
             );
         }
         self.snapshots.expire(now);
+        self.measured.spare_bytes = raft_space.free_bytes.saturating_sub(self.free_bytes_min);
+        if refused {
+            self.measured.spare_bytes = 0;
+            self.snapshots.expire_old();
+        }
         if self.measured.walked_at.is_none_or(|walked_at| now.saturating_sub(walked_at) >= WALK_EVERY) {
             let logs = self.engine.dir().join("logs");
             self.metrics.segment_bytes.set(bytes_below(self.engine.storage().as_ref(), &logs));

@@ -130,7 +130,7 @@ fn read_below(reader: &LogReader, end: Offset) -> Result<Vec<String>, ReadError>
     Ok(values)
 }
 
-fn values_of(bytes: Bytes) -> Vec<String> {
+pub(crate) fn values_of(bytes: Bytes) -> Vec<String> {
     let batch = Batch::parse(bytes, BatchLimits::CAP).unwrap();
     let records = Records::of(&batch).unwrap();
     records.map(|record| String::from_utf8(record.unwrap().value.unwrap().to_vec()).unwrap()).collect()

@@ -36,6 +36,7 @@ impl Done {
                 | Command::Transactions(_)
                 | Command::Queues(_)
                 | Command::Checkpoint
+                | Command::Split(_)
                 | Command::Consumers { .. }
                 | Command::RaiseApplyVersion { .. } => {
                     panic!("{command:?}")

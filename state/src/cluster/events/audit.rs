@@ -16,6 +16,7 @@ use super::command::{Cause, listed, quoted};
 use crate::access::AccessChange;
 use crate::channels::settings::{Setting, Settings};
 use crate::channels::{Channel, ChannelStart};
+use crate::cluster::BalanceChange;
 use crate::command::MetaCommand;
 use crate::machine::catalogue::Catalogue;
 use crate::outcome::Outcome;
@@ -40,6 +41,7 @@ impl Catalogue {
                 (EventKind::Member, change.node(*node, "cancelled the drain of"))
             }
             MetaCommand::ForgetNode { node } => (EventKind::Member, change.node(*node, "removed")),
+            MetaCommand::ChangeBalance(balance) => (EventKind::Member, change.balance(*balance)),
             MetaCommand::AddZone { zone } => (EventKind::Member, change.zone(zone, "added")),
             MetaCommand::RemoveZone { zone } => (EventKind::Member, change.zone(zone, "removed")),
             MetaCommand::AcknowledgeLoss { number } => (EventKind::Loss, change.acknowledged(*number)),
@@ -86,6 +88,10 @@ impl Change<'_> {
         let (name, from, to) = (quoted(&after.name), before.partitions(), after.partitions());
         if from != to {
             return Some(format!("raised the partitions of channel {name} from {from} to {to}"));
+        }
+        if self.before.replication(before) != self.after.replication(after) {
+            let (from, to) = (self.before.copies(before), self.after.copies(after));
+            return Some(format!("changed the replicas of channel {name} from {from} to {to}"));
         }
         Some(format!("configured channel {name}: {}", differences(&before.settings, &after.settings)?))
     }
@@ -161,6 +167,27 @@ impl Change<'_> {
 
     fn node(&self, node: NodeId, verb: &str) -> Option<String> {
         (self.before.node_state(node) != self.after.node_state(node)).then(|| format!("{verb} node {node}"))
+    }
+
+    fn balance(&self, change: BalanceChange) -> Option<String> {
+        (self.before.balance() != self.after.balance()).then(|| match change {
+            BalanceChange::Pause { paused: true } => "paused the balancing".to_owned(),
+            BalanceChange::Pause { paused: false } => "resumed the balancing".to_owned(),
+            BalanceChange::LimitCopies { bytes_per_second: Some(limit) } => {
+                format!("limited the copies of replicas to {limit} bytes per second")
+            }
+            BalanceChange::LimitCopies { bytes_per_second: None } => {
+                "removed the limit for copies of replicas".to_owned()
+            }
+            BalanceChange::RebuildAfter { ms: Some(ms) } => {
+                format!("set the rebuild of dead nodes to begin after {ms} ms")
+            }
+            BalanceChange::RebuildAfter { ms: None } => "switched off the rebuild of dead nodes".to_owned(),
+            BalanceChange::KeepLeadersOff { node, off: true } => {
+                format!("began to keep leaders off node {node}")
+            }
+            BalanceChange::KeepLeadersOff { node, off: false } => format!("let node {node} lead again"),
+        })
     }
 
     fn zone(&self, zone: &str, verb: &str) -> Option<String> {

@@ -1,11 +1,14 @@
 //! The commands of apply version 2.
 
+use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::ProducerId;
 use tidelog_wire::protocol::ArchivedAccess;
 use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
 use tidelog_wire::records::TransactionEnd::{Aborted, Committed};
 
 use super::*;
+use crate::cluster::BalanceChange;
+use crate::splits::{Split, SplitPlan};
 use crate::test_transactions::{TIME, permit, run};
 use crate::transactions::{EndRule, Joined};
 
@@ -57,9 +60,56 @@ pub(super) fn golden() -> Vec<Golden> {
         of_participants,
         golden_of_coordinators(),
         golden_of_quotas(),
+        golden_of_splits(),
+        golden_of_balance(),
         vec![case!("format-2", "use-archive", archive)],
     ]
     .concat()
+}
+
+fn golden_of_balance() -> Vec<Golden> {
+    let (group, replica, node) = (GroupId(2), ReplicaId(7), NodeId(4));
+    let change = |change| Command::Meta(MetaCommand::ChangeBalance(change));
+    let of_group = MetaCommand::SetReplication { group, copies: 1, staying: [replica].into() };
+    let of_channel = MetaCommand::ChangeChannel {
+        generation: Generation(41),
+        change: ChannelChange::Replicas { count: 5 },
+    };
+    vec![
+        case!("format-2", "pause-balance", change(BalanceChange::Pause { paused: true })),
+        case!(
+            "format-2",
+            "limit-copies",
+            change(BalanceChange::LimitCopies { bytes_per_second: Some(1 << 20) })
+        ),
+        case!("format-2", "rebuild-after", change(BalanceChange::RebuildAfter { ms: None })),
+        case!("format-2", "keep-leaders-off", change(BalanceChange::KeepLeadersOff { node, off: true })),
+        case!(
+            "format-2",
+            "prefer-leaders",
+            Command::Meta(MetaCommand::PreferLeaders([(group, node)].into()))
+        ),
+        case!(
+            "format-2",
+            "move-replica",
+            Command::Meta(MetaCommand::MoveReplica { group, replica, to: node })
+        ),
+        case!("format-2", "set-replication", Command::Meta(of_group)),
+        case!("format-2", "change-replicas", Command::Meta(of_channel)),
+    ]
+}
+
+fn golden_of_splits() -> Vec<Golden> {
+    let logs = [LogId { generation: Generation(7), partition: Partition(1) }].into();
+    let (group, plan) =
+        (GroupId(2), SplitPlan { child: GroupId(5), replication: Replication::Fixed(3), logs });
+    let entry = EntryId { index: RaftIndex(40), term: Term(2) };
+    let split = Split { plan: plan.clone(), entry, voters: [(ReplicaId(1), NodeId(0))].into() };
+    vec![
+        case!("format-2", "split", Command::Split(plan.clone())),
+        case!("format-2", "plan-split", Command::Meta(MetaCommand::PlanSplit { group, plan })),
+        case!("format-2", "report-split", Command::Meta(MetaCommand::ReportSplit { group, split })),
+    ]
 }
 
 fn golden_of_quotas() -> Vec<Golden> {

@@ -194,7 +194,7 @@ fn engine(disk: &SimDisk) -> Arc<Engine> {
     Engine::open(disk.storage(), Path::new("/data"), options).unwrap()
 }
 
-pub(super) fn committed(index: RaftIndex, term: Term, command: Command) -> Committed {
+pub(crate) fn committed(index: RaftIndex, term: Term, command: Command) -> Committed {
     let (context, data) = command::encode(command);
     let mut entry = Entry::default();
     entry.set_index(index.get());

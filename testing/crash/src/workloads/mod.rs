@@ -20,10 +20,10 @@ use archive::{Archived, Step as S};
 use embedded::{Embedded, Step, log};
 use node::Node;
 use raft::{Raft, Step as R};
-use transactions::{BUFFERS, TRANSACTIONS};
+use transactions::{BUFFERS, SPLIT, TRANSACTIONS};
 
 /// Names of all workloads, in the order of execution.
-pub(crate) const NAMES: [&str; 13] = [
+pub(crate) const NAMES: [&str; 14] = [
     "first",
     "sizes",
     "rolls",
@@ -37,10 +37,11 @@ pub(crate) const NAMES: [&str; 13] = [
     "archive",
     "transactions",
     "buffers",
+    "split",
 ];
 
 /// Workloads whose states take much longer to check.
-const COSTLY: [&str; 6] = ["sizes", "node", "node-once", "install", "transactions", "buffers"];
+const COSTLY: [&str; 7] = ["sizes", "node", "node-once", "install", "transactions", "buffers", "split"];
 /// For all other workloads, check this many times as many states.
 const CHEAPER: u32 = 4;
 
@@ -250,7 +251,7 @@ fn named<T: Task>(name: &str, task: &T, defect: bool) -> Option<T::Output> {
     if name == ARCHIVE.name {
         return Some(task.with(&ARCHIVE));
     }
-    if let Some(scenario) = [TRANSACTIONS, BUFFERS].iter().find(|scenario| scenario.name() == name) {
+    if let Some(scenario) = [TRANSACTIONS, BUFFERS, SPLIT].iter().find(|scenario| scenario.name() == name) {
         return Some(task.with(scenario));
     }
     [NODE, NODE_ONCE, INSTALL].into_iter().find(|known| known.name == name).map(|node| task.with(&node))

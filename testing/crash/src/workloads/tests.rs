@@ -67,6 +67,12 @@ fn a_checkpoint_of_frames_that_are_only_in_a_buffer_is_found() {
     assert!(broken.0.contains("log"), "{broken}");
 }
 
+#[test]
+fn a_checkpoint_of_a_parent_before_that_of_its_child_is_found() {
+    let broken = violation_of(Defect::ParentBeforeChild, &super::SPLIT);
+    assert!(broken.0.contains("open the child"), "{broken}");
+}
+
 /// These compute for long. The gate selects them by the name of this module, and runs them beside the tests that wait.
 mod exhaustive {
     use super::*;

@@ -5,7 +5,9 @@
 //! the workload `node` has a real one.
 //!
 //! The workload `buffers` is the same with write buffers. So a crash also loses frames that readers have seen.
+//! In the workload `split`, a new group gets one log while two transactions are open. Both groups then get the same commands.
 
+use std::cmp::Ordering;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,9 +19,11 @@ use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::Storage;
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_state::checkpoint::genesis_checkpoint;
+use tidelog_state::cluster::Replication;
 use tidelog_state::command::{self, Command, Owner};
 use tidelog_state::logs::OpenLog;
 use tidelog_state::machine::Machines;
+use tidelog_state::splits::{SplitPlan, TERMS_SKIPPED};
 use tidelog_state::transactions::{Permit, Transaction, TransactionCommand, TransactionState};
 use tidelog_state::versions::APPLY_VERSION;
 use tidelog_wire::batch::{Codec, ProducerStamp};
@@ -32,6 +36,7 @@ use super::embedded::{is_steady, log};
 use crate::scenario::{Broken, Result, Scenario, data, formatted, holds};
 
 const GROUP: GroupId = GroupId(1);
+const CHILD: GroupId = GroupId(3);
 const LOGS: [LogId; 2] = [log(7, 0), log(7, 1)];
 const TIME: TimestampMs = TimestampMs(1);
 /// The index of the first entry of a transaction.
@@ -40,18 +45,31 @@ const FIRST: u64 = 4;
 const ROUND: u64 = 6;
 
 /// Each frame is written at once.
-pub(super) const TRANSACTIONS: Transactions = Transactions { name: "transactions", write_buffers: 0 };
+pub(super) const TRANSACTIONS: Transactions =
+    Transactions { name: "transactions", write_buffers: 0, split: None };
 /// Frames wait in write buffers.
-pub(super) const BUFFERS: Transactions = Transactions { name: "buffers", write_buffers: LOGS.len() };
+pub(super) const BUFFERS: Transactions =
+    Transactions { name: "buffers", write_buffers: LOGS.len(), split: None };
+/// The group splits after the appends of the second round.
+pub(super) const SPLIT: Transactions =
+    Transactions { name: "split", write_buffers: 0, split: Some(FIRST + ROUND + 4) };
 
 /// The workload. Its guarantee is the last committed entry.
 pub(super) struct Transactions {
     name: &'static str,
     write_buffers: usize,
+    /// The entry that splits the group.
+    split: Option<u64>,
 }
 
-/// The batches and the transactions of each log, and the transactions of the group.
-type Contents = (Vec<(Vec<Bytes>, LogTransactions)>, Option<TransactionState>);
+/// What a running process has.
+pub(super) struct Replicas {
+    engine: Arc<Engine>,
+    machines: Machines,
+}
+
+/// The batches and the transactions of each log, and the transactions of both groups.
+type Contents = (Vec<(Vec<Bytes>, LogTransactions)>, [Option<TransactionState>; 2]);
 
 fn command(index: u64) -> Result<Command> {
     let Some(step) = index.checked_sub(FIRST) else {
@@ -91,53 +109,89 @@ fn command(index: u64) -> Result<Command> {
     })
 }
 
-/// Opens the machine, and applies the entries from its checkpoint up to `last`.
-fn start(storage: &Arc<dyn Storage>, last: u64, write_buffers: usize) -> Result<Machines> {
-    // One thread recovers both logs, so that each run has the same order of operations.
-    let options = Options { reserve_bytes: 0, open_threads: 1, ..Options::new(TIME) };
-    let engine = Engine::open(Arc::clone(storage), data(), options).map_err(Broken::by("open the engine"))?;
-    if engine.load_checkpoint(GROUP).map_err(Broken::by("load the checkpoint"))?.is_none() {
-        let genesis = genesis_checkpoint(GROUP, &[NodeId(0)], &[GROUP]);
-        engine.write_checkpoint(&genesis).map_err(Broken::by("write the first checkpoint"))?;
+impl Transactions {
+    /// Opens the machines, and applies the entries from their checkpoints up to `last`.
+    fn start(&self, storage: &Arc<dyn Storage>, last: u64) -> Result<Replicas> {
+        // One thread recovers both logs, so that each run has the same order of operations.
+        let options = Options { reserve_bytes: 0, open_threads: 1, ..Options::new(TIME) };
+        let engine =
+            Engine::open(Arc::clone(storage), data(), options).map_err(Broken::by("open the engine"))?;
+        if engine.load_checkpoint(GROUP).map_err(Broken::by("load the checkpoint"))?.is_none() {
+            let genesis = genesis_checkpoint(GROUP, &[NodeId(0)], &[GROUP]);
+            engine.write_checkpoint(&genesis).map_err(Broken::by("write the first checkpoint"))?;
+        }
+        let machines =
+            Machines::open(Arc::clone(&engine), &[GROUP]).map_err(Broken::by("open the machine"))?;
+        let mut replicas = Replicas { engine, machines };
+        self.apply_all(&mut replicas, last)?;
+        replicas.machines.allow_write_buffers(self.write_buffers);
+        Ok(replicas)
     }
-    let mut machines = Machines::open(engine, &[GROUP]).map_err(Broken::by("open the machine"))?;
-    apply(&mut machines, last)?;
-    machines.allow_write_buffers(write_buffers);
-    Ok(machines)
+
+    /// Applies the entries up to `last`. After a split, starts the child as a node does, and applies them there too.
+    fn apply_all(&self, Replicas { engine, machines }: &mut Replicas, last: u64) -> Result<()> {
+        self.apply(machines, GROUP, last)?;
+        let Some(split) = self.split.filter(|split| *split <= last) else { return Ok(()) };
+        if machines.applied(CHILD).is_none() {
+            let is_free = || {
+                engine
+                    .oldest_checkpoint(GROUP)
+                    .is_ok_and(|oldest| oldest.unwrap_or_default().index.get() >= split)
+            };
+            if !is_free() {
+                machines.distrust_checkpoints(GROUP);
+                checkpoint(machines, GROUP)?;
+            }
+            holds(is_free(), || "the parent keeps a checkpoint from before its split".to_owned())?;
+            machines.reopen(CHILD).map_err(Broken::by("open the child"))?;
+        }
+        self.apply(machines, CHILD, last)
+    }
+
+    fn apply(&self, machines: &mut Machines, group: GroupId, last: u64) -> Result<()> {
+        let term = if group == CHILD { TERMS_SKIPPED + 2 } else { 1 };
+        let committed = |index: u64| {
+            let plan = SplitPlan { child: CHILD, replication: Replication::Auto, logs: [LOGS[1]].into() };
+            let (context, data) = command::encode(match self.split.map(|split| index.cmp(&split)) {
+                None | Some(Ordering::Less) => command(index)?,
+                Some(Ordering::Equal) => Command::Split(plan),
+                Some(Ordering::Greater) => command(index - 1)?,
+            });
+            let entry = Entry { index, term, context: context.into(), data, ..Entry::default() };
+            Ok(Committed { index: RaftIndex(index), term: Term(term), token: None, members: None, entry })
+        };
+        let next = machines.applied(group).unwrap_or_default().index.get() + 1;
+        let entries = (next..=last).map(committed).collect::<Result<_>>()?;
+        let stopped = machines.apply(ApplyTask { group, entries }).stopped;
+        stopped.map_or(Ok(()), Err).map_err(Broken::by("apply"))
+    }
+
+    /// Commits and applies the entries up to `last`. Asks for checkpoints after each fourth one. Only every second
+    /// request follows a flush, so the machine must refuse the others if it has buffers.
+    fn advance(&self, replicas: &mut Replicas, last: u64, tell: &dyn Fn(u64)) -> Result<()> {
+        for index in replicas.machines.applied(GROUP).unwrap_or_default().index.get() + 1..=last {
+            tell(index);
+            self.apply_all(replicas, index)?;
+            for group in [GROUP, CHILD].into_iter().filter(|_| index.is_multiple_of(4)) {
+                if index.is_multiple_of(8) {
+                    replicas.machines.flush_buffers(group).map_err(Broken::by("flush the buffers"))?;
+                }
+                checkpoint(&mut replicas.machines, group)?;
+            }
+        }
+        Ok(())
+    }
 }
 
-fn apply(machines: &mut Machines, last: u64) -> Result<()> {
-    let committed = |index| {
-        let (context, data) = command::encode(command(index)?);
-        let entry = Entry { index, term: 1, context: context.into(), data, ..Entry::default() };
-        Ok(Committed { index: RaftIndex(index), term: Term(1), token: None, members: None, entry })
+fn checkpoint(machines: &mut Machines, group: GroupId) -> Result<()> {
+    let Some(job) = machines.applied(group).and_then(|applied| machines.checkpoint_job(group, applied))
+    else {
+        return Ok(());
     };
-    let next = machines.applied(GROUP).unwrap_or_default().index.get() + 1;
-    let entries = (next..=last).map(committed).collect::<Result<_>>()?;
-    let stopped = machines.apply(ApplyTask { group: GROUP, entries }).stopped;
-    stopped.map_or(Ok(()), Err).map_err(Broken::by("apply"))
+    job.run().and_then(|done| machines.checkpoint_done(&done)).map_err(Broken::by("take a checkpoint"))
 }
 
-/// Commits and applies the entries up to `last`. Asks for a checkpoint after each fourth one. Only every second
-/// request follows a flush, so the machine must refuse the others if it has buffers.
-fn advance(machines: &mut Machines, last: u64, tell: &dyn Fn(u64)) -> Result<()> {
-    for index in machines.applied(GROUP).unwrap_or_default().index.get() + 1..=last {
-        tell(index);
-        apply(machines, index)?;
-        if index.is_multiple_of(8) {
-            machines.flush_buffers(GROUP).map_err(Broken::by("flush the buffers"))?;
-        }
-        let applied = machines.applied(GROUP).filter(|_| index.is_multiple_of(4));
-        if let Some(job) = applied.and_then(|applied| machines.checkpoint_job(GROUP, applied)) {
-            job.run()
-                .and_then(|done| machines.checkpoint_done(&done))
-                .map_err(Broken::by("take a checkpoint"))?;
-        }
-    }
-    Ok(())
-}
-
-fn contents(machines: &Machines) -> Result<Contents> {
+fn contents(Replicas { machines, .. }: &Replicas) -> Result<Contents> {
     let mut logs = Vec::new();
     for reader in LOGS.into_iter().filter_map(|log| machines.readers().reader(log)) {
         let (mut at, mut batches) = (Offset::ZERO, Vec::new());
@@ -149,32 +203,34 @@ fn contents(machines: &Machines) -> Result<Contents> {
         }
         logs.push((batches, reader.transactions(LogTransactions::clone)));
     }
-    Ok((logs, machines.readers().transactions(GROUP).map(|shared| shared.read(TransactionState::clone))))
+    let of_group =
+        |group| machines.readers().transactions(group).map(|shared| shared.read(TransactionState::clone));
+    Ok((logs, [GROUP, CHILD].map(of_group)))
 }
 
 impl Scenario for Transactions {
     type Guarantee = u64;
-    type Held = Machines;
+    type Held = Replicas;
 
     fn name(&self) -> &'static str {
         self.name
     }
 
     fn work(&self, storage: &Arc<dyn Storage>, tell: &dyn Fn(u64)) -> Result<()> {
-        advance(&mut start(storage, 0, self.write_buffers)?, FIRST + 3 * ROUND, tell)
+        self.advance(&mut self.start(storage, 0)?, FIRST + 3 * ROUND, tell)
     }
 
-    fn open(&self, storage: &Arc<dyn Storage>, last: &u64) -> Result<(Machines, u64)> {
-        let machines = start(storage, *last, self.write_buffers)?;
-        let undisturbed = start(&formatted()?.storage(), *last, 0)?;
-        holds(contents(&machines)? == contents(&undisturbed)?, || {
+    fn open(&self, storage: &Arc<dyn Storage>, last: &u64) -> Result<(Replicas, u64)> {
+        let replicas = self.start(storage, *last)?;
+        let undisturbed = self.start(&formatted()?.storage(), *last)?;
+        holds(contents(&replicas)? == contents(&undisturbed)?, || {
             format!("after entry {last}, logs or transactions differ from those of a run without a crash")
         })?;
-        Ok((machines, *last))
+        Ok((replicas, *last))
     }
 
-    fn continue_work(&self, held: &mut Machines, last: &u64, tell: &dyn Fn(u64)) -> Result<u64> {
-        advance(held, last + 4, tell).map(|()| last + 4)
+    fn continue_work(&self, held: &mut Replicas, last: &u64, tell: &dyn Fn(u64)) -> Result<u64> {
+        self.advance(held, last + 4, tell).map(|()| last + 4)
     }
 
     fn is_steady(&self, path: &Path) -> bool {

@@ -85,6 +85,8 @@ impl Observer for Steps {
             | Input::ReadIndex { .. }
             | Input::LogRead { .. }
             | Input::LogDamaged { .. }
+            | Input::Proven { .. }
+            | Input::FirstVoter { .. }
             | Input::Checkpointed { .. }
             | Input::SnapshotStaged { .. }
             | Input::SnapshotInstalled { .. }

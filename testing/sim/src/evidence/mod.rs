@@ -10,6 +10,7 @@ mod queues;
 mod removals;
 mod requests;
 mod segments;
+mod splits;
 mod transactions;
 
 pub(crate) use requests::Served;
@@ -73,6 +74,9 @@ impl World {
         raft_log: Option<&Resolved>,
     ) -> Result<(), Violation> {
         self.focused.damaged.remove(&(group, replica));
+        self.oracles
+            .splits
+            .starts(node, group, |ancestor| self.nodes.get(&node)?.oldest_checkpoint(ancestor))?;
         let Some(raft_log) = raft_log else { return Ok(()) };
         let unreadable = |error: &dyn std::fmt::Display| {
             Violation::of("recovered raft logs are readable", format!("node {node}: {error}"))
@@ -125,7 +129,8 @@ impl World {
             Input::ReadIndex { group, token } => self.oracles.high_watermark.begins(node, token, group),
             Input::Start(start) => return self.record_begun(node, &start),
             Input::Stop { group } => return self.record_stop(node, group),
-            Input::ChangeMembers { change, .. } => {
+            Input::ChangeMembers { group, change, .. } => {
+                self.cover_move(node, group, &change);
                 self.cover_change(&change);
                 self.disturb_change(node);
             }
@@ -139,6 +144,8 @@ impl World {
                 self.coverage.note(Seen::CheckpointWritten);
             }
             Input::LogDamaged { .. } => self.coverage.note(Seen::EntriesScrubbed),
+            Input::Proven { .. } => self.coverage.note(Seen::SplitProven),
+            Input::FirstVoter { .. } => self.coverage.note(Seen::SplitMissed),
             Input::SnapshotExported { .. } => self.coverage.note(Seen::SnapshotExported),
             Input::SnapshotStaged { result: Staged::Ready, .. } => {
                 self.coverage.note(Seen::SnapshotStaged);
@@ -149,6 +156,9 @@ impl World {
                 let fields = [("node", node.get()), ("group", group.get()), ("index", snapshot.index.get())];
                 self.trace.note(self.schedule.now(), "install", &fields);
                 self.coverage.note(Seen::SnapshotInstalled);
+                if let Some(log) = self.oracles.raft_logs.of(node, group) {
+                    self.oracles.splits.installed(node, group, log)?;
+                }
                 self.oracles.raft_logs.installed(node, group, snapshot.index.get());
             }
             Input::PeerDown { .. } => self.coverage.note(Seen::ConnectionLost),
@@ -214,6 +224,9 @@ impl World {
             (false, true) => Seen::StartBlank,
             (false, false) => Seen::StartGenesis,
         });
+        if !is_known && self.oracles.splits.is_child(group) {
+            self.disturb_split(node);
+        }
         if !is_known {
             let logs = &self.oracles.raft_logs;
             let before = logs.of(node, group).map(|held| held.replica);
@@ -386,6 +399,7 @@ impl World {
         for write in queued.flat_map(|persist| &persist.writes).filter(|write| write.group == change.group) {
             log.take(write);
         }
+        self.oracles.splits.elected(node, change.group, change.term, &log)?;
         self.oracles.leader_completeness.elected(change.group, node, change.term, Some(&log))
     }
 
@@ -431,9 +445,13 @@ impl World {
             }
             if let Some(outcome) = outcome {
                 self.coverage.add(Seen::ProducersExpired, u64::from(*outcome == Outcome::ProducersExpired));
+                if matches!(outcome, Outcome::GroupSplit { .. }) {
+                    self.disturb_split(node);
+                }
                 self.record_logs(group, committed, outcome);
                 self.record_compaction(command.as_ref(), outcome)?;
                 if let Some(command) = command.as_ref().filter(|_| is_first) {
+                    self.record_scaling(node, group, committed, command, outcome)?;
                     self.record_removals(command, outcome)?;
                     self.follow_directories(command, outcome);
                     self.record_transactions(group, command, outcome)?;
@@ -475,10 +493,6 @@ impl World {
             Some(MetaCommand::CreateGroup { nodes, .. }) => {
                 self.change_asked = self.schedule.now();
                 self.disturb_new_group(nodes);
-            }
-            Some(MetaCommand::CreateChannels { channels, .. }) => {
-                let counts = channels.iter().filter_map(|channel| Some((channel.uuid, channel.replicas?)));
-                self.replica_counts.extend(counts);
             }
             Some(_) | None => {}
         }

@@ -51,6 +51,7 @@ impl World {
             (Command::Queues(_), Outcome::Refused(Refusal::Queue { reason: QueueRefusal::Stale })) => {
                 self.coverage.note(Seen::StaleChange);
             }
+            (Command::Queues(_), Outcome::Refused(Refusal::LogMoved { .. })) => {}
             (Command::Queues(command), _) => {
                 return Err(Violation::of(
                     "a change of a queue is valid",

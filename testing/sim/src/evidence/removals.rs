@@ -79,6 +79,7 @@ impl World {
             (MetaCommand::CreateChannels { channels, settings, .. }, Outcome::ChannelsCreated(created)) => {
                 self.trace.explain(self.schedule.now(), || format!("{command:?}: {created:?}"));
                 for (new, generation) in channels.iter().zip(created) {
+                    self.replica_counts.extend(generation.iter().copied().zip(new.replicas));
                     generation
                         .iter()
                         .for_each(|generation| checker.created(*generation, &new.name, settings, now));

@@ -10,7 +10,8 @@ use std::path::PathBuf;
 
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
 use tidelog_engine::storage::{OpenMode, Position, read_whole};
-use tidelog_state::cluster::NodeState;
+use tidelog_state::cluster::{NodeState, Replication};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ReplicaId};
 
 use super::FaultEnd;
@@ -24,6 +25,15 @@ use crate::world::{Event, World};
 
 /// The bit that changes in a damaged byte.
 const FLIPPED_BIT: u8 = 3;
+
+/// Whether `node` is to keep its copy of `log`, beside another one.
+fn keeps(catalogue: &Catalogue, node: NodeId, log: LogId) -> bool {
+    let is_wanted = catalogue.channel_of(log.generation).is_none_or(|channel| {
+        let replica = channel.group(log.partition).and_then(|group| catalogue.group(group)?.on(node));
+        replica.is_some() && catalogue.replication(channel) != Replication::Fixed(1)
+    });
+    is_wanted && !matches!(catalogue.node_state(node), Some(NodeState::Draining | NodeState::Removed))
+}
 
 impl World {
     /// Makes the disk of a node refuse some operations of one group. Sometimes the node crashes and
@@ -181,10 +191,9 @@ impl World {
         };
         let is_whole = |node: &NodeId| self.nodes.get(node).is_some_and(|state| !state.is_damaged(log, base));
         let Some(needed) = length(without) else { return true };
-        // The copy of a node that leaves is gone before anybody can find the damage.
-        let catalogue = self.best_catalogue().map(|(_, catalogue)| catalogue);
-        let state = |node: NodeId| catalogue.as_ref().and_then(|catalogue| catalogue.node_state(node));
-        let stays = |node: &NodeId| !matches!(state(*node), Some(NodeState::Draining | NodeState::Removed));
+        // A copy that leaves is gone before anybody can find the damage.
+        let catalogue = self.newest_catalogue();
+        let stays = |node: &NodeId| catalogue.as_ref().is_none_or(|catalogue| keeps(catalogue, *node, log));
         let mut others = self.nodes.keys().filter(|node| **node != without && is_whole(node) && stays(node));
         others.any(|node| length(*node).is_some_and(|found| found >= needed))
     }

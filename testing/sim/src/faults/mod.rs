@@ -8,6 +8,7 @@ mod disks;
 pub(crate) mod focus;
 mod founding;
 pub(crate) mod operator;
+pub(crate) mod scaling;
 mod second_machine;
 mod single_node;
 mod together;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_node::runtime::Executor;
-use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::ids::NodeId;
 
 use crate::chance::Chance;
 use crate::coverage::Seen;
@@ -46,6 +47,10 @@ pub(crate) enum FaultEnd {
     DiskWorks { node: NodeId },
     /// The disk of a node has free space again.
     DiskHasSpace { node: NodeId },
+    /// A machine returns after a long time.
+    OutageOver,
+    /// A node has just taken a step of a split.
+    DuringSplit { node: NodeId },
     /// Kills a process again.
     KillAgain { node: NodeId },
     /// Cuts the power of all machines.
@@ -147,7 +152,7 @@ impl World {
 
     /// Asks the leader of a random group to transfer its leadership to `node`.
     fn transfer(&mut self, node: NodeId) -> bool {
-        let group = GroupId(self.chance.below(self.settings.data_groups.saturating_add(1)));
+        let group = self.any_group(0);
         let Some((leader, status)) = self.leader(group).filter(|(leader, _)| *leader != node) else {
             return false;
         };
@@ -219,7 +224,7 @@ impl World {
     /// entries that the follower then acknowledges may be in its page cache only. Soon afterwards
     /// its power is cut while the leader is unreachable.
     fn revive(&mut self) {
-        let group = GroupId(self.chance.between(1, self.settings.data_groups));
+        let group = self.any_group(1);
         let Some((leader, _)) = self.leader(group) else { return };
         let followers: Vec<NodeId> = self.node_ids().into_iter().filter(|node| *node != leader).collect();
         let has_unsynced = |node: &NodeId| {
@@ -256,6 +261,8 @@ impl World {
             FaultEnd::DiskHasSpace { node } => self.free_disk(node),
             FaultEnd::KillAgain { node } => self.crash(node, Crash::ProcessOnly),
             FaultEnd::CutAll => self.cut_all_power(),
+            FaultEnd::OutageOver => self.end_long_outage(),
+            FaultEnd::DuringSplit { node } => self.strike_split(node),
             FaultEnd::DecideAboutFailed { node } => self.decide_about_failed(node),
             FaultEnd::SecondMachineGone => return self.end_second_machine(),
             FaultEnd::CutRevived { node, leader } => {

@@ -21,6 +21,7 @@ use tidelog_state::machine::Catalogue;
 use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::ids::{GroupId, NodeId};
 
+use super::scaling::moves_only_replica;
 use crate::coverage::Seen;
 use crate::evidence::RAFT_LOG;
 use crate::node::Report;
@@ -115,7 +116,7 @@ impl World {
     }
 
     /// Adds a new machine, which asks to join.
-    fn add_node(&mut self) {
+    pub(super) fn add_node(&mut self) {
         let count = u64::try_from(self.nodes.len()).unwrap_or(u64::MAX);
         let number = self.nodes.keys().next_back().map_or(0, |last| last.get().saturating_add(1));
         let number = number.max(self.next_node);
@@ -159,7 +160,7 @@ impl World {
     }
 
     /// Has a node apply a command of the meta group. The operator looks at the catalogue to see whether it has.
-    fn ask(&mut self, node: NodeId, command: MetaCommand) {
+    pub(super) fn ask(&mut self, node: NodeId, command: MetaCommand) {
         let Some(running) = self.running(node) else { return };
         let Some(handle) = running.handle.clone() else { return };
         running.process.spawn(Box::pin(async move {
@@ -350,7 +351,7 @@ impl World {
     pub(super) fn stable_members(&self) -> Option<Vec<NodeId>> {
         let (_, catalogue) = self.best_catalogue()?;
         // A requested change may not be in the catalogue yet.
-        if self.schedule.now() < self.change_asked.after(CHANGE_MICROS) {
+        if self.schedule.now() < self.change_asked.after(CHANGE_MICROS) || moves_only_replica(&catalogue) {
             return None;
         }
         let members = catalogue.members().filter(|(_, member)| member.state != NodeState::Removed);
@@ -382,6 +383,7 @@ impl World {
         let Some(Survey { loss, ready, is_second, since, .. }) = self.survey.take() else { return Ok(()) };
         // A node that is asked early may need another disk by the time of the last answer.
         if !is_second || since.after(ANSWERS_MICROS) < self.schedule.now() {
+            self.split_before_loss();
             self.survey(loss, true);
             return Ok(());
         }

@@ -27,7 +27,7 @@ impl World {
         if !self.focused.kept_files.is_empty() || !self.chance.one_in(8) {
             return Ok(());
         }
-        let group = GroupId(self.chance.between(1, self.settings.data_groups));
+        let group = self.any_group(1);
         let replicas = self.oracles.raft_logs.replicas_on(node);
         let replica = replicas.into_iter().find(|(of, _)| *of == group);
         let Some((_, replica)) = replica else { return Ok(()) };
@@ -53,6 +53,7 @@ impl World {
         let catalogue = self.handle(node).map(NodeHandle::catalogue);
         let channels = catalogue.iter().flat_map(|catalogue| catalogue.channels());
         let logs = channels.flat_map(|channel| channel.logs_on(group));
+        let logs = logs.filter(|log| !self.oracles.splits.has_left(*log, group));
         let dirs: Vec<PathBuf> = logs
             .map(|log| {
                 let dir = PathBuf::from(DATA).join("logs").join(log.generation.to_string());

@@ -68,7 +68,7 @@ impl World {
         }
         let delay = self.chance.duration(self.settings.entry_damage_micros);
         self.schedule.after(delay, Event::DamageEntries);
-        let group = GroupId(self.chance.below(self.settings.data_groups.saturating_add(1)));
+        let group = self.any_group(0);
         let mut damaged = Vec::new();
         for node in self.node_ids() {
             if !self.chance.one_in(5) && self.damage_entry(node, group).is_some() {
@@ -106,7 +106,7 @@ impl World {
     /// Cuts the power of all nodes, and damages entries after the checkpoints of one group on several of them. Returns
     /// false, and does nothing, while a node is down or a replica is halted or being replaced.
     pub(super) fn damage_uncovered_entries(&mut self) -> bool {
-        let group = GroupId(self.chance.below(self.settings.data_groups.saturating_add(1)));
+        let group = self.any_group(0);
         let is_whole = |state: &SimNode| {
             let statuses = state.statuses();
             statuses.iter().all(|status| status.halted.is_none() && status.members.learners.is_empty())
@@ -171,7 +171,7 @@ impl World {
 
     /// Lets two or three of three replicas lose their raft logs. Tries again later if they have no files yet.
     pub(super) fn damage_majority(&mut self) -> Result<(), Violation> {
-        let group = GroupId(self.chance.between(1, self.settings.data_groups));
+        let group = self.any_group(1);
         let mut nodes = self.node_ids();
         let spared = self.chance.pick(&nodes).filter(|_| self.chance.one_in(2));
         nodes.retain(|node| Some(*node) != spared);

@@ -26,6 +26,7 @@
 //! | [`raft::amnesia`] | a replica that lost state neither votes nor acknowledges |
 //! | [`raft::safe_removal`] | a node deletes a replica only once its group can do without it |
 //! | [`full_redundancy`] | soon after all faults end, every group has all its replicas |
+//! | [`splits`] | a log has one owner, and a split keeps its records |
 //! | [`zone_spread`] | no zone has a majority of the voters of a group |
 //! | [`continuation`] | a channel that is created again continues its offsets |
 //! | [`cursors`] | a cursor keeps its position, and belongs to one generation of its channel |
@@ -60,6 +61,7 @@ pub(crate) mod queues;
 pub(crate) mod raft;
 pub(crate) mod sealed_segments;
 pub(crate) mod segments;
+pub(crate) mod splits;
 pub(crate) mod transactions;
 pub(crate) mod zone_spread;
 
@@ -120,6 +122,7 @@ pub(crate) struct Oracles {
     pub(crate) safe_removal: raft::safe_removal::SafeRemoval,
     pub(crate) continuation: continuation::Continuation,
     pub(crate) cursors: cursors::Cursors,
+    pub(crate) splits: splits::Splits,
     pub(crate) log_start: log_start::LogStart,
     pub(crate) compaction: compaction::Compaction,
     pub(crate) delivery: broker::delivery::Delivery,

@@ -56,7 +56,7 @@ impl Cluster {
     }
 
     /// Returns in the step in which `holds` becomes true, before the nodes go on.
-    async fn stop_at(&self, what: &str, holds: impl Fn(&Self) -> bool) {
+    pub(crate) async fn stop_at(&self, what: &str, holds: impl Fn(&Self) -> bool) {
         let deadline = self.now() + TIMEOUT;
         poll_fn(|_| {
             assert!(self.now() < deadline, "never true: {what}");

@@ -590,8 +590,10 @@ fn a_failing_queue_with_a_last_attempt_holds_no_other_one_back() {
         cluster.pause(Duration::from_secs(3)).await;
 
         let fetching = async {
+            one.try_take().await.unwrap_err();
             loop {
-                one.try_take().await.unwrap_err();
+                // While the queue pauses after its failure, a fetch ends without records.
+                assert!(!matches!(one.try_take().await, Ok(Some(_))));
                 cluster.pause(Duration::from_micros(10)).await;
             }
         };

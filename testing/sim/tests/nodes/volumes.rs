@@ -335,7 +335,7 @@ fn a_learner_that_fails_after_its_last_message_does_not_become_a_voter() {
         let drain = Command::Meta(MetaCommand::DrainNode { node: drained[0].id });
         cluster.done(GroupId::META, drain, |outcome| !matches!(outcome, Outcome::Refused(_))).await;
         cluster.wait("the group has a learner", |_| learner().is_some()).await;
-        let failing = learner().unwrap().node.get();
+        let (failing, replica) = learner().map(|peer| (peer.node.get(), peer.replica)).unwrap();
         let phase = |cluster: &Cluster| cluster.node(failing).status(group).map(|status| status.snapshot);
         cluster.pause(installs_at - cluster.now() - Duration::from_millis(20)).await;
         assert_eq!(phase(cluster), Some(SnapshotPhase::Installing));
@@ -347,8 +347,10 @@ fn a_learner_that_fails_after_its_last_message_does_not_become_a_voter() {
 
         let looks_ready = |_: &Cluster| learner().is_some_and(|peer| peer.active && peer.caught_up);
         cluster.wait("the leader has its last message, and it is still a learner", looks_ready).await;
-        let is_alone = |_: &Cluster| status().members.voters == [status().replica];
-        cluster.throughout(Duration::from_secs(2), "the leader is the only voter", is_alone).await;
+        let has_no_vote =
+            |_: &Cluster| leader.status(group).is_none_or(|now| !now.members.voters.contains(&replica));
+        cluster.throughout(Duration::from_secs(2), "the failed replica has no vote", has_no_vote).await;
+        cluster.wait("the replica has moved to another node", |_| leader.status(group).is_none()).await;
         cluster.append(group, log, 1).await;
     });
 }

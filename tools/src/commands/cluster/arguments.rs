@@ -9,7 +9,7 @@ use super::init::Init;
 use super::install::Install;
 use super::raft_log::MoveRaftLog;
 use crate::error::{CliError, Result};
-use crate::values::{Server, channel_name, size};
+use crate::values::{Server, age, channel_name, size, size_limit};
 
 /// The text that confirms the loss.
 const SENTENCE: &str = "accept the loss";
@@ -32,7 +32,7 @@ pub(crate) enum Cluster {
     /// A group is a set of replicas that agree by Raft; it replicates the logs of some partitions.
     /// If no change is in progress, the next step of a procedure is safe.
     Status,
-    /// Adds a node and waits until it has its replicas.
+    /// Adds a node and waits until it is a member. The cluster then gives it its share of the load.
     ///
     /// With --dir it adds a node to a cluster that `tidelog up` created: it issues a certificate,
     /// writes the configuration and starts the process. The cluster must be running.
@@ -63,12 +63,16 @@ pub(crate) enum Cluster {
     Zone(Zone),
     /// Transfers leadership of one group, or of all groups that a node leads.
     TransferLeader(TransferLeader),
-    /// Spreads replicas and leaders evenly over the nodes.
-    Rebalance {
-        /// Only shows the planned changes.
-        #[arg(long)]
-        dry_run: bool,
-    },
+    /// Keeps leaders off a node, for example during maintenance. The node keeps its replicas.
+    ///
+    /// The command waits until other nodes lead, and names the groups that have no other voter. A
+    /// drain lasts until --undo, also across restarts. To move the data away, use `remove-node`.
+    Drain(Drain),
+    /// Shows the load of each node and the planned moves. Can wait for them, pause them or limit them.
+    ///
+    /// The cluster balances by itself. The settings hold for all nodes, also across restarts. See
+    /// docs/operations/rebalance.md.
+    Rebalance(Rebalance),
     /// Confirms that the clocks of the nodes are right, so that removal by age continues.
     ///
     /// Run it if `tidelog health` says that the time is in doubt. The nodes refuse it if their
@@ -174,6 +178,45 @@ pub(crate) enum Zone {
         /// Name of the zone.
         name: String,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Drain {
+    /// Id of the node.
+    #[arg(value_name = "N")]
+    pub(crate) node: u64,
+    /// Lets the node lead again.
+    #[arg(long)]
+    pub(crate) undo: bool,
+    #[command(flatten)]
+    pub(crate) waiting: Waiting,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Rebalance {
+    /// Waits until the cluster is balanced. Exits with 4 if balancing is paused or blocked, and with 1
+    /// after --change-seconds.
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Only shows the plan, as without any flag.
+    #[arg(long, conflicts_with_all = ["wait", "pause", "resume", "bandwidth", "rebuild_after"])]
+    pub(crate) dry_run: bool,
+    /// Pauses balancing. Repairs, removals and moves that have begun go on.
+    #[arg(long, conflicts_with = "resume")]
+    pub(crate) pause: bool,
+    /// Resumes balancing.
+    #[arg(long)]
+    pub(crate) resume: bool,
+    /// Limits the bytes per second that each node sends for copies, also for running ones: a number, or with
+    /// KiB, MiB or GiB, or `none` for no limit.
+    #[arg(long, value_name = "B", value_parser = size_limit)]
+    pub(crate) bandwidth: Option<i64>,
+    /// Rebuilds the replicas of a node on the others once it has been down so long: 90s, 15m, 6h, or
+    /// `none` for never.
+    #[arg(long, value_name = "AGE", value_parser = age)]
+    pub(crate) rebuild_after: Option<i64>,
+    #[command(flatten)]
+    pub(crate) waiting: Waiting,
 }
 
 /// How long to wait for a change.

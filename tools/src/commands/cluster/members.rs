@@ -68,10 +68,8 @@ pub(super) async fn add(add: AddNode, profile: Option<&Path>, output: &Output) -
         Layout::existing(dir)?.set_joined(node.get())?;
     }
     let outcome = match existed {
-        false => "is a member and has its replicas",
-        true => {
-            "is a member and has its replicas; an earlier call created it, so repeat the command to add another node"
-        }
+        false => "is a member; `tidelog cluster rebalance --wait` waits until it has its share",
+        true => "is a member; an earlier call created it, so repeat the command to add another node",
     };
     print(node, outcome, warning.as_deref(), output);
     Ok(())
@@ -124,7 +122,7 @@ fn new_node(info: &ClusterInfo, folder: PathBuf, ca: PathBuf, base_port: Option<
 async fn keep(client: &Client, node: NodeId, seconds: u64, output: &Output) -> Result<()> {
     client.keep_node(node).await?;
     settle::all(client, "moving replicas back to the node", seconds, node).await?;
-    print(node, "stays and has its replicas", None, output);
+    print(node, "stays; `tidelog cluster rebalance --wait` waits until it has its share", None, output);
     Ok(())
 }
 
@@ -153,7 +151,7 @@ pub(super) async fn remove(remove: RemoveNode, profile: Option<&Path>, output: &
             if state(&info) != Some(NodeState::Draining) {
                 let layout = remove.dir.as_deref().map(Layout::existing).transpose()?;
                 copies::suffice(&client, layout.as_ref(), node, Change::Restart).await?;
-                // A node that drains already may leave at any moment, and the cluster would then refuse this.
+                // A node that is being removed may leave at any moment, and the cluster would then refuse this.
                 client.drain_node(node, remove.force).await?;
             }
             let what = "moving replicas off the node";

@@ -17,25 +17,44 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// What is missing, or `None` if the change is complete.
 type Missing = Option<String>;
 
-/// Waits until `missing` returns `None`. Repeats requests that get no answer.
+/// The state of a change.
+pub(crate) enum Look<T> {
+    Complete(T),
+    /// What it waits for.
+    Missing(String),
+}
+
+/// Waits until `missing` returns `None`.
 pub(super) async fn until(
     client: &Client,
     what: &str,
     seconds: u64,
     missing: impl Fn(&ClusterInfo) -> Missing,
 ) -> Result<ClusterInfo> {
+    let look = async || {
+        let info = client.cluster().await?;
+        let missing =
+            if info.current { missing(&info) } else { Some("a majority of the meta group".to_owned()) };
+        Ok(missing.map_or(Look::Complete(info), Look::Missing))
+    };
+    poll(what, seconds, look).await
+}
+
+/// Waits until `look` finds the change complete. Repeats requests that get no answer.
+pub(crate) async fn poll<T>(
+    what: &str,
+    seconds: u64,
+    look: impl AsyncFn() -> Result<Look<T>, ClientError>,
+) -> Result<T> {
     let deadline = Instant::now() + Duration::from_secs(seconds);
     let bar = progress::waiting(what.to_owned());
     loop {
-        let waiting_for = match client.cluster().await {
-            Ok(info) if !info.current => "a majority of the meta group".to_owned(),
-            Ok(info) => match missing(&info) {
-                None => {
-                    bar.finish_and_clear();
-                    return Ok(info);
-                }
-                Some(text) => text,
-            },
+        let waiting_for = match look().await {
+            Ok(Look::Complete(result)) => {
+                bar.finish_and_clear();
+                return Ok(result);
+            }
+            Ok(Look::Missing(text)) => text,
             Err(error @ (ClientError::Unreachable { .. } | ClientError::Timeout { .. })) => error.to_string(),
             Err(error) => return Err(error.into()),
         };
@@ -61,7 +80,7 @@ pub(super) async fn members(
     })
 }
 
-/// Waits until every group has its intended members and the catalogue plans no further step.
+/// Waits until every group has its intended members and the catalogue plans no further step, except for the balance.
 ///
 /// # Errors
 /// [`CliError::AlreadyRemoved`] if another command has removed the node; as [`until`] otherwise.

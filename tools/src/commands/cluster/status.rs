@@ -35,7 +35,10 @@ const NO_META_LEADER: &str =
 /// health is unknown.
 pub(super) async fn run(profile: Option<&Path>, output: &Output) -> Result<()> {
     let client = online::connect(profile, Timeouts::Look)?;
-    let (health, view) = health::beside(&client, output, Box::pin(collect(&client, profile))).await?;
+    let (health, mut view) = health::beside(&client, output, Box::pin(collect(&client, profile))).await?;
+    if let health::Verdict::Known(health) = &health {
+        view.nodes.iter_mut().for_each(|node| node.drained = Some(health.is_drained(node.id)));
+    }
     let status = Status { health, view };
     output.print(&status);
     status.health.check_served()
@@ -131,7 +134,7 @@ fn changes(
         .filter_map(|member| match member.state {
             NodeState::Joining => Some(format!("node {} is joining", member.info.node)),
             NodeState::Draining => {
-                Some(format!("node {} is draining: its replicas move to other nodes", member.info.node))
+                Some(format!("node {} is being removed: its replicas move to other nodes", member.info.node))
             }
             NodeState::Active | NodeState::Removed => None,
         })
@@ -187,6 +190,7 @@ fn reported_node(node: NodeId, answers: &Answers) -> NodeView {
     NodeView {
         id: node,
         state: None,
+        drained: None,
         ready: status.is_some_and(|status| status.ready),
         version: status.map(|status| status.info.version.clone()),
         apply_version: None,

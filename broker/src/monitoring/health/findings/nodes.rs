@@ -103,7 +103,7 @@ fn removal(survey: &Survey<'_>, member: &NodeHealth) -> Option<Finding> {
         let held = named("raft group", survey.catalogue.replicas_of(node).map(|(group, _, _)| group));
         Finding {
             nodes: vec![node],
-            evidence: vec![format!("it is draining, and still has replicas of {held}")],
+            evidence: vec![format!("it is being removed, and still has replicas of {held}")],
             ..finding(FindingKind::RemovalStuck, Level::Degraded, summary, risk, next)
         }
     })

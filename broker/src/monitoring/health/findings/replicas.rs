@@ -91,7 +91,13 @@ fn about(survey: &Survey<'_>, groups: &[&GroupHealth], draft: Finding) -> Option
         let reasons = missing(survey, group).into_iter().map(|(node, why)| format!("; node {node} {why}"));
         let leader = group.leader.map_or_else(|| "no leader".to_owned(), |node| format!("leader {node}"));
         let voters = named("voter", &group.voters);
-        format!("raft group {}: {leader}, {voters}{}", group.group, reasons.collect::<String>())
+        let parent = survey
+            .catalogue
+            .parent(group.group)
+            .filter(|_| survey.catalogue.awaits_first_leader(group.group));
+        let split =
+            parent.map_or_else(String::new, |parent| format!(" since its split from group {}", parent.group));
+        format!("raft group {}: {leader}{split}, {voters}{}", group.group, reasons.collect::<String>())
     };
     (!groups.is_empty()).then(|| Finding {
         since: nodes.iter().map(|node| down_since(survey, *node)).max().flatten(),

@@ -2,8 +2,8 @@
 
 use maud::{Markup, html};
 use tidelog_wire::protocol::{
-    EVENTS_PER_ANSWER_MAX, Event, EventKind, EventPage, EventsRequest, Health, NodeHealth, NodeState,
-    Presence,
+    EVENTS_PER_ANSWER_MAX, Event, EventKind, EventPage, EventsRequest, Health, NodeHealth, NodeLoad,
+    NodeState, Presence,
 };
 
 use crate::admin::console::text;
@@ -19,7 +19,8 @@ const PART_SECONDS_MAX: u64 = 2;
 
 /// Never fails: each part says by itself what is unknown.
 pub(super) async fn overview(visit: &Visit) -> Result<Page, Problem> {
-    let (health, history, events) = tokio::join!(
+    let (loads, health, history, events) = tokio::join!(
+        within(1, Box::pin(operations::node_loads(&visit.caller))),
         within(PART_SECONDS_MAX + 1, operations::verdict(&visit.caller)),
         within(PART_SECONDS_MAX, operations::history(&visit.caller)),
         newest_events(visit, RECENT_EVENTS),
@@ -44,6 +45,7 @@ pub(super) async fn overview(visit: &Visit) -> Result<Page, Problem> {
     };
     Ok(Page::new("Overview")
         .live("nodes", health.map_or_else(|problem| missing("Nodes", &problem), |health| nodes(&health)))
+        .live("load", loads.map_or_else(|problem| missing("Load", &problem), |loads| load(&loads)))
         .live("plots", history.map_or_else(|problem| missing("Last hour", &problem), plots))
         .live("events", events.map_or_else(|problem| missing("Recent events", &problem), recent)))
 }
@@ -69,6 +71,37 @@ fn nodes(health: &Health) -> Markup {
     html! { (section("Nodes", "")) (widgets::table("Nodes", &columns, &rows, "This node knows no members yet.")) }
 }
 
+fn load(loads: &[NodeLoad]) -> Markup {
+    use Column::{Number, Text};
+    let columns = [
+        Text("Node"),
+        Number("Leads partitions"),
+        Number("Rate as leader"),
+        Number("Stores partitions"),
+        Number("Rate of all replicas"),
+        Number("Stored"),
+        Number("Share of its disk"),
+    ];
+    let percent = |load: &NodeLoad| {
+        let stored = load.stored_bytes?;
+        stored.saturating_mul(100).checked_div(stored.saturating_add(load.free_bytes?))
+    };
+    let rows = html! {
+        @for load in loads {
+            tr data-key=(load.node) {
+                th scope="row" { (widgets::node(load.node)) }
+                td.number { (text::count(load.partitions_led.into())) }
+                td.number { (known(load.led_bytes_per_second, text::byte_rate)) }
+                td.number { (text::count(load.partitions_stored.into())) }
+                td.number { (known(load.written_bytes_per_second, text::byte_rate)) }
+                td.number { (known(load.stored_bytes, text::bytes)) }
+                td.number { (known(percent(load), |percent| format!("{percent} %"))) }
+            }
+        }
+    };
+    html! { (section("Load", "")) (widgets::table("Load", &columns, &rows, "This node knows no members yet.")) }
+}
+
 fn node_row(NodeHealth { info, membership, presence, report }: &NodeHealth, health: &Health) -> Markup {
     let (tone, since) = match *presence {
         Presence::Up => (Tone::Good, report.as_ref().map(|report| report.started)),
@@ -78,7 +111,7 @@ fn node_row(NodeHealth { info, membership, presence, report }: &NodeHealth, heal
     let membership = match membership {
         NodeState::Active => "",
         NodeState::Joining => ", joining",
-        NodeState::Draining => ", draining",
+        NodeState::Draining => ", being removed",
         NodeState::Removed => ", removed",
     };
     let leads = health.groups.iter().filter(|group| group.leader == Some(info.node)).count();
@@ -97,6 +130,7 @@ fn node_row(NodeHealth { info, membership, presence, report }: &NodeHealth, heal
             td {
                 (tone.state(presence.name()))
                 span.faint { @if let Some(since) = since { " for " (text::between(since, health.time)) } (membership) }
+                @if health.is_drained(info.node) { " " (Tone::Warn.state("drained")) }
             }
             td.number { (known(report.as_ref(), |_| leads.to_string())) }
             td.number { (known(disk, |disk| text::bytes(disk.used_bytes))) }

@@ -54,6 +54,7 @@ fn invalid_requests_are_refused() {
         Question::MyReplicas,
         Question::Time,
         Question::TimeReport,
+        Question::LedGroups,
         Question::CatalogueIndex,
         Question::View([GroupId(0), GroupId(7)].into()),
         Question::Relay(MetaCommand::MintProducer),

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use tidelog_state::machine::ApplyError;
 use tidelog_wire::ids::GroupId;
 
 use super::ApplyThread;
@@ -51,8 +52,20 @@ impl ApplyThread {
     pub(super) fn flush_due_buffers(&mut self) {
         let Some(logs) = self.state.buffering.next_interval(self.clock.now()) else { return };
         self.machines.allow_write_buffers(logs);
-        let groups = self.machines.all_applied();
-        if groups.iter().map(|(group, _)| self.flush_buffers(*group)).max() == Some(Flushed::NotYet) {
+        let (mut buffered, mut worst) = (Vec::new(), Flushed::Done);
+        for (group, _) in self.machines.all_applied() {
+            if self.machines.has_buffers(group) {
+                buffered.push((group, ()));
+            } else {
+                self.flushed(group, None);
+            }
+        }
+        self.in_parallel(
+            buffered,
+            |machines, group, ()| machines.flush_buffers(group).err(),
+            |this, group, error| worst = worst.max(this.flushed(group, error)),
+        );
+        if worst == Flushed::NotYet {
             // Only checkpoints free the space of removed records, and they need these frames.
             self.checkpointer.send(CheckpointerInput::MakeSpace).unwrap_or_default();
         }
@@ -61,6 +74,10 @@ impl ApplyThread {
     /// Writes the buffers of `group`. Halts its replica if the disk fails.
     pub(super) fn flush_buffers(&mut self, group: GroupId) -> Flushed {
         let error = self.machines.flush_buffers(group).err();
+        self.flushed(group, error)
+    }
+
+    fn flushed(&mut self, group: GroupId, error: Option<ApplyError>) -> Flushed {
         let transient = error.as_ref().filter(|error| error.is_transient());
         note_attempt("write buffers", format_args!("raft group {group}"), transient);
         match error {

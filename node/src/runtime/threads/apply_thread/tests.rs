@@ -1,5 +1,7 @@
 //! Apply with a full or failing disk, and how it schedules checkpoints and snapshots.
 
+mod parallel;
+
 use std::sync::Mutex;
 
 use crossbeam_channel::{Receiver, unbounded};
@@ -65,6 +67,8 @@ impl World {
             clock: Arc::<SetClock>::clone(&clock),
             reports: mpsc::channel(1).0,
             observer: None,
+            pool: None,
+            bandwidth: Arc::default(),
             state: ApplyState::new(&NodeTuning::default(), &[GROUP], Duration::ZERO),
         };
         Self { disk, engine, clock, raft, checkpointer, thread }
@@ -315,7 +319,7 @@ fn a_checkpoint_that_has_begun_does_not_count_as_its_renewal() {
     world.set_halted(false);
     let running = world.renew().unwrap();
     assert!(world.renew().is_none());
-    world.thread.take(ApplyInput::Checkpointed(running.run().unwrap()));
+    world.thread.take(ApplyInput::Checkpointed(running.run().unwrap(), 0));
     assert!(world.begin_checkpoint().is_some());
 }
 
@@ -326,7 +330,7 @@ fn a_halted_replica_keeps_its_checkpoint_until_it_runs_again() {
     let mut world = World::new();
     world.set_halted(false);
     let done = world.renew().unwrap().run().unwrap();
-    world.thread.take(ApplyInput::Checkpointed(done));
+    world.thread.take(ApplyInput::Checkpointed(done, 0));
     world.set_halted(true);
     assert!(world.renew().is_none());
 

@@ -33,8 +33,8 @@ fn readers_can_tell_deletions_from_other_changes() {
     let mut catalogue = catalogue();
     let first = catalogue.clone();
     let orders = created(&mut catalogue, "orders", 2);
-    assert!(catalogue.has_no_deletion_since(&first));
-    assert!(!first.has_no_deletion_since(&catalogue), "a fallback to an older catalogue");
+    assert!(catalogue.has_kept_logs_since(&first));
+    assert!(!first.has_kept_logs_since(&catalogue), "a fallback to an older catalogue");
     opened(&mut catalogue, orders);
     let active = catalogue.clone();
 
@@ -42,7 +42,7 @@ fn readers_can_tell_deletions_from_other_changes() {
     let deleting = catalogue.clone();
     created(&mut catalogue, "bills", 1);
     let since = |catalogue: &Catalogue| {
-        [&first, &active, &deleting].map(|earlier| catalogue.has_no_deletion_since(earlier))
+        [&first, &active, &deleting].map(|earlier| catalogue.has_kept_logs_since(earlier))
     };
     assert_eq!(since(&catalogue), [false, false, true]);
 

@@ -143,6 +143,9 @@ impl Transfer for Pieces {
                 return Ok(None);
             }
             let bytes = self.object.read(position, PIECE_BYTES).map_err(|_| ended())?;
+            if let Some(delay) = self.object.delay(bytes.len()) {
+                self.link.process.sleep(delay).await;
+            }
             self.position = self.position.saturating_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
             Ok(Some(bytes))
         })

@@ -46,6 +46,14 @@ impl SafeRemoval {
         }
     }
 
+    /// The `child` of a split begins with the current voters of its `parent`. Returns them.
+    pub(crate) fn split(&mut self, parent: GroupId, child: GroupId) -> Quorum {
+        let voters = self.groups.get(&parent).map(|known| known.current.voters.clone()).unwrap_or_default();
+        let first = Quorum { voters, outgoing: BTreeSet::new() };
+        self.groups.entry(child).or_default().current = first.clone();
+        first
+    }
+
     /// Records that the entry at `index` sets the members of a group.
     pub(crate) fn changed(&mut self, group: GroupId, index: RaftIndex, members: &Members) {
         let known = self.groups.entry(group).or_default();

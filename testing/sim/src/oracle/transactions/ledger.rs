@@ -89,6 +89,27 @@ impl Ledger {
         }
     }
 
+    /// `parent` has given `logs` to `child`. Returns whether they have records of an unfinished transaction.
+    pub(crate) fn split(&mut self, parent: GroupId, child: GroupId, logs: &BTreeSet<LogId>) -> bool {
+        let finished: Vec<_> =
+            self.finished.iter().filter(|(_, of)| *of == parent).map(|(key, _)| (*key, child)).collect();
+        self.finished.extend(finished);
+        let mut moved = Vec::new();
+        for ((key, _), part) in
+            self.parts.iter_mut().filter(|((_, of), part)| *of == parent && !part.logs.is_disjoint(logs))
+        {
+            moved.push((
+                (*key, child),
+                Part { producer: part.producer, logs: &part.logs & logs, has_offsets: false },
+            ));
+            part.logs.retain(|log| !logs.contains(log));
+        }
+        let has_parts = !moved.is_empty();
+        self.parts.extend(moved);
+        self.parts.retain(|(_, of), part| *of != parent || part.matters());
+        has_parts
+    }
+
     /// `group` applies a `Finish` entry.
     ///
     /// # Errors

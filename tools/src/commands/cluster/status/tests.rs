@@ -81,7 +81,7 @@ fn differences_between_intended_and_actual_members_are_in_progress() {
     assert_eq!(
         found.in_progress,
         [
-            "node 1 is draining: its replicas move to other nodes",
+            "node 1 is being removed: its replicas move to other nodes",
             "node 2 is joining",
             "upgrade: apply version 2 starts once nodes 2 support it",
             "group 1: replica 2 on node 1 leaves",

@@ -39,7 +39,10 @@ pub(super) struct View {
 #[derive(Debug, Serialize)]
 pub(super) struct NodeView {
     pub(super) id: NodeId,
+    /// `draining` is a removal.
     pub(super) state: Option<NodeState>,
+    /// Whether an operator keeps leaders off it; `null` without a verdict.
+    pub(super) drained: Option<bool>,
     pub(super) ready: bool,
     pub(super) version: Option<String>,
     /// The newest apply version that its release supports.
@@ -136,8 +139,12 @@ impl NodeView {
             (None, true) => "yes",
             (None, false) => "no",
         };
-        let (state, apply, replicas) =
-            (or_dash(self.state.map(json_name)), or_dash(self.apply_version), or_dash(self.replicas));
+        let state = match (self.state, self.drained) {
+            (Some(NodeState::Draining), _) => "leaving".to_owned(),
+            (Some(NodeState::Active), Some(true)) => "drained".to_owned(),
+            (state, _) => or_dash(state.map(json_name)),
+        };
+        let (apply, replicas) = (or_dash(self.apply_version), or_dash(self.replicas));
         let [version, expires, native] =
             [&self.version, &self.certificate_expires, &self.native].map(|text| or_dash(text.as_ref()));
         row(&[&self.id, &state, &ready, &version, &apply, &or_dash(self.leads), &replicas, &expires, &native])

@@ -1,0 +1,122 @@
+//! Findings about the balance: stuck splits and moves, uneven load, and drained nodes.
+//!
+//! Uneven load endangers no record, and operators pause and drain in order to restart nodes. So all of these are notices,
+//! except a stuck split: its groups cannot replace a replica.
+
+use std::collections::BTreeSet;
+
+use tidelog_state::cluster::Want;
+use tidelog_wire::ids::{GroupId, LogId, NodeId};
+use tidelog_wire::protocol::{Finding, FindingKind, HotPartition, Level};
+
+use super::draft::{LISTED_MAX, NOTICE, counted, duration, finding, named, person, run};
+use crate::monitoring::health::survey::Survey;
+
+pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
+    let members = survey.nodes.iter().map(|member| member.info.node);
+    let nodes = members.filter(|node| survey.catalogue.balance().without_leaders.contains(node));
+    let found = [stuck(survey), unbalanced(survey), hot(survey)];
+    found.into_iter().flatten().chain(nodes.map(|node| drained(survey, node))).collect()
+}
+
+fn stuck(survey: &Survey<'_>) -> Option<Finding> {
+    let (catalogue, stuck) = (survey.catalogue, &survey.concerns.stuck);
+    let groups: BTreeSet<GroupId> = stuck.iter().map(|(group, _)| *group).collect();
+    groups.first()?;
+    let line = |&(group, seconds): &(GroupId, u64)| {
+        let what = match catalogue.planned_split(group) {
+            Some(plan) => format!("its split into group {}", plan.child),
+            None if catalogue.awaits_first_leader(group) => "its first leader after a split".to_owned(),
+            None => format!("a change of its replicas on {}", named("node", awaited(survey, group))),
+        };
+        format!("raft group {group} has waited {} for {what}", duration(seconds))
+    };
+    let (level, risk) = if groups.iter().any(|group| catalogue.is_splitting(*group)) {
+        (
+            Level::Degraded,
+            "No record is lost. The partitions of a split may take no records, and its replicas cannot move.",
+        )
+    } else {
+        (NOTICE, "None. A replica stays until its successor is complete.")
+    };
+    let summary = format!("the split or move of {} makes no progress", named("raft group", &groups));
+    let next = person(
+        "Take the steps of the other findings first. Then check the logs and the free space of these nodes. The change \
+         continues by itself, also after a restart.",
+    );
+    let nodes: BTreeSet<NodeId> = groups.iter().flat_map(|group| awaited(survey, *group)).collect();
+    Some(Finding {
+        nodes: nodes.into_iter().collect(),
+        affected: survey.affected(&survey.logs_on(&groups)),
+        evidence: stuck.iter().take(LISTED_MAX).map(line).collect(),
+        ..finding(FindingKind::MoveStuck, level, summary, risk, next)
+    })
+}
+
+/// The nodes whose replica does not have its intended role. A split waits for all.
+fn awaited(survey: &Survey<'_>, group: GroupId) -> BTreeSet<NodeId> {
+    let Some(placement) = survey.catalogue.group(group) else { return BTreeSet::new() };
+    let members = placement.reported.as_ref().filter(|_| !survey.catalogue.is_splitting(group));
+    let open = placement.replicas.iter().filter(|(id, replica)| {
+        members.is_none_or(|members| match replica.want {
+            Want::Voter => !members.voters.contains(id),
+            Want::Learner => !members.learners.contains(id),
+            Want::Gone => true,
+        })
+    });
+    open.map(|(_, replica)| replica.node).collect()
+}
+
+fn unbalanced(survey: &Survey<'_>) -> Option<Finding> {
+    let reasons = &survey.concerns.unbalanced;
+    reasons.first()?;
+    let next = if survey.catalogue.balance().paused {
+        let effect = "Lets the cluster move replicas and leaders. `tidelog cluster rebalance --dry-run` shows the plan.";
+        run("tidelog cluster rebalance --resume".to_owned(), effect)
+    } else {
+        person("Remove the cause in the evidence: see docs/operations/rebalance.md.")
+    };
+    let (summary, risk) =
+        ("the cluster stays unbalanced".to_owned(), "None. Some nodes reach their limits before the others.");
+    let evidence = reasons.iter().take(LISTED_MAX).cloned().collect();
+    Some(Finding { evidence, ..finding(FindingKind::Unbalanced, NOTICE, summary, risk, next) })
+}
+
+fn hot(survey: &Survey<'_>) -> Option<Finding> {
+    let line = |hot: &HotPartition| {
+        let channel = survey.catalogue.channel_of(hot.log.generation)?;
+        let (own, mean) = (hot.bytes_per_second >> 10, hot.mean_bytes_per_second >> 10);
+        let partition = hot.log.partition;
+        Some(format!(
+            "partition {partition} of {} takes {own} KiB/s; the mean of a node is {mean} KiB/s",
+            channel.name
+        ))
+    };
+    let evidence: Vec<String> = survey.concerns.hot.iter().filter_map(line).take(LISTED_MAX).collect();
+    evidence.first()?;
+    let logs: Vec<LogId> = survey.concerns.hot.iter().map(|hot| hot.log).collect();
+    let affected = survey.affected(&logs);
+    let verb = if affected.partition_count == 1 { "is" } else { "are" };
+    let summary = format!("{} {verb} too hot to balance", counted(affected.partition_count, "partition"));
+    let risk = "None. One node leads a partition, so further nodes do not make it faster.";
+    let next = person(
+        "If its producers wait, spread their keys, or add partitions with `tidelog channel configure NAME --partitions N`. \
+         That changes the partition of a key.",
+    );
+    Some(Finding { affected, evidence, ..finding(FindingKind::HotPartition, NOTICE, summary, risk, next) })
+}
+
+fn drained(survey: &Survey<'_>, node: NodeId) -> Finding {
+    let led = survey.groups.iter().filter(|group| group.leader == Some(node)).map(|group| group.group);
+    let summary = format!("node {node} is drained: leaders stay off it");
+    let risk = "None. It keeps its replicas. The other nodes carry its share of the clients.";
+    let next = run(
+        format!("tidelog cluster drain {node} --undo"),
+        "Lets it lead again. Run it after the maintenance.",
+    );
+    Finding {
+        nodes: vec![node],
+        evidence: vec![format!("it leads {}", named("raft group", led))],
+        ..finding(FindingKind::NodeDrained, NOTICE, summary, risk, next)
+    }
+}

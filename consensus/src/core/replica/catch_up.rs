@@ -1,0 +1,108 @@
+//! Compacts the raft log, and keeps the entries that a follower needs after its snapshot.
+//!
+//! Fetch, installation and catching up may each outlast many checkpoints. Without these entries, the follower would need
+//! the next snapshot as soon as it has installed one.
+//!
+//! 1. A leader remembers the first snapshot that it sends to a follower. The follower finishes that one, even if its
+//!    export ends.
+//! 2. It keeps the later entries that the follower lacks, until the follower has caught up or is silent for long.
+//! 3. It drops them if the groups of the node would keep more than
+//!    [`catch_up_bytes_max`](crate::core::CoreLimits), or more than the disk has left. The follower then gets another
+//!    snapshot, and fetches only the new bytes.
+//!
+//! These rules only delay a compaction, so no record depends on them. Sizes are known at checkpoints, so the limit is exact
+//! up to the entries between two of them.
+//!
+//! Not here: which snapshot a follower gets (`super::exports`).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use raft::ProgressState;
+use tidelog_wire::ids::{RaftIndex, ReplicaId};
+
+use super::raft_node::RaftNode;
+use crate::core::io::{Compaction, Effects};
+
+/// A follower may be silent for this many times `snapshot_retry`.
+const SILENT_RETRIES: u32 = 4;
+/// Small entries count with this size, because each takes memory in the index of the raft log.
+const ENTRY_BYTES_MIN: u64 = 1024;
+
+/// The followers that catch up after a snapshot.
+#[derive(Debug, Default)]
+pub(super) struct CatchUp {
+    /// Each needs the entries after this index.
+    followers: BTreeMap<u64, u64>,
+    /// At each checkpoint: the last index, and the bytes that were appended until then.
+    sizes: VecDeque<(u64, u64)>,
+    /// What the last compaction has kept for them.
+    bytes: u64,
+}
+
+impl CatchUp {
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Notes which followers need entries, and which.
+    pub(super) fn update(&mut self, raft: &RaftNode) {
+        let (base, state) = (raft.raw.store().terms.base().index.get(), raft.state());
+        let silence = raft.ticks.snapshot_retry.saturating_mul(SILENT_RETRIES);
+        let before = std::mem::take(&mut self.followers);
+        for (id, progress) in state.prs().iter().filter(|_| raft.is_leader()) {
+            let sent = (progress.state == ProgressState::Snapshot).then_some(progress.pending_snapshot);
+            let known = before.get(id).map(|index| progress.matched.max(*index));
+            if let Some(index) = known.into_iter().chain(sent).find(|index| *index >= base)
+                && progress.matched < state.raft_log.committed
+                && raft.heard_within(ReplicaId(*id), silence)
+            {
+                self.followers.insert(*id, index);
+            }
+        }
+        if self.followers.is_empty() {
+            self.bytes = 0;
+        }
+    }
+
+    /// Drops the entries up to `compact_to`, except for those that followers need and the limits allow.
+    pub(super) fn compact(
+        &mut self,
+        raft: &mut RaftNode,
+        compact_to: RaftIndex,
+        spare_bytes: u64,
+        effects: &mut Effects,
+    ) {
+        self.update(raft);
+        self.note_size(raft);
+        let covered = compact_to.get().min(raft.state().raft_log.applied);
+        let bytes_max = raft.limits.catch_up_bytes_max.min(spare_bytes).saturating_sub(raft.others.catch_up);
+        let mut to = covered;
+        for (replica, index) in &self.followers {
+            if self.bytes_between(*index, covered) <= bytes_max {
+                to = to.min(*index);
+            } else {
+                tracing::info!(group = %raft.group, replica, bytes_max, "a follower is too far behind, and needs another snapshot");
+            }
+        }
+        self.bytes = self.bytes_between(to, covered);
+        let terms = &mut raft.raw.mut_store().terms;
+        if to > terms.base().index.get() && terms.compact(RaftIndex(to)) {
+            let first_kept = RaftIndex(to.saturating_add(1));
+            effects.compactions.push(Compaction { group: raft.group, first_kept });
+        }
+    }
+
+    fn note_size(&mut self, raft: &RaftNode) {
+        let store = raft.raw.store();
+        let (base, last) = (store.terms.base().index.get(), store.terms.last().index.get());
+        self.sizes.retain(|(index, _)| (base..last).contains(index));
+        self.sizes.push_back((last, store.appended_bytes));
+    }
+
+    /// The size of the entries after `after`, up to `last`.
+    fn bytes_between(&self, after: u64, last: u64) -> u64 {
+        let until = |index: u64| self.sizes.iter().find(|(at, _)| *at >= index).map(|(_, bytes)| *bytes);
+        let bytes = until(last).zip(until(after)).map_or(0, |(end, start)| end.saturating_sub(start));
+        bytes.max(last.saturating_sub(after).saturating_mul(ENTRY_BYTES_MIN))
+    }
+}

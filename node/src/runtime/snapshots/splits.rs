@@ -1,0 +1,65 @@
+//! No snapshot of a parent takes the records of its child from a node.
+//!
+//! A snapshot from after a split lacks the logs of the child. The replicas that have committed the split are the majority with
+//! their records. So each of them applies the split first, and stores the first checkpoint of the child. Any other replica
+//! keeps the files that it has, until a snapshot of the child reuses them.
+
+use tidelog_consensus::core::Input;
+use tidelog_consensus::snapshot::{SnapshotError, staged_checkpoint};
+use tidelog_engine::replica::{Checkpoint, Engine, Members, Pin};
+use tidelog_engine::seeded;
+use tidelog_state::splits::{Splits, split_checkpoint, splits_in};
+use tidelog_wire::ids::GroupId;
+
+use super::{Open, SnapshotManager};
+use crate::runtime::threads::apply_queue::ApplyInput;
+
+impl SnapshotManager {
+    /// Fails if the staged snapshot with this digest would skip a split in the raft log. The replica then applies that split.
+    pub(in crate::runtime) fn check_splits(&self, group: GroupId, digest: u64) -> Result<(), SnapshotError> {
+        let Some(Open { engine, raft_log, .. }) = self.files().filter(|_| group != GroupId::META) else {
+            return Ok(());
+        };
+        let Some(own) = engine.newest_checkpoint(group) else { return Ok(()) };
+        // The installation reports a manifest that is lost or invalid.
+        let staged = staged_checkpoint(&engine, group, digest)?;
+        let splits = staged.and_then(|staged| Splits::of_checkpoint(&staged.state).ok()).unwrap_or_default();
+        let Some(entry) = splits.all().iter().map(|split| split.entry).find(|entry| entry.index > own.index)
+        else {
+            return Ok(());
+        };
+        if raft_log.load(group).map_err(SnapshotError::Unread)?.term(entry.index) != Some(entry.term)
+            || seeded!(SnapshotSkipsSplit)
+        {
+            return Ok(());
+        }
+        self.inbox.push_input(Input::Proven { group, entry });
+        self.apply.push(ApplyInput::CheckpointSoon(vec![group]));
+        Err(SnapshotError::Unavailable { group, reason: "this replica applies a split first" })
+    }
+}
+
+/// Call this before the staged snapshot with this digest replaces the checkpoint of a closed group, and keep the pin until it has.
+///
+/// For each split that the snapshot skips, a checkpoint of the child names the older files of its logs. It has no members, so the
+/// child starts blank. The pin keeps the new files from an ancestor that still takes them for its own.
+pub(super) fn keep_files(engine: &Engine, group: GroupId, digest: u64) -> Result<Option<Pin>, SnapshotError> {
+    if group == GroupId::META {
+        return Ok(None);
+    }
+    let Some(staged) = staged_checkpoint(engine, group, digest)? else { return Ok(None) };
+    let own = engine.newest_checkpoint(group).unwrap_or(staged.applied);
+    let mut skipped = splits_in(&staged);
+    skipped.retain(|split| {
+        split.entry.index > own.index && engine.newest_checkpoint(split.plan.child).is_none()
+    });
+    if !skipped.is_empty()
+        && let Ok(Some(mut own)) = engine.load_checkpoint(group)
+    {
+        for child in skipped.iter().filter_map(|split| split_checkpoint(&mut own.newest, split).ok()) {
+            let written = engine.write_checkpoint(&Checkpoint { members: Members::default(), ..child });
+            written.map_err(|error| SnapshotError::Adopt { group, message: error.to_string() })?;
+        }
+    }
+    Ok(Some(engine.pin_checkpoint(&staged)))
+}

@@ -1,0 +1,117 @@
+//! The number of replicas of a channel, and how it changes while the channel is in use.
+//!
+//! 1. The catalogue stores the new number. Until the last step, the groups of the channel may differ from it, and from each other.
+//! 2. The planner splits the logs off each group that stores anything that needs another number.
+//! 3. It gives each group the new number. For a lower one, the same entry names the voters that stay.
+//!
+//! Step 3 checks the content of the group again. So a late plan never takes replicas from another channel, or from consumer groups.
+
+use std::collections::BTreeSet;
+
+use tidelog_wire::ids::{Generation, GroupId, ReplicaId};
+
+use super::{Channel, REPLICAS_MAX};
+use crate::cluster::{GROUPS_MAX, Replication, Want};
+use crate::command::items;
+use crate::machine::catalogue::{Catalogue, count};
+use crate::outcome::{Outcome, Refusal};
+
+/// Changes of replicas leave so many groups for new nodes and channels.
+const GROUPS_RESERVED: u32 = 64;
+
+impl Catalogue {
+    /// The replication that a channel should have. After a change, its groups follow one by one.
+    #[must_use]
+    pub fn replication(&self, channel: &Channel) -> Replication {
+        let changed = self.balance.replicas.get(&channel.generation).copied().map(Replication::Fixed);
+        changed.unwrap_or_else(|| self.first_replication(channel))
+    }
+
+    /// The replication of the group with the first partition.
+    pub(super) fn first_replication(&self, channel: &Channel) -> Replication {
+        let first = channel.groups.first().and_then(|group| self.groups.get(group));
+        first.map_or(Replication::Auto, |placement| placement.replication)
+    }
+
+    /// The groups that cannot change to `copies` replicas: they may store consumer groups, or a channel that needs another number.
+    #[must_use]
+    pub fn groups_unfit_for(&self, copies: u32) -> BTreeSet<GroupId> {
+        let others = self
+            .channels()
+            .filter(|one| one.is_live() && self.replication(one) != Replication::Fixed(copies));
+        let automatic = self.groups().filter(|(_, placement)| placement.replication == Replication::Auto);
+        let coordinators =
+            automatic.map(|(group, _)| group).chain(self.claims.values().map(|claim| claim.group));
+        others.flat_map(|channel| channel.groups.iter().copied()).chain(coordinators).collect()
+    }
+
+    /// The groups that a change of replicas has given a number of voters that they do not have yet. They take no other channel,
+    /// because its first records would have fewer copies than it has asked for.
+    pub(crate) fn groups_short_of_voters(&self) -> BTreeSet<GroupId> {
+        let short = self.groups().filter(|(_, placement)| {
+            placement
+                .reported
+                .as_ref()
+                .is_some_and(|members| count(members.voters.len()) < placement.replication.number())
+        });
+        let changed = || self.balance.replicas.keys().filter_map(|generation| self.channel_of(*generation));
+        short
+            .map(|(group, _)| group)
+            .filter(|group| changed().any(|channel| channel.groups.contains(group)))
+            .collect()
+    }
+
+    /// The splits that all channels with a change to `copies` replicas still need.
+    fn splits_for(&self, copies: u32) -> usize {
+        let changed = self.balance.replicas.iter().filter(|(_, asked)| **asked == copies);
+        let channels = changed.filter_map(|(generation, _)| self.channel_of(*generation));
+        let mut groups: BTreeSet<GroupId> =
+            channels.flat_map(|channel| channel.groups.iter().copied()).collect();
+        groups.retain(|group| {
+            self.group(*group).is_some_and(|known| known.replication != Replication::Fixed(copies))
+        });
+        groups.intersection(&self.groups_unfit_for(copies)).count()
+    }
+
+    pub(super) fn change_replicas(&mut self, generation: Generation, asked: u32) -> Result<(), Refusal> {
+        if asked.is_multiple_of(2) || asked > REPLICAS_MAX {
+            return Err(Refusal::ReplicasOutOfRange { asked, max: REPLICAS_MAX });
+        }
+        let nodes = count(self.zone_layout().nodes());
+        if nodes < asked {
+            return Err(Refusal::TooFewNodesForReplicas { asked, needed: asked, nodes });
+        }
+        let before = self.balance.replicas.clone();
+        self.balance.replicas.insert(generation, asked);
+        let splits: usize = (1..=REPLICAS_MAX).step_by(2).map(|copies| self.splits_for(copies)).sum();
+        if count(splits) > self.groups_left().saturating_sub(GROUPS_RESERVED) {
+            self.balance.replicas = before;
+            return Err(Refusal::TooManyGroups { max: GROUPS_MAX });
+        }
+        Ok(())
+    }
+
+    pub(crate) fn set_replication(
+        &mut self,
+        group: GroupId,
+        copies: u32,
+        staying: &BTreeSet<ReplicaId>,
+    ) -> Result<Outcome, Refusal> {
+        let is_current = self.group_at_rest(group).is_some_and(|placement| {
+            staying.len() == placement.voters().min(items(copies))
+                && staying.iter().all(|id| placement.is_voter(*id))
+        });
+        if !is_current || copies.is_multiple_of(2) || self.groups_unfit_for(copies).contains(&group) {
+            return Err(Refusal::StalePlan { group });
+        }
+        if let Some(placement) = self.groups.get_mut(&group) {
+            placement.replication = Replication::Fixed(copies);
+            let leaving = placement
+                .replicas
+                .iter_mut()
+                .filter(|(id, one)| one.want == Want::Voter && !staying.contains(id));
+            leaving.for_each(|(_, replica)| replica.want = Want::Gone);
+        }
+        Ok(Outcome::Noted)
+    }
+}

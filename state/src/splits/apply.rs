@@ -1,0 +1,107 @@
+//! Applies a split: moves logs with their producers, cursors, queues and open transactions into the first checkpoint of the child.
+//!
+//! Consumer groups and transactional ids stay with the parent. The next checkpoint of the parent stores that of the child first.
+//! So after any crash, the disk has either that checkpoint, or the parent applies the split again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tidelog_engine::log::SyncJob;
+use tidelog_engine::replica::{Checkpoint, EntryId, Members, Pin};
+use tidelog_engine::seeded;
+use tidelog_wire::ids::LogId;
+
+use super::{Split, SplitPlan, first_entry};
+use crate::checkpoint::data::DataState;
+use crate::machine::data::DataMachine;
+use crate::machine::error::ApplyError;
+use crate::outcome::Outcome;
+use crate::transactions::TransactionState;
+
+/// The first checkpoint of a child, until it is durable. Clones share it, so it is never stored again once the child may run.
+#[derive(Clone, Debug)]
+pub(crate) struct FirstCheckpoint(Arc<Mutex<Option<Unstored>>>);
+
+#[derive(Debug)]
+struct Unstored {
+    checkpoint: Checkpoint,
+    syncs: Vec<(LogId, SyncJob)>,
+    _pin: Pin,
+}
+
+impl FirstCheckpoint {
+    /// Calls `store` with the checkpoint and the syncs that it needs, unless an earlier call has succeeded.
+    pub(crate) fn store_once(
+        &self,
+        store: impl FnOnce(&Checkpoint, &[(LogId, SyncJob)]) -> Result<(), ApplyError>,
+    ) -> Result<(), ApplyError> {
+        let mut unstored = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(Unstored { checkpoint, syncs, .. }) = &*unstored {
+            store(checkpoint, syncs)?;
+        }
+        *unstored = None;
+        Ok(())
+    }
+}
+
+impl DataMachine {
+    /// Applies the split of the entry `at`. `members` and `apply_version` are those of this group. A repetition changes nothing.
+    ///
+    /// # Errors
+    /// A write buffer cannot be written. The entry was not applied.
+    pub(crate) fn split(
+        &mut self,
+        at: EntryId,
+        mut plan: SplitPlan,
+        members: &Members,
+        apply_version: u16,
+    ) -> Result<Outcome, ApplyError> {
+        if plan.child <= self.splits.all.last().map_or(self.group, |last| last.plan.child) {
+            return Ok(Outcome::Noted);
+        }
+        self.flush_buffers(at.index)?;
+        plan.logs.retain(|log| self.is_open(*log));
+        let voters = members.replicas.iter().filter(|(replica, _)| members.voters.contains(replica));
+        let voters: BTreeMap<_, _> = voters.copied().collect();
+        // Readers learn of the split before they can miss anything.
+        let split = Split { plan: plan.clone(), entry: at, voters: voters.clone() };
+        Arc::make_mut(&mut self.splits).all.push(split);
+        self.readers.publish_splits(self.group, Arc::clone(&self.splits));
+        let (mut logs, mut syncs) = self.checkpoint();
+        logs.retain(|log| plan.logs.contains(&log.log));
+        syncs.retain(|(log, sync)| plan.logs.contains(log) && !sync.is_empty());
+        let checkpoint = Checkpoint {
+            group: plan.child,
+            applied: first_entry(at),
+            last_durable: at,
+            apply_version,
+            members: Members::of_voters(voters.into_iter().collect()),
+            logs,
+            state: self.split_off(at, &plan.logs)?.encode().into(),
+        };
+        let pin = self.engine.pin_checkpoint(&checkpoint);
+        let unstored = Unstored { checkpoint, syncs, _pin: pin };
+        self.children.push(FirstCheckpoint(Arc::new(Mutex::new(Some(unstored)))));
+        Ok(Outcome::GroupSplit { child: plan.child })
+    }
+
+    /// Closes `logs` and keeps their files. Returns all state that belongs to them.
+    fn split_off(&mut self, at: EntryId, logs: &BTreeSet<LogId>) -> Result<DataState, ApplyError> {
+        let DataState { marks, in_logs, queues, producers, .. } = self.state();
+        for log in logs {
+            self.release(at, *log)?;
+        }
+        self.queues.change(|queues| queues.retain(|log| !logs.contains(&log)));
+        let participant = self.transactions.change(|state| state.participant.split_off(logs));
+        let transactions = TransactionState { participant, ..TransactionState::default() };
+        let mut state = DataState { marks, transactions, in_logs, queues, producers, ..DataState::default() };
+        state.retain(|log| logs.contains(&log));
+        if seeded!(SplitWithoutProducers) {
+            state.producers.clear();
+        }
+        if seeded!(SplitWithoutQueues) {
+            state.queues.retain(|_| false);
+        }
+        Ok(state)
+    }
+}

@@ -1,0 +1,97 @@
+//! What operators ask of the placement: drains, rebuilds, and other numbers of replicas.
+
+use tidelog_state::channels::ChannelChange;
+use tidelog_state::cluster::BalanceChange;
+
+use super::*;
+
+impl Cluster {
+    async fn begin_with_a_record(&mut self) -> LogId {
+        for number in (0..).take(self.nodes.len()) {
+            self.start(number).await;
+        }
+        let (group, log) = self.create_channel().await;
+        self.append(group, log, 0).await;
+        self.wait("three nodes have the record", |all| all.holders_of(log, 1).len() == 3).await;
+        log
+    }
+
+    async fn order(&self, command: MetaCommand) {
+        let command = command.caused_by(self.handles()[0].cause(None));
+        self.done(GroupId::META, Command::Meta(command), |outcome| *outcome == Outcome::Noted).await;
+    }
+
+    /// The running nodes that have so many records of the log.
+    fn holders_of(&self, log: LogId, records: u64) -> Vec<u64> {
+        let has_all =
+            |node: &&NodeHandle| node.reader(log).is_some_and(|reader| reader.end() >= Offset(records));
+        self.handles().iter().filter(has_all).map(|node| node.identity().node.get()).collect()
+    }
+}
+
+#[test]
+fn a_channel_keeps_its_records_with_five_replicas_then_one_then_three() {
+    Cluster::of_size(1, 5).play(async |cluster| {
+        let log = cluster.begin_with_a_record().await;
+        let group = |all: &Cluster| all.node(0).catalogue().channel("orders").unwrap().groups[0];
+        for (records, count) in (1..).zip([5_u8, 1, 3]) {
+            let change = ChannelChange::Replicas { count: count.into() };
+            cluster.order(MetaCommand::ChangeChannel { generation: log.generation, change }).await;
+            let is_done = |all: &Cluster| {
+                all.holders_of(log, records).len() == usize::from(count)
+                    && all
+                        .node(0)
+                        .catalogue()
+                        .group_at_rest(group(all))
+                        .is_some_and(|known| known.voters() == usize::from(count))
+            };
+            cluster.wait("so many nodes have all records", is_done).await;
+            cluster.append(group(cluster), log, records).await;
+        }
+        let (events, _) = cluster.node(0).catalogue().events(None, 1_000);
+        assert_eq!(events.iter().filter(|event| event.text.starts_with("changed the replicas")).count(), 3);
+    });
+}
+
+#[test]
+fn a_drained_node_hands_over_also_while_the_preferred_leader_is_down() {
+    Cluster::new(2).play(async |cluster| {
+        cluster.begin_with_a_record().await;
+        let drain = |off| MetaCommand::ChangeBalance(BalanceChange::KeepLeadersOff { node: NodeId(0), off });
+        let leads = |all: &Cluster, number| {
+            all.node(number).group_status().iter().filter(|status| status.serves).count()
+        };
+        cluster.kill(1);
+        cluster.wait("the node leads", |all| leads(all, 0) > 0).await;
+        cluster.order(drain(true)).await;
+        cluster
+            .wait("the other node leads all groups", |all| leads(all, 2) == all.node(2).groups().len())
+            .await;
+        cluster.order(drain(false)).await;
+        cluster.wait("the node leads again", |all| leads(all, 0) > 0).await;
+    });
+}
+
+#[test]
+fn the_replicas_of_a_dead_node_are_rebuilt_only_after_the_time_that_was_set() {
+    Cluster::of_size(3, 5).play(async |cluster| {
+        let log = cluster.begin_with_a_record().await;
+        cluster.order(MetaCommand::ChangeBalance(BalanceChange::Pause { paused: true })).await;
+        cluster.order(MetaCommand::ChangeBalance(BalanceChange::RebuildAfter { ms: Some(20_000) })).await;
+        let is_at_rest = |all: &Cluster| {
+            let catalogue = all.node(0).catalogue();
+            catalogue
+                .data_groups()
+                .all(|group| catalogue.group_at_rest(group).is_some_and(|known| known.voters() == 3))
+        };
+        cluster.wait("nothing moves", |all| is_at_rest(all) && all.holders_of(log, 1).len() == 3).await;
+        let dead = cluster.holders_of(log, 1).into_iter().max().unwrap();
+        cluster.kill(dead);
+        cluster
+            .throughout(Duration::from_secs(19), "the cluster waits", |all| all.holders_of(log, 1).len() == 2)
+            .await;
+        let is_empty = |all: &Cluster| all.node(0).catalogue().replicas_of(NodeId(dead)).count() == 1;
+        cluster.wait("it has only its replica of the meta group", is_empty).await;
+        assert_eq!(cluster.holders_of(log, 1).len(), 3);
+    });
+}
