@@ -49,7 +49,7 @@ impl<'a> ConsumerGroups<'a> {
     }
 
     /// Checks the name of a group, and whether the client may do this with the group.
-    fn check_group(self, operation: Operation, name: &str) -> Result<(), ErrorCode> {
+    pub(super) fn check_group(self, operation: Operation, name: &str) -> Result<(), ErrorCode> {
         let checked = self.context.check(operation, ResourceKind::ConsumerGroup, name);
         checked.map_err(|error| of_check(&error, ErrorCode::GROUP_AUTHORIZATION_FAILED))?;
         // A raft entry cannot hold a longer name.

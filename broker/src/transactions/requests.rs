@@ -104,7 +104,8 @@ impl<'a> Transactions<'a> {
         self.join(session, id, producer, joined).await
     }
 
-    /// Adds the consumer group `name` to the transaction of an old client.
+    /// Adds the consumer group `name` to the transaction of an old client. Claims no new name:
+    /// `ConsumerGroups::add_to_transaction` does both.
     pub async fn add_consumer_group(
         self,
         session: &TransactionSession,

@@ -58,7 +58,7 @@ use crate::runtime::Held;
 const BYTES_AT_ONCE: u64 = 16 << 20;
 
 /// The reason in the notes of quarantined files.
-const WHY: &str = "no channel has these logs after `tidelog cluster recover` restored a lost majority";
+const WHY: &str = "no group here has these logs after `tidelog cluster recover` restored a lost majority";
 
 /// The reason in the note of a copied raft log.
 const WHY_COPIED: &str = "`tidelog cluster recover` discarded entries of this raft log that follow lost ones";
@@ -78,8 +78,8 @@ pub struct Left {
     pub elsewhere: BTreeMap<GroupId, Vec<NodeId>>,
     /// Channels that lost all replicas of a partition.
     pub lost_channels: Vec<String>,
-    /// Logs on disk without a channel, because the entry that created it is lost. Set only after
-    /// the recovery.
+    /// Logs on disk without a group: the entry that created their channel is lost, or a split gave them to a child
+    /// that cannot continue here. Set only after the recovery.
     pub unknown_logs: Vec<LogId>,
     /// The directory in quarantine to which these logs were moved. They are below `logs`, as in a
     /// data directory.

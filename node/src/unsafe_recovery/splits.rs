@@ -17,12 +17,13 @@ use tidelog_consensus::raft_log::{RaftLog, RaftLogError};
 use tidelog_consensus::votes::Vote;
 use tidelog_engine::replica::{Checkpoint, EntryId, Members};
 use tidelog_state::machine::Catalogue;
-use tidelog_state::splits::{Parent, is_first_checkpoint, splits_in};
+use tidelog_state::splits::{Parent, first_entry, is_first_checkpoint, splits_in};
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 
 use super::Remains;
 use super::evidence::{Condition, Remaining, ReplicaEvidence};
 use super::intact::unless_damaged;
+use super::rebuild::only_voter;
 use super::state::State;
 
 /// Whether a split has left `checkpoint`, and no replica has run with it.
@@ -58,6 +59,20 @@ pub(super) fn has_run_elsewhere(catalogue: &Catalogue, child: GroupId, evidence:
 }
 
 impl State {
+    /// Counts the first checkpoint of a child as unreadable if it is missing, and the only voter has had no election since.
+    pub(super) fn add_missing_children(&mut self, votes: &BTreeMap<GroupId, Vote>) {
+        for split in self.checkpoints.values().flat_map(splits_in) {
+            let (child, first) = (split.plan.child, first_entry(split.entry));
+            if !self.checkpoints.contains_key(&child)
+                && only_voter(&self.catalogue, child, self.node)
+                    .is_some_and(|only| split.voters.keys().eq([&only]))
+                && votes.get(&child).is_none_or(|vote| vote.term <= first.term)
+            {
+                self.unreadable.entry(child).or_insert(first);
+            }
+        }
+    }
+
     /// The nearest ancestor of `group` whose checkpoint here lacks their split, and so still has the logs.
     pub(super) fn unsplit_ancestor(&self, group: GroupId) -> Option<Parent> {
         let mut child = group;

@@ -71,9 +71,11 @@ impl State {
     /// [`RecoverError::NotAlone`] and others.
     pub(super) fn read(engine: &Engine, votes: &BTreeMap<GroupId, Vote>) -> Result<Self, RecoverError> {
         let node = engine.identity().node;
-        Self::read_with(engine, votes, |catalogue, group, members| {
+        let mut state = Self::read_with(engine, votes, |catalogue, group, members| {
             Action::of(group, members, node, |other| catalogue.is_lost(group, other))
-        })
+        })?;
+        state.add_missing_children(votes);
+        Ok(state)
     }
 
     /// Like [`State::read`], but `action` decides about each group. It returns `None` if this node

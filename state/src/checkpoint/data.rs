@@ -114,6 +114,16 @@ impl DataState {
         self.queues.retain(kept);
     }
 
+    /// The state that a split gives to the child with `logs`.
+    pub(crate) fn into_child(self, logs: &BTreeSet<LogId>) -> Self {
+        let Self { marks, mut transactions, in_logs, queues, producers, .. } = self;
+        let participant = transactions.participant.split_off(logs);
+        let transactions = TransactionState { participant, ..TransactionState::default() };
+        let mut child = Self { marks, transactions, in_logs, queues, producers, ..Self::default() };
+        child.retain(|log| logs.contains(&log));
+        child
+    }
+
     /// Encodes the state, little-endian. Texts and lists are as in [`crate::command::encode`].
     ///
     /// | field             | size | meaning                                                    |

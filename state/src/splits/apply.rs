@@ -16,7 +16,6 @@ use crate::checkpoint::data::DataState;
 use crate::machine::data::DataMachine;
 use crate::machine::error::ApplyError;
 use crate::outcome::Outcome;
-use crate::transactions::TransactionState;
 
 /// The first checkpoint of a child, until it is durable. Clones share it, so it is never stored again once the child may run.
 #[derive(Clone, Debug)]
@@ -87,15 +86,12 @@ impl DataMachine {
 
     /// Closes `logs` and keeps their files. Returns all state that belongs to them.
     fn split_off(&mut self, at: EntryId, logs: &BTreeSet<LogId>) -> Result<DataState, ApplyError> {
-        let DataState { marks, in_logs, queues, producers, .. } = self.state();
+        let mut state = self.state().into_child(logs);
         for log in logs {
             self.release(at, *log)?;
         }
         self.queues.change(|queues| queues.retain(|log| !logs.contains(&log)));
-        let participant = self.transactions.change(|state| state.participant.split_off(logs));
-        let transactions = TransactionState { participant, ..TransactionState::default() };
-        let mut state = DataState { marks, transactions, in_logs, queues, producers, ..DataState::default() };
-        state.retain(|log| logs.contains(&log));
+        self.transactions.change(|kept| drop(kept.participant.split_off(logs)));
         if seeded!(SplitWithoutProducers) {
             state.producers.clear();
         }

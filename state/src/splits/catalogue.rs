@@ -190,3 +190,59 @@ impl Catalogue {
         self.lineage.planned.retain(|group, _| has_replicas(group));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::ids::{Generation, NodeId, RaftIndex, Term};
+
+    use super::*;
+    use crate::checkpoint::data::DataState;
+    use crate::cluster::{Balance, BalanceState, Replication};
+    use crate::machine::catalogue::tests::golden_catalogue;
+    use crate::machine::tests::world::log;
+    use crate::splits::Splits;
+
+    const ENTRY: EntryId = EntryId { index: RaftIndex(40), term: Term(2) };
+
+    fn plan() -> SplitPlan {
+        SplitPlan { child: GroupId(5), replication: Replication::Fixed(3), logs: [log(7)].into() }
+    }
+
+    #[test]
+    fn the_splits_of_a_data_group_have_golden_bytes() {
+        let all = vec![Split { plan: plan(), entry: ENTRY, voters: [(ReplicaId(1), NodeId(4))].into() }];
+        let state = DataState { splits: Splits { all }, ..DataState::default() };
+        let (bytes, golden) =
+            (state.encode(), include_bytes!("../../testdata/format-2/data-machine-splits.bin"));
+        assert!(bytes.starts_with(&[5, 0]) && bytes.ends_with(golden), "{bytes:?}");
+        assert_eq!(DataState::decode(&bytes), Ok(state));
+    }
+
+    #[test]
+    fn the_splits_and_the_balance_of_a_catalogue_have_golden_bytes() {
+        let mut catalogue = golden_catalogue();
+        let parent = Parent { group: GroupId(1), entry: ENTRY, later_replicas: ReplicaId(9) };
+        catalogue.lineage =
+            Lineage { planned: [(GroupId(1), plan())].into(), parents: [(GroupId(2), parent)].into() };
+        let (older, golden) =
+            (catalogue.encode(), include_bytes!("../../testdata/format-2/catalogue-splits.bin"));
+        assert!(older.starts_with(&[6, 0]) && older.ends_with(golden), "{older:?}");
+        assert_eq!(Catalogue::decode(&older).as_ref(), Ok(&catalogue));
+
+        catalogue.balance = BalanceState {
+            settings: Balance {
+                paused: true,
+                copy_bytes_per_second: Some(1 << 20),
+                rebuild_after_ms: Some(60_000),
+                without_leaders: [NodeId(1)].into(),
+            },
+            leaders: Some([(GroupId(2), NodeId(0))].into()),
+            moving: [(GroupId(1), ReplicaId(3))].into(),
+            replicas: [(Generation(2), 5)].into(),
+        };
+        let (bytes, golden) =
+            (catalogue.encode(), include_bytes!("../../testdata/format-2/catalogue-balance.bin"));
+        assert_eq!(bytes, [[7_u8, 0].as_slice(), &older[2..], golden.as_slice()].concat());
+        assert_eq!(Catalogue::decode(&bytes), Ok(catalogue));
+    }
+}

@@ -16,7 +16,6 @@ use crate::checkpoint::data::DataState;
 use crate::command::{LOGS_PER_ENTRY_MAX, MetaCommand};
 use crate::machine::catalogue::Catalogue;
 use crate::machine::error::ApplyError;
-use crate::transactions::TransactionState;
 
 /// The splits that a checkpoint has applied. None if it is not a valid one of a data group.
 #[must_use]
@@ -34,11 +33,8 @@ pub fn split_checkpoint(parent: &mut Checkpoint, split: &Split) -> Result<Checkp
     let logs = &split.plan.logs;
     let mut state =
         DataState::decode(&parent.state).map_err(|what| ApplyError::BadState { group, applied, what })?;
-    let DataState { marks, in_logs, queues, producers, .. } = state.clone();
-    let participant = state.transactions.participant.split_off(logs);
-    let transactions = TransactionState { participant, ..TransactionState::default() };
-    let mut moved = DataState { marks, transactions, in_logs, queues, producers, ..DataState::default() };
-    moved.retain(|log| logs.contains(&log));
+    let moved = state.clone().into_child(logs);
+    drop(state.transactions.participant.split_off(logs));
     state.retain(|log| !logs.contains(&log));
     // Further logs are newer than the split, so the parent never had them.
     let plan = SplitPlan { logs: logs.iter().copied().take(LOGS_PER_ENTRY_MAX).collect(), ..split.plan };

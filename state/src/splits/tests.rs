@@ -82,6 +82,20 @@ fn each_group_ends_its_own_part_of_an_open_transaction_and_knows_the_finished_on
     assert_eq!(late, TransactionRefusal::Finished.into());
 }
 
+#[test]
+fn the_split_of_a_checkpoint_gives_the_same_states_as_apply() {
+    let mut world = World::with_logs(2);
+    for generation in [1, 2] {
+        world.apply(test_transactions::append(log(generation), &permit(7, 10), 0));
+    }
+    world.checkpoint();
+    let mut parent = world.machines.unsynced_checkpoint(DATA_GROUP).unwrap();
+    split_and_restart(&mut world);
+    let applied = [DATA_GROUP, CHILD].map(|group| world.machines.unsynced_checkpoint(group).unwrap());
+    let child = split_checkpoint(&mut parent, &splits_in(&applied[0])[0]).unwrap();
+    assert_eq!([parent.state, child.state], applied.map(|known| known.state));
+}
+
 fn members(group: GroupId, index: u64, voters: &[u64]) -> MetaCommand {
     let (index, voters) = (RaftIndex(index), voters.iter().copied().map(ReplicaId).collect());
     MetaCommand::ReportMembers { group, index, voters, outgoing: Vec::new(), learners: Vec::new() }

@@ -49,7 +49,7 @@ impl GroupBudgets {
 /// Keep each result until its change is applied.
 impl ConsumerGroups<'_> {
     /// Checks that the client may claim one more name.
-    pub(super) fn admit_name(self, catalogue: &Catalogue, name: &str) -> Result<Option<Share>, ErrorCode> {
+    pub(crate) fn admit_name(self, catalogue: &Catalogue, name: &str) -> Result<Option<Share>, ErrorCode> {
         let (budget, all) = (&self.shared.budgets.names, wide(catalogue.claim_count()));
         let names = catalogue.claimed_names().map(|name| (name, 1));
         self.admit_to(budget, catalogue.claim(name).is_none().into(), all, names)

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidelog_state::command::LOGS_PER_ENTRY_MAX;
+use tidelog_state::command::{LOGS_PER_ENTRY_MAX, MetaCommand};
 use tidelog_state::groups::{ConsumerCommand, ConsumerGroup};
 use tidelog_state::transactions::{Joined, TransactionRefusal};
 use tidelog_wire::access::Operation;
@@ -21,7 +21,7 @@ use tidelog_wire::kafka::{
 };
 
 use super::{Offsets, fail_accepted};
-use crate::error::BrokerError;
+use crate::error::{BrokerError, not_ready};
 use crate::groups::coordinator::{Located, Missing};
 use crate::groups::group::Group;
 use crate::groups::messages::Sender;
@@ -33,6 +33,33 @@ use crate::transactions::{Protocol, TransactionSession};
 const STABLE_WAIT: Duration = Duration::from_secs(2);
 
 impl ConsumerGroups<'_> {
+    /// Adds the group `name` to the transaction of an old client. Claims a new name first, so that no new raft group becomes
+    /// its coordinator before the offsets arrive. The request can be repeated after any error.
+    pub async fn add_to_transaction(
+        self,
+        session: &TransactionSession,
+        id: &str,
+        producer: ProducerEpoch,
+        name: &str,
+    ) -> Result<(), BrokerError> {
+        self.transactions().check_transaction(Operation::Write, id)?;
+        let node = self.context.open()?;
+        let catalogue = node.catalogue();
+        // If the client cannot have this name, the next step or `stage_offsets` tells it why.
+        if catalogue.claim(name).is_none()
+            && self.check_group(Operation::Read, name).is_ok()
+            && !catalogue.share_groups().has_subscribed(name)
+            && let Some(group) = catalogue.coordinator_group(name)
+            && let Ok(_share) = self.admit_name(&catalogue, name)
+        {
+            let claim = MetaCommand::ClaimConsumerGroups { group, above: 0, names: vec![name.to_owned()] };
+            if node.change_catalogue(claim, self.context.limits().request).await.is_err() {
+                return Err(not_ready!("the coordinator of the consumer group"));
+            }
+        }
+        self.transactions().add_consumer_group(session, id, producer, name).await
+    }
+
     /// Stages offsets in the transaction of a producer. They are durable on a majority when the answer comes, and count
     /// once the transaction commits.
     pub async fn stage_offsets(

@@ -138,6 +138,8 @@ pub(super) fn propose(raft: &mut RaftNode) -> Hibernation {
     let raft = &mut raft.raw.raft;
     let followers: BTreeSet<u64> = raft.prs().iter().map(|(id, _)| *id).filter(|id| *id != raft.id).collect();
     let last = raft.raft_log.last_index();
+    // A heartbeat of this tick could arrive after the proposal, and wake a follower that has agreed.
+    raft.msgs.retain(|message| message.get_msg_type() != MessageType::MsgHeartbeat);
     for follower in &followers {
         let mut question = Message { from: raft.id, to: *follower, term: raft.term, ..Message::default() };
         question.set_msg_type(MessageType::MsgHeartbeat);

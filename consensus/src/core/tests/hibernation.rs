@@ -237,3 +237,23 @@ fn a_leader_with_a_slow_disk_transfers_leadership_once() {
     while cluster.persist(leader) {}
     cluster.run_until("the first is answered too", |cluster| cluster.acked.contains_key(&Token(1)));
 }
+
+/// Regression: the proposal overtook a heartbeat of the same tick, which then woke the followers of a hibernated leader.
+/// So an idle group changed its leader again and again.
+#[test]
+fn an_idle_group_keeps_its_leader_if_messages_overtake_each_other() {
+    for delay in 0..usize::try_from(Ticks::default().heartbeat).unwrap() {
+        let (mut cluster, leader) = Cluster::with_leader(3, 7);
+        cluster.run_for(delay);
+        cluster.propose(leader, 1, "before");
+        cluster.settle();
+        let term = cluster.status(leader).term;
+        for _ in 0..200 {
+            cluster.tick_all();
+            cluster.wire.make_contiguous().reverse();
+            cluster.settle();
+        }
+        assert_eq!(cluster.status(leader).term, term);
+        assert!(asleep(&cluster));
+    }
+}

@@ -78,7 +78,7 @@ async fn add_offsets(
 ) -> AddOffsetsToTxnResponse {
     let (id, producer) =
         (request.transactional_id.as_str(), run(request.producer_id, request.producer_epoch));
-    let added = broker.transactions().add_consumer_group(session, id, producer, &request.group_id).await;
+    let added = broker.consumer_groups().add_to_transaction(session, id, producer, &request.group_id).await;
     let error_code =
         added.map_or_else(|error| errors::of_coordinator(&error, knows(version)), |()| ErrorCode::NONE);
     AddOffsetsToTxnResponse { error_code, ..AddOffsetsToTxnResponse::default() }

@@ -342,6 +342,26 @@ fn a_removal_waits_for_space_and_more_replicas_without_it_are_refused() {
 }
 
 #[test]
+fn obstacles_name_a_node_without_space_and_a_removal_without_a_target() {
+    let found = |cluster: &Cluster| obstacles(cluster.catalogue(), &cluster.model.alive, &cluster.loads);
+    let mut cluster = Cluster::new("", 3);
+    cluster.disks = [(NodeId(3), MIB)].into();
+    cluster.create(72, None, |_| (2 * MIB, 0));
+    cluster.settle();
+    assert_eq!(found(&cluster), BTreeSet::new());
+    cluster.join(3..4);
+    cluster.settle();
+    assert!(found(&cluster).contains(&Obstacle::NoSpace { node: NodeId(3) }));
+    assert!(!found(&cluster).contains(&Obstacle::NoTarget));
+    cluster.apply(MetaCommand::DrainNode { node: NodeId(2) });
+    cluster.settle();
+    assert!(found(&cluster).contains(&Obstacle::NoTarget));
+    cluster.disks.clear();
+    cluster.settle();
+    assert_eq!(found(&cluster), BTreeSet::new());
+}
+
+#[test]
 fn replicas_change_for_one_channel_and_repeated_changes_use_no_more_groups() {
     let mut cluster = Cluster::new("", 5);
     let (topic, other) = (cluster.create(4, None, |_| (MIB, 0)), cluster.create(5, None, |_| (MIB, 0)));
@@ -464,17 +484,17 @@ fn a_drained_node_leads_only_where_no_other_can_and_the_last_one_is_refused() {
 mod exhaustive {
     use super::*;
 
-    /// The rates follow Zipf's law. In a first, smaller case, some partitions are too hot.
+    /// The rates follow Zipf's law. In the first case, some partitions are too hot.
     #[test]
     fn sixty_three_nodes_share_a_skewed_load_of_fifty_thousand_partitions_and_then_rest() {
-        for (partitions, offset, has_hot) in [(200, 2, true), (2_000, 12, false)] {
+        for (offset, has_hot) in [(2, true), (12, false)] {
             let mut cluster = Cluster::new("", 3);
             for _ in 0..25 {
-                cluster.create(partitions, None, |_| (0, 0));
+                cluster.create(2_000, None, |_| (0, 0));
             }
             cluster.join(3..63);
             for (at, load) in (0_u64..).zip(cluster.logs.values_mut()) {
-                let rate = 1_000 * MIB / (offset + at * 7_919 % u64::from(25 * partitions));
+                let rate = 1_000 * MIB / (offset + at * 7_919 % 50_000);
                 *load = (MIB + rate * 600, rate);
             }
             let plans = cluster.settle();

@@ -149,7 +149,7 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
     notes.dedup();
     // The logs of a replica without its checkpoint may be all that is left of it. No checkpoint names
     // them, so the engine would delete them.
-    if starts.iter().any(ReplicaStart::lacks_checkpoint) {
+    if starts.iter().any(|start| start.lacks_checkpoint() || disk.lacks_child(&machines, start.group)) {
         engine.keep_unopened();
     }
     let core = core(config, identity, starts, &raft_log)?;
@@ -360,6 +360,20 @@ impl Disk<'_> {
         }
     }
 
+    /// Whether a child of `group` has a first voter on this node, and no checkpoint. Without entries, nothing else shows that loss.
+    fn lacks_child(&self, machines: &Machines, group: GroupId) -> bool {
+        let (catalogue, splits) =
+            (machines.catalogue(), machines.readers().splits(group).unwrap_or_default());
+        splits.all().iter().any(|split| {
+            let placement = catalogue.group(split.plan.child);
+            let is_here = |(voter, node): (&ReplicaId, &NodeId)| {
+                *node == self.identity.node
+                    && placement.is_none_or(|known| known.replicas.contains_key(voter))
+            };
+            self.engine.newest_checkpoint(split.plan.child).is_none() && split.voters.iter().any(is_here)
+        })
+    }
+
     fn is_unstarted_child(&self, checkpoint: &Checkpoint, replica: ReplicaId) -> bool {
         let vote = self.votes.get(&checkpoint.group).copied();
         Held { checkpoint: Some(checkpoint.into()), vote, ..Held::default() }.is_unstarted_child(replica)
@@ -381,10 +395,6 @@ impl Disk<'_> {
             && placement.is_none_or(|known| !known.replicas.contains_key(&replica))
             && !is_empty(&catalogue)
         {
-            // This may be a new child that has lost its checkpoint. Then no other one names its logs.
-            if placement.is_none() && start.lacks_checkpoint() {
-                self.engine.keep_unopened();
-            }
             // Only the id and the votes of a removed replica are left. It does not start, so it
             // cannot break a promise. If the catalogue lists the replica later, the node starts it
             // then.

@@ -50,9 +50,11 @@ pub(super) async fn execute(
         TransactionRequest::AddLogs(Writer { id, producer, .. }, logs) => {
             transactions.add_logs(session, id, *producer, logs).await.map(|()| Response::Done)
         }
-        TransactionRequest::AddGroup(Writer { id, producer, .. }) => {
-            transactions.add_consumer_group(session, id, *producer, GROUP).await.map(|()| Response::Done)
-        }
+        TransactionRequest::AddGroup(Writer { id, producer, .. }) => broker
+            .consumer_groups()
+            .add_to_transaction(session, id, *producer, GROUP)
+            .await
+            .map(|()| Response::Done),
         TransactionRequest::End(Writer { id, producer, protocol, .. }, end) => {
             transactions.end(session, id, *producer, *end, *protocol).await.map(Response::Run)
         }

@@ -62,7 +62,7 @@ impl World {
         self.coverage.add(Seen::SplitInTransaction, u64::from(has_parts));
         self.coverage.add(Seen::ChildSplit, u64::from(oracles.splits.is_child(parent)));
         self.coverage.add(Seen::SplitByPlanner, u64::from(!self.scaling.forced.contains(&child)));
-        oracles.splits.applied(parent, entry, plan)
+        oracles.splits.applied(parent, entry, plan, &oracles.raft_logs)
     }
 
     /// The catalogue of `node` has accepted a command.

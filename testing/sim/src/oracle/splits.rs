@@ -2,19 +2,19 @@
 //!
 //! 1. Only the owner appends to a log.
 //! 2. A child runs on a node only if no ancestor can return to a checkpoint from before its split there.
-//! 3. No snapshot takes a split from a replica that has its entry. That replica may be part of the majority with the records.
+//! 3. No snapshot takes a split from a replica that had stored its entry at the commit. These are the majority with the records.
 //! 4. Each leader of a child has the state of the split, and a later term.
 //!
 //! The checker gets each split when the first replica has applied it. The checkers of Raft take the first voters of a child
 //! from their own members of its parent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_engine::replica::EntryId;
 use tidelog_state::splits::SplitPlan;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, Term};
 
-use super::raft::raft_logs::Held;
+use super::raft::raft_logs::{Held, RaftLogs};
 use super::{Result, holds};
 
 const PROPERTY: &str = "a log has one owner";
@@ -25,13 +25,22 @@ const KEPT: &str = "a split keeps its records";
 pub(crate) struct Splits {
     /// The parent of each child, and its entry with the split.
     parents: BTreeMap<GroupId, (GroupId, EntryId)>,
+    /// For each child, the nodes that had stored that entry when the first one applied it.
+    majorities: BTreeMap<GroupId, BTreeSet<NodeId>>,
     /// The group of each log that has moved.
     owners: BTreeMap<LogId, GroupId>,
 }
 
 impl Splits {
     /// Records a split. Fails if the child exists, or if a log belongs to another group.
-    pub(crate) fn applied(&mut self, parent: GroupId, entry: EntryId, plan: &SplitPlan) -> Result<()> {
+    pub(crate) fn applied(
+        &mut self,
+        parent: GroupId,
+        entry: EntryId,
+        plan: &SplitPlan,
+        logs: &RaftLogs,
+    ) -> Result<()> {
+        self.majorities.insert(plan.child, logs.that_store(parent, entry.index.get(), entry.term.get()));
         plan.logs.iter().try_for_each(|log| self.changed(*log, parent))?;
         self.owners.extend(plan.logs.iter().map(|log| (*log, plan.child)));
         let before = self.parents.insert(plan.child, (parent, entry));
@@ -80,7 +89,9 @@ impl Splits {
 
     /// Checks the raft log that a snapshot replaces.
     pub(crate) fn installed(&self, node: NodeId, group: GroupId, log: &Held) -> Result<()> {
-        self.parents.values().filter(|(parent, _)| *parent == group).try_for_each(|(_, split)| {
+        let stored = self.majorities.iter().filter(|(_, nodes)| nodes.contains(&node));
+        let splits = stored.filter_map(|(child, _)| self.parents.get(child));
+        splits.filter(|(parent, _)| *parent == group).try_for_each(|(_, split)| {
             let index = split.index.get();
             holds(KEPT, log.handed >= index || log.term(index) != Some(split.term.get()), || {
                 format!(

@@ -326,6 +326,35 @@ fn no_step_of_a_split_looks_like_a_loss() {
     }
 }
 
+/// Regression: a child without entries lost its only checkpoint. The start saw no loss, and the node deleted the moved segments.
+#[test]
+fn a_new_child_that_loses_its_checkpoint_keeps_its_segments() {
+    let (steps, mut cluster) = (Steps::of_size(1), Cluster::new(1));
+    let mut images = vec![steps.unstarted.copy("")];
+    cluster.insert_image(0, &steps.unstarted);
+    cluster.play(async |cluster| {
+        cluster.start(0).await;
+        cluster.wait("the child starts", |cluster| cluster.node(0).status(CHILD).is_some()).await;
+        images.push(cluster.image(0, "started", 3));
+    });
+    let of_any_age = |image: &Image| [image.with_checkpoints(GroupId::META, &steps.before), image.copy("")];
+    for image in images.iter().rev().flat_map(of_any_age) {
+        let (mut image, mut cluster) = (image.without(&checkpoint_dir(CHILD)), Cluster::new(1));
+        cluster.insert_image(0, &image);
+        cluster.play(async |cluster| {
+            cluster.start(0).await;
+            for number in 0..4 {
+                cluster.append(PARENT, KEPT, number).await;
+                cluster.node(0).request_checkpoints();
+                cluster.pause(Duration::from_secs(5)).await;
+            }
+            image = cluster.image(0, &image.name, image.end);
+        });
+        assert!(!image.files(&data().join("logs/1/1")).is_empty(), "{}", image.name);
+        image.recover_alone().run(0);
+    }
+}
+
 #[test]
 fn a_single_node_without_its_raft_log_keeps_a_moved_log_with_a_catalogue_of_any_age() {
     for image in Steps::of_size(1).without_raft_logs() {

@@ -267,6 +267,29 @@ fn a_coordinator_finishes_its_own_log_that_has_joined_under_its_parent() {
     });
 }
 
+/// Regression: a child became the coordinator of a new consumer group between `AddOffsetsToTxn` and `TxnOffsetCommit`. The
+/// producer got `INVALID_TXN_STATE`, which is fatal.
+#[test]
+fn a_new_consumer_group_keeps_the_coordinator_that_its_transaction_has_named() {
+    play(async |cluster| {
+        let log = create(cluster, 1, None).await[0];
+        let (producer, session) = (init(cluster, ID).await, TransactionSession::default());
+        let mut added = Vec::new();
+        for name in (0..32).map(|number| format!("billing-{number}")) {
+            let attempt = async || {
+                let broker = leader(cluster, coordinator_of(cluster, ID))?;
+                broker.consumer_groups().add_to_transaction(&session, ID, producer, &name).await
+            };
+            cluster.retried(attempt).await;
+            added.push((catalogue(cluster).coordinator_group(&name), name));
+        }
+        cluster.split_logs(&[log]).await;
+        for (group, name) in added {
+            assert_eq!(catalogue(cluster).coordinator_group(&name), group, "{name}");
+        }
+    });
+}
+
 #[test]
 fn a_batch_behind_a_split_meets_a_change_of_the_leader_and_a_retry_is_a_duplicate() {
     play(async |cluster| {

@@ -165,12 +165,7 @@ impl Case<'_> {
                 left.lost_channels.join(", ")
             ));
         }
-        if let Some(piece) = &moved_to {
-            lines.push(format!(
-                "the channels of logs {} are lost; the logs are in {piece}: `tidelog import NEW --data-dir {piece} --generation G --unproven take` imports them",
-                unknown.join(", ")
-            ));
-        }
+        lines.extend(moved_to.iter().map(|piece| quarantined(&unknown, piece)));
         let old_raft_log = left.old_raft_log.as_ref().map(|piece| piece.display().to_string());
         lines.extend(old_raft_log.iter().map(|piece| format!("the old raft log is in {piece}")));
         let last = match is_accepted {
@@ -196,13 +191,22 @@ impl Case<'_> {
             "elsewhere": elsewhere.collect::<Vec<_>>(),
             // Channels with a partition whose replicas are all lost.
             "lost_channels": left.lost_channels,
-            // Logs that belong to no channel, because the entry that created the channel is lost.
+            // Logs of a lost channel, or of a child of a split that cannot continue here.
             "unknown_logs": unknown,
             "moved_to": moved_to,
             "old_raft_log": old_raft_log,
         });
         (lines.join("\n"), json)
     }
+}
+
+/// The line about the `logs` that the recovery has moved to `piece`.
+fn quarantined(logs: &[String], piece: &str) -> String {
+    format!(
+        "no group continues logs {} here: either their channel is lost, or a split gave them to a group that this node cannot \
+         continue; the logs are in {piece}: `tidelog import NEW --data-dir {piece} --generation G --unproven take` imports them",
+        logs.join(", ")
+    )
 }
 
 fn judged(left: &Left, evidence: &[ReplicaEvidence]) -> Vec<GroupView> {

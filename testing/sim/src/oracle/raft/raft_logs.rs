@@ -134,6 +134,13 @@ impl RaftLogs {
         }
     }
 
+    /// The nodes on which this entry of a group would survive a power failure.
+    pub(crate) fn that_store(&self, group: GroupId, index: u64, term: u64) -> BTreeSet<NodeId> {
+        let all = self.held.range((group, NodeId(0))..=(group, NodeId(u64::MAX)));
+        let storing = all.filter(|(_, held)| held.durable >= index && held.term(index) == Some(term));
+        storing.map(|((_, node), _)| *node).collect()
+    }
+
     /// The replicas of a group that ever durably knew that entry `index` is committed.
     #[must_use]
     pub(crate) fn that_know(&self, group: GroupId, index: u64) -> BTreeSet<ReplicaId> {
