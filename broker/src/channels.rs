@@ -189,8 +189,9 @@ impl Channels<'_> {
         self.configure_channel(name, None, Some(partitions), &BTreeMap::new()).await
     }
 
-    /// Changes the settings of a channel, and then its number of partitions. If a generation is given, only that
-    /// one is changed. The settings stay changed if the partitions fail.
+    /// Checks the settings, adds the partitions, and then changes the settings, which may delete records. So a refusal
+    /// changes nothing. If only the last step fails, the error is [`ProposeError::MayHaveCommitted`], and a repetition
+    /// does the rest. If a generation is given, only that one is changed.
     pub async fn configure_channel(
         self,
         name: &str,
@@ -198,17 +199,20 @@ impl Channels<'_> {
         partitions: Option<u32>,
         changes: &BTreeMap<String, settings::SettingChange>,
     ) -> Result<(), BrokerError> {
+        let Some(partitions) = partitions else {
+            return self.change_settings_of(name, generation, changes, false).await;
+        };
         // Settings and partitions need different permissions. Without one of them, nothing is changed.
-        if partitions.is_some() {
-            self.context.check_channel(Operation::Alter, name)?;
+        self.context.check_channel(Operation::Alter, name)?;
+        if changes.is_empty() {
+            return self.grow(name, generation, partitions).await;
         }
-        if !changes.is_empty() || partitions.is_none() {
-            self.change_settings_of(name, generation, changes, false).await?;
-        }
-        match partitions {
-            Some(partitions) => self.grow(name, generation, partitions).await,
-            None => Ok(()),
-        }
+        self.change_settings_of(name, generation, changes, true).await?;
+        self.grow(name, generation, partitions).await?;
+        self.change_settings_of(name, generation, changes, false).await.map_err(|error| {
+            tracing::warn!(channel = name, %error, "the channel has its partitions, but the change of its settings has failed");
+            ProposeError::MayHaveCommitted { group: GroupId::META }.into()
+        })
     }
 
     async fn grow(self, name: &str, asked: Option<Generation>, partitions: u32) -> Result<(), BrokerError> {

@@ -236,7 +236,7 @@ async fn settings(broker: &Broker, channel: &str) -> Result<Vec<SettingInfo>, Br
     Ok(broker.channels().settings(channel)?.into_iter().filter_map(info).collect())
 }
 
-/// Changes the settings of a channel, and then its number of partitions.
+/// Changes the number of partitions of a channel, and then its settings.
 async fn configure(
     broker: &Broker,
     channel: &str,

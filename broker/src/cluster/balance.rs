@@ -78,17 +78,18 @@ impl<'a> ClusterAdmin<'a> {
             reasons.extend(self.obstacles().await?);
         }
         self.context.check_leads(handle, GroupId::META)?;
-        let has_duties = reasons.is_empty() && coming.iter().any(|step| !step.for_balance);
+        let has_duties = coming.iter().any(|step| !step.for_balance);
         let facts = Facts {
             is_stuck: health.findings.iter().any(|finding| finding.kind == FindingKind::MoveStuck),
-            is_moving: moves.iter().any(|step| step.under_way) || has_duties,
+            is_moving: moves.iter().any(|step| step.under_way) || (has_duties && reasons.is_empty()),
             is_hindered: !reasons.is_empty(),
-            has_moves: coming.iter().any(|step| step.for_balance),
+            // The dry run assumes that the duties end. If they are hindered, the later moves may never begin.
+            has_moves: !has_duties && coming.iter().any(|step| step.for_balance),
             is_paused: set.paused,
             is_measured,
         };
         let leaders = nodes.iter().filter(|node| node.partitions_led > 0).count();
-        let left = estimate(&moves, leaders, set.copy_bytes_per_second)
+        let left = estimate(&moves, leaders, set.copy_bytes_per_second, |group| loads.leader(group))
             .filter(|_| is_measured || !coming.is_empty());
         moves.truncate(MOVES_MAX);
         Ok(BalancePlan {
@@ -204,16 +205,27 @@ fn bytes_done(step: &PlannedMove, health: &Health) -> Option<u64> {
 
 /// The bytes that remain to be copied, and the seconds for that. `None` if the size of a copy is unknown. Only `leaders`
 /// nodes send, and the `limit` holds for each of them. Without one, the busiest receiver may be slower.
-fn estimate(moves: &[PlannedMove], leaders: usize, limit: Option<u64>) -> Option<(u64, u64)> {
+/// All copies of a group have one `sender`, which is unknown for a future group.
+fn estimate(
+    moves: &[PlannedMove],
+    leaders: usize,
+    limit: Option<u64>,
+    sender: impl Fn(GroupId) -> Option<NodeId>,
+) -> Option<(u64, u64)> {
+    let mut by_sender = BTreeMap::<NodeId, u64>::new();
     let (mut by_receiver, mut copies) = (BTreeMap::<NodeId, u64>::new(), 0);
     for step in moves {
         let Some(to) = step.to else { continue };
         let (left, sum) = (step.bytes?.saturating_sub(step.bytes_done), by_receiver.entry(to).or_default());
         *sum = sum.saturating_add(left);
         copies += usize::from(left > 0);
+        if let Some(from) = sender(step.group) {
+            let queued = by_sender.entry(from).or_default();
+            *queued = queued.saturating_add(left);
+        }
     }
     let all = by_receiver.values().copied().fold(0, u64::saturating_add);
-    let sent = all.div_ceil(wide(leaders.min(copies).max(1)));
+    let sent = by_sender.into_values().fold(all.div_ceil(wide(leaders.min(copies).max(1))), u64::max);
     let seconds = match limit {
         Some(limit) => sent.div_ceil(limit.max(1)),
         None => by_receiver.into_values().fold(sent, u64::max).div_ceil(ASSUMED_BYTES_PER_SECOND),
@@ -285,9 +297,23 @@ mod tests {
             }
         };
         let mut moves = vec![copy(3, Some(100), 30), copy(3, Some(20), 0), copy(4, Some(80), 0)];
-        assert_eq!(estimate(&moves, 1, Some(10)), Some((170, 17)));
-        assert_eq!(estimate(&moves, 9, Some(10)), Some((170, 6)), "three copies have three senders");
+        assert_eq!(estimate(&moves, 1, Some(10), |_| None), Some((170, 17)));
+        assert_eq!(
+            estimate(&moves, 9, Some(10), |_| None),
+            Some((170, 6)),
+            "three copies have three senders"
+        );
         moves.push(copy(4, None, 0));
-        assert_eq!(estimate(&moves, 1, None), None);
+        assert_eq!(estimate(&moves, 1, None, |_| None), None);
+    }
+
+    /// Regression: the estimate divided the copies of one group among all leaders.
+    #[test]
+    fn the_busiest_sender_decides_the_time() {
+        let moves = [1, 2, 3, 4].map(|to| {
+            let kind = MoveKind::Copy { to: NodeId(to), from: None };
+            planned(&Move { group: GroupId(1), kind, bytes: Some(100), under_way: true, for_balance: false })
+        });
+        assert_eq!(estimate(&moves, 5, Some(10), |_| Some(NodeId(0))), Some((400, 40)));
     }
 }

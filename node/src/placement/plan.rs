@@ -103,6 +103,20 @@ pub fn is_settled(placement: &GroupPlacement) -> bool {
     placement.is_settled()
 }
 
+/// Whether a group cannot get more voters without another node. New voters begin to vote in pairs, so a single one stays a learner.
+pub(super) fn waits_for_node(catalogue: &Catalogue, group: GroupId, alive: &BTreeSet<NodeId>) -> bool {
+    let Some(placement) = catalogue.group(group) else { return false };
+    let Some(reported) = &placement.reported else { return false };
+    let coming =
+        placement.wanted().filter(|(id, one)| !reported.voters.contains(id) && alive.contains(&one.node));
+    placement.replication != Replication::Auto
+        && !placement.is_settled()
+        && placement.replicas.values().all(|one| one.want == Want::Voter)
+        && !reported.voters.len().is_multiple_of(2)
+        && coming.count() < 2
+        && reported.voters.len() < target(group, placement.replication, &catalogue.zone_layout()).voters
+}
+
 struct Planner<'a> {
     catalogue: &'a Catalogue,
     alive: &'a BTreeSet<NodeId>,
@@ -137,7 +151,10 @@ impl<'a> Planner<'a> {
             placement.reported.is_some() || heard.saturating_mul(2) > voters.len()
         };
         let moves = |(group, placement): &(GroupId, &GroupPlacement)| {
-            !is_settled(placement) && begins(placement) && !catalogue.is_group_lost(*group)
+            !is_settled(placement)
+                && begins(placement)
+                && !catalogue.is_group_lost(*group)
+                && !waits_for_node(catalogue, *group, alive)
         };
         let unsettled = catalogue.groups().filter(moves).count();
         Self { catalogue, alive, layout: catalogue.zone_layout(), load, shares: None, unsettled }

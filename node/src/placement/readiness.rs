@@ -13,6 +13,9 @@
 //! node, the group needs both for a moment. If one of their disks were lost then, the group would
 //! never have a leader again. So the new voter is not ready until the move is complete.
 //!
+//! The new replicas of a channel that gets more of them are ignored too, until they vote. The group is
+//! as safe as before, and all nodes may get such a replica at once.
+//!
 //! Not here: sending the requests, and when (`crate::runtime`).
 
 use std::borrow::Borrow;
@@ -21,7 +24,7 @@ use std::collections::BTreeMap;
 use tidelog_consensus::core::{GroupStatus, PeerStatus};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::seeded;
-use tidelog_state::cluster::{GroupPlacement, Want};
+use tidelog_state::cluster::{GroupPlacement, Replication, Want};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
@@ -205,8 +208,24 @@ fn is_needed(catalogue: &Catalogue, group: GroupId, placement: &GroupPlacement, 
     });
     let target = target(group, placement.replication, &catalogue.zone_layout());
     match own.want {
-        Want::Voter => voters < target.voters || target.voters == 1,
+        Want::Voter => {
+            target.voters == 1 || (voters < target.voters && !only_grows(catalogue, group, placement))
+        }
         Want::Learner => all < target.replicas(),
         Want::Gone => false,
     }
+}
+
+/// Whether a group that has too few voters was asked to have more, and has lost none. After a loss, a replica
+/// is lost or leaves, the number of voters is even, or they are the survivors of a recovery.
+fn only_grows(catalogue: &Catalogue, group: GroupId, placement: &GroupPlacement) -> bool {
+    let Some(reported) = &placement.reported else { return false };
+    let is_intact = |id: &ReplicaId| {
+        placement.is_voter(*id) && !catalogue.is_lost(group, *id) && catalogue.assigned_since_recovery(*id)
+    };
+    group != GroupId::META
+        && placement.replication != Replication::Auto
+        && !reported.voters.len().is_multiple_of(2)
+        && reported.voters.iter().all(is_intact)
+        && placement.replicas.values().all(|replica| replica.want != Want::Gone)
 }

@@ -14,7 +14,7 @@ use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 use super::balance::balance;
 use super::leaders::preferred_leaders;
 use super::loads::{GroupLoad, Loads};
-use super::plan::{plan, plan_by_load};
+use super::plan::{plan, plan_by_load, waits_for_node};
 use super::redundancy::{misplaced_logs, redundancy};
 
 /// Maximum number of simulated rounds.
@@ -29,7 +29,7 @@ pub struct Move {
     pub kind: MoveKind,
     /// The bytes that it copies in all. `None` if they are unknown.
     pub bytes: Option<u64>,
-    /// Whether it has begun.
+    /// Whether it has begun, and does not wait for another node.
     pub under_way: bool,
     /// Whether it only improves the balance. A pause holds it back, unless it has begun.
     pub for_balance: bool,
@@ -180,9 +180,9 @@ impl DryRun {
             }
         }
         kinds.extend(leaving.map(|node| (MoveKind::Remove { node }, false)));
-        let first = self.moves.len();
+        let (first, advances) = (self.moves.len(), !waits_for_node(catalogue, group, alive));
         kinds.into_iter().for_each(|(kind, for_balance)| self.add(group, kind, for_balance));
-        self.moves.iter_mut().skip(first).for_each(|running| running.under_way = true);
+        self.moves.iter_mut().skip(first).for_each(|running| running.under_way = advances);
     }
 }
 

@@ -14,6 +14,7 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId};
 
 use super::balance::FREE_PERCENT_MIN;
 use super::loads::Loads;
+use super::removal::voters_of;
 use super::round::Round;
 
 /// The next commands, in the order in which to propose them. `alive` are the nodes whose damage is known.
@@ -104,13 +105,15 @@ impl Round<'_> {
         Some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
     }
 
-    /// Fewer replicas wait until enough intact voters can stay, in the zones that they need.
+    /// Fewer replicas wait until enough intact voters can stay, in the zones that they need. A group with an unfinished change
+    /// does not wait for other groups, because that change may never end.
     fn set_replication(&mut self, group: GroupId, copies: u32) {
         let (Some(known), Some(placement)) = (self.shares.groups.get(&group), self.catalogue.group(group))
         else {
             return;
         };
         let (voters, mut nodes) = (known.voters.clone(), known.voters.clone());
+        let (complete, is_unfinished) = (voters_of(placement), !placement.is_settled());
         let may_begin = if items(copies) < voters.len() {
             // A report from before a split names the damage of these logs under an ancestor.
             let owners = || self.catalogue.ancestors(group).map(|parent| parent.group).chain([group]);
@@ -118,22 +121,25 @@ impl Round<'_> {
             // The leaders are balanced already.
             nodes.sort_by_key(|node| {
                 (
+                    !complete.contains(node),
                     !self.may_lead(*node),
                     Some(*node) != known.leader,
                     self.shares.stored.cost(*node, &known.whole.weight, 1),
                 )
             });
             nodes = self.catalogue.zone_layout().choose(nodes, items(copies));
-            nodes.len() == items(copies) && self.may_change(group)
+            nodes.len() == items(copies) && (is_unfinished || self.may_change(group))
+        } else if items(copies) == voters.len() {
+            is_unfinished || self.may_change(group)
         } else {
-            self.may_copy(group)
+            is_unfinished || self.may_copy(group)
         };
-        if may_begin {
+        let staying: BTreeSet<_> = nodes.iter().filter_map(|node| Some(placement.on(*node)?.0)).collect();
+        if may_begin && self.catalogue.may_set_replication(group, copies, &staying) {
             voters
                 .iter()
                 .filter(|node| !nodes.contains(node))
                 .for_each(|node| self.shares.remove_replica(group, *node));
-            let staying = nodes.iter().filter_map(|node| Some(placement.on(*node)?.0)).collect();
             self.propose(group, MetaCommand::SetReplication { group, copies, staying });
         }
     }

@@ -25,8 +25,8 @@ pub enum RemovalRefusal {
     LastNode { node: NodeId },
     /// A channel needs more nodes than would remain.
     #[error(
-        "channel `{channel}` was created with {copies} replicas, but only {nodes} nodes would remain: add a node first, or \
-         copy and then delete the channels that need so many replicas"
+        "channel `{channel}` has {copies} replicas, but only {nodes} nodes would remain: add a node first, or \
+         lower the number with `tidelog channel configure {channel} --replicas R`"
     )]
     TooFewNodes { channel: String, copies: u32, nodes: usize },
     /// The members of a group cannot change, because a majority of its voters is unreachable.

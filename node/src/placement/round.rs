@@ -12,7 +12,7 @@ use tidelog_state::splits::SplitPlan;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
 
 use super::loads::Loads;
-use super::plan::UNSETTLED_MAX;
+use super::plan::{UNSETTLED_MAX, waits_for_node};
 use super::shares::Shares;
 
 /// Copies that one leader sends at a time. It can send three, and a voter that lags may need one.
@@ -47,6 +47,7 @@ impl<'a> Round<'a> {
                 alive.contains(node) && !loads.is_full(*node) && !loads.damaged.contains(&(*id, *node))
             };
             shares.groups.get(id).is_some_and(|group| group.nodes.iter().all(works))
+                && !waits_for_node(catalogue, *id, alive)
         });
         let zones = catalogue.zone_layout();
         Self { catalogue, loads, shares, nodes, resting, changing, commands: Vec::new(), zones, splits: 0 }

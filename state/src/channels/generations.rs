@@ -256,7 +256,7 @@ impl Catalogue {
     }
 
     /// The replication of the groups for a new channel. Creates these groups if there are none. An
-    /// even number of replicas is rounded up. A requested number is fixed; without one, the number
+    /// even number of replicas is rounded up. Without a requested number, the number
     /// follows the size of the cluster.
     fn replication_of(&mut self, replicas: Option<u32>) -> Result<Replication, Refusal> {
         let Some(asked) = replicas else { return Ok(Replication::Auto) };
@@ -331,7 +331,11 @@ impl Catalogue {
             let is_lost = self.is_group_lost(**group) && !seeded!(PlaceOnLostGroup);
             kind == Some(replication) && !is_lost && !short.contains(*group) && may(group)
         };
-        let kind: Vec<GroupId> = self.load.keys().filter(of_kind).copied().collect();
+        let mut kind: Vec<GroupId> = self.load.keys().filter(of_kind).copied().collect();
+        // Release 0.1 has no drains, so its entries give the same result as before.
+        if !kind.iter().all(|group| self.has_only_drained_voters(*group)) {
+            kind.retain(|group| !self.has_only_drained_voters(*group));
+        }
         let turn = usize::try_from(generation.get()).unwrap_or(0).checked_rem(kind.len()).unwrap_or(0);
         let (before, from) = kind.split_at_checked(turn).unwrap_or((&[], &kind));
         let mut load: Vec<(u32, GroupId)> = from

@@ -91,16 +91,31 @@ impl Catalogue {
         Ok(())
     }
 
+    /// Whether `group` can change to `copies` replicas now, with these `staying` voters. This ignores its content.
+    ///
+    /// Another number supersedes an unfinished change, if a replica stays that votes already. The last report may be old. That
+    /// is safe: while a replica that stays is incomplete, the leader removes a voter only for one that it promotes.
+    #[must_use]
+    pub fn may_set_replication(&self, group: GroupId, copies: u32, staying: &BTreeSet<ReplicaId>) -> bool {
+        let Some(placement) = self.group(group) else { return false };
+        let Some(reported) = &placement.reported else { return false };
+        let supersedes =
+            placement.replication != Replication::Fixed(copies) && self.moving_replica(group).is_none();
+        group != GroupId::META
+            && !self.is_splitting(group)
+            && (placement.is_settled() || supersedes)
+            && staying.len() == placement.voters().min(items(copies))
+            && staying.iter().all(|id| placement.is_voter(*id))
+            && staying.iter().any(|id| reported.voters.contains(id))
+    }
+
     pub(crate) fn set_replication(
         &mut self,
         group: GroupId,
         copies: u32,
         staying: &BTreeSet<ReplicaId>,
     ) -> Result<Outcome, Refusal> {
-        let is_current = self.group_at_rest(group).is_some_and(|placement| {
-            staying.len() == placement.voters().min(items(copies))
-                && staying.iter().all(|id| placement.is_voter(*id))
-        });
+        let is_current = self.may_set_replication(group, copies, staying);
         if !is_current || copies.is_multiple_of(2) || self.groups_unfit_for(copies).contains(&group) {
             return Err(Refusal::StalePlan { group });
         }

@@ -122,6 +122,15 @@ impl Catalogue {
         active.filter(|node| !self.balance().without_leaders.contains(node))
     }
 
+    /// Whether `group` has voters, and operators keep leaders off all their nodes.
+    pub(crate) fn has_only_drained_voters(&self, group: GroupId) -> bool {
+        self.group(group).is_some_and(|placement| {
+            let mut voters = placement.wanted().filter(|(_, one)| one.want == Want::Voter);
+            placement.voters() > 0
+                && voters.all(|(_, one)| self.balance().without_leaders.contains(&one.node))
+        })
+    }
+
     fn keep_leaders_off(&mut self, node: NodeId, off: bool) -> Result<(), Refusal> {
         let state = self.node_state(node).ok_or(Refusal::UnknownNode { node })?;
         if !off {

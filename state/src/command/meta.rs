@@ -143,7 +143,7 @@ encode_enum! {
         /// Places a voter on the node `to`, as the successor of `replica`. Refused while the group changes.
         31 = MoveReplica { group: GroupId, replica: ReplicaId, to: NodeId } since 2 => Leader,
         /// Gives a group the number of replicas that all its channels ask for. Its voters leave, except those that are
-        /// `staying`. Refused while the group changes.
+        /// `staying`. Supersedes an unfinished change to another number. Refused during a split.
         32 = SetReplication {
             group: GroupId,
             copies: u32,

@@ -9,6 +9,7 @@ use tidelog_client::{
     BalanceRequest, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, Client, ClientError, LogStarts,
     NewChannel, Outcome, ReplicaProgress, SettingInfo, channel_portions,
 };
+use tidelog_state::channels::settings::Setting;
 use tidelog_wire::ids::{Generation, Offset};
 use tokio::time::{Duration, Instant};
 
@@ -71,12 +72,12 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
             }
         }
         Channel::Configure { name, retention, set, reset, partitions, replicas, waiting } => {
-            let set = retention.with(set);
-            if replicas.is_none() || partitions.is_some() || !set.is_empty() || !reset.is_empty() {
-                client.configure_channel(&name, partitions, set, reset).await?;
-            }
-            if let Some(count) = replicas {
-                Box::pin(set_replicas(client, &name, count, waiting.change_seconds)).await?;
+            let change = Change { partitions, set: retention.with(set), reset };
+            match replicas {
+                Some(count) => {
+                    Box::pin(set_replicas(client, &name, count, change, waiting.change_seconds)).await?;
+                }
+                None => change.apply(client, &name).await?,
             }
             describe(client, &name, output).await?;
         }
@@ -101,11 +102,98 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
     Ok(())
 }
 
-/// Changes the number of replicas, and waits until every partition has it.
-async fn set_replicas(client: &Client, name: &str, count: u32, seconds: u64) -> Result<()> {
-    client
-        .change_balance(BalanceRequest::SetReplicas { channel: name.to_owned(), generation: None, count })
-        .await?;
+/// The part of `channel configure` that one request changes.
+struct Change {
+    partitions: Option<u32>,
+    set: Vec<(String, String)>,
+    reset: Vec<String>,
+}
+
+impl Change {
+    const fn is_empty(&self) -> bool {
+        self.partitions.is_none() && self.set.is_empty() && self.reset.is_empty()
+    }
+
+    async fn apply(self, client: &Client, name: &str) -> Result<()> {
+        Ok(client.configure_channel(name, self.partitions, self.set, self.reset).await?)
+    }
+
+    /// Refuses values that no node would accept for `channel` once it has so many `replicas`.
+    fn check(&self, channel: &ChannelInfo, replicas: u32) -> Result<()> {
+        let refused = |name, found, allowed| Err(ClientError::Option { name, found, allowed }.into());
+        let is_fewer =
+            |asked: &u32| usize::try_from(*asked).is_ok_and(|asked| asked < channel.partitions.len());
+        if let Some(asked) = self.partitions.filter(is_fewer) {
+            return refused("--partitions", asked.to_string(), "at least as many as the channel has");
+        }
+        if let Some(name) = self.reset.iter().find(|name| Setting::named(name).is_none()) {
+            return refused("--reset", name.clone(), "a setting that `tidelog channel describe` lists");
+        }
+        for (name, text) in &self.set {
+            let found = format!("{name}={text}");
+            let Some(setting) = Setting::named(name).filter(|setting| setting.parse(text).is_some()) else {
+                return refused(
+                    "--set",
+                    found,
+                    "a setting that `tidelog channel describe` lists, with a valid value",
+                );
+            };
+            if setting == Setting::MinInsyncReplicas
+                && text.parse::<u32>().is_ok_and(|asked| asked > replicas / 2 + 1)
+            {
+                return refused("--set", found, "at most the majority of --replicas");
+            }
+        }
+        Ok(())
+    }
+
+    /// Splits off the change of one setting.
+    fn take(&mut self, setting: Setting) -> Self {
+        let set = self.set.extract_if(.., |(name, _)| name.as_str() == setting.name()).collect();
+        let reset = self.reset.extract_if(.., |name| name.as_str() == setting.name()).collect();
+        Self { partitions: None, set, reset }
+    }
+}
+
+/// Changes the number of replicas, and waits for that. The `rest` comes last, because nobody can undo new partitions or
+/// retention. `min.insync.replicas` must fit at all times, so it comes first if the channel gets fewer replicas.
+async fn set_replicas(client: &Client, name: &str, count: u32, mut rest: Change, seconds: u64) -> Result<()> {
+    let mut first = None;
+    if !rest.is_empty() {
+        let channel = client.channel(name).await?;
+        rest.check(&channel, count)?;
+        if count < channel.replicas {
+            first = Some(rest.take(Setting::MinInsyncReplicas)).filter(|change| !change.is_empty());
+        }
+    }
+    let request = BalanceRequest::SetReplicas { channel: name.to_owned(), generation: None, count };
+    let applied = if let Some(first) = first {
+        first.apply(client, name).await?;
+        let state =
+            format!("`{name}` has its new `min.insync.replicas`, but the change of replicas has failed");
+        client
+            .change_balance(request)
+            .await
+            .map_err(|cause| CliError::Incomplete { state, cause: cause.to_string() })?;
+        format!("`{name}` has its new `min.insync.replicas` and is set to {count} replicas")
+    } else {
+        client.change_balance(request).await?;
+        format!("`{name}` is set to {count} replicas")
+    };
+    let waited = await_replicas(client, name, count, seconds).await;
+    if rest.is_empty() {
+        return waited;
+    }
+    let incomplete = |fate: &str, cause: &CliError| CliError::Incomplete {
+        state: format!("{applied}, but the other changes {fate}"),
+        cause: cause.to_string(),
+    };
+    waited.map_err(|cause| incomplete("were not sent", &cause))?;
+    rest.apply(client, name).await.map_err(|cause| incomplete("have failed", &cause))
+}
+
+/// Waits until every partition has `count` replicas.
+async fn await_replicas(client: &Client, name: &str, count: u32, seconds: u64) -> Result<()> {
     let look = async || {
         let found = client.replica_progress(name).await?;
         let is_done = found.replicas == count && found.partitions_done == found.partitions;

@@ -94,7 +94,7 @@ fn a_removal_is_cancelled_repeated_and_refused_for_a_replica_count() {
     let remove = ["cluster", "remove-node", "2", "--dir", cluster.text()];
     let refused = cluster.refused(1, &remove);
     assert!(
-        refused.contains("E2123") && refused.contains("`threefold` was created with 3 replicas"),
+        refused.contains("E2123") && refused.contains("channel configure threefold --replicas"),
         "{refused}"
     );
     cluster.delete("threefold");

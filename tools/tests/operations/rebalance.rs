@@ -56,3 +56,35 @@ fn a_channel_changes_its_replicas_under_load_and_a_drained_node_leads_only_what_
     });
     stream.finish(&cluster, &[0, 1, 2]);
 }
+
+/// Regression: a refused `channel configure` said that nothing was done, but had changed retention and partitions. It also
+/// compared `min.insync.replicas` with the old number of replicas.
+#[test]
+fn a_refused_configure_changes_nothing_and_min_insync_changes_with_the_replicas() {
+    let cluster = Cluster::start();
+    cluster.json(&["channel", "create", "orders", "--partitions", "2"]);
+    let configure = |options: &'static str| -> Vec<&str> {
+        "channel configure orders --change-seconds 120".split(' ').chain(options.split(' ')).collect()
+    };
+    let state = || {
+        let found = cluster.json(&["channel", "describe", "orders"]);
+        (
+            found["settings"].clone(),
+            number(&found, "/replication/partitions"),
+            number(&found, "/replication/replicas"),
+        )
+    };
+    let before = state();
+    for options in [
+        "--replicas 5 --retention-records 7 --partitions 3",
+        "--retention-records 7 --partitions 1",
+        "--replicas 1 --partitions 1",
+        "--replicas 1 --set min.insync.replicas=2",
+    ] {
+        cluster.refused(1, &configure(options));
+        assert_eq!(state(), before, "{options}");
+    }
+    cluster.json(&configure("--set min.insync.replicas=2"));
+    cluster.json(&configure("--replicas 1 --set min.insync.replicas=1"));
+    cluster.json(&configure("--replicas 3 --set min.insync.replicas=2"));
+}

@@ -127,7 +127,7 @@ impl<'a> Survey<'a> {
         })
     }
 
-    fn group_health(&self, group: GroupId) -> GroupHealth {
+    pub(super) fn group_health(&self, group: GroupId) -> GroupHealth {
         let placement = self.catalogue.group(group);
         let leaders = self.replicas(group).filter(|(_, replica)| !replica.voters.is_empty());
         let Some((leader, replica)) = leaders.max_by_key(|(_, replica)| replica.term) else {

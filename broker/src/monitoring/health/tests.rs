@@ -1,7 +1,7 @@
 //! Verdicts for reports that a test makes up. Scenarios with running nodes are in the simulator.
 
 use tidelog_state::channels::{ChannelChange, NewChannel};
-use tidelog_state::cluster::NodeRecord;
+use tidelog_state::cluster::{BalanceChange, NodeRecord, Replication};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{BootEpoch, ChannelUuid, Incarnation, LogId, Offset, RaftIndex, ReplicaId, Term};
@@ -547,4 +547,22 @@ fn two_voters_in_one_zone_and_a_node_without_a_zone_are_findings() {
         assert!(matches!(&health.findings[0].next, NextStep::Person { task } if task.starts_with(advice)));
         assert_eq!(health.loss_budget.zones, Some(0));
     }
+}
+
+/// Regression: the notice said that a drained node leads no raft group, because it left out the groups without partitions.
+#[test]
+fn the_notice_of_a_drained_node_names_unused_groups_too() {
+    let mut world = World::new(None);
+    let (group, node) = (world.catalogue.next_group(), NodeId(2));
+    world.catalogue.apply(MetaCommand::CreateGroup {
+        group,
+        replication: Replication::Fixed(1),
+        nodes: vec![node],
+    });
+    world.catalogue.apply(MetaCommand::ChangeBalance(BalanceChange::KeepLeadersOff { node, off: true }));
+    let leader = world.node(0).replicas[0].clone();
+    world.node(2).replicas.push(ReplicaReport { group, voters: vec![node], in_sync: vec![node], ..leader });
+    let notice =
+        world.judge().0.findings.into_iter().find(|one| one.kind == FindingKind::NodeDrained).unwrap();
+    assert_eq!(notice.evidence, [format!("it leads raft group {group}")]);
 }

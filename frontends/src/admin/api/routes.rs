@@ -169,7 +169,7 @@ pub(crate) const ROUTES: &[Route] = routes! {
         parameters: of::<requests::ChannelPath>(),
         answers: &[(200, json::<operations::ChannelDetail>())],
     }
-    /// Changes settings, and then adds partitions.
+    /// Adds partitions, and then changes settings.
     PATCH "/v1/channels/{channel}", Acting => Call(configure_channel) {
         parameters: of::<requests::ChannelPath>(),
         body: Some(of::<operations::ChannelChange>()),

@@ -102,7 +102,7 @@ pub(crate) async fn create_channel(caller: &HttpCaller, draft: ChannelDraft) -> 
     Ok(created.pop().ok_or_else(|| Problem::bug("no channel"))??.generation)
 }
 
-/// Changes the settings of a channel, and then its number of partitions.
+/// Changes the number of partitions of a channel, and then its settings.
 pub(crate) async fn configure_channel(
     caller: &HttpCaller,
     name: &str,

@@ -11,6 +11,7 @@ use tidelog_wire::lengths::wide;
 
 use super::*;
 use crate::placement::rebalance::carry_out;
+use crate::placement::round::Round;
 
 const MIB: u64 = 1 << 20;
 
@@ -142,6 +143,13 @@ impl Cluster {
             }
         }
         panic!("the moves do not end: {:?}", self.plan());
+    }
+
+    /// Applies some plans, while no group changes its members.
+    fn plan_only(&mut self) {
+        for _ in 0..20 {
+            self.plan().into_iter().for_each(|command| self.apply(command));
+        }
     }
 
     fn join(&mut self, nodes: std::ops::Range<u64>) {
@@ -400,6 +408,57 @@ fn fewer_replicas_keep_an_intact_copy_and_a_late_plan_takes_none_from_a_new_chan
     cluster.damaged = nodes([0, 2]);
     cluster.settle();
     assert_eq!(cluster.nodes_of_partitions(topic), [[NodeId(1)]; 3]);
+}
+
+/// Regression: with a node down, a change to five replicas counted as moving, held up other groups, and could not be undone.
+#[test]
+fn a_change_that_waits_for_a_node_holds_no_slot_and_can_be_undone() {
+    let mut cluster = Cluster::new("", 5);
+    cluster.apply(MetaCommand::ChangeBalance(BalanceChange::Pause { paused: true }));
+    let topic = cluster.create(1, Some(3), |_| (MIB, 0));
+    cluster.settle();
+    let group = cluster.catalogue().channel_of(topic).unwrap().groups[0];
+    let before = cluster.nodes_of(group);
+    cluster.model.alive.remove(&(0..5).map(NodeId).find(|node| !before.contains(node)).unwrap());
+    cluster.apply(replicas(topic, 5));
+    cluster.plan_only();
+    assert_eq!(cluster.nodes_of(group).len(), 4);
+    let (catalogue, alive) = (cluster.catalogue(), &cluster.model.alive);
+    assert!(!Round::new(catalogue, alive, &cluster.loads).changing.contains(&group));
+    assert!(coming_moves(catalogue, alive, &cluster.loads).iter().all(|step| !step.under_way));
+    cluster.apply(replicas(topic, 3));
+    cluster.plan_only();
+    let wanted = cluster.catalogue().group(group).unwrap().wanted();
+    assert_eq!(wanted.map(|(_, one)| one.node).collect::<Vec<_>>(), before);
+}
+
+/// Regression: a group went on with four copies, although its channel needed only two of them by then.
+#[test]
+fn a_lower_number_ends_needless_copies_and_keeps_the_complete_one() {
+    let mut cluster = Cluster::new("", 5);
+    cluster.apply(MetaCommand::ChangeBalance(BalanceChange::Pause { paused: true }));
+    let topic = cluster.create(1, Some(1), |_| (MIB, 0));
+    cluster.settle();
+    let group = cluster.catalogue().channel_of(topic).unwrap().groups[0];
+    cluster.apply(replicas(topic, 5));
+    cluster.plan_only();
+    let ids: Vec<_> = cluster.catalogue().group(group).unwrap().replicas.keys().copied().collect();
+    assert_eq!(ids.len(), 5);
+    cluster.apply(replicas(topic, 3));
+    let only_new = MetaCommand::SetReplication { group, copies: 3, staying: [ids[1], ids[2], ids[3]].into() };
+    assert_eq!(cluster.refusal(only_new), Refusal::StalePlan { group });
+    cluster.plan_only();
+    let placement = cluster.catalogue().group(group).unwrap();
+    assert_eq!((placement.voters(), placement.is_voter(ids[0])), (3, true));
+}
+
+/// Regression: new partitions got their only replica on a node that was down and drained.
+#[test]
+fn a_new_channel_avoids_groups_with_only_drained_voters() {
+    let mut cluster = Cluster::new("", 3);
+    cluster.apply(MetaCommand::ChangeBalance(BalanceChange::KeepLeadersOff { node: NodeId(2), off: true }));
+    let topic = cluster.create(10, Some(1), |_| (0, 0));
+    assert!(cluster.nodes_of_partitions(topic).iter().all(|nodes| !nodes.contains(&NodeId(2))));
 }
 
 #[test]

@@ -115,3 +115,26 @@ fn an_even_number_of_voters_is_not_settled() {
     model.settle();
     assert!((0..2).all(|node| missing(&mut model, node).is_none()));
 }
+
+/// Regression: channels went from one replica to five. Each node got a learner, so no node was ready.
+#[test]
+fn a_further_replica_of_a_channel_is_ignored_until_the_group_loses_one() {
+    for (before, copies) in [(1_u32, 3), (1, 5), (3, 5)] {
+        let mut model = Model::new(5, 1, 1);
+        model.settle();
+        let (group, nodes) = (model.catalogue.next_group(), (0..u64::from(before)).map(NodeId).collect());
+        model.apply(MetaCommand::CreateGroup { group, replication: Replication::Fixed(before), nodes });
+        model.settle();
+        let voters = model.voters(group);
+        let spare = (0..5).find(|node| !voters.contains(&NodeId(*node))).unwrap();
+        let staying = model.members(group).voters.iter().copied().collect();
+        model.apply(MetaCommand::SetReplication { group, copies, staying });
+        model.apply(MetaCommand::PlaceReplica { group, node: NodeId(spare), want: Want::Voter });
+        assert_eq!(model.catalogue.group(group).unwrap().replication, Replication::Fixed(copies));
+        assert_eq!(ready_in(&mut model, group, spare, 0), None);
+        if before > 1 {
+            model.wipe(*voters.last().unwrap());
+            assert!(ready_in(&mut model, group, spare, 0).unwrap().missing.is_some());
+        }
+    }
+}

@@ -433,7 +433,12 @@ impl World {
         let Some((_, catalogue)) = self.best_catalogue() else { return Vec::new() };
         let has_vote_alone = |node: &NodeId| {
             let alone = |placement: &GroupPlacement| {
-                placement.on(*node).is_some_and(|(own, _)| placement.is_last_voter(own))
+                // A channel that gets more replicas depends on its only voter until the new ones vote.
+                let actual =
+                    placement.reported.as_ref().filter(|_| placement.replication != Replication::Auto);
+                placement.on(*node).is_some_and(|(own, _)| {
+                    placement.is_last_voter(own) || actual.is_some_and(|members| members.voters == [own])
+                })
             };
             catalogue.groups().any(|(group, placement)| alone(placement) && matters(&catalogue, group))
         };

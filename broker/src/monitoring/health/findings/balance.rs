@@ -107,9 +107,15 @@ fn hot(survey: &Survey<'_>) -> Option<Finding> {
 }
 
 fn drained(survey: &Survey<'_>, node: NodeId) -> Finding {
-    let led = survey.groups.iter().filter(|group| group.leader == Some(node)).map(|group| group.group);
+    // The groups of the survey lack the unused ones, which `cluster status` counts too.
+    let groups = survey.catalogue.groups().map(|(group, _)| group);
+    let led = groups.filter(|group| survey.group_health(*group).leader == Some(node));
     let summary = format!("node {node} is drained: leaders stay off it");
-    let risk = "None. It keeps its replicas. The other nodes carry its share of the clients.";
+    let risk = if survey.catalogue.leading_nodes().next().is_some() {
+        "None. It keeps its replicas, and still leads the groups that no other voter can take."
+    } else {
+        "None. But all active nodes are drained, so they still lead the groups."
+    };
     let next = run(
         format!("tidelog cluster drain {node} --undo"),
         "Lets it lead again. Run it after the maintenance.",
