@@ -69,6 +69,7 @@ pub(super) fn assured(catalogue: &Catalogue, channel: &Channel) -> u32 {
     if catalogue.replication(channel) == Replication::Auto {
         return intended;
     }
-    let members = channel.logs().filter_map(|(_, group)| catalogue.group(group)?.reported.as_ref());
-    members.filter_map(|members| u32::try_from(members.voters.len()).ok()).fold(intended, u32::min)
+    let groups = channel.logs().filter_map(|(_, group)| catalogue.group(group));
+    let voters = groups.filter_map(|known| Some(known.reported.as_ref()?.voters.len().min(known.voters())));
+    voters.filter_map(|count| u32::try_from(count).ok()).fold(intended, u32::min)
 }

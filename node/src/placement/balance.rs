@@ -4,6 +4,7 @@
 //! 2. Halve each large group that should move. Nothing moves before these splits are done.
 //! 3. Move replicas, within the rules for zones, and only to disks with space.
 //! 4. If none of that helps, split off the parts that would.
+//! 5. If all voters of a busy group lead too much, move a replica to a node that can lead it.
 //!
 //! A step needs a node beyond its tolerance, and must lower the cost of [`super::shares`]. So with the same loads the steps end, and
 //! a balanced cluster moves nothing. Running moves count as done, so any leader can continue from the catalogue.
@@ -98,6 +99,9 @@ pub(super) fn balance(catalogue: &Catalogue, alive: &BTreeSet<NodeId>, loads: &L
     }
     if !has_new_leaders && round.changing.is_empty() && !round.shares.stored.is_balanced() {
         round.split_off_parts(Round::replica_shift);
+    }
+    if !has_new_leaders && round.changing.is_empty() {
+        round.move_to_new_leader();
     }
     round.store_leaders(has_new_leaders);
     round.commands
@@ -251,6 +255,35 @@ impl Round<'_> {
                     self.propose(group, MetaCommand::PlaceReplica { group, node: to, want: Want::Voter });
                 }
             }
+        }
+    }
+
+    /// The best move of a replica to a node that then leads the group, if its leader has too high a rate.
+    fn shift_to_new_leader(&self, group: &Group) -> Option<(i64, NodeId, NodeId)> {
+        let (shares, Part { weight, bytes, .. }) = (&self.shares, &group.whole);
+        let before = group.leader.filter(|node| self.may_lead(*node))?;
+        let rate = weight.get(..1).filter(|_| shares.leads_too_high_a_rate(before))?;
+        let targets = self.nodes.iter().copied().filter(|to| {
+            !group.nodes.contains(to)
+                && self.may_lead(*to)
+                && shares.led.needs_shift(before, *to, rate)
+                && shares.has_space(*to, *bytes, FREE_PERCENT_MIN)
+        });
+        let moves = targets.flat_map(|to| group.voters.iter().map(move |from| (*from, to)));
+        let costs =
+            moves.filter(|(from, to)| self.keeps_zones(&group.voters, *from, *to)).map(|(from, to)| {
+                let led = shares.led.cost_of_shift(before, to, weight);
+                (shares.stored.cost_of_shift(from, to, weight) + LEADER_FACTOR * led, from, to)
+            });
+        costs.min().filter(|(cost, _, _)| *cost < 0)
+    }
+
+    fn move_to_new_leader(&mut self) {
+        let able = self.shares.groups.iter().filter(|(id, _)| self.may_copy(**id) && self.is_intact(**id));
+        let best = able.filter_map(|(id, group)| Some((self.shift_to_new_leader(group)?, *id))).min();
+        if let Some(((_, from, to), group)) = best {
+            self.move_replica(group, from, to);
+            self.shares.set_leader(group, to);
         }
     }
 

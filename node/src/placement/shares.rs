@@ -30,7 +30,7 @@ const CHANNELS_MAX: usize = 8;
 /// What the nodes should have equal shares of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Measure {
-    /// Bytes per second.
+    /// Bytes per second. It comes first.
     Rate,
     /// The partitions of all channels.
     Partitions,
@@ -303,6 +303,11 @@ impl Shares {
         self.space
             .get(&node)
             .is_none_or(|(left, usable)| *left >= Some(bytes.saturating_add(usable / 100 * percent)))
+    }
+
+    pub(super) fn leads_too_high_a_rate(&self, node: NodeId) -> bool {
+        self.measures.has(Measure::Rate)
+            && self.led.of(node).first().is_some_and(|rate| rate.excess > rate.tolerance)
     }
 
     /// The cost of another replica of `group` on `node`. `None` if it does not fit.

@@ -99,8 +99,11 @@ impl Catalogue {
     pub fn may_set_replication(&self, group: GroupId, copies: u32, staying: &BTreeSet<ReplicaId>) -> bool {
         let Some(placement) = self.group(group) else { return false };
         let Some(reported) = &placement.reported else { return false };
-        let supersedes =
-            placement.replication != Replication::Fixed(copies) && self.moving_replica(group).is_none();
+        // Voters that are to leave will do so. Until then, a higher number would count them.
+        let supersedes = placement.replication != Replication::Fixed(copies)
+            && self.moving_replica(group).is_none()
+            && (items(copies) <= placement.voters()
+                || reported.voters.iter().all(|id| placement.is_voter(*id)));
         group != GroupId::META
             && !self.is_splitting(group)
             && (placement.is_settled() || supersedes)

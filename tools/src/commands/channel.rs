@@ -158,15 +158,16 @@ impl Change {
 /// Changes the number of replicas, and waits for that. The `rest` comes last, because nobody can undo new partitions or
 /// retention. `min.insync.replicas` must fit at all times, so it comes first if the channel gets fewer replicas.
 async fn set_replicas(client: &Client, name: &str, count: u32, mut rest: Change, seconds: u64) -> Result<()> {
-    let mut first = None;
+    let (mut first, mut generation) = (None, None);
     if !rest.is_empty() {
         let channel = client.channel(name).await?;
         rest.check(&channel, count)?;
+        generation = Some(channel.generation);
         if count < channel.replicas {
             first = Some(rest.take(Setting::MinInsyncReplicas)).filter(|change| !change.is_empty());
         }
     }
-    let request = BalanceRequest::SetReplicas { channel: name.to_owned(), generation: None, count };
+    let request = BalanceRequest::SetReplicas { channel: name.to_owned(), generation, count };
     let applied = if let Some(first) = first {
         first.apply(client, name).await?;
         let state =
@@ -189,6 +190,14 @@ async fn set_replicas(client: &Client, name: &str, count: u32, mut rest: Change,
         cause: cause.to_string(),
     };
     waited.map_err(|cause| incomplete("were not sent", &cause))?;
+    let now = client.channel(name).await.map_err(|cause| incomplete("were not sent", &cause.into()))?;
+    if Some(now.generation) != generation {
+        let state = format!("the other changes of `{name}` were not sent");
+        return Err(CliError::Incomplete {
+            state,
+            cause: "the channel was deleted and created again meanwhile".to_owned(),
+        });
+    }
     rest.apply(client, name).await.map_err(|cause| incomplete("have failed", &cause))
 }
 

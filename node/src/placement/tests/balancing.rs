@@ -452,6 +452,22 @@ fn a_lower_number_ends_needless_copies_and_keeps_the_complete_one() {
     assert_eq!((placement.voters(), placement.is_voter(ids[0])), (3, true));
 }
 
+/// Regression: the group counted as one with three replicas again, and could take a new channel. Then two of them left.
+#[test]
+fn a_higher_number_waits_until_the_voters_of_a_lower_one_have_left() {
+    let mut cluster = Cluster::new("", 3);
+    let topic = cluster.create(1, Some(3), |_| (MIB, 0));
+    cluster.settle();
+    let group = cluster.catalogue().channel_of(topic).unwrap().groups[0];
+    for count in [1, 3] {
+        cluster.apply(replicas(topic, count));
+        cluster.plan_only();
+        assert_eq!(cluster.catalogue().group(group).unwrap().replication, Replication::Fixed(1));
+    }
+    cluster.settle();
+    assert_eq!(cluster.nodes_of(group).len(), 3);
+}
+
 /// Regression: new partitions got their only replica on a node that was down and drained.
 #[test]
 fn a_new_channel_avoids_groups_with_only_drained_voters() {
@@ -544,6 +560,8 @@ mod exhaustive {
     use super::*;
 
     /// The rates follow Zipf's law. In the first case, some partitions are too hot.
+    ///
+    /// Regression: all voters of a group led a busy partition, so one of them had to lead that group too.
     #[test]
     fn sixty_three_nodes_share_a_skewed_load_of_fifty_thousand_partitions_and_then_rest() {
         for (offset, has_hot) in [(2, true), (12, false)] {
