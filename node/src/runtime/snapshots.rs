@@ -30,7 +30,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::core::{ExportRequest, FetchSnapshot, Input, InstallSnapshot, Staged};
+use tidelog_consensus::core::{ExportRequest, FetchSnapshot, Input, InstallSnapshot, Remedy, Staged};
 use tidelog_consensus::raft_log::{RaftLog, RaftLogError};
 use tidelog_consensus::snapshot::{
     Ended, Exports, Fetcher, Next, SnapshotError, SnapshotPart, SnapshotRequest, StagedSnapshot,
@@ -510,7 +510,13 @@ impl SnapshotManager {
         if !staged_groups(engine.storage().as_ref(), engine.dir()).contains(&group) {
             return;
         }
-        let unmarked = raft_log.load(group).is_ok_and(|log| log.install.is_none());
+        let unmarked = match raft_log.load(group).map_err(ReplicaError::from) {
+            Ok(log) => log.install.is_none(),
+            // The raft log of a removed replica may stay damaged.
+            Err(error) => {
+                error.remedy() == Remedy::Replace && matches!(engine.oldest_checkpoint(group), Ok(None))
+            }
+        };
         let is_idle = |fetch: &Fetch| fetch.wanted.is_none() && fetch.pinned.is_none();
         if !unmarked || !locked(&self.fetches).get(&group).is_some_and(is_idle) {
             return;

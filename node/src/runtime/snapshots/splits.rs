@@ -6,7 +6,7 @@
 
 use tidelog_consensus::core::Input;
 use tidelog_consensus::snapshot::{SnapshotError, staged_checkpoint};
-use tidelog_engine::replica::{Checkpoint, Engine, Members, Pin};
+use tidelog_engine::replica::{Checkpoint, Engine, EntryId, Members, Pin};
 use tidelog_engine::seeded;
 use tidelog_state::splits::{Splits, split_checkpoint, splits_in};
 use tidelog_wire::ids::GroupId;
@@ -20,23 +20,27 @@ impl SnapshotManager {
         let Some(Open { engine, raft_log, .. }) = self.files().filter(|_| group != GroupId::META) else {
             return Ok(());
         };
-        let Some(own) = engine.newest_checkpoint(group) else { return Ok(()) };
         // The installation reports a manifest that is lost or invalid.
         let staged = staged_checkpoint(&engine, group, digest)?;
         let splits = staged.and_then(|staged| Splits::of_checkpoint(&staged.state).ok()).unwrap_or_default();
-        let Some(entry) = splits.all().iter().map(|split| split.entry).find(|entry| entry.index > own.index)
-        else {
-            return Ok(());
-        };
-        if raft_log.load(group).map_err(SnapshotError::Unread)?.term(entry.index) != Some(entry.term)
-            || seeded!(SnapshotSkipsSplit)
-        {
+        let mut skipped: Vec<EntryId> = splits.all().iter().map(|split| split.entry).collect();
+        skipped.retain(|entry| own_entry(&engine, group).is_none_or(|own| entry.index > own.index));
+        if skipped.is_empty() || seeded!(SnapshotSkipsSplit) {
             return Ok(());
         }
+        let log = raft_log.load(group).map_err(SnapshotError::Unread)?;
+        let Some(entry) = skipped.into_iter().find(|entry| log.term(entry.index) == Some(entry.term)) else {
+            return Ok(());
+        };
         self.inbox.push_input(Input::Proven { group, entry });
         self.apply.push(ApplyInput::CheckpointSoon(vec![group]));
         Err(SnapshotError::Unavailable { group, reason: "this replica applies a split first" })
     }
+}
+
+/// The entry of the newest readable checkpoint. The engine knows none that the disk has refused at the start.
+fn own_entry(engine: &Engine, group: GroupId) -> Option<EntryId> {
+    engine.newest_checkpoint(group).or_else(|| Some(engine.load_checkpoint(group).ok()??.newest.applied))
 }
 
 /// Call this before the staged snapshot with this digest replaces the checkpoint of a closed group, and keep the pin until it has.
@@ -48,10 +52,10 @@ pub(super) fn keep_files(engine: &Engine, group: GroupId, digest: u64) -> Result
         return Ok(None);
     }
     let Some(staged) = staged_checkpoint(engine, group, digest)? else { return Ok(None) };
-    let own = engine.newest_checkpoint(group).unwrap_or(staged.applied);
     let mut skipped = splits_in(&staged);
     skipped.retain(|split| {
-        split.entry.index > own.index && engine.newest_checkpoint(split.plan.child).is_none()
+        own_entry(engine, group).is_some_and(|own| split.entry.index > own.index)
+            && own_entry(engine, split.plan.child).is_none()
     });
     if !skipped.is_empty()
         && let Ok(Some(mut own)) = engine.load_checkpoint(group)

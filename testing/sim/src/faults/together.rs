@@ -175,7 +175,12 @@ impl World {
         let mut nodes = self.node_ids();
         let spared = self.chance.pick(&nodes).filter(|_| self.chance.one_in(2));
         nodes.retain(|node| Some(*node) != spared);
-        if !self.chance.one_in(8) || nodes.iter().any(|node| self.files_of(*node, group).is_empty()) {
+        // The child of a split has files before it has a raft log.
+        if !self.chance.one_in(8)
+            || nodes.iter().any(|node| {
+                self.files_of(*node, group).is_empty() || self.oracles.raft_logs.of(*node, group).is_none()
+            })
+        {
             self.schedule.after(100_000, Event::Trouble);
             return Ok(());
         }

@@ -73,6 +73,25 @@ fn a_voter_misses_the_split_and_another_one_loses_its_disk() {
 
 #[test]
 fn a_voter_with_the_entry_of_a_split_keeps_the_records_when_it_takes_a_later_snapshot() {
+    return_with_entry(async |cluster, parent, child| return_to_snapshot(cluster, parent, child).await);
+}
+
+/// Regression: the start could not read the checkpoints of the parent. So the replica counted as blank, and skipped its split.
+#[test]
+fn such_a_voter_also_keeps_them_if_its_start_could_not_read_the_checkpoints() {
+    return_with_entry(async |cluster, parent, child| {
+        let compacted = compact(cluster, parent).await;
+        refuse(&cluster.nodes[2], Operation::Read, "checkpoints", parent);
+        cluster.start(2).await;
+        cluster.nodes[2].disk.clear_faults();
+        refuse(&cluster.nodes[2], Operation::Create, "staging", child);
+        let applied = |cluster: &Cluster| cluster.node(2).status(parent).map(|status| status.applied);
+        cluster.wait("node 2 has the snapshot", |cluster| applied(cluster) > Some(compacted)).await;
+    });
+}
+
+/// Kills node 2 when it has the entry of a split. After its `restart`, it must have the first checkpoint of the child.
+fn return_with_entry(restart: impl AsyncFnOnce(&mut Cluster, GroupId, GroupId)) {
     Cluster::new(1).with_ordered_messages().play(async |cluster| {
         let (parent, plan, mut written) = begin(cluster).await;
         // Node 2 stores the entry, and does not learn that it is committed. Its answer is lost, so no heartbeat will tell it.
@@ -91,7 +110,7 @@ fn a_voter_with_the_entry_of_a_split_keeps_the_records_when_it_takes_a_later_sna
         cluster.kill(2);
         cluster.links.join();
         cluster.append_next(&mut written).await;
-        return_to_snapshot(cluster, parent, written.group).await;
+        restart(cluster, parent, written.group).await;
         let has_child = cluster.nodes[2]
             .checkpoints(true)
             .get(&written.group)

@@ -460,3 +460,21 @@ fn a_parent_that_lags_gives_up_the_log_if_another_node_has_more_of_the_child() {
         "an older one would keep the child from starting"
     );
 }
+
+/// Regression: a replica with a damaged raft log moved away, and its staged files stayed for ever.
+#[test]
+fn staged_files_of_a_damaged_replica_without_checkpoints_are_removed() {
+    let (steps, mut cluster) = (Steps::of_size(3), Cluster::new(1));
+    let (image, staging) = (steps.done.without(&checkpoint_dir(CHILD)), data().join("staging/4"));
+    let storage = image.disk.storage();
+    create_dir_durably(storage.as_ref(), data(), &staging).unwrap();
+    for path in [staging.join("manifest"), data().join("raft/group-4-1")] {
+        replace_file(storage.as_ref(), &path, b"x").unwrap();
+    }
+    cluster.insert_image(0, &image);
+    cluster.play(async |cluster| {
+        cluster.start(0).await;
+        cluster.pause(Duration::from_mins(11)).await;
+        assert!(cluster.image(0, "", 0).files(&staging).is_empty());
+    });
+}
