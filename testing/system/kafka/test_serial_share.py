@@ -66,7 +66,11 @@ def cluster(new_cluster):
     with new_cluster() as cluster:
         # The benchmark fails if a leader moves.
         patient = {"raft.election_ticks_min": 80, "raft.election_ticks_max": 120}
-        cluster.start(settings={"raft.apply_threads": 2} | patient).settle().run("cluster", "rebalance", "--pause")
+        cluster.start(settings={"raft.apply_threads": 2} | patient)
+        # The first topic that names its replicas gets new groups, whose leaders then move.
+        cluster.run("channel", "create", "first", "--replicas", "3", "--partitions", "12")
+        cluster.run("cluster", "rebalance", "--wait")
+        cluster.settle().run("cluster", "rebalance", "--pause")
         yield cluster
 
 
