@@ -106,7 +106,7 @@ impl<'a> Transactions<'a> {
 
     /// Adds the consumer group `name` to the transaction of an old client. Claims no new name:
     /// `ConsumerGroups::add_to_transaction` does both.
-    pub async fn add_consumer_group(
+    pub(crate) async fn add_consumer_group(
         self,
         session: &TransactionSession,
         id: &str,

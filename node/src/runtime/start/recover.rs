@@ -395,6 +395,10 @@ impl Disk<'_> {
             && placement.is_none_or(|known| !known.replicas.contains_key(&replica))
             && !is_empty(&catalogue)
         {
+            // This may be a new child that has lost its checkpoint. A halted parent cannot show that.
+            if placement.is_none() && start.lacks_checkpoint() {
+                self.engine.keep_unopened();
+            }
             // Only the id and the votes of a removed replica are left. It does not start, so it
             // cannot break a promise. If the catalogue lists the replica later, the node starts it
             // then.
