@@ -63,7 +63,7 @@ pub(crate) fn start(node: &NodeHandle, config: &NodeConfig, backups: Option<mpsc
     scheduler.repeat("retention", pause, Retention::new(scheduler.clone(), archive, archived));
     scheduler.repeat("unused channels", pause, UnusedChannels::new(node.clone()));
     scheduler.repeat("compaction goals", pause, CompactionGoals::new(scheduler.clone(), pause));
-    scheduler.repeat("compaction", pause, Compactor::new(node.clone(), tuning));
+    scheduler.repeat("compaction", pause, Compactor::new(scheduler.clone(), tuning));
     if !tuning.scrub_interval.is_zero() && !node.needs_rejoin() && !node.is_retired() {
         node.spawn("scrubbing", Pace::Regular, RegularScrubs::new(node.clone(), tuning).run());
     }

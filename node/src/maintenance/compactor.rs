@@ -23,7 +23,7 @@ use tidelog_state::channels::settings::Setting;
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::merging::merge_damaged;
-use super::scheduler::Task;
+use super::scheduler::{Scheduler, Task};
 use crate::runtime::{BATCH_COMPACTION, NodeHandle, NodeTuning, ReplicaError, note_attempt};
 
 /// Bytes that are read at once. With 2 MiB, an append on a busy processor waited for several milliseconds.
@@ -48,6 +48,7 @@ const BUSY: u32 = 5;
 /// The task and its memory.
 pub(super) struct Compactor {
     node: NodeHandle,
+    scheduler: Scheduler,
     /// Time between two passes.
     pause: Duration,
     /// Most keys in memory.
@@ -134,10 +135,18 @@ fn note_run(log: LogId, error: Option<&CompactionError>) {
 }
 
 impl Compactor {
-    pub(super) fn new(node: NodeHandle, tuning: &NodeTuning) -> Self {
+    pub(super) fn new(scheduler: Scheduler, tuning: &NodeTuning) -> Self {
         let (pause, keys_max) = (tuning.retention_pause, tuning.compaction_keys_max.min(KEYS_MAX));
-        let postponed = PostponedGoals::default();
-        Self { node, pause, keys_max, waiting: BTreeMap::new(), again_at: BTreeMap::new(), postponed }
+        let (node, postponed) = (scheduler.node.clone(), PostponedGoals::default());
+        Self {
+            node,
+            scheduler,
+            pause,
+            keys_max,
+            waiting: BTreeMap::new(),
+            again_at: BTreeMap::new(),
+            postponed,
+        }
     }
 
     /// Counts for how long tombstones have waited. Uses the time since the start, which never jumps.
@@ -158,13 +167,15 @@ impl Compactor {
 
     /// Merges the damaged segments of a log, if the usual repair fails. Returns `false` if some of them stay damaged.
     async fn merge(&self, reader: &LogReader, goal: CompactionGoal) -> bool {
-        let is_damaged = || reader.file_damage().first().is_some_and(|range| range.start < goal.keys);
+        let is_damaged = || !reader.file_damage().is_empty();
         let group = self.node.group_of(reader.log());
         let Some(group) = group.filter(|group| is_damaged() && self.node.is_repair_failing(*group)) else {
             return true;
         };
-        // A segment is replaced only after the checkpoints have it as a sealed one.
+        // A replica merges or serves a segment only once both checkpoints have it as a sealed one, and each checkpoint needs a
+        // new entry. If the leader were intact, the repair would not fail. So it gets here too, and its proposal succeeds.
         self.node.request_checkpoint(group);
+        self.scheduler.propose_checkpoint(group);
         merge_damaged(&self.node, group, reader.clone(), goal).await;
         !is_damaged()
     }

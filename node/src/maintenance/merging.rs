@@ -11,7 +11,7 @@
 //! | resource | limit |
 //! |---|---|
 //! | disk space | two more segments |
-//! | requests | one for each segment and connected node, in each attempt of the compactor |
+//! | requests | one for each segment and connected node, in each attempt of the compactor; [`FETCH_TRIES`] if transfers break off |
 //!
 //! Not here: which frames are safe ([`tidelog_engine::log::compaction`]).
 
@@ -20,15 +20,17 @@ use std::time::Duration;
 
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::snapshot::{SnapshotPart, SnapshotRequest};
-use tidelog_consensus::transport::TransportError;
+use tidelog_consensus::transport::{Network, TransportError};
 use tidelog_engine::log::LogReader;
-use tidelog_engine::log::compaction::{CompactionError, CompactionGoal, Merge};
+use tidelog_engine::log::compaction::{CompactionError, CompactionGoal, FetchedCopy, Merge};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 
 use crate::runtime::{NodeHandle, ReplicaError};
 
 /// Longest wait for the committed entries of the group.
 const APPLY_WAIT: Duration = Duration::from_secs(10);
+/// How often a merge fetches a file if the transfers break off. Later segments may depend on it, and the next merge is minutes away.
+const FETCH_TRIES: u32 = 4;
 /// How often a merge tries to replace a segment that is pinned, and the pause in between.
 const REPLACE_TRIES: u32 = 25;
 const REPLACE_PAUSE: Duration = Duration::from_millis(200);
@@ -90,17 +92,15 @@ pub(super) async fn merge_damaged(
 impl Attempt {
     /// Returns the merge behind the segment, or `None` if the segment is unchanged. Blocks on files.
     async fn run(self, node: &NodeHandle, mut merge: Merge) -> Result<Option<Merge>, MergeError> {
-        let Self { group, log, at, from } = self;
+        let Self { group, log, .. } = self;
         let Some(transport) = node.transport() else { return Ok(None) };
-        node.files()?;
-        let request = SnapshotRequest { group, digest: 0, part: SnapshotPart::Copy { log, at } };
-        let mut transfer = transport.fetch(from, request.encode(), 0).await?;
-        let mut copy = merge.begin_fetch()?;
-        while let Some(bytes) = transfer.next().await? {
-            node.files()?;
-            copy.push(&bytes).map_err(CompactionError::from)?;
+        let mut fetched = self.fetch(node, transport, &merge).await;
+        for _ in 1..FETCH_TRIES {
+            if matches!(fetched, Err(MergeError::Transport(TransportError::BulkEnded { .. }))) {
+                fetched = self.fetch(node, transport, &merge).await;
+            }
         }
-        drop(transfer);
+        let copy = fetched?;
         node.wait_applied(group, node.read_index(group, APPLY_WAIT).await?, APPLY_WAIT).await?;
         let Some(goal) = node.compaction_goal(log) else { return Ok(None) };
         let Some(mut merged) = merge.write(&copy, goal)? else { return Ok(None) };
@@ -115,6 +115,25 @@ impl Attempt {
             }
         }
         Ok(None)
+    }
+
+    /// Always fetches the whole file, because the other node may compact it between two requests.
+    async fn fetch(
+        self,
+        node: &NodeHandle,
+        transport: &dyn Network,
+        merge: &Merge,
+    ) -> Result<FetchedCopy, MergeError> {
+        let Self { group, log, at, from } = self;
+        node.files()?;
+        let request = SnapshotRequest { group, digest: 0, part: SnapshotPart::Copy { log, at } };
+        let mut transfer = transport.fetch(from, request.encode(), 0).await?;
+        let mut copy = merge.begin_fetch()?;
+        while let Some(bytes) = transfer.next().await? {
+            node.files()?;
+            copy.push(&bytes).map_err(CompactionError::from)?;
+        }
+        Ok(copy)
     }
 
     fn report(self, node: &NodeHandle, repaired: Vec<Range<Offset>>) {

@@ -16,6 +16,9 @@ const SEGMENTS: [[&str; 4]; 3] = [
     ["changed", "deleted", "sixth", "changed"],
 ];
 
+/// Whether a merge meets an old checkpoint or a broken transfer depends on the seed.
+const SEEDS: u64 = 6;
+
 /// A log that node 1 has compacted, and node 0 has not. Node 2 is down.
 struct Uneven {
     group: GroupId,
@@ -129,10 +132,12 @@ fn keyed(key: &str, value: Option<&str>) -> Bytes {
 
 /// Regression: a repair needed all segments as one other replica had them. So neither replica was ever repaired, and the
 /// third one never caught up, although each record was intact on one of them.
+///
+/// Later, the merge waited for ever in an idle group: the older checkpoint of node 0 lacked the sealed segments.
 #[test]
 fn damaged_replicas_that_are_compacted_differently_far_repair_each_other() {
     let places = [[(0, "first"), (2, "sixth")], [(2, "deleted"), (0, "first")], [(1, "fifth"), (1, "third")]];
-    for (seed, [behind, ahead]) in (1..).zip(places) {
+    for (seed, [behind, ahead]) in (1..=SEEDS).zip(places.into_iter().cycle()) {
         Cluster::new(seed).play(async |cluster| {
             let uneven = cluster.begin_uneven(Tombstones::Kept).await;
             cluster.damage_key(0, &uneven, behind);
@@ -143,14 +148,18 @@ fn damaged_replicas_that_are_compacted_differently_far_repair_each_other() {
 }
 
 /// Node 0 has the old value, and its tombstone is damaged. Node 1 has removed both.
+///
+/// Regression: one broken transfer ended the merge, so it had to get all segments in a row.
 #[test]
 fn a_replica_that_lacks_a_tombstone_also_takes_the_older_segments() {
-    Cluster::new(4).play(async |cluster| {
-        let uneven = cluster.begin_uneven(Tombstones::Removed).await;
-        cluster.damage_key(0, &uneven, (2, "deleted"));
-        cluster.damage_key(1, &uneven, (2, "sixth"));
-        cluster.expect_healed(uneven).await;
-    });
+    for seed in 1..=SEEDS {
+        Cluster::new(seed).play(async |cluster| {
+            let uneven = cluster.begin_uneven(Tombstones::Removed).await;
+            cluster.damage_key(0, &uneven, (2, "deleted"));
+            cluster.damage_key(1, &uneven, (2, "sixth"));
+            cluster.expect_healed(uneven).await;
+        });
+    }
 }
 
 /// As before, but node 1 has damaged the gap of the old value. Now no replica knows that the key was deleted.
