@@ -74,11 +74,12 @@ impl<'a> ClusterAdmin<'a> {
         });
         moves.extend(coming.iter().map(planned));
         moves.iter_mut().for_each(|step| step.bytes_done = bytes_done(step, health).unwrap_or(0));
-        if !coming.iter().any(|step| step.under_way || step.for_balance) {
+        let has_duties = coming.iter().any(|step| !step.for_balance);
+        // Moves for the balance follow the duties, so they say nothing about those.
+        if !coming.iter().any(|step| step.under_way || (step.for_balance && !has_duties)) {
             reasons.extend(self.obstacles().await?);
         }
         self.context.check_leads(handle, GroupId::META)?;
-        let has_duties = coming.iter().any(|step| !step.for_balance);
         let facts = Facts {
             is_stuck: health.findings.iter().any(|finding| finding.kind == FindingKind::MoveStuck),
             is_moving: moves.iter().any(|step| step.under_way) || (has_duties && reasons.is_empty()),
