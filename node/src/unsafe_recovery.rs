@@ -371,11 +371,14 @@ fn open(
     };
     let mut intact = intact::groups(&engine, &raft_log, &found.votes, &state.checkpoints)?;
     let is_whole = intact.len() == state.checkpoints.len();
-    if !intact.is_empty() && (!is_whole || !state.unreadable.is_empty()) {
-        // A split among these entries also replaces an unreadable checkpoint of its child.
+    let lacks_checkpoint =
+        !state.unreadable.is_empty() || !rebuild::without_checkpoint(&engine, &raft_log)?.is_empty();
+    if !intact.is_empty() && (!is_whole || lacks_checkpoint) {
+        // These entries may create such a group. A split among them also replaces an unreadable checkpoint of its child.
         intact::keep(&engine, &raft_log, &intact)?;
         state = State::read(&engine, &found.votes)?;
     }
+    state.add_missing(&engine, &raft_log)?;
     if is_whole && state.unreadable.is_empty() {
         return Err(RecoverError::NothingLost { dir: dir.to_path_buf() });
     }

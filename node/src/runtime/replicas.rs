@@ -38,7 +38,7 @@ mod opening;
 pub(super) mod repair;
 pub(super) mod resuming;
 pub(super) mod scrubbing;
-mod splits;
+pub(super) mod splits;
 #[cfg(test)]
 mod tests;
 
@@ -145,6 +145,7 @@ impl Replicas {
         }
         let halted = vouch(&start).err().map(|reason| GroupStatus::halted(group, replica, reason));
         if !blank {
+            self.keep_logs_of_children(group).await?;
             self.open_logs(&start, halted.is_some()).await?;
         }
         // The core shows that too, but later. Meanwhile `resume` would take all replicas for running.

@@ -1,8 +1,8 @@
 //! Rebuilds the newest checkpoint of a group from its log files. This is for groups that only this
-//! node has and whose checkpoints are all unreadable.
+//! node has and whose checkpoints are all unreadable or missing.
 //!
-//! The name of the checkpoint file has its last entry, and each frame has the entry that carried
-//! it. So the state of the logs is complete, and the raft log continues from there as usual. These
+//! The name of the checkpoint file has its last entry; without a file, [`synced_entry`] takes its place. Each frame has the entry
+//! that carried it. So the state of the logs is complete, and the raft log continues from there as usual. These
 //! are lost: cursors and offsets of consumer groups from before the checkpoint, and trims. Records that were
 //! trimmed within a file are back, and a log that was trimmed to its end starts at its first offset
 //! again.
@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_consensus::core::lets_another_count;
-use tidelog_consensus::raft_log::{RaftLog, RaftLogError};
+use tidelog_consensus::raft_log::{GroupLog, RaftLog, RaftLogError};
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, Members};
 use tidelog_state::archived::ARCHIVE_CACHE;
 use tidelog_state::channels::{Channel, ChannelState};
@@ -46,6 +46,61 @@ use super::{RecoverError, WHY};
 pub(crate) fn only_voter(catalogue: &Catalogue, group: GroupId, node: NodeId) -> Option<ReplicaId> {
     let replicas = &catalogue.group(group)?.replicas;
     catalogue.only_voter(group).filter(|only| replicas.get(only).is_some_and(|known| known.node == node))
+}
+
+/// The groups whose replica in the raft log has had data, and has no checkpoint file at all.
+///
+/// # Errors
+/// The disk refuses a read.
+pub(super) fn without_checkpoint(
+    engine: &Engine,
+    raft_log: &dyn RaftLog,
+) -> Result<Vec<(GroupId, ReplicaId)>, RecoverError> {
+    let mut found = Vec::new();
+    for group in raft_log.groups() {
+        if let Some(Some(replica)) = unless_damaged(raft_log.replica(group))?
+            && engine.oldest_checkpoint(group)?.is_none()
+            && unless_damaged(raft_log.load(group))?.is_none_or(|log| log.had_data() && log.install.is_none())
+        {
+            found.push((group, replica));
+        }
+    }
+    Ok(found)
+}
+
+/// The last entry that the segments of a group without checkpoint files are known to have durably.
+///
+/// A checkpoint syncs the segments. Only then does the replica compact its raft log, or a child of it start.
+///
+/// # Errors
+/// The disk refuses a read.
+pub(super) fn synced_entry(
+    engine: &Engine,
+    catalogue: &Catalogue,
+    raft_log: &dyn RaftLog,
+    (group, placement): (GroupId, &GroupPlacement),
+) -> Result<EntryId, RecoverError> {
+    let genesis = group_genesis(group, placement).applied;
+    let mut synced = catalogue.parent(group).map_or(genesis, |parent| first_entry(parent.entry));
+    for split in catalogue.splits_of(group) {
+        let child = split.plan.child;
+        if engine.oldest_checkpoint(child)?.is_some()
+            || unless_damaged(raft_log.replica(child))? != Some(None)
+            || catalogue.group(child).is_some_and(|known| known.on(engine.identity().node).is_none())
+        {
+            synced = synced.max(split.entry);
+        }
+    }
+    // Other logs do not show how far they were compacted.
+    let is_whole = |log: &GroupLog| log.damaged.is_none() && log.hard_state.term > 0;
+    if let Some(log) = unless_damaged(raft_log.load(group))?.filter(is_whole) {
+        let index = log.span.map_or(log.hard_state.commit, |span| span.first.get().saturating_sub(1));
+        let term = log.terms.first().map_or(Term(log.hard_state.term), |run| run.term);
+        if index > synced.index.get() {
+            synced = EntryId { index: RaftIndex(index), term };
+        }
+    }
+    Ok(synced)
 }
 
 /// The last readable entry of the raft log, if one of those after `newest` needs the lost state.

@@ -20,7 +20,7 @@ use tidelog_wire::ids::{Generation, GroupId, Incarnation, LogId, NodeId, RaftInd
 
 use super::action::Action;
 use super::intact::Reach;
-use super::rebuild::only_voter;
+use super::rebuild::{only_voter, synced_entry, without_checkpoint};
 use super::remains::salvage;
 use super::splits::has_split;
 use super::{Loss, RecoverError};
@@ -76,6 +76,23 @@ impl State {
         })?;
         state.add_missing_children(votes);
         Ok(state)
+    }
+
+    /// Counts checkpoints as unreadable if only the raft log shows that they are missing, and no other node votes.
+    pub(super) fn add_missing(
+        &mut self,
+        engine: &Engine,
+        raft_log: &dyn RaftLog,
+    ) -> Result<(), RecoverError> {
+        for (group, replica) in without_checkpoint(engine, raft_log)? {
+            if let Some(placement) = self.catalogue.group(group)
+                && only_voter(&self.catalogue, group, self.node) == Some(replica)
+            {
+                let entry = synced_entry(engine, &self.catalogue, raft_log, (group, placement))?;
+                self.unreadable.entry(group).or_insert(entry);
+            }
+        }
+        Ok(())
     }
 
     /// Like [`State::read`], but `action` decides about each group. It returns `None` if this node

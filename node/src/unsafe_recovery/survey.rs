@@ -22,7 +22,7 @@ use tidelog_state::command;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Generation, GroupId, RaftIndex, Term, TimestampMs};
 
-use super::rebuild::only_voter;
+use super::rebuild::{only_voter, without_checkpoint};
 use super::{RecoverError, intact, open_raft_log_with};
 
 /// The files and folders of a data directory that a survey reads. If the raft log has a volume,
@@ -76,15 +76,24 @@ pub fn survey(
             Err(error) => return Err(error.into()),
         }
     }
+    let catalogue = checkpoints.get(&GroupId::META).and_then(|meta| Catalogue::decode(&meta.state).ok());
     let intact = match open_raft_log_with(storage, &engine, original) {
-        Ok(raft_log) => intact::groups(&engine, &raft_log, &found.votes, &checkpoints)?,
+        Ok(raft_log) => {
+            // A removal deletes the checkpoints before the raft log.
+            let is_wanted = |(group, replica): &(GroupId, _)| {
+                let placement = catalogue.as_ref().and_then(|known| known.group(*group));
+                placement.is_none_or(|known| known.on(node).is_some_and(|(id, _)| id == *replica))
+            };
+            let missing = without_checkpoint(&engine, &raft_log)?.into_iter().filter(is_wanted);
+            unreadable.extend(missing.map(|(group, _)| group));
+            intact::groups(&engine, &raft_log, &found.votes, &checkpoints)?
+        }
         Err(error @ RaftLogError::Damaged { .. }) => {
             damage.push(error.to_string());
             Vec::new()
         }
         Err(error) => return Err(error.into()),
     };
-    let catalogue = checkpoints.get(&GroupId::META).and_then(|meta| Catalogue::decode(&meta.state).ok());
     let mut replicas = BTreeMap::new();
     for (group, checkpoint) in &checkpoints {
         let members = &checkpoint.members;

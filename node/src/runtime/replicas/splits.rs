@@ -13,16 +13,45 @@
 use std::sync::Arc;
 
 use tidelog_consensus::core::{CheckpointFacts, Remedy};
+use tidelog_engine::replica::Engine;
 use tidelog_engine::seeded;
 use tidelog_state::machine::Catalogue;
-use tidelog_state::splits::Parent;
-use tidelog_wire::ids::GroupId;
+use tidelog_state::splits::{Parent, Split, splits_in};
+use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::Replicas;
 use super::error::ReplicaError;
 use crate::runtime::threads::apply_queue::ApplyInput;
 
+/// Keeps the files of all unopened logs if the child of one of these `splits` has a first voter on this node, and no checkpoint.
+///
+/// Call this whenever a parent starts. Until the child has entries, only the checkpoint of its parent shows that loss.
+pub(in crate::runtime) fn keep_logs_of_children(engine: &Engine, catalogue: &Catalogue, splits: &[Split]) {
+    let lacks_checkpoint = |split: &Split| {
+        let placement = catalogue.group(split.plan.child);
+        let is_here = |(voter, node): (&ReplicaId, &NodeId)| {
+            *node == engine.identity().node
+                && placement.is_none_or(|known| known.replicas.contains_key(voter))
+        };
+        engine.newest_checkpoint(split.plan.child).is_none() && split.voters.iter().any(is_here)
+    };
+    if splits.iter().any(lacks_checkpoint) {
+        engine.keep_unopened();
+    }
+}
+
 impl Replicas {
+    /// [`keep_logs_of_children`] for a replica that starts on a running node.
+    pub(super) async fn keep_logs_of_children(&self, parent: GroupId) -> Result<(), ReplicaError> {
+        let (engine, catalogue) = (Arc::clone(&self.engine), Arc::clone(&self.published.catalogue.borrow()));
+        self.blocking(move || {
+            let splits = engine.load_checkpoint(parent)?.map(|loaded| splits_in(&loaded.newest));
+            keep_logs_of_children(&engine, &catalogue, &splits.unwrap_or_default());
+            Ok(())
+        })
+        .await
+    }
+
     /// Succeeds if no other group uses the logs of `group` on this node, now or after a restart.
     pub(in crate::runtime) async fn claim_logs(
         &self,

@@ -55,7 +55,8 @@ pub(super) fn keep_files(engine: &Engine, group: GroupId, digest: u64) -> Result
     let mut skipped = splits_in(&staged);
     skipped.retain(|split| {
         own_entry(engine, group).is_some_and(|own| split.entry.index > own.index)
-            && own_entry(engine, split.plan.child).is_none()
+            // A new checkpoint would replace one that the disk only refuses to read.
+            && matches!(engine.oldest_checkpoint(split.plan.child), Ok(None))
     });
     if !skipped.is_empty()
         && let Ok(Some(mut own)) = engine.load_checkpoint(group)

@@ -54,6 +54,7 @@ use crate::runtime::config::{NodeConfig, Start, StartError};
 use crate::runtime::founding::{self, Founding, Stage};
 use crate::runtime::replicas::beginning::{Beginning, Held};
 use crate::runtime::replicas::error::ReplicaError;
+use crate::runtime::replicas::splits::keep_logs_of_children;
 use crate::runtime::snapshots::finish_installs;
 use crate::unsafe_recovery::only_voter;
 
@@ -149,7 +150,7 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
     notes.dedup();
     // The logs of a replica without its checkpoint may be all that is left of it. No checkpoint names
     // them, so the engine would delete them.
-    if starts.iter().any(|start| start.lacks_checkpoint() || disk.lacks_child(&machines, start.group)) {
+    if starts.iter().any(ReplicaStart::lacks_checkpoint) {
         engine.keep_unopened();
     }
     let core = core(config, identity, starts, &raft_log)?;
@@ -360,20 +361,6 @@ impl Disk<'_> {
         }
     }
 
-    /// Whether a child of `group` has a first voter on this node, and no checkpoint. Without entries, nothing else shows that loss.
-    fn lacks_child(&self, machines: &Machines, group: GroupId) -> bool {
-        let (catalogue, splits) =
-            (machines.catalogue(), machines.readers().splits(group).unwrap_or_default());
-        splits.all().iter().any(|split| {
-            let placement = catalogue.group(split.plan.child);
-            let is_here = |(voter, node): (&ReplicaId, &NodeId)| {
-                *node == self.identity.node
-                    && placement.is_none_or(|known| known.replicas.contains_key(voter))
-            };
-            self.engine.newest_checkpoint(split.plan.child).is_none() && split.voters.iter().any(is_here)
-        })
-    }
-
     fn is_unstarted_child(&self, checkpoint: &Checkpoint, replica: ReplicaId) -> bool {
         let vote = self.votes.get(&checkpoint.group).copied();
         Held { checkpoint: Some(checkpoint.into()), vote, ..Held::default() }.is_unstarted_child(replica)
@@ -395,7 +382,7 @@ impl Disk<'_> {
             && placement.is_none_or(|known| !known.replicas.contains_key(&replica))
             && !is_empty(&catalogue)
         {
-            // This may be a new child that has lost its checkpoint. A halted parent cannot show that.
+            // This may be a child that has lost its checkpoint, and is newer than this catalogue. Its parent may have left.
             if placement.is_none() && start.lacks_checkpoint() {
                 self.engine.keep_unopened();
             }
@@ -422,6 +409,8 @@ impl Disk<'_> {
         let _pin = protect_references(self.engine, self.raft_log, group, &start.log, covered)?;
         if !start.is_blank() {
             machines.reopen(group)?;
+            let splits = machines.readers().splits(group).unwrap_or_default();
+            keep_logs_of_children(self.engine, &machines.catalogue(), splits.all());
         }
         Ok(GroupStart::Replica(Box::new(start)))
     }

@@ -36,7 +36,7 @@ async fn note(cluster: &Cluster, command: MetaCommand) {
 }
 
 /// The disk refuses this operation on the files of `group` in `folder`, until its faults are cleared.
-fn refuse(node: &SimNode, operation: Operation, folder: &str, group: GroupId) {
+pub(super) fn refuse(node: &SimNode, operation: Operation, folder: &str, group: GroupId) {
     let fault = Fault::next(operation, Failure::Io).on_path(&format!("{folder}/{group}/"));
     node.disk.inject(Fault { lasting: Lasting::Always, ..fault });
 }

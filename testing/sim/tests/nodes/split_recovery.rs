@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use tidelog_engine::directory::Options;
 use tidelog_engine::offline;
 use tidelog_engine::replica::{Checkpoint, Engine, Members};
+use tidelog_engine::storage::sim_disk::Operation;
 use tidelog_engine::storage::{Position, create_dir_durably, read_whole, replace_file};
 use tidelog_node::unsafe_recovery::survey::survey;
 use tidelog_node::unsafe_recovery::{self, RecoverError, majority};
@@ -19,6 +20,7 @@ use tidelog_state::splits::{SplitPlan, split_checkpoint, splits_in};
 use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::ids::Generation;
 
+use super::missed_splits::refuse;
 use super::*;
 
 const PARENT: GroupId = GroupId(1);
@@ -134,6 +136,23 @@ impl Image {
                 self.name
             );
         })
+    }
+
+    /// After its `start`, the only node takes records and checkpoints in the parent. A recovery must then find the moved log.
+    fn run_parent(mut self, start: impl AsyncFnOnce(&mut Cluster)) {
+        let mut cluster = Cluster::new(1);
+        cluster.insert_image(0, &self);
+        cluster.play(async |cluster| {
+            start(cluster).await;
+            for number in 0..4 {
+                cluster.append(PARENT, KEPT, number).await;
+                cluster.node(0).request_checkpoints();
+                cluster.pause(Duration::from_secs(5)).await;
+            }
+            self = cluster.image(0, &self.name, self.end);
+        });
+        assert!(!self.files(&data().join("logs/1/1")).is_empty(), "{}", self.name);
+        self.recover_alone().run(0);
     }
 
     /// Starts the node twice. Each time it has all records and takes more, and in the end one group has the moved log. Returns
@@ -339,18 +358,41 @@ fn a_new_child_that_loses_its_checkpoint_keeps_its_segments() {
     });
     let of_any_age = |image: &Image| [image.with_checkpoints(GroupId::META, &steps.before), image.copy("")];
     for image in images.iter().rev().flat_map(of_any_age) {
-        let (mut image, mut cluster) = (image.without(&checkpoint_dir(CHILD)), Cluster::new(1));
-        cluster.insert_image(0, &image);
-        cluster.play(async |cluster| {
-            cluster.start(0).await;
-            for number in 0..4 {
-                cluster.append(PARENT, KEPT, number).await;
-                cluster.node(0).request_checkpoints();
-                cluster.pause(Duration::from_secs(5)).await;
-            }
-            image = cluster.image(0, &image.name, image.end);
+        image.without(&checkpoint_dir(CHILD)).run_parent(async |cluster| cluster.start(0).await);
+    }
+}
+
+/// Regression: only the start of a node looked for such a child, and only among the parents that could run.
+#[test]
+fn it_also_keeps_them_if_its_parent_runs_only_after_a_restart() {
+    Steps::of_size(1).unstarted.without(&checkpoint_dir(CHILD)).run_parent(async |cluster| {
+        refuse(&cluster.nodes[0], Operation::List, "logs", PARENT);
+        cluster.start(0).await;
+        assert!(cluster.node(0).status(PARENT).unwrap().halted.is_some());
+        cluster.nodes[0].disk.clear_faults();
+    });
+}
+
+/// Regression: the replica was halted for good, and the recovery said that nothing was lost.
+#[test]
+fn a_group_whose_checkpoint_files_are_all_missing_is_rebuilt() {
+    let (steps, mut cluster) = (Steps::of_size(1), Cluster::new(1));
+    // The child has run, and the raft log of the parent still begins before the split.
+    let mut fresh = steps.unstarted.copy("");
+    cluster.insert_image(0, &fresh);
+    cluster.play(async |cluster| {
+        cluster.start(0).await;
+        cluster.append(CHILD, MOVED, 3).await;
+        fresh = cluster.image(0, "fresh", 4);
+    });
+    let images = [&steps.before, &steps.done, &fresh].map(|image| (image, PARENT));
+    for (image, group) in images.into_iter().chain([(&steps.done, CHILD), (&fresh, CHILD)]) {
+        let image = image.without(&checkpoint_dir(group));
+        image.after(|storage, dir| {
+            let found = survey(storage, dir, dir, NOW).unwrap();
+            assert_eq!(found.replicas.get(&group).map(|one| one.is_intact), Some(false), "{}", image.name);
+            assert_eq!(unsafe_recovery::examine(storage, dir, NOW).expect(&image.name).by_files, [group]);
         });
-        assert!(!image.files(&data().join("logs/1/1")).is_empty(), "{}", image.name);
         image.recover_alone().run(0);
     }
 }
