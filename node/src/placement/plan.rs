@@ -363,7 +363,8 @@ impl<'a> Planner<'a> {
         let still_votes = placement.replicas.iter().any(|(id, replica)| {
             replica.want == Want::Gone
                 && voters.contains(id)
-                && self.alive.contains(&replica.node)
+                // The voters of a zone that is down stay.
+                && (self.alive.contains(&replica.node) || self.is_active(replica.node))
                 && !self.catalogue.is_lost(group, *id)
         });
         let able = self.free_nodes(group, placement).filter(|node| fits(node) || !still_votes);

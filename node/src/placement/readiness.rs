@@ -13,6 +13,8 @@
 //! node, the group needs both for a moment. If one of their disks were lost then, the group would
 //! never have a leader again. So the new voter is not ready until the move is complete.
 //!
+//! With zones, the old voter is marked as leaving when its move begins. It counts until its successor votes.
+//!
 //! The new replicas of a channel that gets more of them are ignored too, until they vote. The group is
 //! as safe as before, and all nodes may get such a replica at once.
 //!
@@ -24,7 +26,7 @@ use std::collections::BTreeMap;
 use tidelog_consensus::core::{GroupStatus, PeerStatus};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::seeded;
-use tidelog_state::cluster::{GroupPlacement, Replication, Want};
+use tidelog_state::cluster::{GroupPlacement, NodeState, Replica, Replication, Want};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
@@ -138,13 +140,14 @@ pub(crate) fn replicas_ready<S: Borrow<GroupStatus>>(
         reports.iter().map(|report| ((report.group, report.replica), report)).collect();
     let mut found = Vec::new();
     for (group, placement) in catalogue.groups() {
-        let Some(replica) = catalogue.replica_on(group, own.node, own.incarnation) else { continue };
-        if !is_needed(catalogue, group, placement, replica) {
-            continue;
-        }
+        let wanted = catalogue.replica_on(group, own.node, own.incarnation);
+        let wanted = wanted.filter(|replica| is_needed(catalogue, group, placement, *replica));
+        let is_here = |one: &Replica| (one.node, one.incarnation) == (own.node, own.incarnation);
+        let swapped = swapped_voters(catalogue, group, placement).find(|(_, one)| is_here(one));
+        let Some(replica) = wanted.or(swapped.map(|(id, _)| id)) else { continue };
         let status = running.get(&group).copied().filter(|status| status.replica == replica);
         let report = reports.get(&(group, replica)).copied();
-        let voter = placement.replicas.get(&replica).is_some_and(|known| known.want == Want::Voter);
+        let voter = placement.replicas.get(&replica).is_some_and(|known| known.want != Want::Learner);
         let held = status.map_or(RaftIndex::ZERO, |status| status.applied.min(status.durable.index));
         found.push(ReplicaReadiness {
             group,
@@ -181,6 +184,22 @@ fn missing(
     }
 }
 
+/// The intact voters that leave a node for the balance, and whose successor does not vote yet.
+fn swapped_voters<'a>(
+    catalogue: &'a Catalogue,
+    group: GroupId,
+    placement: &'a GroupPlacement,
+) -> impl Iterator<Item = (ReplicaId, &'a Replica)> {
+    let votes = |id: &ReplicaId| placement.reported.as_ref().is_some_and(|known| known.voters.contains(id));
+    placement.replicas.iter().map(|(id, one)| (*id, one)).filter(move |(id, one)| {
+        one.want == Want::Gone
+            && votes(id)
+            && !catalogue.is_lost(group, *id)
+            && catalogue.node_state(one.node) == Some(NodeState::Active)
+            && placement.wanted().any(|(id, other)| other.want == Want::Voter && !votes(&id))
+    })
+}
+
 /// Whether the group has too few replicas until this one is ready.
 fn is_needed(catalogue: &Catalogue, group: GroupId, placement: &GroupPlacement, replica: ReplicaId) -> bool {
     // A group without a report has no records yet, with three exceptions: the groups of a bootstrap,
@@ -206,6 +225,7 @@ fn is_needed(catalogue: &Catalogue, group: GroupId, placement: &GroupPlacement, 
     let (voters, all) = others.fold((0_usize, 0_usize), |(voters, all), (_, other)| {
         (voters.saturating_add(usize::from(other.want == Want::Voter)), all.saturating_add(1))
     });
+    let voters = voters.saturating_add(swapped_voters(catalogue, group, placement).count());
     let target = target(group, placement.replication, &catalogue.zone_layout());
     match own.want {
         Want::Voter => {

@@ -24,7 +24,8 @@ fn ready_in(model: &mut Model, group: GroupId, node: u64, held: u64) -> Option<R
     let (incarnation, boot_epoch) = (known.incarnation, known.boot_epoch);
     let own = Identity { cluster: ClusterId(1), node: NodeId(node), incarnation, boot_epoch };
     let leader = GroupStatus { committed: RaftIndex(9), ..model.status(group).unwrap() };
-    let replica = model.catalogue.replica_on(group, own.node, incarnation)?;
+    let wanted = model.catalogue.replica_on(group, own.node, incarnation);
+    let replica = wanted.or_else(|| leader.members.replica_on(own.node))?;
     let durable = EntryId { index: RaftIndex(held), term: leader.term };
     let here = GroupStatus {
         replica,
@@ -137,4 +138,22 @@ fn a_further_replica_of_a_channel_is_ignored_until_the_group_loses_one() {
             assert!(ready_in(&mut model, group, spare, 0).unwrap().missing.is_some());
         }
     }
+}
+
+/// Regression: with zones, the old voter is marked as leaving when its move begins. So no target was ready while it copied.
+#[test]
+fn until_a_swap_is_complete_the_old_voter_counts_instead_of_the_new_one() {
+    let mut model = Model::in_zones("abca", 4, 1, 1);
+    model.settle();
+    let (old, new) = if model.voters(GROUP).contains(&NodeId(0)) { (0, 3) } else { (3, 0) };
+    let replica = model.members(GROUP).replica_on(NodeId(old)).unwrap();
+    model.apply(MetaCommand::PlaceReplica { group: GROUP, node: NodeId(new), want: Want::Voter });
+    model.apply(MetaCommand::RetireReplica { group: GROUP, replica });
+    assert_eq!(model.catalogue.group(GROUP).unwrap().replicas.len(), 4);
+    assert_eq!(ready(&mut model, new, 0), None);
+    assert_eq!(ready(&mut model, old, 9).unwrap().missing, None);
+    assert_eq!(ready(&mut model, old, 8).unwrap().missing, Some(Missing::Behind));
+
+    model.wipe(NodeId(old));
+    assert!(ready(&mut model, new, 0).unwrap().missing.is_some());
 }

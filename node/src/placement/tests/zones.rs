@@ -84,6 +84,17 @@ fn a_growing_cluster_survives_the_loss_of_a_zone_at_every_step() {
 /// group got a second voter in another zone.
 #[test]
 fn a_voter_whose_successor_fails_keeps_its_vote() {
+    fail_during_a_move(&[NodeId(4)]);
+}
+
+/// Regression: with the old voter down too, its vote went to another zone. The loss of that one then stopped the group.
+#[test]
+fn a_zone_that_fails_during_a_move_keeps_its_vote() {
+    fail_during_a_move(&[NodeId(0), NodeId(4)]);
+}
+
+/// Node 4 joins the zone of node 0. The `failing` nodes stop once a voter is to leave.
+fn fail_during_a_move(failing: &[NodeId]) {
     let mut model = Model::in_zones("abbca", 4, 4, 7);
     model.settle();
     model.join(NodeId(4));
@@ -95,7 +106,7 @@ fn a_voter_whose_successor_fails_keeps_its_vote() {
     };
     for _ in 0..1_000 {
         if is_swapping(&model) {
-            model.alive.remove(&NodeId(4));
+            model.alive.retain(|node| !failing.contains(node));
         }
         model.step();
         for (group, _) in model.catalogue.groups().skip(1) {
