@@ -145,6 +145,12 @@ pub enum RecoverError {
          its records into a new one with `tidelog import`"
     )]
     NoCatalogue { dir: PathBuf },
+    /// A data group has lost its checkpoint files, and entries too.
+    #[error(
+        "E1175 {dir}: group {group} has no checkpoint file, and its raft log has lost entries, so it cannot be rebuilt: nothing \
+         was changed; keep the directory, and copy the records of its channels with `tidelog import`"
+    )]
+    NoCheckpoint { dir: PathBuf, group: GroupId },
     /// Other nodes have voters.
     #[error(
         "E1141 {dir}: group {group} has voters on other nodes, which may have acknowledged records that this node lost: start \
@@ -378,7 +384,9 @@ fn open(
         intact::keep(&engine, &raft_log, &intact)?;
         state = State::read(&engine, &found.votes)?;
     }
-    state.add_missing(&engine, &raft_log)?;
+    if let Some(group) = state.add_missing(&engine, &raft_log, &found.votes)?.filter(|_| is_whole) {
+        return Err(RecoverError::NoCheckpoint { dir: dir.to_path_buf(), group });
+    }
     if is_whole && state.unreadable.is_empty() {
         return Err(RecoverError::NothingLost { dir: dir.to_path_buf() });
     }
@@ -388,7 +396,8 @@ fn open(
     let mut continuing = BTreeSet::new();
     for (group, newest) in &state.unreadable {
         let (vote, node) = (found.votes.get(group).copied(), state.node);
-        let Some(replica) = only_voter(&state.catalogue, *group, node) else { continue };
+        let replica = only_voter(&state.catalogue, *group, node);
+        let Some(replica) = replica.filter(|_| !state.skipped.contains_key(group)) else { continue };
         if let Some(last) =
             rebuild::skipped_to(engine.as_ref(), &state.catalogue, &raft_log, *group, replica, *newest)?
         {

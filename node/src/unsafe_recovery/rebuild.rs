@@ -68,7 +68,7 @@ pub(super) fn without_checkpoint(
     Ok(found)
 }
 
-/// The last entry that the segments of a group without checkpoint files are known to have durably.
+/// The last entry that the segments of a group without checkpoint files are known to have durably. `None` if its raft log is damaged.
 ///
 /// A checkpoint syncs the segments. Only then does the replica compact its raft log, or a child of it start.
 ///
@@ -78,10 +78,13 @@ pub(super) fn synced_entry(
     engine: &Engine,
     catalogue: &Catalogue,
     raft_log: &dyn RaftLog,
-    (group, placement): (GroupId, &GroupPlacement),
-) -> Result<EntryId, RecoverError> {
-    let genesis = group_genesis(group, placement).applied;
-    let mut synced = catalogue.parent(group).map_or(genesis, |parent| first_entry(parent.entry));
+    group: GroupId,
+) -> Result<Option<EntryId>, RecoverError> {
+    let is_whole = |log: &GroupLog| log.damaged.is_none() && log.hard_state.term > 0;
+    let Some(log) = unless_damaged(raft_log.load(group))?.filter(is_whole) else { return Ok(None) };
+    let index = log.span.map_or(log.hard_state.commit, |span| span.first.get().saturating_sub(1));
+    let term = log.terms.first().map_or(Term(log.hard_state.term), |run| run.term);
+    let mut synced = EntryId { index: RaftIndex(index), term };
     for split in catalogue.splits_of(group) {
         let child = split.plan.child;
         if engine.oldest_checkpoint(child)?.is_some()
@@ -91,16 +94,7 @@ pub(super) fn synced_entry(
             synced = synced.max(split.entry);
         }
     }
-    // Other logs do not show how far they were compacted.
-    let is_whole = |log: &GroupLog| log.damaged.is_none() && log.hard_state.term > 0;
-    if let Some(log) = unless_damaged(raft_log.load(group))?.filter(is_whole) {
-        let index = log.span.map_or(log.hard_state.commit, |span| span.first.get().saturating_sub(1));
-        let term = log.terms.first().map_or(Term(log.hard_state.term), |run| run.term);
-        if index > synced.index.get() {
-            synced = EntryId { index: RaftIndex(index), term };
-        }
-    }
-    Ok(synced)
+    Ok(Some(synced))
 }
 
 /// The last readable entry of the raft log, if one of those after `newest` needs the lost state.

@@ -19,8 +19,8 @@ use tidelog_state::splits::{Parent, TERMS_SKIPPED, first_entry, split_checkpoint
 use tidelog_wire::ids::{Generation, GroupId, Incarnation, LogId, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::action::Action;
-use super::intact::Reach;
-use super::rebuild::{only_voter, synced_entry, without_checkpoint};
+use super::intact::{Reach, continues};
+use super::rebuild::{only_voter, skipped_to, synced_entry, without_checkpoint};
 use super::remains::salvage;
 use super::splits::has_split;
 use super::{Loss, RecoverError};
@@ -78,21 +78,41 @@ impl State {
         Ok(state)
     }
 
-    /// Counts checkpoints as unreadable if only the raft log shows that they are missing, and no other node votes.
+    /// Counts checkpoints as unreadable if only the raft log shows that they are missing, and no other node votes. Returns a
+    /// group whose checkpoint cannot be rebuilt, because its raft log has lost entries too.
     pub(super) fn add_missing(
         &mut self,
         engine: &Engine,
         raft_log: &dyn RaftLog,
-    ) -> Result<(), RecoverError> {
+        votes: &BTreeMap<GroupId, Vote>,
+    ) -> Result<Option<GroupId>, RecoverError> {
+        let (catalogue, mut beyond_repair) = (&self.catalogue, None);
         for (group, replica) in without_checkpoint(engine, raft_log)? {
-            if let Some(placement) = self.catalogue.group(group)
-                && only_voter(&self.catalogue, group, self.node) == Some(replica)
+            if only_voter(catalogue, group, self.node) != Some(replica)
+                || self.unreadable.contains_key(&group)
             {
-                let entry = synced_entry(engine, &self.catalogue, raft_log, (group, placement))?;
-                self.unreadable.entry(group).or_insert(entry);
+                continue;
+            }
+            match synced_entry(engine, catalogue, raft_log, group)? {
+                Some(synced)
+                    if continues(
+                        raft_log,
+                        votes.get(&group).copied(),
+                        group,
+                        replica,
+                        self.node,
+                        synced,
+                    )? =>
+                {
+                    // Without a replay, only the last entry finds all frames: a trim may have left a gap behind `synced`.
+                    let last = skipped_to(engine, catalogue, raft_log, group, replica, synced)?;
+                    self.skipped.extend(last.map(|last| (group, last)));
+                    self.unreadable.insert(group, last.unwrap_or(synced));
+                }
+                Some(_) | None => beyond_repair = Some(group),
             }
         }
-        Ok(())
+        Ok(beyond_repair)
     }
 
     /// Like [`State::read`], but `action` decides about each group. It returns `None` if this node

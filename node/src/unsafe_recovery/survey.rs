@@ -104,7 +104,11 @@ pub fn survey(
         replicas.insert(*group, SurveyedReplica { is_intact, is_only_voter, has_others });
     }
     for group in unreadable {
-        let is_only_voter = catalogue.as_ref().is_some_and(|known| only_voter(known, group, node).is_some());
+        // The group may be newer than this catalogue.
+        let is_alone = |known: &Catalogue| known.members().all(|(other, _)| other == node);
+        let is_only_voter = catalogue
+            .as_ref()
+            .is_some_and(|known| only_voter(known, group, node).is_some() || is_alone(known));
         let has_others = !is_only_voter;
         replicas.insert(group, SurveyedReplica { is_intact: false, is_only_voter, has_others });
     }

@@ -5,6 +5,7 @@ use tidelog_consensus::raft_log::{GroupWrite, RaftLog as _};
 use tidelog_engine::replica::{Checkpoint, ProducerStamp, SequenceCheck};
 use tidelog_engine::storage::Position;
 use tidelog_state::command::Owner;
+use tidelog_state::logs::LogCommand;
 use tidelog_state::transactions::Permit;
 use tidelog_state::versions::APPLY_VERSION;
 use tidelog_wire::ids::ProducerId;
@@ -137,4 +138,50 @@ fn without_checkpoints_the_entries_of_transactions_are_not_applied_again() {
     let loss = accept_loss(&storage, &data, NOW).unwrap();
     assert_eq!((loss.by_files, loss.kept[&GROUP].index), (vec![GROUP], RaftIndex(last)));
     assert_eq!(outcomes_after_start(&storage, &data), [Commit, Aborted, Aborted, Aborted, Aborted].map(Some));
+}
+
+/// The first segment has a checkpoint, and the second one is gone, as after a trim. Then all checkpoint files are lost.
+fn lose_checkpoint_files(storage: &Arc<dyn Storage>, data: &Path) {
+    let engine = Engine::open(Arc::clone(storage), data, Options::new(NOW)).unwrap();
+    let (mut machines, open) = (with_channel(&engine), permit(1, 10));
+    let end_segment =
+        |base| Command::Log { log: LOG, command: LogCommand::EndSegment { base: Offset(base) } };
+    apply(&mut machines, vec![append(LOG, &open, 0), end_segment(0)]);
+    machines.checkpoint_job(GROUP, machines.applied(GROUP).unwrap()).unwrap().run().unwrap();
+    let later = vec![append(LOG, &open, 1), end_segment(1), append(LOG, &open, 2), finish(&open, Commit)];
+    commit(storage, &engine, apply(&mut machines, later));
+    storage.remove(&machines.readers().reader(LOG).unwrap().segment_path(Offset(1))).unwrap();
+    engine.forget_group(GROUP).unwrap();
+}
+
+/// Regression: the rebuild followed the frames from the older checkpoint on, and so ended at the first gap.
+#[test]
+fn without_checkpoint_files_the_segments_behind_a_gap_stay() {
+    let (_dir, data, storage) = formatted(&[GROUP]);
+    lose_checkpoint_files(&storage, &data);
+
+    assert!(examine(&storage, &data, NOW).unwrap().kept.contains_key(&GROUP));
+    assert_eq!(accept_loss(&storage, &data, NOW).unwrap().by_files, [GROUP]);
+    let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
+    let reader = Machines::open(engine, &[GROUP]).unwrap().readers().reader(LOG).unwrap();
+    assert_eq!((reader.stable_end(), reader.end()), (Offset(4), Offset(4)));
+}
+
+#[test]
+fn without_checkpoint_files_and_with_lost_entries_the_recovery_refuses() {
+    let (_dir, data, storage) = formatted(&[GROUP]);
+    lose_checkpoint_files(&storage, &data);
+    let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
+    let meta = GroupWrite {
+        hard_state: Some(HardState { term: 1, commit: 2, ..HardState::default() }),
+        replica: Some(ReplicaId(1)),
+        ..GroupWrite::new(GroupId::META)
+    };
+    let hard_state = Some(HardState { term: 1, commit: 100, ..HardState::default() });
+    let writes = [meta, GroupWrite { hard_state, ..GroupWrite::new(GROUP) }];
+    open_raft_log(&storage, &engine).unwrap().write(&writes, true).unwrap();
+    drop(engine);
+
+    let refused = accept_loss(&storage, &data, NOW);
+    assert!(matches!(refused, Err(RecoverError::NoCheckpoint { group: GROUP, .. })), "{refused:?}");
 }

@@ -390,7 +390,12 @@ fn a_group_whose_checkpoint_files_are_all_missing_is_rebuilt() {
         let image = image.without(&checkpoint_dir(group));
         image.after(|storage, dir| {
             let found = survey(storage, dir, dir, NOW).unwrap();
-            assert_eq!(found.replicas.get(&group).map(|one| one.is_intact), Some(false), "{}", image.name);
+            assert_eq!(
+                found.replicas.get(&group).map(|one| (one.is_intact, one.has_others)),
+                Some((false, false)),
+                "{}",
+                image.name
+            );
             assert_eq!(unsafe_recovery::examine(storage, dir, NOW).expect(&image.name).by_files, [group]);
         });
         image.recover_alone().run(0);
