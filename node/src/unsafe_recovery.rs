@@ -384,7 +384,7 @@ fn open(
         intact::keep(&engine, &raft_log, &intact)?;
         state = State::read(&engine, &found.votes)?;
     }
-    if let Some(group) = state.add_missing(&engine, &raft_log, &found.votes)?.filter(|_| is_whole) {
+    if let Some(group) = state.add_missing(&engine, &raft_log, &found.votes)? {
         return Err(RecoverError::NoCheckpoint { dir: dir.to_path_buf(), group });
     }
     if is_whole && state.unreadable.is_empty() {

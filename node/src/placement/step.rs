@@ -63,6 +63,7 @@ pub fn next_step(catalogue: &Catalogue, status: &GroupStatus, hands_back: impl F
 
 /// The actual and the intended members.
 struct View<'a> {
+    catalogue: &'a Catalogue,
     placement: &'a GroupPlacement,
     status: &'a GroupStatus,
     /// Members that are to leave: the catalogue says so, or no longer has them.
@@ -72,7 +73,7 @@ struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    fn new(catalogue: &Catalogue, placement: &'a GroupPlacement, status: &'a GroupStatus) -> Self {
+    fn new(catalogue: &'a Catalogue, placement: &'a GroupPlacement, status: &'a GroupStatus) -> Self {
         // The catalogue here may be too old to know this replica. Then the replica stays.
         let gone = |replica: &ReplicaId| match placement.replicas.get(replica) {
             Some(known) => known.want == Want::Gone,
@@ -84,7 +85,13 @@ impl<'a> View<'a> {
         let is_active = |node| catalogue.node_state(node) == Some(NodeState::Active);
         let staying = placement.wanted().filter(|(_, one)| one.want == Want::Voter && is_active(one.node));
         let shrinks = swaps_voters(target, &layout) && staying.count() > target.voters;
-        Self { placement, status, gone, is_provisional: shrinks || placement.voters() < target.voters }
+        Self {
+            catalogue,
+            placement,
+            status,
+            gone,
+            is_provisional: shrinks || placement.voters() < target.voters,
+        }
     }
 
     fn report(&self, group: GroupId, is_awaited: bool) -> Option<MetaCommand> {
@@ -147,6 +154,9 @@ impl<'a> View<'a> {
         }
         let ready: Vec<ReplicaId> = promised.iter().copied().filter(|id| self.is_ready(*id)).collect();
         let mut change = MemberChange { add: Vec::new(), promote: ready, demote, remove };
+        // If only some voters can leave now, those with a successor in their zone go first.
+        let zone = |id: &ReplicaId| members.node_of(*id).and_then(|node| self.catalogue.zone_of(node));
+        change.remove.sort_by_key(|id| change.promote.iter().all(|new| zone(new) != zone(id)));
         if leaves {
             // No other voter can lead yet, so promote one first. Remove only as many of the others
             // as are promoted.

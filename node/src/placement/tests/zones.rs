@@ -117,6 +117,24 @@ fn fail_during_a_move(failing: &[NodeId]) {
     assert!(is_swapping(&model), "the move waits for its node");
 }
 
+/// Regression: a new voter took the place of the first one that was to leave, which was that of the waiting move.
+#[test]
+fn a_second_move_swaps_the_voter_of_its_own_zone() {
+    let (mut model, group) = (settled("abcabc", 7), GroupId(1));
+    let voters = model.members(group).voters.clone();
+    let moves = [voters[0], voters[1]].map(|replica| {
+        let from = model.members(group).node_of(replica).unwrap();
+        let to = NodeId((from.get() + 3) % 6);
+        model.apply(MetaCommand::PlaceReplica { group, node: to, want: tidelog_state::cluster::Want::Voter });
+        model.apply(MetaCommand::RetireReplica { group, replica });
+        [from, to]
+    });
+    model.alive.retain(|node| !moves[0].contains(node));
+    (0..200).for_each(|_| model.step_group(group));
+    assert!(model.voters(group).contains(&moves[1][1]), "the second move has ended");
+    assert_eq!(most_in_a_zone(&model.catalogue, model.voters(group)), 1);
+}
+
 /// Its first records must be safe too, so the group cannot wait for a move.
 #[test]
 fn a_new_group_begins_in_different_zones() {

@@ -172,14 +172,9 @@ fn without_checkpoint_files_and_with_lost_entries_the_recovery_refuses() {
     let (_dir, data, storage) = formatted(&[GROUP]);
     lose_checkpoint_files(&storage, &data);
     let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
-    let meta = GroupWrite {
-        hard_state: Some(HardState { term: 1, commit: 2, ..HardState::default() }),
-        replica: Some(ReplicaId(1)),
-        ..GroupWrite::new(GroupId::META)
-    };
     let hard_state = Some(HardState { term: 1, commit: 100, ..HardState::default() });
-    let writes = [meta, GroupWrite { hard_state, ..GroupWrite::new(GROUP) }];
-    open_raft_log(&storage, &engine).unwrap().write(&writes, true).unwrap();
+    let write = GroupWrite { hard_state, ..GroupWrite::new(GROUP) };
+    open_raft_log(&storage, &engine).unwrap().write(&[write], true).unwrap();
     drop(engine);
 
     let refused = accept_loss(&storage, &data, NOW);
