@@ -18,6 +18,7 @@ use tidelog_engine::directory::Options;
 use tidelog_engine::replica::{CheckpointError, Engine, EntryId};
 use tidelog_engine::storage::Storage;
 use tidelog_state::checkpoint::Uncovered;
+use tidelog_state::cluster::GroupPlacement;
 use tidelog_state::command;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{Generation, GroupId, RaftIndex, Term, TimestampMs};
@@ -79,10 +80,10 @@ pub fn survey(
     let catalogue = checkpoints.get(&GroupId::META).and_then(|meta| Catalogue::decode(&meta.state).ok());
     let intact = match open_raft_log_with(storage, &engine, original) {
         Ok(raft_log) => {
-            // A removal deletes the checkpoints before the raft log.
+            // A removal deletes the checkpoints before the raft log. Without a catalogue, nothing shows who else votes.
             let is_wanted = |(group, replica): &(GroupId, _)| {
-                let placement = catalogue.as_ref().and_then(|known| known.group(*group));
-                placement.is_none_or(|known| known.on(node).is_some_and(|(id, _)| id == *replica))
+                let is_here = |known: &GroupPlacement| known.on(node).is_some_and(|(id, _)| id == *replica);
+                catalogue.as_ref().is_some_and(|known| known.group(*group).is_none_or(is_here))
             };
             let missing = without_checkpoint(&engine, &raft_log)?.into_iter().filter(is_wanted);
             unreadable.extend(missing.map(|(group, _)| group));
