@@ -104,8 +104,9 @@ pub struct Ticks {
     pub snapshot_retry: u32,
     /// An idle leader proposes hibernation after this time.
     pub hibernate_after: u32,
-    /// A leader transfers leadership if its disk has not finished a write after this time, plus four times
-    /// the time that a quorum of others has needed.
+    /// A leader's write is late after this time, plus four times the time that a quorum of others has needed.
+    pub late_write: u32,
+    /// A leader transfers leadership once late writes have delayed its group for this time.
     pub slow_disk: u32,
 }
 
@@ -117,7 +118,8 @@ impl Default for Ticks {
             election_max: 24,
             snapshot_retry: 120,
             hibernate_after: 40,
-            slow_disk: 20,
+            late_write: 20,
+            slow_disk: 120,
         }
     }
 }

@@ -16,7 +16,7 @@
 //! | `incoming`, `exports` | installation of a snapshot; snapshots for followers |
 //! | `catch_up` | compaction of the raft log; the entries that a follower needs after its snapshot |
 //! | `damage` | damaged entries in the raft log |
-//! | `hibernation`, `pace` | idle groups; slow disks and lagging followers |
+//! | `hibernation`, `pace`, `slow_disk` | idle groups; lagging followers; a leader with a slow disk |
 //! | `leader_transfer` | planned transfer of leadership |
 
 mod catch_up;
@@ -31,6 +31,7 @@ mod proposals;
 mod raft_node;
 pub(super) mod reads;
 pub(super) mod ready;
+mod slow_disk;
 mod timeouts;
 mod tokens;
 
@@ -59,6 +60,7 @@ use pace::Pace;
 use proposals::Proposals;
 use raft_node::RaftNode;
 use reads::Reads;
+use slow_disk::DiskMonitor;
 use tokens::Tokens;
 
 /// A running replica.
@@ -91,6 +93,7 @@ pub(super) struct Replica {
     damage: Damage,
     hibernation: Hibernation,
     pace: Pace,
+    disk: DiskMonitor,
     leader_transfer: Option<LeaderTransfer>,
     routed_log: RoutedLog,
 }
@@ -152,6 +155,7 @@ impl Replica {
             hibernation: Hibernation::AWAKE,
             routed_log,
             pace: Pace::default(),
+            disk: DiskMonitor::default(),
             leader_transfer: None,
             raft,
         }
@@ -213,7 +217,8 @@ impl Replica {
         self.catch_up.update(&self.raft);
         if self.raft.is_leader() {
             self.exports.retry(&mut self.raft);
-            if self.pace.update(&self.raft, self.held.front().map(|oldest| oldest.since)) {
+            self.pace.update(&self.raft);
+            if self.disk.update(&self.raft, self.held.front().map(|oldest| oldest.since)) {
                 self.transfer(None);
             }
             self.continue_transfer();
@@ -221,6 +226,7 @@ impl Replica {
         } else {
             self.exports.forget_followers();
             self.pace.reset();
+            self.disk.reset();
             hibernation::wake_voters_without_leader(&mut self.raft);
         }
     }

@@ -162,20 +162,32 @@ fn an_isolated_node_that_returns_disrupts_nobody() {
     }
 }
 
-/// Proposes a record in each of 300 ticks. A write takes `of_leader` ticks on the first leader, and `of_others` on the other
-/// nodes, which finish none before the tick `others_from`. Returns whether the leader has changed.
+/// A write takes `of_leader` ticks on the first leader, and `of_others` on the other nodes, which finish none before the tick
+/// `others_from`. Returns whether the leader changes.
 fn leader_changes(of_leader: usize, of_others: usize, others_from: usize) -> bool {
+    leader_changes_with(1, |begun| begun + of_leader, |begun| others_from.max(begun + of_others))
+}
+
+/// Proposes a record every `interval` of 300 ticks, and returns whether the leader changes. The functions give the tick at
+/// which a write ends, from the one at which it began.
+fn leader_changes_with(
+    interval: usize,
+    on_leader: impl Fn(usize) -> usize,
+    on_others: impl Fn(usize) -> usize,
+) -> bool {
     let (mut cluster, leader, _) = three(7);
     cluster.auto_persist = false;
     // For each node, the tick at which each of its writes began.
     let mut begun = [(); 3].map(|()| std::collections::VecDeque::new());
     for (tick, token) in (0..300).enumerate() {
-        cluster.propose(leader, token, "record");
+        if tick % interval == 0 {
+            cluster.propose(leader, token, "record");
+        }
         for (at, begun) in begun.iter_mut().enumerate() {
             cluster.settle();
             begun.resize(cluster.machines[at].persists.len(), tick);
-            let (takes, from) = if at == leader { (of_leader, 0) } else { (of_others, others_from) };
-            while begun.pop_front_if(|since| from.max(*since + takes) <= tick).is_some() {
+            let end = |since| if at == leader { on_leader(since) } else { on_others(since) };
+            while begun.pop_front_if(|since| end(*since) <= tick).is_some() {
                 cluster.persist(at);
             }
         }
@@ -206,4 +218,28 @@ fn a_leader_steps_down_if_each_write_takes_much_longer_than_on_the_others() {
 #[test]
 fn a_leader_whose_disk_hangs_steps_down_soon_after_a_late_commit() {
     assert!(leader_changes(1_000, 0, 120));
+}
+
+/// A disk that finishes nothing in the first `stalled` ticks of each `period`.
+fn stalling(stalled: usize, period: usize) -> impl Fn(usize) -> usize {
+    move |begun| begun.max(begun / period * period + stalled)
+}
+
+/// Regression: three nodes shared a busy disk. One sync of the leader took a second while those of the others ended, and
+/// it stepped down. Its producers got errors.
+#[test]
+fn a_leader_stays_if_its_disk_stalls_now_and_then() {
+    assert!(!leader_changes_with(1, stalling(48, 100), |begun| begun + 2));
+    assert!(!leader_changes_with(1, stalling(100, 300), |begun| begun));
+}
+
+#[test]
+fn a_leader_steps_down_if_its_disk_stalls_most_of_the_time() {
+    assert!(leader_changes_with(1, stalling(70, 75), |begun| begun));
+}
+
+/// A pause of the producer does not show that the disk is fast again.
+#[test]
+fn a_leader_steps_down_if_its_writes_are_rare_and_all_slow() {
+    assert!(leader_changes_with(65, |begun| begun + 35, |begun| begun));
 }
