@@ -22,7 +22,8 @@
 //!
 //! If no checkpoint of a group is readable, and its only voter is on this node, the newest
 //! checkpoint is first rebuilt from the group's log files (`rebuild`). Often nothing else is lost
-//! then, and the raft log and the votes file stay.
+//! then, and the raft log and the votes file stay. But another group may rely on what the rebuilt one
+//! has lost: with an open transaction, or with an offset beyond a log's end. Then steps 3 to 5 follow.
 //!
 //! The checkpoints may disagree about a split (`splits`).
 //!
@@ -228,7 +229,10 @@ pub fn accept_loss(storage: &Arc<dyn Storage>, dir: &Path, now: TimestampMs) -> 
         Loss { node: state.node, kept: state.skipped.clone(), by_files: state.by_files(), ..Loss::default() };
     drop((engine, state));
     match open(storage, dir, now).and_then(|(engine, state)| recover_groups(storage, dir, &engine, state)) {
-        Ok(loss) => Ok(Loss { by_files: found.by_files, ..loss }),
+        Ok(loss) => {
+            let kept = found.kept.into_iter().chain(loss.kept).collect();
+            Ok(Loss { by_files: found.by_files, kept, ..loss })
+        }
         Err(RecoverError::NothingLost { .. }) => Ok(found),
         Err(error) => Err(error),
     }
@@ -379,15 +383,15 @@ fn open(
     let is_whole = intact.len() == state.checkpoints.len();
     let lacks_checkpoint =
         !state.unreadable.is_empty() || !rebuild::without_checkpoint(&engine, &raft_log)?.is_empty();
-    if !intact.is_empty() && (!is_whole || lacks_checkpoint) {
+    // A recovery has noted its loss, and the node has not run since. So it may have rebuilt checkpoints.
+    let has_begun = unreported::read(&engine, now).map_or(true, |losses| !losses.is_empty());
+    if !intact.is_empty() && (!is_whole || lacks_checkpoint || has_begun) {
         // These entries may create such a group. A split among them also replaces an unreadable checkpoint of its child.
         intact::keep(&engine, &raft_log, &intact)?;
         state = State::read(&engine, &found.votes)?;
     }
-    if let Some(group) = state.add_missing(&engine, &raft_log, &found.votes)? {
-        return Err(RecoverError::NoCheckpoint { dir: dir.to_path_buf(), group });
-    }
-    if is_whole && state.unreadable.is_empty() {
+    state.add_missing(&engine, &raft_log, &found.votes)?;
+    if is_whole && state.unreadable.is_empty() && !(has_begun && state.relies_on_lost_state()?) {
         return Err(RecoverError::NothingLost { dir: dir.to_path_buf() });
     }
     intact::add_children(&engine, &raft_log, &found.votes, &state.checkpoints, &mut intact)?;

@@ -17,7 +17,7 @@
 //! | `catalogue`, `data` | the encoding of the meta group's state, and of a data group's |
 //! | `genesis` | the first checkpoint of a group |
 //! | `early_syncs` | syncs before a checkpoint |
-//! | `salvaged` | producers, transactions and queues after an unsafe recovery |
+//! | `salvaged` | producers, transactions, consumer groups and queues after an unsafe recovery |
 //! | `uncovered` | what the entries after a checkpoint have changed, for an import |
 
 pub(crate) mod catalogue;
@@ -45,7 +45,7 @@ use data::DataState;
 pub use data::{LOGS_PER_GROUP_MAX, Positions};
 pub use early_syncs::EarlySync;
 pub use genesis::{founded_checkpoint, genesis_checkpoint, group_genesis, rebuilt_state};
-pub use salvaged::{continue_queues, fence_transactional_ids, follow_producers, follow_transactions};
+pub use salvaged::{continue_after_loss, follow_producers, follow_transactions, relies_on_lost_state};
 pub use uncovered::Uncovered;
 
 /// A checkpoint to write. May run on any thread.

@@ -11,12 +11,14 @@ use raft::eraftpb::HardState;
 use tidelog_consensus::raft_log::{GroupWrite, RaftLog};
 use tidelog_consensus::votes::Vote;
 use tidelog_engine::replica::{Checkpoint, CheckpointError, Engine, EntryId, Members};
-use tidelog_state::checkpoint::{continue_queues, fence_transactional_ids, keep_logs};
+use tidelog_state::checkpoint::{continue_after_loss, keep_logs, relies_on_lost_state};
 use tidelog_state::cluster::{INDEXES_JUMPED, NodeState};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::{ApplyError, Catalogue};
 use tidelog_state::splits::{Parent, TERMS_SKIPPED, first_entry, split_checkpoint, splits_in};
-use tidelog_wire::ids::{Generation, GroupId, Incarnation, LogId, NodeId, RaftIndex, ReplicaId, Term};
+use tidelog_wire::ids::{
+    Generation, GroupId, Incarnation, LogId, NodeId, Offset, RaftIndex, ReplicaId, Term,
+};
 
 use super::action::Action;
 use super::intact::{Reach, continues};
@@ -78,15 +80,17 @@ impl State {
         Ok(state)
     }
 
-    /// Counts checkpoints as unreadable if only the raft log shows that they are missing, and no other node votes. Returns a
-    /// group whose checkpoint cannot be rebuilt, because its raft log has lost entries too.
+    /// Counts checkpoints as unreadable if only the raft log shows that they are missing, and no other node votes.
+    ///
+    /// # Errors
+    /// [`RecoverError::NoCheckpoint`]: the raft log of such a group has lost entries too.
     pub(super) fn add_missing(
         &mut self,
         engine: &Engine,
         raft_log: &dyn RaftLog,
         votes: &BTreeMap<GroupId, Vote>,
-    ) -> Result<Option<GroupId>, RecoverError> {
-        let (catalogue, mut beyond_repair) = (&self.catalogue, None);
+    ) -> Result<(), RecoverError> {
+        let catalogue = &self.catalogue;
         for (group, replica) in without_checkpoint(engine, raft_log)? {
             if only_voter(catalogue, group, self.node) != Some(replica)
                 || self.unreadable.contains_key(&group)
@@ -109,10 +113,12 @@ impl State {
                     self.skipped.extend(last.map(|last| (group, last)));
                     self.unreadable.insert(group, last.unwrap_or(synced));
                 }
-                Some(_) | None => beyond_repair = Some(group),
+                Some(_) | None => {
+                    return Err(RecoverError::NoCheckpoint { dir: engine.dir().to_path_buf(), group });
+                }
             }
         }
-        Ok(beyond_repair)
+        Ok(())
     }
 
     /// Like [`State::read`], but `action` decides about each group. It returns `None` if this node
@@ -256,6 +262,21 @@ impl State {
         self.action(group) == Some(Action::Alone)
     }
 
+    /// The ends of the logs of the groups that continue here alone. A child's entry replaces that of its parent.
+    fn log_ends(&self) -> BTreeMap<LogId, Offset> {
+        let alone = self.checkpoints.values().filter(|known| self.is_alone(known.group));
+        alone.flat_map(|known| &known.logs).map(|known| (known.log, known.state.end)).collect()
+    }
+
+    /// Whether this node alone votes in all groups, and one of them relies on something that a rebuilt one may have lost.
+    pub(super) fn relies_on_lost_state(&self) -> Result<bool, ApplyError> {
+        let (mut relies, ends) = (false, self.log_ends());
+        for checkpoint in self.checkpoints.values() {
+            relies |= relies_on_lost_state(checkpoint, &ends)?;
+        }
+        Ok(relies && self.checkpoints.keys().all(|group| self.is_alone(*group)))
+    }
+
     /// Adds a term of the group from the raft log.
     pub(super) fn note_term(&mut self, group: GroupId, term: Term) {
         self.terms.entry(group).and_modify(|known| *known = term.max(*known)).or_insert(term);
@@ -380,7 +401,7 @@ impl State {
     ) -> Result<(), RecoverError> {
         let replicas = self.settle(engine.identity().incarnation, newest)?;
         self.name_children(raft_log, &replicas)?;
-        let mut named = Vec::new();
+        let (mut named, ends) = (Vec::new(), self.log_ends());
         // The meta group has the lowest id, so the reverse order writes it last.
         for (group, mut checkpoint) in std::mem::take(&mut self.checkpoints).into_iter().rev() {
             let replica = match (self.action(group), replicas.get(&group)) {
@@ -395,8 +416,7 @@ impl State {
                     for log in &mut checkpoint.logs {
                         log.producers.note_loss();
                     }
-                    fence_transactional_ids(&mut checkpoint)?;
-                    continue_queues(&mut checkpoint)?;
+                    continue_after_loss(&mut checkpoint, &ends)?;
                     *replica
                 }
                 (Some(Action::Unchanged), None) => continue,

@@ -1,4 +1,4 @@
-//! The producers, transactions and work queues in a checkpoint that an unsafe recovery writes.
+//! The producers, transactions, consumer groups and work queues in a checkpoint that an unsafe recovery writes.
 //!
 //! **Frames** name the producer of a transaction, but neither its id nor its coordinator. So nobody can decide a transaction
 //! that only they show. It gets a part whose coordinator is the meta group and whose timeout is 0, and the group's next
@@ -6,6 +6,9 @@
 //!
 //! **A coordinator** may have lost epochs that logs of other groups have seen. So each of its ids is fenced, and
 //! continues with a new producer id. Its open transactions can then only be aborted. Decisions stay.
+//!
+//! **A consumer group** may have committed an offset beyond what is left of a log. New records get the lost offsets again, and the
+//! group would skip them. So it continues at the end of the log.
 //!
 //! Not here: which records a recovery keeps (`tidelog_node::unsafe_recovery`).
 
@@ -88,27 +91,34 @@ pub fn follow_producers<E: From<ApplyError> + From<LogError>>(
     Ok(())
 }
 
-/// Fences all transactional ids whose coordinator is the group of the checkpoint.
+/// Lets the transactional ids, consumer groups and work queues of the checkpoint continue after a loss. `ends` has the log ends of
+/// all recovered groups.
 ///
 /// # Errors
 /// [`ApplyError::BadState`]. The checkpoint is unchanged.
-pub fn fence_transactional_ids(checkpoint: &mut Checkpoint) -> Result<(), ApplyError> {
+pub fn continue_after_loss(
+    checkpoint: &mut Checkpoint,
+    ends: &BTreeMap<LogId, Offset>,
+) -> Result<(), ApplyError> {
     let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
     state.transactions.coordinator.fence_all();
+    state.consumers.rewind(ends);
+    state.queues.continue_after_loss(|log| ends.get(&log).copied());
     checkpoint.state = state.encode().into();
     Ok(())
 }
 
-/// Lets the work queues of the checkpoint continue after the loss of later entries.
+/// Whether an intact group needs [`continue_after_loss`] because of the loss of another one: it could commit a transaction whose
+/// parts are lost, or has an offset beyond the `ends`.
 ///
 /// # Errors
-/// [`ApplyError::BadState`]. The checkpoint is unchanged.
-pub fn continue_queues(checkpoint: &mut Checkpoint) -> Result<(), ApplyError> {
-    let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
-    let ends: BTreeMap<LogId, Offset> = checkpoint.logs.iter().map(|log| (log.log, log.state.end)).collect();
-    state.queues.continue_after_loss(|log| ends.get(&log).copied());
-    checkpoint.state = state.encode().into();
-    Ok(())
+/// [`ApplyError::BadState`].
+pub fn relies_on_lost_state(
+    checkpoint: &Checkpoint,
+    ends: &BTreeMap<LogId, Offset>,
+) -> Result<bool, ApplyError> {
+    let Some(mut state) = data_state(checkpoint)? else { return Ok(false) };
+    Ok(state.transactions.coordinator.awaits_decision() || state.consumers.rewind(ends))
 }
 
 /// `None` for the meta group.

@@ -25,7 +25,7 @@ use std::ops::RangeInclusive;
 
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
-use tidelog_wire::ids::{LogId, ProducerId, RaftIndex};
+use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, ProducerId, RaftIndex};
 use tidelog_wire::lengths::{narrow, wide};
 use tidelog_wire::records::TransactionEnd;
 
@@ -234,6 +234,21 @@ impl ConsumerState {
         self.bytes += staged_bytes(&staged);
         group.staged = staged;
         true
+    }
+
+    /// Sets each offset beyond the end of its log to that end, also those of open transactions. Returns whether there was one.
+    pub(crate) fn rewind(&mut self, ends: &BTreeMap<LogId, Offset>) -> bool {
+        let mut has_changed = false;
+        for ConsumerGroup { offsets, staged, .. } in self.groups.values_mut() {
+            let staged = staged.iter_mut().map(|((log, _), (_, commit))| (log, commit));
+            for (log, commit) in offsets.iter_mut().chain(staged) {
+                if let Some(end) = ends.get(log).filter(|end| commit.offset.position() > Some(**end)) {
+                    (commit.offset, commit.leader_epoch) = ((*end).into(), LeaderEpoch(-1));
+                    has_changed = true;
+                }
+            }
+        }
+        has_changed
     }
 
     fn apply(&mut self, command: ConsumerCommand) -> Result<(), Refusal> {

@@ -474,6 +474,11 @@ impl Coordinator {
         }
     }
 
+    /// Whether a producer can still commit an open transaction.
+    pub(crate) fn awaits_decision(&self) -> bool {
+        self.busy().any(|known| known.phase.open().is_some() && known.producer.epoch <= EPOCH_MAX)
+    }
+
     pub(super) fn hold(&mut self, token: u64) -> Result<(), TransactionRefusal> {
         if self.holds.len() >= HOLDS_MAX && !self.holds.contains(&token) {
             return Err(TransactionRefusal::Held);

@@ -5,8 +5,8 @@ use tidelog_wire::access::Principal;
 use tidelog_wire::ids::{GroupId, ProducerEpoch, ProducerId, Term};
 use tidelog_wire::records::TransactionEnd::{self, Aborted, Committed as Commit};
 
+use crate::checkpoint::continue_after_loss;
 use crate::checkpoint::data;
-use crate::checkpoint::fence_transactional_ids;
 use crate::command::Command;
 use crate::groups::ConsumerCommand;
 use crate::groups::tests::offset;
@@ -291,7 +291,7 @@ fn after_an_unsafe_recovery_an_id_continues_with_a_new_producer_id() {
     let job = world.machines.checkpoint_job(DATA_GROUP, applied).unwrap();
     let mut recovered = job.checkpoint().clone();
     drop(job);
-    fence_transactional_ids(&mut recovered).unwrap();
+    continue_after_loss(&mut recovered, &[].into()).unwrap();
     world.machines.engine.write_checkpoint(&recovered).unwrap();
     world.machines.reopen(DATA_GROUP).unwrap();
     assert_eq!(world.apply(end(run(7, 0), Commit, EndRule::ByEpoch)), Fenced.into());

@@ -35,7 +35,7 @@ fn text(dir: &Path, loss: &Loss, is_accepted: bool) -> String {
     }));
     lines.extend(loss.by_files.iter().map(|group| {
         format!(
-            "group {group}: no checkpoint can be read; it is rebuilt from the logs, without cursors, trims, the offsets of consumer groups and open transactions; a partition whose records were all removed begins at its first offset again, so reset its consumer groups"
+            "group {group}: no checkpoint can be read; it is rebuilt from the logs, without cursors, trims, the offsets of consumer groups and open transactions; a partition whose records were all removed begins at its first offset again, and so do its consumer groups"
         )
     }));
     lines.extend(loss.shared.iter().map(|group| {
