@@ -90,6 +90,9 @@ pub struct Loss {
     /// Groups that only this node has and whose checkpoints are all unreadable. Their newest
     /// checkpoint is rebuilt from the log files, without cursors and the offsets of consumer groups.
     pub by_files: Vec<GroupId>,
+    /// Whether the recovery replaces the raft log, fences transactional ids, and sets offsets beyond a log's end back.
+    /// For rebuilt checkpoints, a dry run may not know that yet.
+    pub restarts_groups: bool,
     /// Groups with other voters. These have all entries and send them to this node.
     pub shared: Vec<GroupId>,
     /// Logs on disk that no kept checkpoint or channel names. Their channels were created later.
@@ -384,10 +387,20 @@ fn open(
     let lacks_checkpoint =
         !state.unreadable.is_empty() || !rebuild::without_checkpoint(&engine, &raft_log)?.is_empty();
     // A recovery has noted its loss, and the node has not run since. So it may have rebuilt checkpoints.
-    let has_begun = unreported::read(&engine, now).map_or(true, |losses| !losses.is_empty());
+    let has_begun = unreported::exists(&engine).map_err(|source| OpenError::Io {
+        path: dir.to_path_buf(),
+        action: "list",
+        source,
+    })?;
     if !intact.is_empty() && (!is_whole || lacks_checkpoint || has_begun) {
         // These entries may create such a group. A split among them also replaces an unreadable checkpoint of its child.
-        intact::keep(&engine, &raft_log, &intact)?;
+        match intact::keep(&engine, &raft_log, &intact) {
+            // A start applies the entries that change the voters.
+            Err(RecoverError::NotAlone { dir, .. }) if is_whole && !lacks_checkpoint => {
+                return Err(RecoverError::NothingLost { dir });
+            }
+            kept => kept?,
+        }
         state = State::read(&engine, &found.votes)?;
     }
     state.add_missing(&engine, &raft_log, &found.votes)?;

@@ -320,6 +320,7 @@ impl State {
                 others,
                 by_files,
                 kept: lost_too.collect(),
+                restarts_groups: self.unreadable.is_empty(),
                 ..Loss::default()
             });
         }
@@ -355,7 +356,16 @@ impl State {
             |group: &GroupId| self.catalogue.group(*group).is_some_and(|known| known.on(self.node).is_some());
         let shared = self.actions.iter().filter(|(group, action)| **action != Action::Alone && wanted(group));
         let shared = shared.map(|(group, _)| *group).collect();
-        Ok(Loss { node: self.node, others, kept, by_files, shared, unknown_logs, moved_to: None })
+        Ok(Loss {
+            node: self.node,
+            others,
+            kept,
+            by_files,
+            restarts_groups: true,
+            shared,
+            unknown_logs,
+            moved_to: None,
+        })
     }
 
     /// Updates the catalogue and the checkpoints for the recovered groups. `newest` is the newest

@@ -84,10 +84,13 @@ pub(crate) fn read(engine: &Engine, now: TimestampMs) -> io::Result<Vec<Note>> {
 
 /// As [`read`], but a file that exists and cannot be read is a loss too.
 pub(crate) fn read_or_assume(engine: &Engine, now: TimestampMs) -> io::Result<Vec<Note>> {
-    read(engine, now).or_else(|error| {
-        let exists = engine.storage().list(engine.dir())?.iter().any(|found| found.name == NAME);
-        Ok(if exists { of_unknown_size(engine, now, &error) } else { Vec::new() })
-    })
+    read(engine, now)
+        .or_else(|error| Ok(if exists(engine)? { of_unknown_size(engine, now, &error) } else { Vec::new() }))
+}
+
+/// Whether there is a loss that no start has reported.
+pub(super) fn exists(engine: &Engine) -> io::Result<bool> {
+    Ok(engine.storage().list(engine.dir())?.iter().any(|found| found.name == NAME))
 }
 
 fn of_unknown_size(engine: &Engine, now: TimestampMs, fault: &dyn Display) -> Vec<Note> {

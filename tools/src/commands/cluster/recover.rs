@@ -35,9 +35,14 @@ fn text(dir: &Path, loss: &Loss, is_accepted: bool) -> String {
     }));
     lines.extend(loss.by_files.iter().map(|group| {
         format!(
-            "group {group}: no checkpoint can be read; it is rebuilt from the logs, without cursors, trims, the offsets of consumer groups and open transactions; a partition whose records were all removed begins at its first offset again, and so do its consumer groups"
+            "group {group}: no checkpoint can be read; it is rebuilt from the logs, without cursors, trims, the offsets of consumer groups and open transactions; a partition whose records were all removed begins at its first offset again, so check its consumer groups; open transactions of other groups may be aborted too"
         )
     }));
+    if loss.restarts_groups {
+        lines.push(
+            "groups without other voters fence their transactional ids, and set offsets beyond the end of their logs back".to_owned(),
+        );
+    }
     lines.extend(loss.shared.iter().map(|group| {
         format!("group {group}: has other replicas; if their disks are intact they fill this node, and nothing is lost")
     }));
@@ -54,11 +59,11 @@ fn text(dir: &Path, loss: &Loss, is_accepted: bool) -> String {
             "these logs are in {piece}: `tidelog import NEW --data-dir {piece} --generation G --unproven take` imports them"
         ));
     }
-    let last = match (is_accepted, loss.kept.is_empty()) {
-        (true, true) => {
+    let last = match (is_accepted, loss.restarts_groups) {
+        (true, false) => {
             "prepared: start the node; the recovery is complete only after that start, once the node is ready"
         }
-        (true, false) => {
+        (true, true) => {
             "prepared; raft log and votes are in quarantine: start the node; the recovery is complete only after that start, \
              once the node is ready"
         }
@@ -77,6 +82,7 @@ fn print(dir: &Path, loss: &Loss, is_accepted: bool, output: &Output) {
         // The last kept entry of each group that has no other replica.
         "kept": kept.collect::<Vec<_>>(),
         "by_files": loss.by_files,
+    "restarts_groups": loss.restarts_groups,
         // Another node can fill these groups, so nothing of them is lost.
         "shared": loss.shared,
         "unknown_logs": loss.unknown_logs.iter().map(ToString::to_string).collect::<Vec<_>>(),
