@@ -117,6 +117,14 @@ pub(super) fn waits_for_node(catalogue: &Catalogue, group: GroupId, alive: &BTre
         && reported.voters.len() < target(group, placement.replication, &catalogue.zone_layout()).voters
 }
 
+/// Whether a new voter is on a node that does not run. Such a move may never end, so no other group waits for it.
+fn moves_to_failed_node(placement: &GroupPlacement, alive: &BTreeSet<NodeId>) -> bool {
+    let voters = voters_of(placement);
+    let mut new =
+        placement.wanted().filter(|(_, one)| one.want == Want::Voter && !voters.contains(&one.node));
+    new.any(|(_, one)| !alive.contains(&one.node))
+}
+
 struct Planner<'a> {
     catalogue: &'a Catalogue,
     alive: &'a BTreeSet<NodeId>,
@@ -153,6 +161,7 @@ impl<'a> Planner<'a> {
         let moves = |(group, placement): &(GroupId, &GroupPlacement)| {
             !is_settled(placement)
                 && begins(placement)
+                && !moves_to_failed_node(placement, alive)
                 && !catalogue.is_group_lost(*group)
                 && !waits_for_node(catalogue, *group, alive)
         };

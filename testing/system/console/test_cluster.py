@@ -209,6 +209,7 @@ def test_other_pages(cluster, page):
     page.goto("/")
     page.has_level("healthy")
     page.locator(".plot polyline[stroke='#000001']").nth(3).wait_for(state="attached")
+    page.shows("Leads partitions")
     page.inspect("overview")
 
 

@@ -135,6 +135,29 @@ fn a_second_move_swaps_the_voter_of_its_own_zone() {
     assert_eq!(most_in_a_zone(&model.catalogue, model.voters(group)), 1);
 }
 
+/// Regression: 16 moves waited for a failed node. No other group could change, so the removal of another node never ended.
+#[test]
+fn moves_to_a_failed_node_block_no_removal() {
+    use tidelog_state::cluster::Want;
+    let mut model = Model::in_zones("abcaa", 3, 16, 7);
+    model.settle();
+    for node in [3, 4].map(NodeId) {
+        model.join(node);
+        model.apply(MetaCommand::PlaceReplica { group: GroupId::META, node, want: Want::Learner });
+    }
+    (0..200).for_each(|_| model.step_group(GroupId::META));
+    for group in (1..=16).map(GroupId) {
+        let replica = model.members(group).replica_on(NodeId(0)).unwrap();
+        model.apply(MetaCommand::PlaceReplica { group, node: NodeId(3), want: Want::Voter });
+        model.apply(MetaCommand::RetireReplica { group, replica });
+    }
+    model.alive.remove(&NodeId(3));
+
+    model.apply(MetaCommand::DrainNode { node: NodeId(4) });
+    (0..2_000).for_each(|_| model.step());
+    assert_eq!(model.catalogue.node_state(NodeId(4)), Some(NodeState::Removed));
+}
+
 /// Its first records must be safe too, so the group cannot wait for a move.
 #[test]
 fn a_new_group_begins_in_different_zones() {
