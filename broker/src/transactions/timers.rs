@@ -5,7 +5,7 @@
 //!
 //! | the raft group has | after | its leader |
 //! |---|---|---|
-//! | an open transaction as its coordinator | the timeout | aborts it |
+//! | an open transaction as its coordinator | the timeout, or a moment if a recovery has fenced it | aborts it |
 //! | a decided one | a moment | repeats `Finish` |
 //! | a part of a transaction | the timeout and a moment | asks the coordinator, and aborts the part if the coordinator is past it |
 //! | a hold of a backup | [`HOLD_MAX`] | releases it |
@@ -100,7 +100,9 @@ fn timed(state: &TransactionState) -> impl Iterator<Item = (Timed, Duration, Opt
     let timeout = |transaction: &Transaction| Duration::from_millis(transaction.timeout_ms.into());
     let busy = state.coordinator.busy().filter_map(move |known| match &known.phase {
         Phase::Open { transaction, .. } => {
-            Some((Timed::Open(transaction.number), timeout(transaction), Some(&**transaction)))
+            // No producer gets the last epoch. An unsafe recovery sets it, so nobody can end this transaction.
+            let limit = if known.producer.epoch == i16::MAX { TICK } else { timeout(transaction) };
+            Some((Timed::Open(transaction.number), limit, Some(&**transaction)))
         }
         Phase::Ending { transaction, .. } => {
             Some((Timed::Ending(transaction.number), TICK, Some(&**transaction)))

@@ -63,7 +63,7 @@ fn a_consumer_group_goes_back_to_the_end_of_an_emptied_log() {
 }
 
 /// Regression: the rebuilt group aborted its part of a transaction. The coordinator was in another group, and confirmed the commit
-/// of the producer, which had waited for the node.
+/// of the producer, which had waited for the node. And a fenced transaction blocked readers until its timeout.
 #[test]
 fn a_transaction_that_was_open_cannot_commit() {
     let (id, producer) = (|| "shop".to_owned(), ProducerEpoch { id: ProducerId(7), epoch: 0 });
@@ -87,5 +87,8 @@ fn a_transaction_that_was_open_cannot_commit() {
         let commit = TransactionCommand::End { id: id(), producer, end, rule, spare: None, time };
         let outcome = cluster.submit(INTACT, Command::Transactions(commit)).await;
         assert_eq!(outcome, Some(Outcome::Refused(TransactionRefusal::Fenced.into())));
+        let transactions = cluster.node(0).readers().transactions(INTACT).unwrap();
+        let has_ended = |_: &Cluster| transactions.read(|state| state.coordinator.busy().next().is_none());
+        cluster.wait("it is aborted long before its timeout", has_ended).await;
     });
 }
