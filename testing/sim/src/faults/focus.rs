@@ -264,7 +264,15 @@ impl World {
         if !catalogue.group(group).is_some_and(knows_voters) {
             return false;
         }
+        // The admin adds partitions also while a disk is lost and the cluster does not know it yet.
+        let may_grow_into_it = catalogue.channels().any(|channel| {
+            u32::try_from(channel.groups.len()).is_ok_and(|count| count < self.settings.partitions)
+                && catalogue
+                    .group(group)
+                    .is_some_and(|known| known.replication == catalogue.replication(channel))
+        });
         self.settings.focus == Some(Focus::OnlyReplicas)
+            && !may_grow_into_it
             && self.schedule.now() > self.focused.one_replica_asked.after(CHOICE_MICROS)
             && catalogue.channels().all(|channel| channel.logs_on(group).next().is_none())
     }
