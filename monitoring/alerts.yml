@@ -213,6 +213,15 @@ groups:
           summary: A work queue has lost unfinished jobs within the last 24 hours
           description: Run `tidelog doctor` for the evidence and the next command.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#jobs_removed
+      - alert: TidelogUnclaimedRecords
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="unclaimed_records"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "healthy" "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: Every share group has skipped a record, and retention keeps it
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#unclaimed_records
       - alert: TidelogMoveStuck
         expr: max by (cluster, kind, level) (tidelog_health_findings{kind="move_stuck"}) > 0
         for: 30s

@@ -7,12 +7,14 @@
 //! | `balance` | the plan of moves, its settings, drains |
 //! | `leaders` | elections of preferred leaders |
 //! | `readiness` | whether other nodes may be stopped |
+//! | `name` | the name of the cluster |
 //! | `echo` | round-trip times |
 
 pub(crate) mod balance;
 mod echo;
 pub(crate) mod leaders;
 pub(crate) mod members;
+mod name;
 pub(crate) mod readiness;
 pub(crate) mod views;
 

@@ -8,9 +8,11 @@
 //! | `permissions`, `rules` | whether the caller may do something |
 //! | `refusals`, `throttle` | logs refused requests at a limited rate |
 //! | `catalogue` | confirms and changes the catalogue; events |
+//! | `connections` | the open connections of all clients, and what each fetches |
 //! | `logs` | whether this node leads a log, and may read it |
 
 mod catalogue;
+pub(crate) mod connections;
 mod logs;
 mod permissions;
 mod refusals;
@@ -52,6 +54,8 @@ pub struct Context {
     pub(crate) address: Option<SocketAddr>,
     /// The certificate with which the client has connected.
     pub(crate) certificate: Option<CertificateId>,
+    /// Its connection to this node, if it has one of its own.
+    connection: OnceLock<Arc<connections::OpenConnection>>,
 }
 
 /// What all contexts of a node share.
@@ -66,6 +70,7 @@ struct Shared {
     budgets: Budgets,
     handle: OnceLock<NodeHandle>,
     refusals: Throttle,
+    connections: connections::Connections,
     stopping: watch::Sender<bool>,
 }
 
@@ -97,11 +102,13 @@ impl Context {
             budgets: Budgets::new(Arc::clone(&effects.clock)),
             handle: OnceLock::new(),
             refusals: Throttle::default(),
+            connections: connections::Connections::default(),
             stopping: watch::Sender::new(false),
             effects,
         });
         let (caller, owner) = (Caller::Unlimited, Owner::NODES);
-        Self { shared, caller, principal: None, owner, address: None, certificate: None }
+        let connection = OnceLock::new();
+        Self { shared, caller, principal: None, owner, address: None, certificate: None, connection }
     }
 
     /// The context of another caller on this node. Without a `principal`, that is the node itself.
@@ -115,7 +122,7 @@ impl Context {
         let caller =
             principal.clone().map_or(Caller::Unlimited, |client| Caller::new(client, &shared.admins));
         let owner = principal.as_ref().map_or(Owner::NODES, Owner::of);
-        Arc::new(Self { shared, caller, principal, owner, address, certificate })
+        Arc::new(Self { shared, caller, principal, owner, address, certificate, connection: OnceLock::new() })
     }
 
     /// From now on, all contexts of the node serve requests through `handle`.

@@ -20,6 +20,7 @@ use tidelog_wire::protocol::{ErrorCode, ErrorReply, Retry};
 const ELECTION_MS: u32 = 50;
 const NOT_READY_MS: u32 = 50;
 const DISK_FULL_MS: u32 = 1_000;
+const KEYS_FULL_MS: u32 = 60_000;
 
 /// Why a request was not carried out.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -84,6 +85,23 @@ pub enum BrokerError {
          was appended: retry later, and use each producer for many records"
     )]
     TooManyProducers { log: LogId, active: u64 },
+    #[error(
+        "E2180 an earlier request of this principal to this channel had the same idempotency key, but other records; this \
+         request appended nothing: use a new key for new records"
+    )]
+    KeyReused,
+    #[error(
+        "E2181 log {log}: this principal has {kept} idempotency keys, its share in this raft group; nothing was appended: \
+         retry when older keys have expired, and send more records in each request"
+    )]
+    TooManyKeys { log: LogId, kept: u64 },
+    #[error(
+        "E2182 the records for partitions [{open}] may or may not be stored, and any others are stored; cause: {cause}: {}",
+        if *has_key { "repeat the request with the same idempotency key" } else {
+            "a repetition can store records twice, because the request had no idempotency key"
+        }
+    )]
+    PartlyAppended { open: String, cause: String, has_key: bool },
     #[error(
         "E2111 producer {producer}: a newer producer has fenced epoch {found}; nothing was appended: stop this producer"
     )]
@@ -298,6 +316,8 @@ impl BrokerError {
             Self::Transaction(_) | Self::NotAborted { .. } | Self::HasCoordinator { .. } => {
                 (ErrorCode::InvalidRequest, Retry::Never)
             }
+            Self::KeyReused => (ErrorCode::KeyReused, Retry::Never),
+            Self::TooManyKeys { .. } => (ErrorCode::NotReady, Retry::Here { after_ms: KEYS_FULL_MS }),
             Self::LockLost { .. } => (ErrorCode::LockLost, Retry::Never),
             Self::NotSubscribed { .. } => (ErrorCode::NotSubscribed, Retry::Never),
             Self::ConsumerGroupExists { .. } | Self::QueuesInUse { .. } | Self::TooManyMembers { .. } => {
@@ -325,7 +345,7 @@ impl BrokerError {
             }
             Self::Denied { .. } | Self::Revoked { .. } => (ErrorCode::Unauthorized, Retry::Never),
             Self::ReadFailed { .. } | Self::NotArchived { .. } => (ErrorCode::Internal, Retry::Never),
-            Self::NoAnswer { .. } | Self::PartlyReset { .. } => {
+            Self::NoAnswer { .. } | Self::PartlyReset { .. } | Self::PartlyAppended { .. } => {
                 (ErrorCode::TimedOutMayHaveCommitted, Retry::MayHaveCommitted)
             }
             // Something was done, but not what was asked for.
@@ -348,6 +368,9 @@ impl BrokerError {
         let Outcome::Refused(refusal) = outcome else { return Self::unexpected(outcome) };
         match refusal {
             Refusal::TooManyProducers { active, .. } => Self::TooManyProducers { log, active: *active },
+            Refusal::KeyReused => Self::KeyReused,
+            Refusal::TooManyKeys { kept } => Self::TooManyKeys { log, kept: *kept },
+            Refusal::OtherPartitions { .. } => Self::UnknownLog { log, reason: refusal.to_string() },
             Refusal::LogUnknown { .. } | Refusal::OwnerMissing { .. } => {
                 not_ready!("log {log}")
             }

@@ -36,9 +36,9 @@ pub(crate) const PAYLOAD_BYTES_MAX: usize = 2 << 20;
 /// Largest answer, except for dead letters. Release 0.1 takes no more.
 pub(crate) const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// How long a request is repeated. That is enough for an election.
-const RETRIES_MAX: Duration = Duration::from_secs(3);
+pub(crate) const RETRIES_MAX: Duration = Duration::from_secs(3);
 /// Pause before a request is repeated.
-const PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 
 /// Answers requests on this node.
 pub(crate) trait Local: Send + Sync {
@@ -160,7 +160,7 @@ impl Forwarder<'_> {
         request: Request,
         payload: Bytes,
     ) -> Result<Answer, ErrorReply> {
-        if payload.len() > PAYLOAD_BYTES_MAX && !has_letters(&request) {
+        if payload.len() > PAYLOAD_BYTES_MAX && !carries_records(&request) {
             let reason = format!("it has {} bytes, the limit is {PAYLOAD_BYTES_MAX}", payload.len());
             return Err(BrokerError::InvalidRequest { reason }.reply());
         }
@@ -201,9 +201,13 @@ pub(crate) const fn is_worth_repeating(error: &ErrorReply) -> bool {
     !is_corrupt && matches!(error.retry, Retry::Here { .. } | Retry::Leader)
 }
 
-/// Whether the request or its answer has dead letters, which are as large as their records.
-pub(crate) const fn has_letters(request: &Request) -> bool {
-    matches!(request, Request::Queues(QueueRequest::WriteLetters { .. } | QueueRequest::ReadLetters { .. }))
+/// Whether the request or its answer has jobs, dead letters or results of a search, which are as large as their records.
+pub(crate) const fn carries_records(request: &Request) -> bool {
+    use QueueRequest::{ReadLetters, Take, WriteLetters};
+    matches!(
+        request,
+        Request::Queues(WriteLetters { .. } | ReadLetters { .. } | Take(_)) | Request::Search(_)
+    )
 }
 
 fn not_reached(node: NodeId) -> ErrorReply {

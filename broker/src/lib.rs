@@ -77,7 +77,7 @@ pub use tidelog_consensus::core::ProposeError;
 pub use tidelog_consensus::transport::ECHO_BYTES_MAX;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::NodeHandle;
-pub use tidelog_state::channels::settings::{Setting, ValueType};
+pub use tidelog_state::channels::settings::{Setting, ValueType, with_unit, without_unit};
 pub use tidelog_state::channels::{AUTO_COPIES, CHANNELS_MAX, PARTITIONS_MAX};
 pub use tidelog_state::queues::UNFINISHED_MAX;
 pub use tidelog_state::transactions::TransactionRefusal;
@@ -95,6 +95,7 @@ pub use cluster::leaders::Election;
 pub use cluster::readiness::{Readiness, Recovery, Stage};
 pub use cluster::views::ClusterView;
 pub use context::Context;
+pub use context::connections::ListedConnection;
 pub use counts::FrontEndCounts;
 pub use effects::{Effects, Later, Random, SystemRandom};
 pub use error::BrokerError;
@@ -103,14 +104,21 @@ pub use groups::{ClientInfo, ConsumerGroups, JoinOptions, compile_pattern};
 pub use limits::memory::MemoryLimit;
 pub use limits::{DELAYED_CACHED, GroupSettings, Limits};
 pub use monitoring::Monitoring;
-pub use queues::{AcquiredRecords, PendingAcknowledgements, TakeLimits, TakenRecords, WorkQueues, Worker};
+pub use queues::{
+    AcquiredRecords, LockedJob, PendingAcknowledgements, QueueGateway, TakeLimits, TakenRecords, WorkQueues,
+    Worker,
+};
 pub use records::Records;
 pub use records::batches::Checked;
+pub use records::channel_appends::{
+    APPENDED_RECORDS_MAX, AppendedRecords, ChannelAppend, NewHeader, NewRecord,
+};
 pub use records::committed::Isolation;
 pub use records::fetch::{FetchLimits, Fetched, LogFetch, ResponseBudget};
 pub use records::offsets::{FoundOffset, OffsetQuery};
 pub use records::pipeline::{InTransaction, PartitionBatch, ProducePipeline, Produced};
 pub use records::produce::Acknowledged;
+pub use records::schemas::{Decoded, Decoder, RecordPart, Schemas};
 pub use records::sizes::LogSize;
 #[cfg(feature = "traces")]
 pub use records::traces::AppendTrace;

@@ -18,11 +18,13 @@
 //! |---|---|
 //! | `requests` | the entry for clients: permissions, and where a queue is |
 //! | `takes`, `workers` | a request for records from many logs; who holds their locks |
+//! | `gateway` | takes and acknowledgements through any node, for clients without a session |
 //! | `workers::reservations` | how the nodes keep a last attempt alone at a client of several of them |
 //! | `groups`, `members`, `settings` | share groups: what operators change; Kafka's heartbeats; their settings |
 //! | `subscriptions` | how queues are opened, and how a coordinator reaches their leaders |
 //! | `states` | what operators see of a queue |
 //! | `leader`, `jobs`, `table` | the task of one queue; what it gets; the tasks of a node |
+//! | `leader::skipped` | which of the records that a filter has skipped `retention.finished` may remove |
 //! | `pending_state`, `delays`, `keys` | its decisions, without I/O: locks and failures; delayed records; order per key |
 //! | `pages`, `ahead`, `packing` | how it reads records; how it reads delayed ones early; how it packs them for a worker |
 //! | `space` | how much a queue may store beside those of other tenants |
@@ -33,6 +35,7 @@
 
 mod ahead;
 mod delays;
+mod gateway;
 mod groups;
 mod jobs;
 mod keys;
@@ -63,6 +66,7 @@ use crate::channels::{self, Channels};
 use crate::context::Context;
 use crate::groups::ConsumerGroups;
 use crate::records::{self, Records};
+pub use gateway::{LockedJob, QueueGateway};
 use members::Members;
 pub use packing::AcquiredRecords;
 pub use requests::PendingAcknowledgements;

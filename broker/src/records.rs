@@ -5,11 +5,13 @@
 //! | `checks` | the permissions and limits that records pass, whatever their protocol |
 //! | `produce`, `batches` | appends: one validation, then one proposal for a run of batches |
 //! | `pipeline`, `retries` | requests with many batches, and their order on a connection |
+//! | `channel_appends`, `relay` | records for a whole channel, through any node, with idempotency keys |
 //! | `budget` | a principal's share of the waiting appends |
 //! | `unanswered` | repeats the refused batches of a client that takes no answers |
 //! | `fetch` | reads from one or several logs, waiting for new records |
 //! | `committed` | hides the records of aborted transactions |
-//! | `browse` | pages of decoded records, for people |
+//! | `search`, `browse` | filtered and decoded records of a channel; the request of release 0.1 for those of one log |
+//! | `schemas` | keys and values with a schema, as JSON |
 //! | `watch` | which of many logs have new records |
 //! | `zone_reads` | which replica serves a consumer in a zone |
 //! | `offsets` | ends of a log, and what its replica on this node lacks |
@@ -23,6 +25,7 @@ mod archive_questions;
 pub(crate) mod batches;
 pub(crate) mod browse;
 pub(crate) mod budget;
+pub(crate) mod channel_appends;
 mod checks;
 pub(crate) mod committed;
 pub(crate) mod fetch;
@@ -30,7 +33,10 @@ mod history;
 pub(crate) mod offsets;
 pub(crate) mod pipeline;
 pub(crate) mod produce;
+mod relay;
 mod retries;
+pub(crate) mod schemas;
+mod search;
 pub(crate) mod sizes;
 #[cfg(feature = "traces")]
 pub(crate) mod traces;
@@ -63,13 +69,16 @@ pub(crate) struct Shared {
     transactions: Arc<transactions::Shared>,
     budgets: budget::AppendBudgets,
     traffic: traffic::Meters,
+    relaying: relay::Turns,
     searches: committed::Searches,
     unreserved_reads: FairSemaphore,
     time_lookups: FairSemaphore,
-    browsing: FairSemaphore,
+    search_steps: FairSemaphore,
+    scans: FairSemaphore,
     batch_checks: FairSemaphore,
     verifying: FairSemaphore,
     archive_reads: FairSemaphore,
+    schemas: std::sync::OnceLock<Arc<dyn schemas::Schemas>>,
     #[cfg(feature = "traces")]
     tracer: std::sync::OnceLock<traces::Tracer>,
 }
@@ -89,15 +98,18 @@ impl Shared {
             channels: Arc::clone(channels),
             transactions: Arc::clone(transactions),
             budgets,
+            relaying: relay::Turns::default(),
             traffic: traffic::Meters::new(context.effects().now()),
             searches: committed::Searches::default(),
             unreserved_reads: FairSemaphore::new(fetch::UNRESERVED_READS_MAX),
             time_lookups: FairSemaphore::new(memory.time_lookups()),
-            browsing: FairSemaphore::new(browse::BROWSING_MAX),
+            search_steps: FairSemaphore::new(memory.search_steps()),
+            scans: FairSemaphore::new(search::scan::SCANS_MAX),
             batch_checks: FairSemaphore::new(threads),
             verifying: FairSemaphore::new(1),
             // A question keeps its turn while the store is silent. So one principal gets only a quarter of them.
             archive_reads: FairSemaphore::with_share(memory.archive_reads(), memory.archive_reads() / 4),
+            schemas: std::sync::OnceLock::new(),
             #[cfg(feature = "traces")]
             tracer: std::sync::OnceLock::new(),
         }
@@ -109,7 +121,7 @@ impl Shared {
 }
 
 impl<'a> Records<'a> {
-    fn forwarder(self) -> Forwarder<'a> {
+    pub(crate) fn forwarder(self) -> Forwarder<'a> {
         self.shared.forwarding.serve(self.context)
     }
 

@@ -20,11 +20,11 @@ use tidelog_wire::protocol::{
 };
 
 use crate::error::invalid_request;
-use crate::forwarding::{ANSWER_BYTES_MAX, Local, has_letters};
+use crate::forwarding::{ANSWER_BYTES_MAX, Local, carries_records};
 use crate::transactions::peers;
 use crate::{
-    Broker, BrokerError, Context, DescribedSetting, Features, Isolation, Later, NewSettings, SettingChange,
-    SettingSource,
+    AppendedRecords, Broker, BrokerError, ChannelAppend, Context, DescribedSetting, Features, Isolation,
+    Later, NewSettings, SettingChange, SettingSource,
 };
 
 /// Longest wait for a quota.
@@ -51,6 +51,21 @@ impl Broker {
             .await
     }
 
+    /// Appends records to a channel, whichever nodes lead its partitions. On success a majority has stored all of them.
+    /// They count for the client's quota on this node.
+    ///
+    /// After an error, this call has stored no record, unless the error has `Retry::MayHaveCommitted`.
+    #[must_use]
+    pub fn append_records<'a>(
+        &'a self,
+        append: ChannelAppend<'a>,
+    ) -> BoxFuture<'a, Result<AppendedRecords, ErrorReply>> {
+        Box::pin(async move {
+            self.access().pay_for_append(append.bytes(), QUOTA_WAIT_MAX).await?;
+            self.records().append_to_channel(append).await
+        })
+    }
+
     /// Lets one node answer a request, once.
     pub async fn call_node(&self, node: NodeId, request: Request) -> Result<Answer, ErrorReply> {
         self.forwarder().call_node(node, request).await
@@ -69,6 +84,9 @@ impl Broker {
     }
 
     async fn answer_with(&self, request: Request, payload: Bytes) -> Result<Answer, BrokerError> {
+        if let Request::Append(request) = request {
+            return Box::pin(self.records().answer_append(request)).await;
+        }
         if let Request::Queues(request) = request {
             return self.queues().answer(request, payload).await;
         }
@@ -115,7 +133,7 @@ pub(crate) fn service(features: Weak<Features>) -> Arc<BrokerService> {
             }
             let (Some(own), Ok(forwarded)) = (own, Forwarded::decode(&bytes)) else { return Bytes::new() };
             let Forwarded { principal, certificate, request, payload } = forwarded;
-            let (node, what, is_unlimited) = (own.node(), request.name(), has_letters(&request));
+            let (node, what, is_unlimited) = (own.node(), request.name(), carries_records(&request));
             let broker = own.serving(own.for_caller(principal, None, certificate));
             let answer = broker.answer_with(request, payload.into()).await.map_err(|error| error.reply());
             let encoded = Forwarded::encode_answer(&answer)
@@ -169,6 +187,7 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
             cluster.transfer_leader(group, to).await.map(|()| Answer::TransferStarted)
         }
         Request::DrainNode { node, force } => broker.drain_node(node, force).await.map(done),
+        Request::ClusterName { new } => cluster_name(broker, new).await.map(Answer::ClusterName),
         Request::AddZone { zone } => cluster.add_zone(zone).await.map(done),
         Request::RemoveZone { zone } => cluster.remove_zone(zone).await.map(done),
         Request::KeepNode { node } => cluster.keep_node(node).await.map(done),
@@ -181,14 +200,14 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::Health(request) => broker.monitoring().answer_health(request).await,
         Request::Events(request) => broker.monitoring().events(request).await.map(Answer::Events),
         Request::Usage(request) => broker.monitoring().usage(request).await.map(Answer::Usage),
-        Request::Browse(request) => {
-            records.browse(request, Isolation::Uncommitted).await.map(Answer::Browsed)
-        }
+        Request::Search(request) => records.answer_search(request).await.map(Answer::Search),
+        Request::Browse(page) => records.browse(page, Isolation::Uncommitted).await.map(Answer::Browsed),
         Request::BrowseCommitted(request) => {
             records.browse(request, Isolation::Committed).await.map(Answer::Browsed)
         }
         Request::Transactions(request) => broker.transactions().answer(request).await,
         Request::Queues(request) => broker.queues().answer(request, Bytes::new()).await,
+        Request::Append(_) => Err(invalid_request!("only nodes send Append")),
         Request::Produce { .. }
         | Request::Copy { .. }
         | Request::Import { .. }
@@ -207,6 +226,13 @@ async fn metadata(broker: &Broker, wanted: Option<&[String]>) -> Result<Metadata
     }
     broker.catch_up_catalogue().await;
     broker.cluster().metadata(wanted)
+}
+
+async fn cluster_name(broker: &Broker, new: Option<String>) -> Result<Option<String>, BrokerError> {
+    match new {
+        Some(name) => broker.cluster().rename(&name).await.map(|()| Some(name)),
+        None => broker.cluster().name(),
+    }
 }
 
 async fn create(

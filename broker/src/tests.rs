@@ -12,6 +12,8 @@ mod inspection;
 mod queue_usage;
 mod queues;
 mod quotas;
+mod readers;
+mod search;
 mod settings;
 mod usage;
 

@@ -164,7 +164,7 @@ type Slot = Arc<tokio::sync::Mutex<Option<Arc<Link>>>>;
 
 pub(crate) struct Cluster {
     pub(crate) options: ClientOptions,
-    profile: Profile,
+    pub(crate) profile: Profile,
     pub(crate) dialer: Dialer,
     view: Mutex<View>,
     links: Mutex<BTreeMap<NodeId, Slot>>,

@@ -58,6 +58,7 @@ mod profile;
 mod queues;
 mod quotas;
 mod requests;
+mod search;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -88,9 +89,13 @@ pub use tidelog_wire::protocol::{
     BalancePlan, BalanceRequest, BalanceSettings, BalanceState, NodeLoad, PlannedMove, ReplicaProgress,
 };
 pub use tidelog_wire::protocol::{
+    ChannelReaders, ClientConnection, ClientProtocol, ConnectionFilter, ConnectionList, Reader, ReaderKind,
+};
+pub use tidelog_wire::protocol::{
     ChannelUsage, Event, EventKind, EventPage, EventsRequest, Finding, GroupLag, GroupLagDetail, GroupLags,
     Health, HeldStart, Holder, Level, LogStarts, OpenRecords, Owner, PartitionLag, TransactionInfo,
     TransactionStatus, TransactionSummary,
 };
+pub use tidelog_wire::protocol::{Decoded, FoundRecord, RecordFilter, Search, SearchPage, SearchStart};
 pub use tidelog_wire::records::{DELIVER_AT, Record, RecordHeader};
 pub use worker::{Job, Worker};

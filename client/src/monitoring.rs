@@ -12,10 +12,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::ids::{NodeId, TimestampMs};
+use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
-    Answer, ChannelUsage, EventPage, EventsRequest, GroupLagDetail, GroupLags, Health, HealthRequest,
-    LogStarts, QueueUsage, Request, Retry, UsageAnswer, UsageRequest,
+    Answer, ChannelReaders, ChannelUsage, ConnectionFilter, ConnectionList, EventPage, EventsRequest,
+    GroupLagDetail, GroupLags, Health, HealthRequest, LogStarts, QueueUsage, Request, Retry, UsageAnswer,
+    UsageRequest,
 };
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -160,6 +161,48 @@ impl Client {
     pub async fn queue_usage(&self) -> Result<QueueUsage, ClientError> {
         let request = Request::Usage(UsageRequest::Queues);
         ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Queues(queues)) => queues)
+    }
+
+    /// Returns who reads a channel. [`ChannelReaders::unknown`] says why there may be further readers.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], also by a node of release 0.1; [`ClientError::Timeout`].
+    pub async fn channel_readers(&self, channel: &str) -> Result<ChannelReaders, ClientError> {
+        let request = Request::Usage(UsageRequest::Readers { channel: channel.to_owned() });
+        ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Readers(readers)) => *readers)
+    }
+
+    /// Returns the open connections of clients to all nodes, and the nodes that have not answered.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], also by a node of release 0.1; [`ClientError::Timeout`].
+    pub async fn connections(&self, filter: ConnectionFilter) -> Result<ConnectionList, ClientError> {
+        let request = Request::Usage(UsageRequest::Connections(filter));
+        ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Connections(list)) => list)
+    }
+
+    /// The id of the cluster, from the profile.
+    #[must_use]
+    pub fn cluster_id(&self) -> ClusterId {
+        self.cluster.profile.cluster
+    }
+
+    /// Returns the name of the cluster as one node knows it, or `None` if it has none. It needs no permission.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] by a node of release 0.1; [`ClientError::Timeout`].
+    pub async fn cluster_name(&self) -> Result<Option<String>, ClientError> {
+        ask!(self, Target::Any, Request::ClusterName { new: None }, Answer::ClusterName(name) => name)
+    }
+
+    /// Changes the name of the cluster.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], also during an upgrade from release 0.1; [`ClientError::Timeout`];
+    /// [`ClientError::MayHaveCommitted`]: repeat the call.
+    pub async fn rename_cluster(&self, name: &str) -> Result<(), ClientError> {
+        let request = Request::ClusterName { new: Some(name.to_owned()) };
+        ask!(self, Target::Any, request, Answer::ClusterName(_) => ())
     }
 
     /// Asks each node once, as described above. Returns the best answer with its node.

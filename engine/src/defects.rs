@@ -68,6 +68,8 @@ defects! {
     ServeUncommitted,
     /// A restart does not restore the producer state from the checkpoint.
     DropProducerState,
+    /// A replica that starts from a checkpoint lacks its idempotency keys.
+    RestoreWithoutKeys,
     /// A replica that lost persisted state still takes part in its group.
     RunLostReplica,
     /// Producers expire as soon as the log's time says so, without the extra wait.
@@ -295,6 +297,8 @@ defects! {
     DeleteUnusedJobs,
     /// Dead letters are written although their principal has lost its rights.
     LettersWithoutRights,
+    /// A queue lets `retention.finished` remove a record that every group has skipped.
+    ReleaseUnclaimed,
 
     /// The barrier of a backup lets commits continue before the groups have copied their log ends.
     ReleaseBeforeEnds,

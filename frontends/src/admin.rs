@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `listener`, `stall` | TLS; limits of connections and of their time |
 //! | `guard`, `hosts` | refuses requests of other sites; limits of bodies, time and event streams; security headers |
+//! | `places` | the share that each principal has of event streams and waiting requests |
 //! | `worker` | a thread of its own, so that pages delay neither probes nor clients |
 //! | `caller`, `logins`, `forms` | who sends the request, and what this caller may do |
 //! | `api`, `console` | translate JSON and forms into `operations` |
@@ -23,6 +24,7 @@ mod hosts;
 mod listener;
 mod logins;
 mod operations;
+mod places;
 mod problem;
 mod stall;
 #[cfg(test)]
@@ -38,15 +40,16 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use futures_util::FutureExt as _;
-use tidelog_broker::Broker;
+use tidelog_broker::{Broker, Budget};
 use tidelog_tls::HostCredentials;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::StartError;
 use caller::WithoutLogin;
 use logins::Logins;
 use operations::BackupStore;
+use places::Places;
 use worker::Worker;
 
 /// How a node serves admin HTTP.
@@ -97,8 +100,9 @@ pub(crate) struct AdminState {
     /// Name of the session's cookie.
     cookie: Arc<str>,
     store: Option<Arc<BackupStore>>,
-    /// Places for event streams.
-    streams: Arc<Semaphore>,
+    places: Places,
+    /// Memory for the bodies of open requests.
+    bodies: Arc<Budget>,
     worker: tokio::runtime::Handle,
 }
 
@@ -155,7 +159,8 @@ impl AdminFrontEnd {
             logins: Logins::new(Arc::clone(&broker))?,
             cookie: format!("{prefix}tidelog-{}-{}", broker.node(), address.port()).into(),
             store: archive_url.map(|url| Arc::new(BackupStore::new(url))),
-            streams: Arc::new(Semaphore::new(listener::STREAMS_MAX)),
+            places: Places::new(&broker),
+            bodies: guard::budget_of_bodies(&broker),
             worker: worker.handle(),
             broker,
         };

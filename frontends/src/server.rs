@@ -15,6 +15,7 @@ mod ports;
 mod profile;
 mod renewal;
 mod run;
+mod schemas;
 mod signals;
 mod systemd;
 #[cfg(feature = "otlp")]

@@ -8,6 +8,7 @@
 //! | `node_state`, `group_placement` | the state of one node, and of one raft group |
 //! | `nodes` | joining, registering, draining, removing |
 //! | `zones`, `archives` | the zones of the nodes; the directories in which they archive |
+//! | `name` | the name of the cluster |
 //! | `stakes` | what the cluster gives up with the data directory of a node |
 //! | `raft_groups` | groups, their replicas, and reports about their members |
 //! | `balance` | settings of the balancing, chosen leaders, moves |
@@ -21,6 +22,7 @@ mod balance;
 mod command;
 pub mod events;
 mod group_placement;
+mod name;
 mod node_state;
 mod nodes;
 mod raft_groups;

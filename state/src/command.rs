@@ -28,6 +28,7 @@ use tidelog_wire::access::Principal;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::fields::{FieldReader, FieldWriter, ITEMS_MAX, MalformedField};
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, RaftIndex, Term, TimestampMs};
+use tidelog_wire::protocol::IdempotencyKey;
 use tidelog_wire::{encode_enum, encode_newtype};
 
 use crate::groups::ConsumerCommand;
@@ -52,7 +53,7 @@ const QUEUES: u8 = 13;
 /// The number of [`Command::AppendAs`].
 const APPEND_AS: u8 = 14;
 /// The numbers of the commands with a batch.
-const WITH_BATCH: [u8; 5] = [APPEND, 2, 3, APPEND_IN_TRANSACTION, APPEND_AS];
+const WITH_BATCH: [u8; 6] = [APPEND, 2, 3, APPEND_IN_TRANSACTION, APPEND_AS, 16];
 
 encode_enum! {
     /// A command that a group replicates and then applies.
@@ -127,6 +128,18 @@ encode_enum! {
         } since 2,
         /// Gives logs to a new group with the same voters. Data groups only.
         15 = Split(plan: SplitPlan) since 2,
+        /// As `Append`, unless the log has a batch for this idempotency key of `owner`. Data groups only.
+        16 = AppendOnce {
+            log: LogId,
+            append_time: TimestampMs,
+            owner: Owner,
+            key: IdempotencyKey,
+            batch: Bytes as elsewhere InData,
+        } since 2,
+        /// Binds an idempotency key of `owner` to its request, unless the log knows the key. Data groups only.
+        17 = ReserveKey { log: LogId, owner: Owner, key: IdempotencyKey } since 2,
+        /// Removes the idempotency keys that no entry after `last` has used. Data groups only.
+        18 = ExpireKeys { last: RaftIndex } since 2,
     }
 }
 
@@ -184,6 +197,7 @@ impl Command {
         if let Self::Append { log, batch, .. }
         | Self::Resume { log, batch, .. }
         | Self::AppendAs { log, batch, .. }
+        | Self::AppendOnce { log, batch, .. }
         | Self::Copy { log, batch, .. }
         | Self::AppendInTransaction { log, batch, .. } = self
         {
@@ -210,6 +224,7 @@ impl Command {
         if let Self::Append { batch, .. }
         | Self::Resume { batch, .. }
         | Self::AppendAs { batch, .. }
+        | Self::AppendOnce { batch, .. }
         | Self::Copy { batch, .. }
         | Self::AppendInTransaction { batch, .. } = self
         {
@@ -233,7 +248,7 @@ fn is_transactional(batch: &[u8]) -> bool {
 /// |  2 |    1 | `kind`    | which command                                        |
 /// |  3 |    1 | reserved  | zero, enforced                                       |
 ///
-/// A command with a batch (kinds 1 to 3, 11 and 14) has its other fields in the context, and its `data` is the batch.
+/// A command with a batch (kinds 1 to 3, 11, 14 and 16) has its other fields in the context, and its `data` is the batch.
 /// These fields begin with:
 ///
 /// | at | size | field         | meaning                                          |

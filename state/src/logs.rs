@@ -11,7 +11,8 @@
 //! | `producer_ids` | the ids that the catalogue assigns, and which of them may be older than a channel |
 //! | `producers` | whose the idempotent producers are, and which are evicted |
 //! | `group_producers` | their limit for all logs together |
-//! | `expiry`, `expiry_commands` | which producers have expired; when a leader proposes to remove them |
+//! | `idempotency` | the keys of requests that clients may repeat |
+//! | `expiry`, `expiry_commands` | which producers have expired; when a leader proposes to remove them, and old keys |
 //!
 //! Not here: segments and their recovery ([`tidelog_engine::log`]).
 
@@ -24,6 +25,7 @@ mod command;
 mod expiry;
 mod expiry_commands;
 mod group_producers;
+mod idempotency;
 mod marks;
 mod producer_ids;
 mod producers;
@@ -35,8 +37,9 @@ pub(crate) use closed::{CLOSED_MAX, ClosedGenerations};
 pub use command::{LogCommand, OpenLog};
 pub use expiry::EXPIRY_MS;
 pub(crate) use expiry::{Expiry, expire_before};
-pub use expiry_commands::{Expiries, PRODUCER_EXPIRY_DELAY};
+pub use expiry_commands::{Expiries, IDEMPOTENCY_WINDOW, PRODUCER_EXPIRY_DELAY};
 pub(crate) use group_producers::GroupProducers;
+pub(crate) use idempotency::IdempotencyKeys;
 pub use marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
 pub use producers::Producers;
 pub(crate) use producers::{OwnedProducers, SharedProducers};

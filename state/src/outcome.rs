@@ -85,6 +85,10 @@ encode_enum! {
         24 = QueuesChanged { revision: RaftIndex },
         /// The group has given logs to this new one.
         25 = GroupSplit { child: GroupId },
+        /// The idempotency key belongs to this request, whose records are distributed over so many partitions.
+        26 = KeyReserved { partitions: u32 },
+        /// The idempotency keys were removed.
+        27 = KeysExpired,
     }
 }
 
@@ -112,6 +116,8 @@ impl Outcome {
             | Self::SegmentEnded
             | Self::CheckpointDue
             | Self::ProducersExpired
+            | Self::KeyReserved { .. }
+            | Self::KeysExpired
             | Self::ProducerMinted(_)
             | Self::Recorded
             | Self::Transactional { .. }
@@ -345,5 +351,14 @@ encode_enum! {
         /// The plan for the replicas of a group is out of date.
         #[error("group {group} has changed since this step was planned")]
         63 = StalePlan { group: GroupId },
+        /// An earlier request had the same idempotency key, but other records.
+        #[error("the idempotency key belongs to another request")]
+        64 = KeyReused,
+        /// The owner has its share of the group's idempotency keys. Retry later.
+        #[error("this principal has {kept} idempotency keys, which is its share")]
+        65 = TooManyKeys { kept: u64 },
+        /// An earlier attempt of the request has distributed its records differently.
+        #[error("the first request with this idempotency key has found {partitions} partitions")]
+        66 = OtherPartitions { partitions: u32 },
     }
 }

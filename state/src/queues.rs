@@ -8,11 +8,13 @@
 //! | `command`, `refusal` | [`QueueCommand`] and [`ShareChange`]; why one changed nothing |
 //! | `share_groups` | settings and subscriptions of share groups |
 //! | `queue` | one queue, and its encoding |
+//! | `filters` | the filter of a share group, and what a queue has skipped |
 //! | `state` | the queues of a data group, and the limits that they share |
 //!
 //! Not here: deliveries, timers and dead letters (the broker).
 
 mod command;
+mod filters;
 mod queue;
 mod refusal;
 mod share_groups;
@@ -24,6 +26,7 @@ pub use command::{
     REPORTS_MAX, RecordState, SHARE_GROUPS_MAX, SHARE_SETTINGS_MAX, SPANS_MAX, SUBSCRIPTIONS_MAX,
     ShareChange, Span, UNFINISHED_MAX, Unfinished, goal_sum,
 };
+pub use filters::{FILTERS_MAX, Filter, FilterHistory};
 pub use queue::{Queue, REPORT_WEIGHT, RecordCounts, Weight};
 pub use refusal::QueueRefusal;
 pub use share_groups::{ShareGroup, ShareGroups, Subscription};

@@ -11,6 +11,8 @@ use crate::commands::access::user::User;
 use crate::commands::backup::Backup;
 use crate::commands::bench::Bench;
 use crate::commands::certs::Certs;
+use crate::commands::channel::removal::Target;
+use crate::commands::clients::Connections;
 use crate::commands::cluster::arguments::{Cluster, Waiting};
 use crate::commands::cursor::Cursor;
 use crate::commands::events::Events;
@@ -18,14 +20,14 @@ use crate::commands::group::Group;
 use crate::commands::group::work::Work;
 use crate::commands::health::HealthFlags;
 use crate::commands::import::Import;
-use crate::commands::produce::Shape;
+use crate::commands::produce::Produce;
 use crate::commands::restore::Restore;
 use crate::commands::segment::arguments::Segment;
 use crate::commands::transaction::Transaction;
 use crate::doctor::Doctor;
 use crate::profiles::command::ProfileCommand;
 use crate::values::{
-    Retention, Server, channel_name, channel_pattern, delimiter, memory, replica_count, setting, size, start,
+    Retention, Server, channel_name, channel_pattern, memory, replica_count, setting, size, start,
 };
 
 /// tidelog: a durable, replicated stream log.
@@ -96,6 +98,10 @@ pub(crate) enum Command {
     Health(HealthFlags),
     /// Shows what has happened: leader changes, repairs, members, backups, and who changed what.
     Events(Events),
+    /// Shows who is connected to the nodes: Kafka, native and HTTP clients.
+    ///
+    /// Exits with 1 if the list is not complete, for example because a node does not answer.
+    Connections(Connections),
     /// Shows the health verdict, nodes and channels, and whether the replicas of each partition are equal.
     ///
     /// The chain of a log is a running hash of its history. The command compares the chains of all
@@ -107,7 +113,7 @@ pub(crate) enum Command {
         #[arg(long)]
         groups: bool,
     },
-    /// Says what is wrong with a cluster or a stopped node, which data is at risk, and what to run next.
+    /// Says what is wrong with a cluster or a node, which data is at risk, and what to run next.
     ///
     /// It changes nothing. Its exit codes are those of `health`. See docs/operations/doctor.md.
     Doctor(Doctor),
@@ -119,14 +125,13 @@ pub(crate) enum Command {
     /// Adds, removes, replaces and compares nodes, and balances replicas and leaders.
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Creates, lists, describes, deletes and trims channels.
+    /// Creates, lists, describes, deletes, purges and trims channels.
     #[command(subcommand, visible_alias = "topic")]
     Channel(Channel),
-    /// Sends records to a channel, one per line, from a file or standard input.
+    /// Sends records to a channel, from a file or standard input.
     ///
-    /// A record is a line without its newline. It may contain any other bytes. The last line needs
-    /// no newline. At the end, and also after a failure or Ctrl-C, the command prints how many
-    /// records were acknowledged. These records are on the disks of a majority.
+    /// By default each line is a record. At the end, and also after a failure or Ctrl-C, the command
+    /// prints how many records were acknowledged. These records are on the disks of a majority.
     Produce(Produce),
     /// Reads records from a channel and prints their values, one per line.
     ///
@@ -248,6 +253,9 @@ pub(crate) struct Local {
 pub(crate) struct Up {
     #[command(flatten)]
     pub(crate) local: Local,
+    /// Name of the cluster, which the console and the command line show. It replaces an earlier name.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) name: Option<tidelog_wire::cluster_name::ClusterName>,
     /// Number of nodes. A new cluster has 3 by default; an existing one keeps its number.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=15))]
     pub(crate) nodes: Option<u64>,
@@ -267,10 +275,21 @@ pub(crate) struct Up {
     /// `file:///DIRECTORY`. Credentials come from the environment.
     #[arg(long, value_name = "URL")]
     pub(crate) archive: Option<String>,
+    /// Schema registry of a new cluster, such as `http://127.0.0.1:8081`. Records of Avro, Protobuf and JSON Schema
+    /// are then shown and searched as JSON. The registry need not run yet.
+    #[arg(long, value_name = "URL", value_parser = registry_url)]
+    pub(crate) schema_registry: Option<String>,
     /// Memory of each node of a new cluster, such as 512MiB. Its budgets and its number of connections follow from it.
     /// Default: three quarters of this machine's or container's memory.
     #[arg(long, value_name = "SIZE", value_parser = memory)]
     pub(crate) memory: Option<u64>,
+}
+
+/// A node would refuse another URL only after the files of the cluster exist.
+fn registry_url(text: &str) -> Result<String, &'static str> {
+    let url = reqwest::Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    let url = url.filter(|url| !url.authority().contains('@'));
+    url.map(String::from).ok_or("expected a URL that begins with http:// or https://, without a password")
 }
 
 #[derive(Debug, Args)]
@@ -361,7 +380,7 @@ pub(crate) enum Channel {
         name: String,
         #[command(flatten)]
         retention: Retention,
-        /// Sets a setting. Can be repeated.
+        /// Sets a setting. A time or a size may have a unit, such as 7d or 1GiB. Can be repeated.
         #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
         set: Vec<(String, String)>,
         /// Returns a setting to its default. Can be repeated.
@@ -379,6 +398,14 @@ pub(crate) enum Channel {
     },
     /// Lists all channels with their sizes and rates.
     List,
+    /// Shows who reads a channel: groups and cursors with their lag, and connections that fetch from it.
+    ///
+    /// Exits with 1 if there may be further readers, for example because a node does not answer.
+    Readers {
+        /// Name of the channel.
+        #[arg(value_parser = channel_name)]
+        name: String,
+    },
     /// Shows one channel, its settings and its partitions.
     Describe {
         /// Name of the channel. `logs.*` shows the defaults of all channels whose names begin with `logs.`.
@@ -386,48 +413,23 @@ pub(crate) enum Channel {
         name: String,
     },
     /// Deletes a channel and all of its records.
-    Delete {
-        /// Name of the channel.
-        #[arg(value_parser = channel_name)]
-        name: String,
-        /// Deletes the channel only if it still has this generation. A channel that is created
-        /// again under the same name gets a new generation.
-        #[arg(long, value_name = "G")]
-        generation: Option<u64>,
-    },
+    Delete(Target),
+    /// Deletes the records of all partitions. The channel, its settings and its groups stay.
+    ///
+    /// Records that arrive after the command has begun stay, and offsets continue. The command stops
+    /// at an open transaction, and then exits with 1. Backups keep their copies.
+    Purge(Target),
     /// Deletes the records of a partition below an offset.
     Trim {
-        /// Name of the channel.
-        #[arg(value_parser = channel_name)]
-        name: String,
         /// Partition to trim.
         #[arg(long, value_name = "P", default_value_t = 0)]
         partition: u32,
         /// First offset to keep.
         #[arg(long, value_name = "OFFSET")]
         to: u64,
-        /// Trims the channel only if it still has this generation.
-        #[arg(long, value_name = "G")]
-        generation: Option<u64>,
+        #[command(flatten)]
+        target: Target,
     },
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Produce {
-    /// Name of the channel.
-    #[arg(value_parser = channel_name)]
-    pub(crate) channel: String,
-    /// File to read. Default, or `-`: standard input.
-    #[arg(long, value_name = "F", value_hint = ValueHint::FilePath)]
-    pub(crate) file: Option<PathBuf>,
-    /// Column that contains the record's key, from 1. Records with the same key keep their order.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    pub(crate) key_column: Option<u32>,
-    /// Separator of the columns: one byte, or `\t` for a tab.
-    #[arg(long, value_name = "C", default_value = ",", requires = "key_column", value_parser = delimiter)]
-    pub(crate) delimiter: u8,
-    #[command(flatten)]
-    pub(crate) shape: Shape,
 }
 
 #[derive(Debug, Args)]
@@ -445,8 +447,13 @@ pub(crate) struct Consume {
     /// 2026-12-14T10:00. Dates and times are in UTC unless they have an offset, as in
     /// 2026-12-14T10:00+01:00. With a time, reading starts at the first record of that time or
     /// later.
-    #[arg(long, value_name = "WHERE", default_value = "earliest", value_parser = start)]
+    #[arg(long, value_name = "WHERE", default_value = "earliest", value_parser = start, overrides_with = "from")]
     pub(crate) from: Start,
+    #[command(flatten)]
+    pub(crate) search: crate::commands::consume::search::SearchFlags,
+    /// Prints and searches the stored bytes, also if a schema could show them as JSON.
+    #[arg(long)]
+    pub(crate) raw: bool,
     /// Stops after this many records.
     #[arg(long, value_name = "N")]
     pub(crate) max: Option<u64>,
@@ -545,6 +552,8 @@ mod tests {
             "transaction abort --channel orders --partition 1",
             "transaction abort billing-0 --channel orders --partition 1 --producer 9",
             "produce a --header k:v",
+            "produce a --key k --key-separator :",
+            "import a --data-dir d --key-column 1",
             "consume a --group g --node 1",
             "group reset billing",
             "group reset billing --to 0 --partition 1",

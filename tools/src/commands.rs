@@ -12,6 +12,7 @@ pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod certs;
 pub(crate) mod channel;
+pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod consume;
 pub(crate) mod cursor;

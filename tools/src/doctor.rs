@@ -3,7 +3,10 @@
 //! - `cluster` examines a running cluster: the verdict of its nodes, and what only a client can know.
 //! - `queues` adds the work queues that lack workers, which the verdict leaves out.
 //! - `local` turns findings about a cluster of `tidelog up` into commands, because it knows how its nodes start.
-//! - `node` examines a stopped node: `configuration`, `certificates`, `machine` and `directory`.
+//! - `supervisor` does the same for the nodes of systemd and Kubernetes.
+//! - `addresses` tries the addresses that the nodes advertise.
+//! - `node` examines a stopped node: `configuration`, `certificates`, `machine`, `permissions` and `directory`.
+//! - `own_node` reaches the cluster with the certificate of the node on this machine.
 //! - `bundle` packs the result with what a maintainer needs, after `redaction`.
 //!
 //! The doctor changes nothing, neither in a cluster nor in a data directory. It lists what it has checked and what
@@ -11,6 +14,7 @@
 //!
 //! Not here: the rules of the verdict (`tidelog_broker`).
 
+mod addresses;
 mod bundle;
 mod certificates;
 mod cluster;
@@ -19,10 +23,13 @@ mod directory;
 mod local;
 mod machine;
 mod node;
+pub(crate) mod own_node;
+mod permissions;
 mod queues;
 mod redaction;
 mod report;
 mod shell;
+mod supervisor;
 
 use std::path::{Path, PathBuf};
 
@@ -30,12 +37,14 @@ use clap::{Args, ValueHint};
 use tidelog_wire::protocol::Level;
 
 use crate::error::{CliError, Result};
+use crate::files;
 use crate::local::Layout;
+use crate::online::Timeouts;
 use crate::output::Output;
 use configuration::Start;
 pub(crate) use directory::uncovered;
 use node::{Depth, Examined};
-use report::Report;
+use report::{Diagnosis, Report};
 
 #[derive(Debug, Args)]
 pub(crate) struct Doctor {
@@ -45,7 +54,8 @@ pub(crate) struct Doctor {
     /// Examines the data directory of a stopped node, and reads all of its records.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     data_dir: Option<PathBuf>,
-    /// Examines the stopped node with this configuration: also its certificates and ports.
+    /// Examines the node with this configuration, and its cluster if it runs. Without a profile, the default is
+    /// TIDELOG_CONFIG or /etc/tidelog/config.toml.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     config: Option<PathBuf>,
     /// Does not read the records of a stopped node.
@@ -63,9 +73,24 @@ pub(crate) async fn run(doctor: Doctor, profile: Option<&Path>, output: &Output)
     let Doctor { dir, data_dir, config, quick, bundle, flags } = doctor;
     let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
     let mut contents = bundle::Contents::default();
-    let mut report = if data_dir.is_some() || config.is_some() || !flags.is_empty() {
+    let is_named = dir.is_some() || data_dir.is_some() || config.is_some() || !flags.is_empty();
+    let config = if is_named { config } else { own_node::default_config(profile)? };
+    let has_settings = config.is_some() || !flags.is_empty();
+    let mut report = if has_settings || data_dir.is_some() {
         let start = Start::of(config.map(absolute), data_dir.map(absolute), flags);
-        let report = stopped_node(&start, if quick { Depth::Quick } else { Depth::Records }).await;
+        let seen = if has_settings { Box::pin(running_node(&start)).await } else { None };
+        if let (Some(seen), Some(_)) = (&seen, &bundle) {
+            contents.add_cluster(seen).await;
+        }
+        let report = match seen {
+            Some(seen) => seen.report,
+            None => {
+                let mut report =
+                    stopped_node(&start, if quick { Depth::Quick } else { Depth::Records }).await;
+                node::add_start(&start, is_named, &mut report);
+                report
+            }
+        };
         if bundle.is_some() {
             contents.add_node_files("node", &start);
         }
@@ -92,6 +117,26 @@ pub(crate) async fn run(doctor: Doctor, profile: Option<&Path>, output: &Output)
         Some(level) => Err(CliError::NotHealthy { level }),
         None => Err(CliError::HealthUnknown { why: "no node gives a verdict".to_owned() }),
     }
+}
+
+/// Examines the cluster of a node, and what would prevent its next start. `None` unless the node answers.
+async fn running_node(start: &Start) -> Option<cluster::Seen> {
+    let settings = start.settings().ok()?;
+    let dir = start.data_dir(Some(&settings)).filter(|dir| matches!(files::is_locked(dir), Ok(true)))?;
+    let profile = own_node::profile_of(&settings).ok()?;
+    let own = profile.nodes.first()?;
+    let status = addresses::status(&profile, own.id, &own.native, Timeouts::Copy).await.ok()?;
+    let mut report = Report::of(format!("cluster of node {} in {}", own.id, dir.display()));
+    report.notes.push(format!("node {} runs as process {}, so no second one can start", own.id, status.pid));
+    let mut of_files = node::examine_running(&dir, start, &settings);
+    for found in of_files.diagnoses().filter(|found| found.kind.prevents_start()) {
+        let summary = format!("the next start may fail: {}", found.summary);
+        report.add(Diagnosis { level: Level::Degraded, summary, ..found.clone() });
+    }
+    report.checked.append(&mut of_files.checked);
+    report.skip("raft log, checkpoints and segments of this node, because it runs");
+    let layout = start.local.as_ref().map(|(layout, _)| layout.clone());
+    Some(Box::pin(cluster::examine_with(&profile, None, layout, report)).await)
 }
 
 /// Examines a stopped node. If it has lost its disk, the next step depends on the other nodes of its cluster.

@@ -27,6 +27,12 @@ pub enum CliError {
          `tidelog up --dir D` creates a cluster and its profile D/client.toml"
     )]
     NoProfile,
+    #[error(
+        "E3460 {}: cannot ask the cluster as the node of this machine: {why}; run the command with sudo or as the \
+         node's user, or give --profile",
+        config.display()
+    )]
+    OwnNode { config: PathBuf, why: String },
     #[error("E3202 {}: cannot {action}: {source}; check the path and its permissions, then repeat the command", path.display())]
     File { path: PathBuf, action: &'static str, source: io::Error },
     #[error(
@@ -150,7 +156,8 @@ pub enum CliError {
     )]
     AuthorityExists { path: PathBuf },
     #[error(
-        "E3217 input: {0}; all lines before it were sent: see which were acknowledged, fix the input, then send the rest"
+        "E3217 input: {0}; all records before that line are stored, and no others were sent: remove the cause, then send \
+         the input from that line on"
     )]
     Input(#[from] InputError),
     #[error(
@@ -298,6 +305,21 @@ pub enum CliError {
     )]
     PartitionsUnread { channel: String, partitions: String, source: Box<ClientError> },
     #[error(
+        "E3454 channel `{channel}`: the search has not read everything ({cause}); repeat the command{flags}"
+    )]
+    SearchStopped { channel: String, cause: String, flags: String },
+    #[error(
+        "E3455 channel `{channel}`: {offsets} offsets could not be searched, so more records may match; {why}"
+    )]
+    SearchIncomplete { channel: String, offsets: u64, why: &'static str },
+    #[error(
+        "E3459 channel `{channel}`: an open transaction holds the newest records of {partitions} back, so the output lacks \
+         them: see `tidelog channel describe`, and repeat the command after its end"
+    )]
+    RecordsHeld { channel: String, partitions: String },
+    #[error("E3456 cannot continue the search: {why}; without --continue, it begins again")]
+    WrongToken { why: String },
+    #[error(
         "E3315 consumer group `{name}`: cannot commit, so the next run prints the last records again; cause: {source}"
     )]
     NotCommitted { name: String, source: Box<ClientError> },
@@ -305,6 +327,8 @@ pub enum CliError {
         "E3316 some coordinators did not answer, so the list may lack groups: `tidelog health` shows the cause"
     )]
     GroupsMissing,
+    #[error("E3490 there may be further {what}, because {why}: see `tidelog health`, and repeat the command")]
+    ClientsMissing { what: &'static str, why: String },
     #[error("E3340 invalid hosts, so nothing was written: {why}")]
     BadHosts { why: String },
     #[error(
@@ -421,6 +445,19 @@ pub enum CliError {
          message, or use the `tidelog` of the release that has printed it"
     )]
     UnknownCode { asked: String },
+    #[error("E3480 {rule}; nothing was sent: see the examples in `tidelog produce --help`")]
+    FlagsConflict { rule: &'static str },
+    #[error(
+        "E3481 channel `{channel}`: partition {partition} cannot be purged, so no record of any partition was deleted: remove \
+         the cause, and repeat the command; cause: {}",
+        as_cause(.cause)
+    )]
+    PurgeNotBegun { channel: String, partition: u32, cause: String },
+    #[error(
+        "E3482 channel `{channel}` is not empty: open transactions hold {kept} offsets, and the others are deleted: wait until \
+         they end (`tidelog channel describe {channel}` shows them), and repeat the command"
+    )]
+    PurgeHeld { channel: String, kept: u64 },
     #[error(transparent)]
     Operation(OperationError),
     #[error(transparent)]
@@ -469,6 +506,7 @@ impl CliError {
         let is_wrong_usage = matches!(
             self,
             Self::NoProfile
+                | Self::OwnNode { .. }
                 | Self::ShapeMismatch { .. }
                 | Self::NoCluster { .. }
                 | Self::NotLocal { .. }
@@ -476,13 +514,22 @@ impl CliError {
                 | Self::NoNode { .. }
                 | Self::InMemory { .. }
                 | Self::UnknownCode { .. }
+                | Self::WrongToken { .. }
+                | Self::FlagsConflict { .. }
                 | Self::Offline(OfflineError::NothingHere { .. })
                 | Self::Operation(OperationError::Offline(OfflineError::NothingHere { .. }))
                 | Self::Repair(RepairError::Offline(OfflineError::NothingHere { .. }))
         );
         if is_wrong_usage {
             ExitCode::from(2)
-        } else if matches!(self, Self::NotFullyVerified { .. } | Self::HealthUnknown { .. }) {
+        } else if matches!(
+            self,
+            Self::NotFullyVerified { .. }
+                | Self::HealthUnknown { .. }
+                | Self::SearchStopped { .. }
+                | Self::SearchIncomplete { .. }
+                | Self::RecordsHeld { .. }
+        ) {
             ExitCode::from(3)
         } else if matches!(self, Self::NotBalanced { .. }) {
             ExitCode::from(4)

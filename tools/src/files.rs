@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 
 use crate::error::{CliError, Result};
+use crate::owners;
 
 /// The lock file of a directory. Data directories of nodes use the same name.
 pub(crate) const LOCK: &str = "lock";
@@ -123,8 +124,9 @@ pub(crate) fn replace_bytes(path: &Path, bytes: &[u8], access: Access) -> Result
             Ok(()) | Err(_) => {}
         }
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
-        if let Access::Group(group) = access {
-            share(&file, group, 0o640)?;
+        match access {
+            Access::Group(group) => share(&file, group, 0o640)?,
+            Access::Public | Access::Owner => owners::hand_over(&temporary, path)?,
         }
         file.write_all(bytes)?;
         file.sync_all()?;
@@ -251,6 +253,7 @@ pub(crate) fn lock_folder(dir: &Path) -> Result<FolderLock> {
         .truncate(false)
         .write(true)
         .open(&path)
+        .and_then(|file| owners::hand_over(&path, &path).map(|()| file))
         .map_err(failed(&path, "open the lock"))?;
     let lock = FolderLock::take(file).map_err(failed(&path, "lock it"))?;
     lock.ok_or_else(|| CliError::DirectoryBusy { dir: dir.to_owned() })

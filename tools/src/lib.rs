@@ -10,8 +10,10 @@
 mod arguments;
 pub mod checker;
 mod commands;
+mod confirm;
 mod doctor;
 pub mod error;
+mod examples;
 pub mod files;
 pub mod ledger;
 pub mod local;
@@ -19,6 +21,7 @@ pub mod measure;
 mod online;
 mod outcome;
 mod output;
+mod owners;
 mod profiles;
 mod progress;
 pub mod signals;
@@ -27,8 +30,8 @@ mod values;
 
 use std::process::ExitCode;
 
+use clap::FromArgMatches as _;
 use clap::parser::ValueSource;
-use clap::{CommandFactory as _, FromArgMatches as _};
 use serde_json::json;
 
 use arguments::{Arguments, Command};
@@ -44,13 +47,17 @@ use output::Output;
 /// Runs the command in the arguments of this process.
 #[must_use]
 pub fn main() -> ExitCode {
-    let matches = Arguments::command().get_matches();
+    let matches = examples::command_line().get_matches();
     let names_profile = matches.value_source("profile") == Some(ValueSource::CommandLine);
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let output = Output::new(arguments.json, arguments.command.has_side_effects());
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let result = runtime.map_err(|source| CliError::Runtime { source }).and_then(|runtime| {
-        let result = runtime.block_on(Box::pin(run(arguments, names_profile, &output)));
+        let tells_name = !arguments.json && arguments.command.is_followed_by_name();
+        let command = Box::pin(run(arguments, names_profile, &output));
+        let result = runtime.block_on(async {
+            if tells_name { online::tell_name_after(command).await } else { command.await }
+        });
         // A blocked read of standard input cannot be interrupted, so the process does not wait for it.
         runtime.shutdown_background();
         result
@@ -80,6 +87,7 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
         Command::Health(flags) => Box::pin(health::run(flags, profile, output)).await,
         Command::Doctor(flags) => Box::pin(doctor::run(flags, profile, output)).await,
         Command::Events(flags) => events::run(flags, &client().await?, output).await,
+        Command::Connections(asked) => commands::clients::connections(asked, &client().await?, output).await,
         Command::Status { groups } => Box::pin(status::run(groups, profile, output)).await,
         Command::Cluster(cluster) => Box::pin(cluster::run(cluster, profile, output)).await,
         Command::Channel(channel) => channel::run(channel, &client().await?, output).await,
@@ -108,11 +116,11 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
             output.show(&format!("tidelog {version} ({os} {arch})"), &json);
             Ok(())
         }
-        Command::Manual { dir } => clap_mangen::generate_to(Arguments::command(), &dir)
+        Command::Manual { dir } => clap_mangen::generate_to(examples::command_line(), &dir)
             .map_err(files::failed(&dir, "write the manual pages")),
         Command::Completions { shell } => {
             output.set_answered();
-            clap_complete::generate(shell, &mut Arguments::command(), "tidelog", &mut std::io::stdout());
+            clap_complete::generate(shell, &mut examples::command_line(), "tidelog", &mut std::io::stdout());
             Ok(())
         }
     }

@@ -4,8 +4,12 @@
 //! cluster calls it before its first request. If `tidelog up` created the cluster, its directory
 //! shows that no node runs, and the command fails at once. Otherwise it reports within a second
 //! which nodes it waits for.
+//!
+//! After a change, the command line names the cluster. It asks for the name while the command works.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +18,10 @@ use futures_util::future::join_all;
 use tidelog_client::{Client, ClientError, ClientOptions, Profile};
 use tidelog_node::runtime::{SystemClock, TokioExecutor};
 use tidelog_operations::AdminClient;
-use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::NodeStatus;
+use tidelog_wire::cluster_name::ClusterName;
+use tidelog_wire::ids::{ClusterId, NodeId};
+use tidelog_wire::protocol::{ErrorReply, NodeStatus};
+use tokio::task::JoinHandle;
 
 use crate::error::{CliError, Result};
 use crate::local::Layout;
@@ -23,6 +29,13 @@ use crate::progress;
 
 /// Time without an answer after which the command reports that it waits.
 const NOTICE_AFTER: Duration = Duration::from_millis(500);
+/// Longest wait for the name of the cluster. Its id stands in for it then.
+const NAME_WITHIN: Duration = Duration::from_millis(300);
+
+tokio::task_local! {
+    /// The cluster that the command changes, and the request for its name.
+    static CHANGED: Cell<Option<(ClusterId, JoinHandle<Option<String>>)>>;
+}
 
 /// The report of each node, or why it did not answer.
 pub(crate) type Answers = BTreeMap<NodeId, Result<NodeStatus, ClientError>>;
@@ -48,7 +61,11 @@ pub(crate) enum Timeouts {
 
 /// Returns a client of the cluster that `profile` names. It connects on its first request.
 pub(crate) fn connect(profile: Option<&Path>, timeouts: Timeouts) -> Result<Client> {
-    let profile = Profile::load(profile.ok_or(CliError::NoProfile)?)?;
+    client_of(Profile::load(profile.ok_or(CliError::NoProfile)?)?, timeouts)
+}
+
+/// As [`connect`], for a profile in memory.
+pub(crate) fn client_of(profile: Profile, timeouts: Timeouts) -> Result<Client> {
     let name = concat!("tidelog ", env!("CARGO_PKG_VERSION")).to_owned();
     let usual = ClientOptions { name, ..ClientOptions::default() };
     let options = match timeouts {
@@ -68,6 +85,37 @@ pub(crate) fn connect(profile: Option<&Path>, timeouts: Timeouts) -> Result<Clie
         },
     };
     Ok(Client::new(profile, options)?)
+}
+
+/// The name of the cluster, if it has one. With a node of release 0.1 it has none.
+pub(crate) async fn ask_name(client: &Client) -> Result<Option<String>, ClientError> {
+    match Box::pin(client.cluster_name()).await {
+        Err(error) if error.reply().is_some_and(ErrorReply::is_undecodable) => Ok(None),
+        answered => answered,
+    }
+}
+
+/// What people call the cluster: its name, or else the first digits of its id.
+pub(crate) async fn cluster_name(client: &Client) -> String {
+    let answered = tokio::time::timeout(NAME_WITHIN, ask_name(client)).await;
+    ClusterName::or_id(answered.ok().and_then(|name| name.ok()?), client.cluster_id())
+}
+
+/// Runs a command. After a success, prints the name of the cluster that it has reached to standard error.
+pub(crate) async fn tell_name_after(command: impl Future<Output = Result<()>>) -> Result<()> {
+    let reached = CHANGED.scope(Cell::new(None), async { command.await.map(|()| CHANGED.with(Cell::take)) });
+    if let Some((id, asked)) = reached.await? {
+        let name = tokio::time::timeout(NAME_WITHIN, asked).await.ok().and_then(|name| name.ok()?);
+        drop(writeln!(std::io::stderr(), "cluster: {}", ClusterName::or_id(name, id)));
+    }
+    Ok(())
+}
+
+/// Begins to ask for the name, if the command runs in [`tell_name_after`].
+fn note_reached(client: &Client) {
+    let (id, client) = (client.cluster_id(), client.clone());
+    let asked = async move { ask_name(&client).await.ok()? };
+    CHANGED.try_with(|changed| changed.set(Some((id, tokio::spawn(asked))))).unwrap_or_default();
 }
 
 /// Returns `client` for operations, with the time and the threads of this process.
@@ -98,7 +146,7 @@ pub(crate) async fn wait_for_answer(client: &Client, profile: Option<&Path>) -> 
     // The answer to a request for no channels is small.
     let mut answer = Box::pin(client.metadata(Some(Vec::new())));
     if let Ok(answered) = tokio::time::timeout(NOTICE_AFTER, &mut answer).await {
-        return answered.map(drop).map_err(CliError::from);
+        return answered.map(|_| note_reached(client)).map_err(CliError::from);
     }
     let dir = profile.and_then(Path::parent);
     if let Some(Ok(Some(layout))) = dir.map(Layout::load) {
@@ -107,7 +155,7 @@ pub(crate) async fn wait_for_answer(client: &Client, profile: Option<&Path>) -> 
     let notice = progress::notice(&format!("waiting for an answer from {}", nodes(profile)?));
     let answered = answer.await;
     notice.finish_and_clear();
-    answered.map(drop).map_err(CliError::from)
+    answered.map(|_| note_reached(client)).map_err(CliError::from)
 }
 
 /// The nodes of a profile with their addresses.

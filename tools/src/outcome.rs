@@ -9,20 +9,27 @@ use crate::arguments::{Channel, Command};
 use crate::commands::access::acl::Permission;
 use crate::commands::access::quota::Quota;
 use crate::commands::access::user::User;
-use crate::commands::cluster::arguments::Cluster;
+use crate::commands::cluster::arguments::{Cluster, Zone};
 use crate::commands::cursor::Cursor;
 use crate::commands::group::Group;
 use crate::commands::transaction::Transaction;
 use crate::error::CliError;
 
 impl Command {
+    /// Whether the name of the cluster follows the result. A change of that name says it by itself.
+    pub(crate) fn is_followed_by_name(&self) -> bool {
+        self.has_side_effects() && !matches!(self, Self::Cluster(Cluster::Name { .. }))
+    }
+
     /// Whether the command changes a cluster or its data.
     pub(crate) fn has_side_effects(&self) -> bool {
         match self {
             Self::Produce(_) | Self::Work(_) | Self::Import(_) | Self::Restore(_) => true,
             Self::Certs(certs) => certs.has_side_effects(),
             Self::Backup(backup) => backup.has_side_effects(),
-            Self::Channel(channel) => !matches!(channel, Channel::List | Channel::Describe { .. }),
+            Self::Channel(channel) => {
+                !matches!(channel, Channel::List | Channel::Describe { .. } | Channel::Readers { .. })
+            }
             Self::Cursor(cursor) => !matches!(cursor, Cursor::Get { .. } | Cursor::List { .. }),
             Self::Group(Group::Configure(_) | Group::Retry(_) | Group::Discard(_)) => true,
             Self::Group(Group::Reset(reset)) => reset.apply,
@@ -34,6 +41,8 @@ impl Command {
             Self::Acl(acl) => !matches!(acl, Permission::List),
             Self::Quota(quota) => !matches!(quota, Quota::List),
             Self::Cluster(Cluster::Init(_) | Cluster::Install(_) | Cluster::MoveRaftLog(_)) => false,
+            Self::Cluster(Cluster::Name { name }) => name.is_some(),
+            Self::Cluster(Cluster::Zone(zone)) => !matches!(zone, Zone::List),
             Self::Cluster(Cluster::Rebalance(asked)) => !asked.dry_run,
             Self::Cluster(Cluster::Recover(recover)) => recover.accept_loss,
             Self::Cluster(cluster) => !matches!(cluster, Cluster::Status | Cluster::Compare(_)),
@@ -45,6 +54,7 @@ impl Command {
             | Self::Profile(_)
             | Self::Status { .. }
             | Self::Events(_)
+            | Self::Connections(_)
             | Self::Doctor(_)
             | Self::Explain { .. }
             | Self::Group(Group::List | Group::Describe { .. } | Group::DeadLetters(_))
@@ -87,6 +97,7 @@ impl CliError {
             | Self::Archive(_)
             | Self::PartlyImported { .. }
             | Self::Incomplete { .. }
+            | Self::PurgeHeld { .. }
             | Self::RecordsMissing { .. }
             | Self::RoundsFailed { .. }
             | Self::TopicRemains { .. }
@@ -95,6 +106,7 @@ impl CliError {
             | Self::Repair(_)
             | Self::Tls(_) => Outcome::Unknown,
             Self::NoProfile
+            | Self::OwnNode { .. }
             | Self::NoServer { .. }
             | Self::BadHosts { .. }
             | Self::InitExists { .. }
@@ -162,12 +174,19 @@ impl CliError {
             | Self::HealthUnknown { .. }
             | Self::NotServed { .. }
             | Self::PartitionsUnread { .. }
+            | Self::SearchStopped { .. }
+            | Self::SearchIncomplete { .. }
+            | Self::RecordsHeld { .. }
+            | Self::WrongToken { .. }
             | Self::GroupsMissing
+            | Self::ClientsMissing { .. }
             | Self::Password { .. }
             | Self::NoUser { .. }
             | Self::NoRule { .. }
             | Self::NoQuota { .. }
             | Self::UnknownCode { .. }
+            | Self::FlagsConflict { .. }
+            | Self::PurgeNotBegun { .. }
             | Self::BadArchive { .. }
             | Self::Checkpoint(_)
             | Self::WhichCluster { .. }

@@ -58,6 +58,15 @@ pub(crate) fn rfc3339(time: TimestampMs) -> String {
         .map_or_else(|_| format!("{} ms", time.get()), |time| time.to_string())
 }
 
+/// Reads what [`rfc3339`] has written.
+pub(crate) fn from_rfc3339(text: &str) -> Option<TimestampMs> {
+    let ms = match text.strip_suffix(" ms") {
+        Some(number) => number.parse().ok()?,
+        None => text.parse::<Timestamp>().ok()?.as_millisecond(),
+    };
+    Some(TimestampMs(ms))
+}
+
 /// As [`rfc3339`], without a fraction of a second.
 pub(crate) fn to_the_second(time: TimestampMs) -> String {
     rfc3339(TimestampMs(time.get().saturating_sub(time.get().rem_euclid(1000))))

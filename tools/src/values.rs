@@ -7,6 +7,7 @@ use bytes::Bytes;
 use clap::{Args, ValueHint};
 use tidelog_client::Start;
 use tidelog_operations::restore::Until;
+use tidelog_state::channels::settings::without_unit;
 use tidelog_wire::ids::Offset;
 use tidelog_wire::limits::{CHANNEL_NAME_BYTES_MAX, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 
@@ -205,12 +206,12 @@ pub(crate) fn memory(text: &str) -> Result<u64, String> {
     })
 }
 
-/// A setting of a channel and its value. Nodes check both.
-pub(crate) fn setting(text: &str) -> Result<(String, String), &'static str> {
+/// A setting and its value, which may have a unit. Nodes check the name and the range.
+pub(crate) fn setting(text: &str) -> Result<(String, String), String> {
     let (name, value) = text
         .split_once('=')
-        .ok_or("expected the name and the value of a setting, such as retention.ms=604800000")?;
-    Ok((name.trim().to_owned(), value.trim().to_owned()))
+        .ok_or("expected the name and the value of a setting, such as retention.ms=7d")?;
+    Ok((name.trim().to_owned(), without_unit(name.trim(), value.trim())?))
 }
 
 /// A header of a record. Its value may be empty, and may contain `=`.

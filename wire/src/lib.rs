@@ -8,6 +8,7 @@ pub mod access;
 pub mod address;
 pub mod batch;
 pub mod certificates;
+pub mod cluster_name;
 mod enum_table;
 pub mod fields;
 pub mod ids;

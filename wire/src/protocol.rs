@@ -20,10 +20,12 @@
 
 mod access;
 mod answer;
+mod appends;
 mod backup;
 mod balance;
 mod browse;
 mod calls;
+mod clients;
 mod cluster;
 mod codec;
 mod consumers;
@@ -35,6 +37,7 @@ mod health;
 mod hello;
 mod queues;
 mod request;
+mod search;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -46,6 +49,7 @@ pub use answer::{
     GroupInfo, LogInfo, MetadataInfo, NodeInfo, NodeStatus, PartitionInfo, PeerInfo, RecoveryProgress,
     RemovedInfo, ReplicaRole, SettingInfo, VerifiedPart,
 };
+pub use appends::{AppendRequest, AppendedPart, IdempotencyKey};
 pub use backup::{ArchiveInfo, BackupProgress, BackupStep, BarrierStep, HOLD_MAX};
 pub use balance::{
     BalanceAnswer, BalanceConcerns, BalancePlan, BalanceRequest, BalanceSettings, BalanceState, HotPartition,
@@ -53,6 +57,10 @@ pub use balance::{
 };
 pub use browse::{BROWSED_RECORDS_MAX, BrowseFrom, BrowseRequest, Browsed, BrowsedRecord, Excerpt};
 pub use calls::{Cluster, PendingAnswer, RequestError, RequestErrorKind, as_cause, unexpected_answer};
+pub use clients::{
+    CLIENTS_LISTED_MAX, ChannelReaders, ClientConnection, ClientProtocol, ConnectionFilter, ConnectionList,
+    NodeReaders, Reader, ReaderKind,
+};
 pub use cluster::{ClusterInfo, MemberGroup, MemberNode, NodeState, Want, WantedReplica};
 pub use codec::{AnswerFrame, Forwarded, RequestFrame, encode_answer, encode_request};
 pub use consumers::{
@@ -80,6 +88,11 @@ pub use queues::{
 };
 pub use request::{
     CHANNELS_PER_REQUEST_MAX, ChannelOptions, ChannelStart, FetchRequest, NewChannel, OffsetSpec, Request,
+};
+pub use search::{
+    Decoded, FOUND_RECORDS_MAX, FoundRecord, LogBounds, NextTime, RecordFilter, Remainder, Scan, ScanItem,
+    Scanned, Search, SearchAnswer, SearchGap, SearchPage, SearchPosition, SearchRequest, SearchStart,
+    TokenError, UnavailablePartitions,
 };
 pub use transactions::{
     OpenRecords, OpenSelection, Owner, TRANSACTIONS_PER_ANSWER_MAX, TransactionAnswer, TransactionInfo,

@@ -21,6 +21,7 @@ use crate::batch::{AnyBatch, Codec};
 use crate::ids::{Offset, TimestampMs};
 use crate::limits;
 
+mod borrowed;
 mod builder;
 mod compress;
 mod encoded;
@@ -32,6 +33,7 @@ mod transaction;
 mod varint;
 mod verify;
 
+pub use borrowed::BorrowedRecord;
 pub use builder::{BatchBuilder, BuilderLimits, Pushed};
 pub use encoded::{EncodedRecord, EncodedRecords, with_records};
 pub use error::{BuildError, CodecMissing, RecordsError, RetainError};

@@ -26,7 +26,7 @@ enum Kind {
     Serial,
     /// So many tests run at a time, because they mostly wait.
     Parallel(u8),
-    /// The same, as the root of a user namespace. No process survives its end.
+    /// The same, in namespaces that no process survives. Needs root.
     Isolated(u8),
     /// Tests whose limits hold only for a release build.
     Measurement,
@@ -58,7 +58,9 @@ pub(crate) const TASKS: &[Task] = &[
     task("faults", Kind::Isolated(4), "faults", "provoke faults; verdict, alerts and doctor must see and heal them"),
     task("monitoring", Kind::Serial, "monitoring/test_queries.py monitoring/test_traces.py", "check alerts, dashboard and traces"),
     task("console", Kind::Serial, "console", "test the console in headless Chromium, and save screenshots"),
+    task("http-reading", Kind::Serial, "http/test_reading.py", "read and work over HTTP; run schemathesis"),
     task("stores", Kind::Serial, "stores", "archive and restore with real object stores"),
+    task("schemas", Kind::Serial, "schemas", "show and search the records of real serializers; --karapace PYTHON"),
     task("certificates", Kind::Serial, "certificates", "revoke certificates and replace both authorities under load"),
     task("scale-out", Kind::Serial, "scaling", "grow a loaded cluster from three nodes to nine, and shrink it to five"),
     task("three-machines", Kind::Serial, "hosts/test_three_machines.py", "follow the page \"Three machines\""),
@@ -70,6 +72,9 @@ pub(crate) const TASKS: &[Task] = &[
     task("queue-speed", Kind::Measurement, "queues/test_speed.py", "compare a work queue with JetStream"),
     task("transaction-ids", Kind::Measurement, "transactions/test_ids.py", "use a million transactional ids"),
     task("transaction-speed", Kind::Measurement, "transactions/test_speed.py", "measure what transactions cost"),
+    task("http-retries", Kind::Measurement, "http/test_retries.py", "kill nodes under 10,000 repeated appends over HTTP"),
+    task("http-speed", Kind::Measurement, "http/test_speed.py", "compare batches over HTTP with those of Kafka"),
+    task("search-speed", Kind::Measurement, "kafka/test_search_speed.py", "compare a search with kcat and grep"),
     task("request-cost", Kind::Measurement, "kafka/test_request_cost.py", "count instructions, allocations and system calls"),
     task("serial-share", Kind::Measurement, "kafka/test_serial_share.py", "measure the work that more cores cannot share"),
     task("quotas", Kind::Measurement, "kafka/test_quotas.py", "check that quotas hold within 10 %"),
@@ -96,7 +101,7 @@ impl Task {
         };
         let python = python(workspace, name)?;
         let program = if matches!(kind, Kind::Isolated(_)) {
-            let namespaces = ["--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child"];
+            let namespaces = ["--net", "--pid", "--mount-proc", "--kill-child"];
             Program::new("unshare").arguments(namespaces).arguments([python])
         } else {
             Program::new(python)

@@ -21,7 +21,9 @@ use futures_util::future::BoxFuture;
 use tidelog_wire::access::Principal;
 use tidelog_wire::ids::LogId;
 use tidelog_wire::lengths::{narrow, wide};
-use tidelog_wire::protocol::{Answer, Browsed, ErrorReply, Request};
+use tidelog_wire::protocol::{
+    Answer, BrowsedRecord, ErrorReply, Request, ScanItem, SearchAnswer, SearchRequest,
+};
 use tidelog_wire::quotas::{ANONYMOUS, Direction};
 
 use super::buckets::Bucket;
@@ -96,16 +98,29 @@ impl Access<'_> {
         Meter { context, shared, fetches: Mutex::default() }
     }
 
+    /// Waits at most `wait_max` until the client may write, and counts `bytes`.
+    pub(crate) async fn pay_for_append(self, bytes: usize, wait_max: Duration) -> Result<(), ErrorReply> {
+        let meter = self.meter();
+        if meter.has_quotas() {
+            let turn =
+                self.context.effects().timeout(wait_max, Box::pin(meter.admit_produce(None, bytes))).await;
+            let late = BrokerError::OverQuota { node: self.context.node(), seconds: wait_max.as_secs() };
+            turn.map_err(|_| late.reply())?.iter_mut().for_each(Admitted::settle_produce);
+        }
+        Ok(())
+    }
+
     /// Lets `answer` answer a request with a payload of `bytes`. A request that appends or browses first waits for the
     /// client's quota, for at most `wait_max`. After that it fails, and nothing was done.
     pub async fn within_quota<'a>(
         self,
-        request: Request,
+        mut request: Request,
         bytes: usize,
         wait_max: Duration,
         answer: impl FnOnce(Request) -> BoxFuture<'a, Result<Answer, ErrorReply>>,
     ) -> Result<Answer, ErrorReply> {
-        let browses = matches!(request, Request::Browse(_) | Request::BrowseCommitted(_));
+        let browses =
+            matches!(request, Request::Browse(_) | Request::BrowseCommitted(_) | Request::Search(_));
         if self.context.principal.is_none() || !(browses || request.takes_payload()) {
             return answer(request).await;
         }
@@ -119,8 +134,13 @@ impl Access<'_> {
         if !browses {
             admitted.settle_produce();
         }
+        // The debt of a whole page could outlast the time that the next step may wait.
+        if let Request::Search(SearchRequest::Step(search)) = &mut request {
+            let burst = u32::try_from(meter.fetch_bytes_max(&admitted)).unwrap_or(u32::MAX);
+            search.bytes_max = search.bytes_max.min(burst);
+        }
         let answered = answer(request).await;
-        if let Ok(Answer::Browsed(page)) = &answered {
+        if let (true, Ok(page)) = (browses, &answered) {
             meter.settle_fetch(&mut admitted, None, shown_bytes(page));
         }
         answered
@@ -128,12 +148,15 @@ impl Access<'_> {
 }
 
 /// The bytes of the keys, values and headers in a page.
-fn shown_bytes(page: &Browsed) -> usize {
-    let excerpts = page.records.iter().flat_map(|record| {
-        let headers = record.headers.iter().flat_map(|(name, value)| value.iter().chain([name]));
-        record.key.iter().chain(&record.value).chain(headers)
-    });
-    excerpts.map(|excerpt| excerpt.bytes.len()).sum()
+fn shown_bytes(page: &Answer) -> usize {
+    match page {
+        Answer::Browsed(page) => page.records.iter().map(BrowsedRecord::bytes).sum(),
+        Answer::Search(SearchAnswer::Page(page)) => {
+            page.records.iter().map(|found| found.record.bytes()).sum()
+        }
+        Answer::Search(SearchAnswer::Scanned(scanned)) => scanned.items.iter().map(ScanItem::size).sum(),
+        _ => 0,
+    }
 }
 
 impl Meter {

@@ -112,6 +112,11 @@ impl MemoryLimit {
         self.scaled(8, 2)
     }
 
+    /// Most steps of searches that run at once. Each holds the records that it merges.
+    pub(crate) fn search_steps(self) -> usize {
+        self.scaled(8, 2)
+    }
+
     /// Most lookups by time that run at once. Each may decompress a batch.
     pub(crate) fn time_lookups(self) -> usize {
         self.scaled(4, 2)

@@ -14,6 +14,7 @@
 //! | `lag` | the lag of consumer groups, and its trend |
 //! | `queues` | the sums of work queues, and which of them are stuck |
 //! | `starts` | what holds the start of each log |
+//! | `connections`, `readers` | who is connected, and who reads a channel |
 //! | `history` | the last hour |
 //! | `cache` | shares results, and limits their cost |
 //!
@@ -21,9 +22,11 @@
 
 mod cache;
 mod channels;
+mod connections;
 mod history;
 pub(crate) mod lag;
 pub(crate) mod queues;
+mod readers;
 mod starts;
 
 mod unread;
@@ -93,6 +96,14 @@ impl Monitoring<'_> {
                 UsageAnswer::Starts(Box::pin(self.log_starts(&channel)).await?)
             }
             UsageRequest::NodeStarts(generation) => UsageAnswer::Starts(handle.log_starts(generation).await),
+            UsageRequest::Readers { channel } => {
+                UsageAnswer::Readers(Box::new(Box::pin(self.readers(&channel)).await?))
+            }
+            UsageRequest::NodeReaders(of) => UsageAnswer::NodeReaders(Box::new(own.readers_here(of).await?)),
+            UsageRequest::Connections(filter) => UsageAnswer::Connections(own.connections(filter).await?),
+            UsageRequest::NodeConnections(filter) => {
+                UsageAnswer::Connections(own.connections_here(filter).await?)
+            }
             UsageRequest::History => UsageAnswer::History(own.history().await.to_vec()),
             UsageRequest::NodeChannels => {
                 let sizes = own.replica_sizes(handle).await.1.clone();
@@ -141,11 +152,14 @@ impl Monitoring<'_> {
             UsageRequest::Group { name } => {
                 self.context.check(Operation::Describe, ResourceKind::ConsumerGroup, name)
             }
-            UsageRequest::Starts { channel } => {
+            UsageRequest::Starts { channel } | UsageRequest::Readers { channel } => {
                 self.context.check(Operation::Describe, ResourceKind::Channel, channel)
             }
             UsageRequest::History
             | UsageRequest::NodeStarts(_)
+            | UsageRequest::NodeReaders(_)
+            | UsageRequest::Connections(_)
+            | UsageRequest::NodeConnections(_)
             | UsageRequest::NodeChannels
             | UsageRequest::NodeGroups { .. }
             | UsageRequest::NodeUnread(_)

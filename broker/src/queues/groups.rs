@@ -31,7 +31,7 @@ use crate::place;
 type Starts = BTreeMap<Generation, Vec<(GroupId, (LogId, Offset))>>;
 
 impl<'a> WorkQueues<'a> {
-    /// Answers a request of the native protocol, except for a take.
+    /// Answers a request of the native protocol. The takes of clients use [`WorkQueues::take_native`] instead.
     pub fn answer(self, request: QueueRequest, payload: Bytes) -> BoxFuture<'a, Result<Answer, BrokerError>> {
         // On the heap, because some requests cause others.
         Box::pin(self.dispatch(request, payload))
@@ -87,7 +87,7 @@ impl<'a> WorkQueues<'a> {
                 self.check_letters(log, known, offsets).await?
             }
             QueueRequest::Reserve(reservation) => QueueAnswer::Reserved(self.note_reservation(&reservation)?),
-            QueueRequest::Take(_) => return Err(invalid_request!("Take cannot be forwarded")),
+            QueueRequest::Take(request) => self.take_forwarded(request).await?,
         }))
     }
 

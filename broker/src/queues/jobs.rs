@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 
 use super::ahead::Pass;
 use super::delays::Search;
+use super::leader::skipped::Checked;
 use super::letters::copies::CopiedRecords;
 use super::letters::writing::Step;
 use super::packing::{AcquiredRecords, Ask};
@@ -35,14 +36,16 @@ pub(super) enum Job {
     EndSession(Holder, SessionEnd),
     /// Neither the log nor a letter has the records of these dead letters.
     Lost(Vec<(Offset, DeadLetter)>),
-    /// Only begins a round. With `passes_delayed`, the queue moves on to its next record that is not delayed.
-    Look { passes_delayed: bool },
+    /// Only begins a round. With `moves_on`, the queue goes to its next record that is neither delayed nor skipped.
+    Look { moves_on: bool },
     /// A search of the pending state with this number has ended.
     Searched(u64, Result<Box<Search>, BrokerError>),
     /// The pending state with this number has read delayed records ahead.
     ReadAhead(u64, Box<Pass>),
     /// The pending state with this number has read records from their letters.
     Copied(u64, Result<CopiedRecords, BrokerError>),
+    /// The pending state with this number has checked its skipped records.
+    Checked(u64, Result<Checked, BrokerError>),
     /// The step for dead letters that began in the round with this number has ended.
     DeadLettersWritten(u64, Result<Step, String>),
 }
@@ -85,6 +88,7 @@ impl Job {
             | Self::Searched(..)
             | Self::ReadAhead(..)
             | Self::Copied(..)
+            | Self::Checked(..)
             | Self::DeadLettersWritten(..) => {}
         }
     }

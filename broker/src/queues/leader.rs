@@ -4,8 +4,8 @@
 //! 1. checks that this node leads, and that its pending state is the stored queue;
 //! 2. decides all jobs that wait: first the ends of locks, then new locks;
 //! 3. proposes the difference as one entry, and answers once that is applied;
-//! 4. starts the work that may take long: a search for delayed records, a read ahead of them, dead letters, and reads
-//!    of their copies. Their results are jobs again.
+//! 4. starts the work that may take long: a search for delayed records, a read ahead of them, dead letters, reads
+//!    of their copies, and a check of [`skipped`] records. Their results are jobs again.
 //!
 //! One entry at a time is enough, because the jobs that arrive meanwhile share the next one. The next round also waits
 //! briefly for the workers that this one has answered.
@@ -14,6 +14,8 @@
 //!
 //! The task ends when its queue needs no timer and has had no job for a while, or when this node no longer leads. After a
 //! split it continues in the child, as a new leader would.
+
+pub(super) mod skipped;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +28,8 @@ use tidelog_state::cluster::events::quoted;
 use tidelog_state::command::Command;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::queues::{
-    Holder, LETTERS_MAX, Queue, QueueCommand, QueueKey, QueueRefusal, RecordState, SharedQueues,
+    FilterHistory, Holder, LETTERS_MAX, Queue, QueueCommand, QueueKey, QueueRefusal, RecordState,
+    SharedQueues,
 };
 use tidelog_wire::ids::{GroupId, Offset, Term, TimestampMs};
 use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, EventKind, Settled, StuckCause};
@@ -71,7 +74,7 @@ impl WorkQueues<'_> {
             let (inbox, jobs) = mpsc::channel(JOBS_MAX);
             let task = Task { shared: Arc::clone(self.shared), key, group, inbox: inbox.clone() };
             self.context.spawn_watched("work queue", task.run(jobs));
-            Running { inbox, last_error: None }
+            Running { inbox, last_error: None, unclaimed: None }
         });
         if let Err(refused) = task.inbox.try_send(job) {
             refused.into_inner().fail(&not_ready!("the busy queue of log {}", key.log));
@@ -139,9 +142,10 @@ struct QueueLeader {
     delayed: u64,
     /// When a worker last asked for records.
     asked_at: Duration,
-    /// The offset at which the queue has met a record to deliver, while it passed delayed ones.
+    /// The offset at which the queue has met a record to deliver, while it passed delayed or skipped ones.
     passed_to: Option<Offset>,
     copies: Copies,
+    checks: skipped::Checks,
     /// The number of this round.
     round: u64,
     /// The round that has begun the running step for dead letters.
@@ -246,6 +250,7 @@ impl Task {
             None => self.begin_leading(handle, channel, name, settings.clone(), term, number)?,
         };
         (leader.round, leader.removes_finished) = (number, catalogue.settings(channel).removes_finished());
+        leader.passed_to.take_if(|_| leader.state.settings.filter != settings.filter);
         (leader.state.settings, leader.state.space) = (settings, space);
         Ok(leader)
     }
@@ -284,6 +289,7 @@ impl Task {
             asked_at: now.clock,
             passed_to: None,
             copies: Copies::default(),
+            checks: skipped::Checks::default(),
             round: number,
             letters_round: None,
             letters_next: Offset::ZERO,
@@ -380,9 +386,13 @@ impl QueueLeader {
             self.begin_letters(handle);
         }
         self.begin_copies(now);
+        self.begin_check(handle, now);
         let of_letters = self.letter_error.clone().map(|text| (StuckCause::DeadLetters, text));
-        let last_error = of_letters.or_else(|| Some((StuckCause::Unreadable, self.read_error.clone()?)));
-        table.running.lock().entry(self.task.key).and_modify(|running| running.last_error = last_error);
+        let of_reads = self.read_error.as_ref().or(self.checks.error.as_ref());
+        let last_error = of_letters.or_else(|| Some((StuckCause::Unreadable, of_reads?.clone())));
+        table.running.lock().entry(self.task.key).and_modify(|running| {
+            (running.last_error, running.unclaimed) = (last_error, self.checks.unclaimed);
+        });
         Ok(())
     }
 
@@ -417,8 +427,13 @@ impl QueueLeader {
         match job {
             Job::Take(_, to) if to.is_closed() => {}
             Job::Take(ask, to) => {
-                self.asked_at = now.clock;
+                (self.asked_at, self.passed_to) = (now.clock, None);
+                let filtered = self.state.queue.progress.filtered;
                 answers.taken.push((ask.holder, self.take(ask, now).await, to));
+                // A long stretch of skipped records must not look like a missing worker.
+                if self.state.queue.progress.filtered > filtered {
+                    self.state.queue.progress.delivered_at = now.wall;
+                }
             }
             Job::Acknowledge(job) => answers.done.push((self.acknowledge(&job, now).await, job.to)),
             Job::Settle(job, to) => answers.settled.push((self.settle(job), to)),
@@ -428,7 +443,7 @@ impl QueueLeader {
                 answers.done.push((Ok(()), to));
             }
             Job::EndSession(holder, end) => self.state.end_session(holder, end, now),
-            Job::Look { passes_delayed: true } if self.passed_to != Some(self.state.queue.progress.next) => {
+            Job::Look { moves_on: true } if self.passed_to != Some(self.state.queue.progress.next) => {
                 let probe = Ask {
                     holder: Holder::Worker(0),
                     records_max: 1,
@@ -451,6 +466,7 @@ impl QueueLeader {
                     result.as_ref().err().map(|error| format!("cannot read a dead letter: {error}"));
                 self.copies.end(result.ok()).into_iter().for_each(|offset| self.state.schedule(offset));
             }
+            Job::Checked(number, result) if number == self.number => self.end_check(result, now),
             Job::DeadLettersWritten(round, result) if Some(round) == self.letters_round => {
                 self.end_letters(result);
             }
@@ -459,6 +475,7 @@ impl QueueLeader {
             | Job::Searched(..)
             | Job::ReadAhead(..)
             | Job::Copied(..)
+            | Job::Checked(..)
             | Job::DeadLettersWritten(..) => {}
         }
     }
@@ -627,9 +644,10 @@ impl QueueLeader {
     fn begin_search(&mut self, now: Now) {
         let Some(search) = self.state.delays.begin_search(&self.state.queue, now.wall) else { return };
         let (task, number, settings) = (self.task.clone(), self.number, self.state.settings.clone());
-        self.spawn(
-            async move { Job::Searched(number, Box::pin(read_spans(&task, &settings, search)).await) },
-        );
+        let filters = self.state.queue.filters.clone();
+        self.spawn(async move {
+            Job::Searched(number, Box::pin(read_spans(&task, &settings, &filters, search)).await)
+        });
     }
 
     fn begin_read_ahead(&mut self, now: Now) {
@@ -735,6 +753,7 @@ impl QueueLeader {
 async fn read_spans(
     task: &Task,
     settings: &ShareSettings,
+    filters: &FilterHistory,
     mut search: Search,
 ) -> Result<Box<Search>, BrokerError> {
     let (queues, log) = (task.shared.own(), task.key.log);
@@ -747,6 +766,7 @@ async fn read_spans(
             }
             let records = page.records.iter().map(|(record, _)| record).filter(|record| record.offset < end);
             records
+                .filter(|record| !filters.has_skipped(record))
                 .filter_map(|record| Some((record.deliver_at?, record.offset)))
                 .for_each(|due| search.note(due));
             from = page.next;

@@ -136,6 +136,11 @@ impl WorkQueues<'_> {
         Ok(all.groups.lock().get(name).into_iter().flatten().map(describe).collect())
     }
 
+    /// Their number. `None` unless this node coordinates the group and knows them.
+    pub(crate) fn member_count(self, name: &str) -> Option<u32> {
+        u32::try_from(self.members(name).ok()?.len()).ok()
+    }
+
     /// As [`WorkQueues::members`], but a new coordinator waits until it knows them.
     pub(super) async fn await_members(self, name: &str) -> Result<Vec<ListedMember>, BrokerError> {
         let effects = self.context.effects();

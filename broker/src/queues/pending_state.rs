@@ -15,8 +15,8 @@ use std::time::Duration;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::seeded;
 use tidelog_state::queues::{
-    CHANGED_MAX, DeadLetter, Due, Failure, Holder, Letter, NEVER, Outbox, Progress, Queue, QueueChange,
-    Queues, REPORT_WEIGHT, REPORTS_MAX, RecordState, SPANS_MAX, UNFINISHED_MAX, Unfinished,
+    CHANGED_MAX, DeadLetter, Due, Failure, FilterHistory, Holder, Letter, NEVER, Outbox, Progress, Queue,
+    QueueChange, Queues, REPORT_WEIGHT, REPORTS_MAX, RecordState, SPANS_MAX, UNFINISHED_MAX, Unfinished,
 };
 use tidelog_wire::ids::{LogId, Offset, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, DeadLetterAction, FailureReport, Settled};
@@ -105,8 +105,9 @@ pub(super) struct PendingState {
     pub(super) removals: Removals,
     /// Whether the channel has delayed records.
     has_delays: bool,
-    /// The progress in the last entry.
+    /// The progress and the filters in the last entry.
     stored: Progress,
+    stored_filters: FilterHistory,
     touched: BTreeSet<Offset>,
     touched_letters: BTreeSet<Offset>,
     new_outbox: Option<Outbox>,
@@ -136,6 +137,7 @@ impl PendingState {
         let mut state = Self {
             delays: Delays::of(&queue, 0),
             stored: queue.progress,
+            stored_filters: queue.filters.clone(),
             space: Space::of(None, queue.progress.tenant, &Queues::default(), UNFINISHED_MAX),
             removals: Removals::default(),
             queue,
@@ -237,10 +239,13 @@ impl PendingState {
         let dead_letters: BTreeMap<_, _> =
             letters.map(|offset| (offset, self.queue.dead_letters.get(&offset).copied())).collect();
         let (Queue { revision, progress, .. }, outbox) = (&self.queue, self.new_outbox.take());
+        let filters = (self.queue.filters != self.stored_filters).then(|| self.queue.filters.clone());
+        filters.iter().for_each(|new| self.stored_filters.clone_from(new));
         let is_same = records.is_empty()
             && spans.is_empty()
             && dead_letters.is_empty()
             && outbox.is_none()
+            && filters.is_none()
             && *progress == self.stored;
         (must_write || !is_same).then_some(QueueChange {
             revision: *revision,
@@ -250,6 +255,7 @@ impl PendingState {
             outbox,
             dead_letters,
             reports,
+            filters,
         })
     }
 
@@ -437,7 +443,8 @@ impl PendingState {
             self.set(offset, Some(NEW));
             return Some(Source::Waiting((TimestampMs::ZERO, offset)));
         }
-        Some(self.queue.progress.next).filter(|next| *next < end).map(Source::Next)
+        let next = self.queue.progress.next;
+        (next < end && self.queue.can_apply(self.settings.filter.as_ref())).then_some(Source::Next(next))
     }
 
     fn first_due(&mut self, of_retries: bool, now: Now) -> Option<Due> {
@@ -464,6 +471,9 @@ impl PendingState {
     pub(super) fn offer(&mut self, source: Source, record: &EncodedRecord, now: Now) -> bool {
         let EncodedRecord { offset, key_hash, deliver_at, .. } = *record;
         let is_new = matches!(source, Source::Next(_));
+        if is_new && self.queue.apply_filter(self.settings.filter.as_ref(), record) {
+            return false;
+        }
         let delayed = deliver_at.filter(|_| is_new && self.is_delayed(record));
         let delayed = delayed.filter(|time| !seeded!(SkipByClock) || !now.has_reached(*time));
         if let Some(time) = delayed {
@@ -573,6 +583,7 @@ impl PendingState {
         progress.removed += unseen + start.get().saturating_sub(progress.next.get());
         progress.next = progress.next.max(start);
         self.delays.prune(&mut self.queue, start);
+        self.queue.release_skipped(start);
     }
 }
 

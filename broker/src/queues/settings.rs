@@ -1,4 +1,4 @@
-//! The settings of a share group. Names and values are Kafka's, except for `share.order` and [`PRINCIPAL`].
+//! The settings of a share group. Names and values are Kafka's, except for `share.order`, [`FILTER`] and [`PRINCIPAL`].
 //!
 //! The catalogue stores the texts that somebody has set. One table checks them, describes them and gives them their effect.
 
@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tidelog_state::channels::check_name;
+use tidelog_state::queues::Filter;
 pub(crate) use tidelog_state::queues::{COPIES, DEAD_LETTERS};
 use tidelog_wire::access::Principal;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
@@ -17,6 +18,8 @@ use crate::records::committed::Isolation;
 
 /// The setting that names the principal for whom the nodes write the letters.
 pub(super) const PRINCIPAL: &str = "errors.deadletterqueue.principal";
+/// The setting that chooses records by a header.
+pub(super) const FILTER: &str = "share.filter";
 /// The largest batch after one failure. Each further failure leaves a quarter.
 const RETRY_BATCH_MAX: u16 = 64;
 /// Longest back-off, and longest delay of a release: 7 days.
@@ -40,6 +43,7 @@ pub(super) struct ShareSettings {
     /// `None` if the nodes themselves have chosen the channel.
     pub(super) letters_for: Option<Principal>,
     pub(super) orders_by_key: bool,
+    pub(super) filter: Option<Filter>,
 }
 
 /// Where the queues of a new subscription begin.
@@ -78,8 +82,8 @@ macro_rules! rows {
 }
 
 /// The number of rows that have an effect. The others follow them.
-const HONOURED: usize = 12;
-const ROWS: [Row; 17] = rows! {
+const HONOURED: usize = 13;
+const ROWS: [Row; 18] = rows! {
     "share.auto.offset.reset", "latest", "`earliest`, `latest`, or a duration such as `by_duration:PT1H`",
         start = |text| start(text);
     "share.record.lock.duration.ms", "30000", "1000 to 43200000",
@@ -96,6 +100,8 @@ const ROWS: [Row; 17] = rows! {
     COPIES, "false", "`true` or `false`", copies_records = |text| boolean(text);
     PRINCIPAL, "", "a principal, such as `user:alice`", letters_for = |text| principal(text);
     "share.order", "none", "`none` or `key`", orders_by_key = |text| word(text, [("none", false), ("key", true)]);
+    FILTER, "", "a header and its values in up to 255 bytes, such as `type=resize,crop`, or nothing",
+        filter = |text| filter(text);
     "share.session.timeout.ms", "45000", "a number from 1", |text| number(text, 1..=i32::MAX);
     "share.heartbeat.interval.ms", "1000", "a number from 1", |text| number(text, 1..=i32::MAX);
     "share.assignment.interval.ms", "0", "a number from -1", |text| number(text, -1..=i32::MAX);
@@ -118,6 +124,7 @@ impl ShareSettings {
         copies_records: false,
         letters_for: None,
         orders_by_key: false,
+        filter: None,
     };
 
     /// The settings of a group that stores these values.
@@ -202,6 +209,10 @@ fn boolean(text: &str) -> Option<bool> {
 
 fn channel(text: &str) -> Option<Option<String>> {
     if text.is_empty() { Some(None) } else { check_name(text).ok().map(|()| Some(text.to_owned())) }
+}
+
+fn filter(text: &str) -> Option<Option<Filter>> {
+    if text.is_empty() { Some(None) } else { Filter::parse(text).map(Some) }
 }
 
 fn principal(text: &str) -> Option<Option<Principal>> {

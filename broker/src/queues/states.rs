@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::machine::Catalogue;
-use tidelog_state::queues::{NEVER, Queue, QueueKey, Queues};
+use tidelog_state::queues::{FILTERS_MAX, NEVER, Queue, QueueKey, Queues};
 use tidelog_wire::ids::{Generation, GroupId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{QueueInfo, StuckCause};
@@ -13,6 +13,7 @@ use super::WorkQueues;
 use super::requests::tenant_of;
 use super::settings::ShareSettings;
 use super::space::Space;
+use super::table::Running;
 
 /// A queue, with what monitoring needs beside its description.
 #[derive(Debug)]
@@ -44,21 +45,14 @@ impl WorkQueues<'_> {
         let reader = handle.reader(key.log)?;
         let (visible_end, end) = (reader.seeing(settings.isolation.visible()).end(), reader.end());
         let log_start = handle.log_start(key.log)?;
-        let last_error =
-            self.shared.table.running.lock().get(&key).and_then(|running| running.last_error.clone());
+        let of_task = |running: &Running| (running.last_error.clone(), running.unclaimed);
+        let (last_error, unclaimed) =
+            self.shared.table.running.lock().get(&key).map(of_task).unwrap_or_default();
         let alone = self.context.limits().unfinished_records;
         let info = |queue: &Queue, all: &Queues| {
             let (counts, progress) = (queue.counts(), queue.progress);
             let max = Space::of(Some(queue), tenant_of(catalogue, key), all, alone).records_max;
-            let limit = (queue.records().len() >= max).then(|| match max == alone {
-                true => {
-                    format!("it has {max} unfinished records, the limit, and delivers only retries")
-                }
-                false => {
-                    "its tenant has its share of the unfinished records of the raft group, so it delivers only retries"
-                        .to_owned()
-                }
-            });
+            let limit = reached_limit(queue, &settings, max, alone);
             let (cause, trouble) = last_error.clone().or(limit.map(|text| (StuckCause::Full, text))).unzip();
             let info = QueueInfo {
                 log: key.log,
@@ -72,6 +66,8 @@ impl WorkQueues<'_> {
                 accepted: progress.accepted,
                 given_up: progress.given_up,
                 discarded: progress.discarded,
+                skipped: progress.filtered,
+                unclaimed: unclaimed.filter(|_| unclaimed == queue.filters.start()),
                 removed_at: progress.removed_at,
                 removed: progress.removed.saturating_add(log_start.get().saturating_sub(progress.next.get())),
                 oldest: None,
@@ -125,6 +121,20 @@ impl WorkQueues<'_> {
         });
         reading.await.unwrap_or(without)
     }
+}
+
+/// Why a queue takes no new record. It may have `max` unfinished ones, and `alone` without the other queues.
+fn reached_limit(queue: &Queue, settings: &ShareSettings, max: usize, alone: usize) -> Option<String> {
+    if !queue.can_apply(settings.filter.as_ref()) {
+        return Some(format!(
+            "it has delayed records under {FILTERS_MAX} filters, the limit, and takes no new record: set `share.filter` back, \
+             or wait for these records"
+        ));
+    }
+    (queue.records().len() >= max).then(|| match max == alone {
+        true => format!("it has {max} unfinished records, the limit, and delivers only retries"),
+        false => "its tenant has its share of the unfinished records of the raft group, so it delivers only retries".to_owned(),
+    })
 }
 
 /// The channels with letters of a queue. A group may have had other dead-letter channels before its current one.

@@ -262,8 +262,9 @@ impl WorkQueues<'_> {
         if only_checks {
             return Ok(Answer::Done);
         }
-        let command =
-            Command::Queues(QueueCommand::Open { queue, starts, replaces, time: handle.append_time() });
+        let (owner, time) = (catalogue.share_groups().owner(queue), handle.append_time());
+        let filter = owner.and_then(|(_, group)| ShareSettings::of(&group.settings).filter);
+        let command = Command::Queues(QueueCommand::Open { queue, starts, replaces, time, filter });
         match handle.submit(stored_by, command, self.context.limits().request).await? {
             Outcome::QueuesChanged { .. } => Ok(Answer::Done),
             outcome => Err(BrokerError::of_refusal(&outcome)),
@@ -278,8 +279,10 @@ impl WorkQueues<'_> {
         let QueueLocation { key, group: stored_by } = self.locate(group, log)?;
         let invalid = |error| invalid_request!("the queue cannot be decoded: {error}");
         let mut change = Box::new(QueueChange::from_bytes(encoded).map_err(invalid)?);
-        let Progress { next, accepted, discarded, removed, skipped, given_up, .. } = change.progress;
-        if accepted.max(discarded).max(removed).max(skipped) > next.get() || i64::try_from(given_up).is_err()
+        let Progress { next, accepted, discarded, removed, skipped, filtered, given_up, .. } =
+            change.progress;
+        if accepted.max(discarded).max(removed).max(skipped).max(filtered) > next.get()
+            || i64::try_from(given_up).is_err()
         {
             return Err(invalid_request!("the queue counts more records than it has reached"));
         }

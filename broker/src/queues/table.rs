@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidelog_state::command::Owner;
 use tidelog_state::queues::{Holder, QueueKey, SHARE_GROUPS_MAX, SUBSCRIPTIONS_MAX};
-use tidelog_wire::ids::{Generation, QueueId};
+use tidelog_wire::ids::{Generation, Offset, QueueId};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::MIB;
 use tidelog_wire::protocol::StuckCause;
@@ -35,6 +35,8 @@ pub(super) struct Running {
     pub(super) inbox: mpsc::Sender<Job>,
     /// Why it cannot read its log or write its dead letters.
     pub(super) last_error: Option<(StuckCause, String)>,
+    /// The first record that it has skipped, and that no other queue has finished.
+    pub(super) unclaimed: Option<Offset>,
 }
 
 #[derive(Debug)]

@@ -11,19 +11,19 @@
 //! Some Kafka clients ask one node at a time, and would wait at an idle node while another has work. So their wait ends
 //! early if a replica on this node shows work elsewhere.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tidelog_engine::log::LogReader;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::queues::{Holder, NEVER, Queue, QueueKey, Queues, RecordState, Unfinished};
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{GroupId, LogId, Offset, Partition, RaftIndex, TimestampMs};
+use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, RaftIndex, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::FETCH_BYTES_MAX;
 use tidelog_wire::protocol::{
@@ -56,6 +56,8 @@ const UNKNOWN_ELSEWHERE: Duration = Duration::from_millis(50);
 const RESERVED_PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(50));
 /// It ends after this time, so that a client which asks one node at a time moves on.
 const RESERVED_WAIT: Duration = Duration::from_millis(500);
+/// Only a leader announces the end of a lock. So a gateway looks at the queues again after this time.
+const GATEWAY_PAUSE: Duration = Duration::from_millis(250);
 /// Work at another node counts as unknown once its queue has delivered nothing for this time.
 const NEGLECTED_MS: i64 = 60_000;
 
@@ -307,7 +309,10 @@ impl WorkQueues<'_> {
                 Ok(queue) => Ok(queue),
                 Err(error) => Err(self.confirmed(error).await),
             };
-            queue.iter().for_each(|_| survey.handle.note_use(first.generation));
+            if queue.is_ok() {
+                survey.handle.note_use(first.generation);
+                self.context.note_fetch(first.generation);
+            }
             for &log in logs {
                 let look = queue.clone().and_then(|queue| {
                     let stored_by = place::current_group(survey.handle, &survey.catalogue, log)?;
@@ -433,6 +438,37 @@ impl WorkQueues<'_> {
             () = effects.sleep_until(until) => {}
             () = self.context.stopped() => {}
         }
+    }
+}
+
+impl<'a> WorkQueues<'a> {
+    /// The leaders whose queues in a channel may have work, as the replicas on this node show it, or with `all` every leader.
+    /// `None` stands for the unknown ones. The future completes when that may have changed.
+    pub(super) fn leaders_with_work(
+        self,
+        group: &str,
+        generation: Generation,
+        all: bool,
+    ) -> Result<(BTreeSet<Option<NodeId>>, BoxFuture<'a, ()>), BrokerError> {
+        let (handle, first) = (self.context.open()?, LogId { generation, partition: Partition(0) });
+        let changes = Changes { of_group: self.shared.table.watch(group), of_member: None };
+        let (catalogue, now) = (handle.catalogue(), self.queue_clocks(handle));
+        let queue = queue_of(&catalogue, group, first)?;
+        let (settings, unfinished_max) =
+            (settings_of(&catalogue, group), self.context.limits().unfinished_records);
+        let survey = Survey { handle, catalogue, settings, unfinished_max, now };
+        let (mut groups, mut looks) = (BTreeSet::new(), Vec::new());
+        for (log, listed) in
+            survey.catalogue.channel_of(generation).into_iter().flat_map(|found| found.logs())
+        {
+            let stored_by = handle.readers().after_splits(listed, log);
+            let look = survey.look(QueueKey { log, queue }, stored_by);
+            groups.extend((all || look.as_ref().is_none_or(|look| look.work > 0)).then_some(stored_by));
+            looks.extend(look);
+        }
+        let leaders = groups.into_iter().map(|stored_by| place::known_leader(handle, stored_by)).collect();
+        let until = self.context.effects().after(GATEWAY_PAUSE);
+        Ok((leaders, Box::pin(async move { self.wait(&looks, now, until, changes).await })))
     }
 }
 

@@ -6,7 +6,8 @@
 //! | has unfinished records, or dead letters without a copy, below the log start | has its task count them |
 //! | has other dead letters there, or among compacted records | searches for those whose records and letters are [gone](super::letters::lost) |
 //! | has dead letters there, or in a channel with `retention.finished` | asks which of their letters [exist](super::letters::gaps) |
-//! | has new records in a channel with delays | has its task pass the delayed ones, so that they count as such |
+//! | has new records in a channel with delays, or for a filter | has its task pass the delayed and the skipped ones, so that they count as such |
+//! | holds skipped records against `retention.finished` | has its task [check](super::leader::skipped) them, and counts its channel as used |
 //! | has unfinished records or dead letters | counts its channel and that of the letters as used, so `delete.unused.ms` spares them |
 //! | belongs to a group with a dead-letter channel | counts that channel as used, because the next job may fail |
 //! | has lost its subscription | deletes it |
@@ -27,8 +28,9 @@ use tokio::sync::Mutex;
 
 use super::jobs::Job;
 use super::leader::serving_term;
+use super::leader::skipped::needs_checks;
 use super::letters::{gaps, lost};
-use super::settings::DEAD_LETTERS;
+use super::settings::{DEAD_LETTERS, FILTER};
 use super::{Shared, WorkQueues};
 use crate::effects::Effects;
 
@@ -71,7 +73,7 @@ fn look_after(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogue
         if catalogue.has_deleted(key.queue) {
             keys.push(key);
         } else if needs_timer && !queues.shared.table.running.lock().contains_key(&key) {
-            queues.send_job(key, group, Job::Look { passes_delayed: false });
+            queues.send_job(key, group, Job::Look { moves_on: false });
         }
     }
     keys.truncate(LOGS_PER_ENTRY_MAX);
@@ -86,10 +88,11 @@ fn look_after(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogue
 fn follow_logs(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogue, led: &BTreeSet<GroupId>) {
     let subscriptions = catalogue.share_groups().iter().flat_map(|(_, group)| {
         let target = group.settings.get(DEAD_LETTERS).and_then(|name| catalogue.channel(name));
-        group.channels.iter().map(move |(name, subscription)| (name, subscription, target))
+        let has_filter = group.settings.get(FILTER).is_some_and(|text| !text.is_empty());
+        group.channels.iter().map(move |(name, subscription)| (name, subscription, target, has_filter))
     });
     let mut used = BTreeSet::new();
-    for (name, subscription, target) in subscriptions.filter(|(_, subscription, _)| subscription.is_active) {
+    for (name, subscription, target, has_filter) in subscriptions.filter(|(_, one, ..)| one.is_active) {
         let Some(channel) = catalogue.channel(name) else { continue };
         for (log, group) in channel.logs().filter(|(_, group)| led.contains(group)) {
             let (Some(reader), Some(start), Some(stored)) =
@@ -101,7 +104,9 @@ fn follow_logs(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogu
             let key = QueueKey { log, queue: subscription.queue };
             let mut look = |queue: &Queue| {
                 let has_new = reader.end() > queue.progress.next;
-                if has_new || queue.start() < queue.progress.next || !queue.dead_letters.is_empty() {
+                let holds_skipped = queue.filters.start().is_some() && needs_checks(catalogue, channel);
+                let has_unfinished = has_new || queue.start() < queue.progress.next;
+                if has_unfinished || holds_skipped || !queue.dead_letters.is_empty() {
                     used.insert(log.generation);
                 }
                 let letters = queue.dead_letters.values().filter_map(|dead| dead.letter);
@@ -110,16 +115,16 @@ fn follow_logs(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogu
                 let (first, end) = queue.progress.unseen;
                 let lacks_copy = queue.dead_letters.range(..start).any(|(_, dead)| !dead.has_copy);
                 (
-                    has_new && channel.settings.delays(),
+                    has_new && (has_filter || channel.settings.delays()) || holds_skipped,
                     queue.start() < start || first < end.min(start) || lacks_copy,
                 )
             };
-            let (passes_delayed, has_lost) = stored.read(|queues| match queues.all().get(&key) {
+            let (moves_on, has_lost) = stored.read(|queues| match queues.all().get(&key) {
                 Some(queue) => look(queue),
                 None => look(&Queue::at(channel.first_offset(log.partition), TimestampMs::ZERO)),
             });
-            if passes_delayed || has_lost && !queues.shared.table.running.lock().contains_key(&key) {
-                queues.send_job(key, group, Job::Look { passes_delayed });
+            if moves_on || has_lost && !queues.shared.table.running.lock().contains_key(&key) {
+                queues.send_job(key, group, Job::Look { moves_on });
             }
         }
     }

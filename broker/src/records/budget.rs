@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use tidelog_consensus::core::ProposeError;
 use tidelog_node::runtime::{APPENDS_ASSURED, Admission, NodeHandle, Reservation};
-use tidelog_state::machine::OWNED_PRODUCERS_MAX;
+use tidelog_state::machine::{OWNED_PRODUCERS_MAX, TableSizes};
 use tidelog_wire::access::Principal;
 use tidelog_wire::ids::GroupId;
 use tidelog_wire::lengths::wide;
@@ -44,6 +44,8 @@ pub(crate) struct AppendBudgets {
     bytes: Arc<Budget>,
     /// Only for the verdict. Each log checks this share itself.
     pub(super) producers: Arc<Budget>,
+    /// The same for idempotency keys.
+    pub(super) keys: Arc<Budget>,
     /// One request of each principal looks for space. Its others wait in line.
     line: FairSemaphore,
     /// The same for requests that may use the whole share, and so must not wait behind the others.
@@ -67,6 +69,11 @@ impl AppendBudgets {
                 "active producers in one partition or raft group",
                 wide(OWNED_PRODUCERS_MAX),
                 "Find the application of this principal that creates ever new producers, and let it keep them.",
+            ),
+            keys: budgets.budget(
+                "idempotency keys in one raft group",
+                wide(TableSizes::REAL.keys_max),
+                "Let the HTTP clients of this principal send fewer requests, with more records in each.",
             ),
             line: FairSemaphore::with_share(tokio::sync::Semaphore::MAX_PERMITS, 1),
             full_line: FairSemaphore::with_share(tokio::sync::Semaphore::MAX_PERMITS, 1),

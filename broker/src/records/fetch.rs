@@ -215,6 +215,7 @@ impl Records<'_> {
         }
         if is_next_channel {
             checks.handle.note_use(log.generation);
+            self.context.note_fetch(log.generation);
             checks.readable = Some(log.generation);
         }
         Ok((group, may_lag))
@@ -680,7 +681,7 @@ impl Part {
 }
 
 /// The first offset of a batch, and the one after its last.
-fn range_of(batch: &[u8]) -> Option<(Offset, Offset)> {
+pub(super) fn range_of(batch: &[u8]) -> Option<(Offset, Offset)> {
     let header = BatchHeader::parse(batch).ok()?;
     let last = header.base_offset.checked_add(i64::from(header.last_offset_delta))?;
     let first = u64::try_from(header.base_offset).ok()?;

@@ -25,6 +25,7 @@ use tidelog_state::transactions::{Joined, Permit, TransactionRefusal};
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{Generation, GroupId, LogId, ProducerEpoch};
+use tidelog_wire::protocol::IdempotencyKey;
 
 use super::batches::Checked;
 use super::budget::Progress;
@@ -47,6 +48,7 @@ pub struct ProducePipeline {
     late_batches: LateBatches,
     reuses_sequences: AtomicBool,
     cannot_retry: AtomicBool,
+    key: Option<IdempotencyKey>,
 }
 
 /// The transactional id of a request, and its protocol.
@@ -159,9 +161,14 @@ impl Records<'_> {
     /// Begins the appends of a connection of this client.
     #[must_use]
     pub fn pipeline(self) -> Arc<ProducePipeline> {
+        self.pipeline_with(None)
+    }
+
+    /// A pipeline with a `key` is for the one request of that key.
+    pub(super) fn pipeline_with(self, key: Option<IdempotencyKey>) -> Arc<ProducePipeline> {
         let (retries, late_batches, reuses_sequences, cannot_retry) = Default::default();
         let handle = self.to_handle();
-        Arc::new(ProducePipeline { handle, retries, late_batches, reuses_sequences, cannot_retry })
+        Arc::new(ProducePipeline { handle, retries, late_batches, reuses_sequences, cannot_retry, key })
     }
 }
 
@@ -277,8 +284,15 @@ impl ProducePipeline {
                 Ok((log, group, permit)) => {
                     let (bytes, batch) =
                         (checked.as_ref().map(Checked::len), checked.unwrap_or_else(Checked::skipped));
-                    let append =
-                        Append { log, group: Some(group), batch, resuming: None, permit: permit.clone() };
+                    let key = self.key.map(Box::new);
+                    let append = Append {
+                        log,
+                        group: Some(group),
+                        batch,
+                        resuming: None,
+                        permit: permit.clone(),
+                        key,
+                    };
                     runs.add(&progress, pending.len(), group, append, bytes);
                     (Some(group), permit, None)
                 }
@@ -500,8 +514,8 @@ impl ProducePipeline {
         let (log, resuming) = (batch.produced.log?, batch.attempt.map(|attempt| attempt.producer));
         let checked = self.records().check_transactional(vec![batch.records.clone()]).await.pop()?;
         let bytes = Some(checked.len());
-        let appends =
-            vec![Append { log, group: batch.group, batch: checked, resuming, permit: batch.permit.take() }];
+        let (group, permit) = (batch.group, batch.permit.take());
+        let appends = vec![Append { log, group, batch: checked, resuming, permit, key: None }];
         Some(self.propose(progress, Run { places: vec![place], appends, bytes }, deadline).await)
     }
 }

@@ -18,7 +18,7 @@ use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{Answer, Request, Traffic};
+use tidelog_wire::protocol::{Answer, IdempotencyKey, Request, Traffic};
 
 use super::Records;
 use super::batches::Checked;
@@ -68,7 +68,8 @@ impl Records<'_> {
     /// The future fails with [`BrokerError`]. Except for [`ProposeError::MayHaveCommitted`],
     /// nothing was appended.
     pub fn produce(self, log: LogId, batch: impl Into<Checked>) -> Later<Result<Acknowledged, BrokerError>> {
-        let append = Append { log, group: None, batch: batch.into(), resuming: None, permit: None };
+        let append =
+            Append { log, group: None, batch: batch.into(), resuming: None, permit: None, key: None };
         self.acknowledge(self.submit_run(&mut Progress::single(), [append]))
     }
 
@@ -150,10 +151,20 @@ impl Records<'_> {
         if let Ok(acknowledged) = &result {
             self.count_append(log, acknowledged, records, wide(bytes));
             self.context.counts().append_latency.observe(took);
-        } else if let Err(BrokerError::TooManyProducers { active, .. }) = &result {
-            self.shared.budgets.producers.note_refused(self.context.principal.clone(), *active);
+        } else if let Err(error) = &result {
+            self.note_full_table(error);
         }
         result
+    }
+
+    /// Lets the verdict name a principal that has its share of a replicated table.
+    pub(super) fn note_full_table(self, error: &BrokerError) {
+        let (budget, stored) = match *error {
+            BrokerError::TooManyProducers { active, .. } => (&self.shared.budgets.producers, active),
+            BrokerError::TooManyKeys { kept, .. } => (&self.shared.budgets.keys, kept),
+            _ => return,
+        };
+        budget.note_refused(self.context.principal.clone(), stored);
     }
 
     fn count_append(self, log: LogId, acknowledged: &Acknowledged, records_in: u64, bytes_in: u64) {
@@ -193,12 +204,15 @@ impl Records<'_> {
         appends: impl IntoIterator<Item = Append>,
     ) -> Submitted {
         let appends = appends.into_iter().map(|append| (append.log, append));
-        self.submit(progress, appends, |to, log, Append { group, batch, resuming, permit, .. }| {
+        self.submit(progress, appends, |to, log, Append { group, batch, resuming, permit, key, .. }| {
             if group.is_some_and(|group| group != to.group) {
                 return Err(ProposeError::NoLeader { group: to.group }.into());
             }
             let (batch, records) = self.permitted(to, batch, BatchSource::Producer)?;
             let (handle, append_time, owner) = (self.context.attached()?, to.append_time, self.context.owner);
+            if let Some(key) = key {
+                return Ok((Command::AppendOnce { log, append_time, owner, key: *key, batch }, records));
+            }
             let resumes = resuming.map(|producer| handle.catalogue().inherits(log.generation, producer));
             let command = match (permit, resumes) {
                 (Some(permit), resumes) => {
@@ -262,7 +276,7 @@ impl Records<'_> {
         Submitted { batches, at, proposals: proposals.map(|proposals| (to.group, proposals)) }
     }
 
-    fn propose(
+    pub(super) fn propose(
         self,
         progress: &mut Progress,
         group: GroupId,
@@ -314,6 +328,8 @@ pub(super) struct Append {
     pub(super) resuming: Option<ProducerId>,
     /// A batch of a transaction needs one.
     pub(super) permit: Option<Box<Permit>>,
+    /// That of its request. Such a batch has no producer.
+    pub(super) key: Option<Box<IdempotencyKey>>,
 }
 
 /// A run whose batches are proposed or refused.

@@ -99,20 +99,24 @@ async fn a_routed_copy_has_the_permissions_of_its_caller() {
 #[tokio::test]
 async fn the_records_of_the_admin_api_wait_for_the_quota() {
     let (_node, own) = TestNode::start_with_broker().await;
-    let (shop, log) = (writer(&own).await, channel(&own, "orders").await);
+    let log = channel(&own, "orders").await;
     let browse =
         Request::BrowseCommitted(BrowseRequest { log, from: BrowseFrom::Newest, count: 1, search: None });
-    for (request, payload) in
-        [(Request::Produce { log }, batch_of(&[&"x".repeat(2000)])), (browse, Bytes::new())]
-    {
-        set_quota(&own, "shop", Rates { produce: Some(1), consume: Some(1) }).await;
+    for (user, request, payload) in [
+        ("writer", Request::Produce { log }, batch_of(&[&"x".repeat(2000)])),
+        ("browser", browse, Bytes::new()),
+        ("searcher", Request::Search(search::first_step(log)), Bytes::new()),
+    ] {
+        change_access(&own, AccessRequest::Allow(acl(&format!("user:{user}"), "read,write", "channel:*")))
+            .await;
+        let shop = own.serve_as(Principal::User(user.to_owned()));
+        set_quota(&own, user, Rates { produce: Some(1), consume: Some(1) }).await;
         shop.call(request.clone(), payload.clone()).await.unwrap();
         let timed_out = shop
             .access()
             .within_quota(request.clone(), 1, Duration::ZERO, |_| async { Ok(Answer::Done) }.boxed());
         assert!(timed_out.await.unwrap_err().message.starts_with("E2176"));
-        let (waited, ()) =
-            tokio::join!(shop.call(request, payload), set_quota(&own, "shop", Rates::default()));
+        let (waited, ()) = tokio::join!(shop.call(request, payload), set_quota(&own, user, Rates::default()));
         waited.unwrap();
     }
 }

@@ -14,7 +14,7 @@ use super::*;
 use crate::test_node::TIMEOUT;
 
 /// Waits until `found` returns something.
-async fn eventually<T>(found: impl AsyncFn() -> Option<T>) -> T {
+pub(super) async fn eventually<T>(found: impl AsyncFn() -> Option<T>) -> T {
     let waiting = async {
         loop {
             match found().await {
@@ -68,11 +68,11 @@ async fn find(broker: &Broker, kind: FindingKind) -> Option<Finding> {
     broker.monitoring().health().await.unwrap().findings.iter().find(|found| found.kind == kind).cloned()
 }
 
-async fn finding(broker: &Broker, kind: FindingKind) -> Finding {
+pub(super) async fn finding(broker: &Broker, kind: FindingKind) -> Finding {
     eventually(async || find(broker, kind).await).await
 }
 
-async fn no_finding(broker: &Broker, kind: FindingKind) {
+pub(super) async fn no_finding(broker: &Broker, kind: FindingKind) {
     eventually(async || find(broker, kind).await.is_none().then_some(())).await;
 }
 
@@ -159,7 +159,8 @@ async fn an_abandoned_queue_is_stuck_until_a_worker_comes_but_the_cluster_stays_
         (node.handle(), [0, 1].map(|at| (LogId { partition: Partition(at), ..log }, opening.clone())));
     let queue = handle.catalogue().share_groups().of_channel("jobs").next().unwrap();
     let time = TimestampMs(handle.append_time().get() - 3_600_000);
-    let opened_earlier = QueueCommand::Open { queue, starts: starts.into(), replaces: true, time };
+    let opened_earlier =
+        QueueCommand::Open { queue, starts: starts.into(), replaces: true, time, filter: None };
     handle.submit(GROUP, Command::Queues(opened_earlier), PROMPT).await.unwrap();
     let SubscriptionUsage { totals, stuck, .. } = subscription(&broker).await;
     let hours =

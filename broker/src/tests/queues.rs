@@ -1,6 +1,7 @@
 //! Work queues on a real node. The simulation has them under faults.
 
 mod dead_letters;
+mod filters;
 mod resets;
 mod tenants;
 

@@ -300,6 +300,7 @@ impl Node {
     }
 
     /// Returns `None` to close the connection instead.
+    #[expect(clippy::too_many_lines, reason = "it lists every request")]
     fn answer(&self, frame: &RequestFrame) -> Option<Answers> {
         match &frame.request {
             Request::Metadata { .. } => plain(Ok(Answer::Metadata(self.metadata()))),
@@ -344,6 +345,7 @@ impl Node {
             | Request::TransferLeader { .. }
             | Request::Copy { .. }
             | Request::Import { .. }
+            | Request::Append(_)
             | Request::Archive
             | Request::Backup(_)
             | Request::ExpiringBackup { .. }
@@ -355,6 +357,7 @@ impl Node {
             | Request::ForgetNode { .. }
             | Request::Rebalance { .. }
             | Request::Balance(_)
+            | Request::ClusterName { .. }
             | Request::SetCursor { .. }
             | Request::Cursors { .. }
             | Request::KeepNode { .. }
@@ -365,6 +368,7 @@ impl Node {
             | Request::Consumers(_)
             | Request::Access(_)
             | Request::Usage(_)
+            | Request::Search(_)
             | Request::Browse(_)
             | Request::BrowseCommitted(_)
             | Request::Transactions(_)

@@ -20,7 +20,7 @@ use super::pieces::Pieces;
 use crate::core::Lane;
 
 /// Limit of open RPCs to one peer.
-const ASKS_MAX: usize = 8;
+const ASKS_MAX: usize = 16;
 
 /// What to do while a peer is not connected.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -23,7 +23,7 @@ use crate::core::Lane;
 use crate::metrics::TransportMetrics;
 
 /// Limit of open RPCs from all peers.
-const ANSWERED_MAX: usize = 64;
+const ANSWERED_MAX: usize = 128;
 /// How long a stopping node waits for its peers to notice.
 const GOODBYE: Duration = Duration::from_millis(300);
 

@@ -104,7 +104,7 @@ pub trait PeerEvents: Send + Sync + 'static {
 const LANES: u32 = 2;
 const LANES_LEN: usize = 2;
 /// Bidirectional streams that a peer may open: bulk transfers, RPCs and the hello.
-const BIDIRECTIONAL_STREAMS: u32 = 16;
+const BIDIRECTIONAL_STREAMS: u32 = 24;
 
 const _: () = assert!(PEER_FRAME_BYTES_MAX <= STREAM_WINDOW_BYTES, "a frame must fit into a stream window");
 

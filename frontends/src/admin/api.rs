@@ -9,20 +9,30 @@
 //! | `requests`, `answers` | the types of parameters, bodies and answers |
 //! | `schema` | their JSON Schemas, and the check of a value |
 //! | `handlers` | translate checked requests into operations, and results into JSON |
+//! | `appends` | types and handlers of the routes that append |
+//! | `search` | the same three for the records of a whole channel |
+//! | `events`, `offsets`, `jobs` | the same for event streams, committed offsets and workers |
 //! | `openapi` | the document |
 
 mod answers;
+mod appends;
+mod events;
 mod handlers;
+mod jobs;
+mod offsets;
 mod openapi;
 mod requests;
 pub(super) mod routes;
 pub(super) mod schema;
+mod search;
+
+use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use axum::body::Bytes;
-use axum::extract::{FromRequest as _, FromRequestParts as _, Query, RawPathParams, Request, State};
+use axum::extract::{FromRequestParts as _, Query, RawPathParams, Request, State};
 use axum::http::request::Parts;
-use axum::http::{Method, StatusCode};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::Response;
 use axum::routing::{MethodFilter, on};
 use serde::de::DeserializeOwned;
@@ -33,7 +43,7 @@ use super::guard::has_type;
 use super::listener::LacksTls;
 use super::problem::{Problem, Refusal};
 use super::{AdminState, Purpose};
-use routes::{JSON, Needs, ROUTES, Route, Serve};
+use routes::{BYTES, JSON, Needs, Parsing, ROUTES, Route, Serve};
 use schema::Describe;
 
 /// A request that agrees with its route.
@@ -42,6 +52,9 @@ pub(super) struct Call {
     /// The parameters of path and query.
     parameters: Value,
     body: Value,
+    /// The body, unless the route has [`Parsing::BySchema`].
+    bytes: Bytes,
+    headers: HeaderMap,
 }
 
 impl Call {
@@ -71,13 +84,21 @@ pub(super) fn router(purpose: Purpose) -> Router<AdminState> {
         let method = Method::from_bytes(route.method.as_bytes()).ok();
         // A test asks every route.
         let Some(method) = method.and_then(|method| MethodFilter::try_from(method).ok()) else { continue };
-        let handler = move |State(state): State<AdminState>, request: Request| answer(route, state, request);
+        let schema = Arc::new(OnceLock::new());
+        let handler =
+            move |State(state): State<AdminState>, request: Request| answer(route, schema, state, request);
         router = router.route(route.path, on(method, handler));
     }
     router
 }
 
-async fn answer(route: &'static Route, state: AdminState, request: Request) -> Result<Response, Problem> {
+/// `schema` keeps that of the route's parameters, which takes longer to make than an append.
+async fn answer(
+    route: &'static Route,
+    schema: Arc<OnceLock<Value>>,
+    state: AdminState,
+    request: Request,
+) -> Result<Response, Problem> {
     let (mut parts, body) = request.into_parts();
     // The guard lets a request without TLS pass only if it is a probe from this machine.
     let is_local_probe = parts.extensions.get::<LacksTls>().is_some();
@@ -96,40 +117,54 @@ async fn answer(route: &'static Route, state: AdminState, request: Request) -> R
         Serve::Probe(serve) => return Ok(serve(state.broker).await),
         Serve::Call(serve) => serve,
     };
-    let parameters = parameters(route, &mut parts).await?;
-    let body = match route.body {
-        Some(describe) => json_body(describe, Request::from_parts(parts, body)).await?,
-        None => Value::Null,
+    let parameters =
+        parameters(schema.get_or_init(|| schema::of_request(route.parameters)), &mut parts).await?;
+    check_type(route, &caller, &parts.headers)?;
+    let bytes = axum::body::to_bytes(body, usize::MAX).await.map_err(Problem::bug)?;
+    let (body, bytes) = match route.body.filter(|_| route.parsing == Parsing::BySchema) {
+        Some(describe) => (json_body(describe, &bytes)?, Bytes::new()),
+        None => (Value::Null, bytes),
     };
-    serve(Call { caller, parameters, body }).await
+    let waits = parameters.get("wait_ms").is_some_and(|wait| *wait != 0);
+    let _place = if waits { caller.begin_wait()? } else { None };
+    serve(Call { caller, parameters, body, bytes, headers: parts.headers }).await
+}
+
+/// Refuses what a form of another site could send, also from a browser that is too old for the checks of the guard.
+fn check_type(route: &Route, caller: &HttpCaller, headers: &HeaderMap) -> Result<(), Refusal> {
+    let has_cookie = caller.name().is_some() && !headers.contains_key(header::AUTHORIZATION);
+    let is_refused = match route.parsing {
+        Parsing::BySchema | Parsing::ByHandler => route.body.is_some(),
+        Parsing::Never => (has_cookie || headers.contains_key(header::REFERER)) && !has_type(headers, BYTES),
+    };
+    if !is_refused || has_type(headers, JSON) {
+        return Ok(());
+    }
+    let reason = format!("its `Content-Type` must be `{}`", if route.body.is_some() { JSON } else { BYTES });
+    Err(Refusal::Malformed { status: StatusCode::UNSUPPORTED_MEDIA_TYPE, reason })
 }
 
 /// The parameters of path and query, as a checked object.
-async fn parameters(route: &Route, parts: &mut Parts) -> Result<Value, Problem> {
+async fn parameters(schema: &Value, parts: &mut Parts) -> Result<Value, Problem> {
     let path = RawPathParams::from_request_parts(parts, &()).await;
     let path = path.map_err(|error| Problem::malformed(error.body_text()))?;
     let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri);
     let Query(query) = query.map_err(|error| Problem::malformed(error.body_text()))?;
-    let (schema, mut parameters) = (schema::of_request(route.parameters), Map::new());
+    let mut parameters = Map::new();
     for (name, text) in path.iter().chain(query.iter().map(|(name, text)| (name.as_str(), text.as_str()))) {
-        if parameters.insert(name.to_owned(), schema::parse(&schema, name, text)).is_some() {
+        if let Some(Value::Array(earlier)) = parameters.get_mut(name) {
+            earlier.push(text.into());
+        } else if parameters.insert(name.to_owned(), schema::parse(schema, name, text)).is_some() {
             return Err(Problem::malformed("it has a parameter twice"));
         }
     }
     let parameters = Value::Object(parameters);
-    schema::check(&schema, &parameters, "parameters").map_err(Problem::malformed)?;
+    schema::check(schema, &parameters, "parameters").map_err(Problem::malformed)?;
     Ok(parameters)
 }
 
-async fn json_body(describe: Describe, request: Request) -> Result<Value, Problem> {
-    // A form of another site cannot have this type.
-    if !has_type(request.headers(), JSON) {
-        let reason = format!("its `Content-Type` must be `{JSON}`");
-        return Err(Refusal::Malformed { status: StatusCode::UNSUPPORTED_MEDIA_TYPE, reason }.into());
-    }
-    let bytes =
-        Bytes::from_request(request, &()).await.map_err(|error| Problem::malformed(error.body_text()))?;
-    let body = serde_json::from_slice(&bytes)
+fn json_body(describe: Describe, bytes: &[u8]) -> Result<Value, Problem> {
+    let body = serde_json::from_slice(bytes)
         .map_err(|error| Problem::malformed(format!("its body is not JSON: {error}")))?;
     schema::check(&schema::of_request(describe), &body, "body").map_err(Problem::malformed)?;
     Ok(body)

@@ -10,14 +10,16 @@
 //! Not here: passwords and sessions (`logins`), and requests from other sites (`guard`).
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use tidelog_broker::{Broker, Later, Principal};
+use tidelog_broker::{Broker, Later, Principal, Share};
+use tidelog_wire::ids::Generation;
+use tidelog_wire::protocol::ClientProtocol;
 
 use super::AdminState;
 use super::listener::Connection;
@@ -40,6 +42,8 @@ pub(crate) enum WithoutLogin {
 pub(crate) struct HttpCaller {
     state: AdminState,
     from: IpAddr,
+    /// Weak, because a shared page of the console may outlive it.
+    connection: Weak<Connection>,
     session: Option<Arc<Session>>,
 }
 
@@ -51,7 +55,8 @@ impl FromRequestParts<AdminState> for HttpCaller {
             return Ok(known.clone());
         }
         let connection = parts.extensions.get::<Arc<Connection>>();
-        let from = connection.ok_or_else(|| Problem::bug("a request without a connection"))?.from;
+        let connection = connection.ok_or_else(|| Problem::bug("a request without a connection"))?;
+        let from = connection.from;
         let session = match parts.headers.get(header::AUTHORIZATION) {
             Some(value) => {
                 let (user, password) = basic(value).ok_or(Refusal::LoginNeeded)?;
@@ -59,13 +64,40 @@ impl FromRequestParts<AdminState> for HttpCaller {
             }
             None => cookies(&parts.headers, &state.cookie).find_map(|secret| state.logins.of_browser(secret)),
         };
-        let caller = Self { state: state.clone(), from, session };
+        let caller = Self { state: state.clone(), from, connection: Arc::downgrade(connection), session };
+        caller.list(connection, &parts.headers);
         parts.extensions.insert(caller.clone());
         Ok(caller)
     }
 }
 
 impl HttpCaller {
+    /// Shows this caller in the list of connections.
+    fn list(&self, connection: &Connection, headers: &HeaderMap) {
+        let (broker, address) = (&self.state.broker, (self.from, connection.port).into());
+        let listed = connection.listed.get_or_init(|| broker.list_connection(ClientProtocol::Http, address));
+        listed
+            .set_principal(self.name().map_or(Principal::Anonymous, |name| Principal::User(name.to_owned())));
+        if let Some(agent) = headers.get(header::USER_AGENT) {
+            listed.set_software(&String::from_utf8_lossy(agent.as_bytes()));
+        }
+    }
+
+    /// Shows the caller's connection among the readers of a channel. Call it after the check of the permission.
+    pub(crate) fn note_read(&self, generation: Generation) {
+        if let Some(connection) = self.connection.upgrade()
+            && let Some(listed) = connection.listed.get()
+        {
+            listed.note_fetch(generation);
+        }
+    }
+
+    /// Takes the place of a request that waits, until the result is dropped. `None` if the client has gone.
+    pub(super) fn begin_wait(&self) -> Result<Option<Arc<Share>>, Refusal> {
+        let place = self.state.places.take(self.name())?;
+        Ok(self.connection.upgrade().map(|connection| connection.place.begin_wait(place)))
+    }
+
     /// The name of the user. `None` without a login.
     pub(crate) fn name(&self) -> Option<&str> {
         self.session.as_ref().map(|session| session.user.as_str())

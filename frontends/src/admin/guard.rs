@@ -3,8 +3,10 @@
 //! 1. It has TLS if the listener has, and names this node in `Host`.
 //! 2. It does not come from a page of another site. Browsers say that in `Sec-Fetch-Site`, older ones in `Origin`.
 //!    Another port of the same host is another site, although it gets the same cookies. Only links are allowed.
-//! 3. Probes are answered at once. Everything else runs on the worker, for at most [`ANSWER_MAX`].
-//! 4. Its body is complete within [`BODY_MAX`], before a handler sees it. It may be large only if the caller can act.
+//! 3. Probes, raw appends and batches stay on their network thread, unless they are large. Everything else runs on the
+//!    worker. An answer takes at most [`ANSWER_MAX`].
+//! 4. Its body is complete within [`BODY_MAX`], before a handler sees it. It may be large only if the caller can act,
+//!    and then takes of the caller's share of memory until the answer.
 //! 5. An event stream takes one of few places, and ends with the login.
 //! 6. The response forbids scripts and styles from elsewhere or inline, frames, and caches. It never allows other
 //!    origins to read it.
@@ -19,19 +21,22 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header}
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
-use tidelog_broker::BrokerError;
+use tidelog_broker::{Broker, BrokerError, Budget, InUse, Principal};
+use tidelog_wire::lengths::wide;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::caller::HttpCaller;
-use super::listener::{Connection, LacksTls, STREAMS_MAX};
+use super::listener::{Connection, LacksTls};
 use super::problem::{Problem, Refusal};
 use super::{AdminState, Purpose, hosts};
 
 /// Largest body. A form has up to three bytes for each byte of a record.
 pub(super) const BODY_BYTES_MAX: usize = 4 << 20;
-/// Largest body of a caller who can only log in.
+/// Largest append that a network thread parses.
+const INLINE_BYTES_MAX: usize = 1 << 20;
+/// Largest body of a caller who can only log in. So many bytes of each body need no share.
 const LOGIN_BYTES_MAX: usize = 16 << 10;
 /// Longest wait for a body.
 const BODY_MAX: Duration = Duration::from_secs(10);
@@ -57,6 +62,12 @@ const HEADERS: [(&str, &str); 7] = [
     ("cross-origin-resource-policy", "same-origin"),
     ("cache-control", "no-store"),
 ];
+
+/// A quarter of the node's memory for requests, because a body is also decoded, batched and forwarded.
+pub(super) fn budget_of_bodies(broker: &Broker) -> Arc<Budget> {
+    let task = "Let the HTTP clients of this principal send fewer large requests at a time.";
+    broker.budget("bytes of HTTP requests", wide(broker.limits().memory.request_bytes() / 4), task)
+}
 
 pub(super) async fn guard(State(state): State<AdminState>, request: Request, next: Next) -> Response {
     state.broker.counts().admin_requests.inc();
@@ -94,13 +105,21 @@ async fn pass(state: AdminState, mut request: Request, next: Next) -> Result<Res
     if is_probe {
         return Ok(next.run(request).await);
     }
-    // An append is one step, and may wait for its quota. A client that gives it up will send it again.
+    // An append may wait for its quota. A client that gives it up will send it again.
     let is_append = request.method() == Method::POST && is_path_of_append(request.uri().path());
-    let (is_change, worker) = (!request.method().is_safe() && !is_append, state.worker.clone());
+    // A take that outlives its client would lock jobs for nobody.
+    let is_take = request.method() == Method::POST && request.uri().path().ends_with("/take");
+    let (is_change, worker) = (!request.method().is_safe() && !is_append && !is_take, state.worker.clone());
+    let is_inline = request.method() == Method::POST
+        && matches!(route_of_channel(request.uri().path()), Some("raw" | "batch"))
+        && announced_bytes(request.headers()).is_some_and(|bytes| bytes <= INLINE_BYTES_MAX);
     let answered = async move {
         let late = |_| Err(Refusal::TooSlow { seconds: ANSWER_MAX.as_secs() }.into());
         timeout(ANSWER_MAX, answer(state, connection, request, next)).await.unwrap_or_else(late)
     };
+    if is_inline {
+        return answered.await;
+    }
     // A read or an append ends if the client goes away. A change goes on, so that it is complete and leaves its event.
     let ended = if is_change {
         Some(worker.spawn(answered).await)
@@ -149,9 +168,12 @@ async fn answer(
             Ok(_) => (BODY_BYTES_MAX, Refusal::TooLarge { max: BODY_BYTES_MAX }.into()),
             Err(problem) => (LOGIN_BYTES_MAX, problem),
         };
-        Ok::<_, Problem>((caller, read_body(&parts.headers, &mut body, max, too_large).await?))
+        let principal = caller.name().map_or(Principal::Anonymous, |name| Principal::User(name.to_owned()));
+        let mut share = state.bodies.share(Some(&principal));
+        let bytes = read_body(&parts.headers, &mut body, max, too_large, |bytes| share.resize(bytes)).await?;
+        Ok::<_, Problem>((caller, bytes, share))
     };
-    let (caller, bytes) = match read.await {
+    let (caller, bytes, _share) = match read.await {
         Ok(read) => read,
         Err(problem) => {
             // Such a client waits with its body until it is read.
@@ -166,32 +188,32 @@ async fn answer(
     if !has_type(response.headers(), "text/event-stream") {
         return Ok(response);
     }
-    let place = Arc::clone(&state.streams)
-        .try_acquire_owned()
-        .map_err(|_| Refusal::TooManyStreams { max: STREAMS_MAX })?;
-    drop(connection.stream.set(place));
+    connection.place.begin_stream(state.places.take(caller.name())?);
     Ok(relay(response, &caller))
 }
 
-/// Reads at most `max` bytes, or fails with `too_large`.
+/// Reads at most `max` bytes, or fails with `too_large`. Calls `reserve` with the size before it takes memory.
 async fn read_body(
     headers: &HeaderMap,
     body: &mut BodyDataStream,
     max: usize,
     too_large: Problem,
+    mut reserve: impl FnMut(u64) -> Result<(), InUse>,
 ) -> Result<Vec<u8>, Problem> {
-    let announced =
-        headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
-    if announced.is_some_and(|length| length > max) {
-        return Err(too_large);
-    }
+    let mut admit = |bytes: usize| {
+        if bytes > max {
+            return Err(too_large.clone());
+        }
+        let reserved = reserve(wide(bytes.saturating_sub(LOGIN_BYTES_MAX)));
+        reserved.map_err(|InUse { used, max, .. }| Problem::from(Refusal::TooManyBytes { used, max }))
+    };
+    let announced = announced_bytes(headers).unwrap_or(0);
+    admit(announced)?;
     let read = async {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(announced);
         while let Some(piece) = body.next().await {
             let piece = piece.map_err(|error| Problem::malformed(format!("its body is broken: {error}")))?;
-            if bytes.len().saturating_add(piece.len()) > max {
-                return Err(too_large);
-            }
+            admit(bytes.len().saturating_add(piece.len()).max(announced))?;
             bytes.extend_from_slice(&piece);
         }
         Ok(bytes)
@@ -233,8 +255,16 @@ pub(super) fn has_type(headers: &HeaderMap, wanted: &str) -> bool {
 }
 
 fn is_path_of_append(path: &str) -> bool {
-    path == "/console/produce"
-        || path.strip_prefix("/v1/channels/").is_some_and(|rest| rest.ends_with("/records"))
+    path == "/console/produce" || matches!(route_of_channel(path), Some("records" | "raw" | "batch"))
+}
+
+/// What follows the name of a channel in a path of the API.
+fn route_of_channel(path: &str) -> Option<&str> {
+    path.strip_prefix("/v1/channels/")?.split_once('/').map(|(_, rest)| rest)
+}
+
+fn announced_bytes(headers: &HeaderMap) -> Option<usize> {
+    headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -248,7 +278,9 @@ mod tests {
             Ok::<_, Infallible>("x")
         });
         let mut body = Body::from_stream(drops).into_data_stream();
-        let read = read_body(&HeaderMap::new(), &mut body, 100, Refusal::TooLarge { max: 100 }.into()).await;
+        let read =
+            read_body(&HeaderMap::new(), &mut body, 100, Refusal::TooLarge { max: 100 }.into(), |_| Ok(()))
+                .await;
         assert_eq!(read.unwrap_err().status, StatusCode::REQUEST_TIMEOUT);
     }
 }

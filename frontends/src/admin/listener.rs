@@ -3,7 +3,8 @@
 //! 1. The TLS handshake, and then all headers of a request, must each arrive within [`HEADERS_MAX`]. Otherwise the
 //!    connection is closed, even if it sends a byte now and then.
 //! 2. At most [`CONNECTIONS_MAX`] connections are open. For a new connection, the oldest one of the address with
-//!    most connections is closed, unless it carries an event stream. Those are old by nature, and have the smaller limit [`STREAMS_MAX`].
+//!    most connections is closed, unless it carries an event stream or a waiting request. Those are old by nature, and
+//!    have a smaller limit (`places`).
 //! 3. A stop completes the requests under way, and closes event streams at once.
 //!
 //! So a client may find its idle connection closed. HTTP clients then connect again.
@@ -20,17 +21,17 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use tidelog_broker::ListedConnection;
 use tidelog_tls::HostCredentials;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::places::Place;
 use super::stall::{Socket, TimeoutSocket};
 
 /// Limit of open connections.
 pub(super) const CONNECTIONS_MAX: usize = 192;
-/// So many of them may carry event streams.
-pub(super) const STREAMS_MAX: usize = 64;
 /// Time limit for all headers of a request. Also limits the idle time between two requests.
 pub(super) const HEADERS_MAX: Duration = Duration::from_secs(5);
 /// Most bytes of the address and the headers of a request.
@@ -44,8 +45,10 @@ const TLS_HANDSHAKE: u8 = 22;
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) from: IpAddr,
-    /// Its place among the event streams. It keeps it until it is closed.
-    pub(super) stream: OnceLock<OwnedSemaphorePermit>,
+    pub(super) port: u16,
+    /// Its entry in the node's list of connections, from its first request on.
+    pub(super) listed: OnceLock<ListedConnection>,
+    pub(super) place: Place,
 }
 
 /// An extension of requests that are not encrypted, although the listener has a certificate.
@@ -80,8 +83,12 @@ pub(super) async fn serve(
                 {
                     task.abort();
                 }
-                let connection =
-                    Arc::new(Connection { from: from.ip().to_canonical(), stream: OnceLock::new() });
+                let connection = Arc::new(Connection {
+                    from: from.ip().to_canonical(),
+                    port: from.port(),
+                    listed: OnceLock::new(),
+                    place: Place::default(),
+                });
                 let known = Arc::downgrade(&connection);
                 let answered = answer(stream, connection, tls.clone(), router.clone(), stopping.subscribe());
                 oldest_first.push_back((connections.spawn(answered), known));
@@ -104,7 +111,7 @@ fn first_to_close(oldest_first: &VecDeque<(AbortHandle, Weak<Connection>)>) -> O
     let mut by_address: BTreeMap<Option<IpAddr>, (usize, usize)> = BTreeMap::new();
     for (place, (_, connection)) in oldest_first.iter().enumerate() {
         let open = connection.upgrade();
-        if open.as_ref().is_none_or(|open| open.stream.get().is_none()) {
+        if open.as_ref().is_none_or(|open| !open.place.is_taken()) {
             by_address.entry(open.map(|open| open.from)).or_insert((0, place)).0 += 1;
         }
     }
@@ -159,7 +166,7 @@ async fn answer(
     let ended = tokio::select! {
         ended = serving.as_mut() => ended,
         _no_sender = stopping.changed() => {
-            if connection.stream.get().is_some() {
+            if connection.place.is_stream() {
                 return;
             }
             serving.as_mut().graceful_shutdown();
@@ -173,18 +180,29 @@ async fn answer(
 
 #[cfg(test)]
 mod tests {
-    use tokio::sync::Semaphore;
+    use tidelog_broker::test_node::LIMITS;
+    use tidelog_broker::{Broker, Effects};
+    use tidelog_wire::ids::NodeId;
 
+    use super::super::places::Places;
     use super::*;
 
     /// Regression: the oldest connection of all was closed for a new one. So one address that opened many connections
     /// ended the requests of everybody else.
     #[tokio::test]
     async fn a_flood_closes_its_own_connections_but_no_event_stream() {
-        let from = |last| Arc::new(Connection { from: [10, 0, 0, last].into(), stream: OnceLock::new() });
+        let from = |last| {
+            Arc::new(Connection {
+                from: [10, 0, 0, last].into(),
+                port: 0,
+                listed: OnceLock::new(),
+                place: Place::default(),
+            })
+        };
         let (operator, flood) = (1, 2);
         let open = [operator, flood, flood, flood].map(from);
-        open[1].stream.set(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap()).unwrap();
+        let broker = Broker::new(NodeId(0), LIMITS, [].into(), Arc::default(), Effects::system());
+        open[1].place.begin_stream(Places::new(&broker).take(None).unwrap());
         let known = |connection| (tokio::spawn(async {}).abort_handle(), Arc::downgrade(connection));
         let mut oldest_first: VecDeque<_> = open.iter().map(known).collect();
 

@@ -35,6 +35,8 @@ const SESSIONS_MAX: usize = 1024;
 /// Attempts that are under way or have just failed. One address gets an eighth of them.
 const ATTEMPTS_MAX: usize = 128;
 const PENALTY: Duration = Duration::from_secs(1);
+/// A program may begin with more requests than its address has places. The others wait for the first hash.
+const PLACE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Used forms that are stored for a session, and for all callers without one.
 const USED_FORMS_MAX: usize = 1 << 10;
 const SHARED_USED_FORMS_MAX: usize = 1 << 16;
@@ -50,6 +52,8 @@ pub(super) struct Logins {
     sessions: Mutex<BTreeMap<Vec<u8>, Arc<Session>>>,
     attempts: Arc<LoginLimiter>,
     hashing: Hashing,
+    /// Programs without a session take turns. So only one of their parallel first requests hashes the password.
+    first_requests: tokio::sync::Mutex<()>,
     /// The forms of callers without a login.
     forms: Forms,
     failures: Lines,
@@ -87,6 +91,7 @@ impl Logins {
             broker,
             lifetime,
             key: SystemRandom.number()?.to_le_bytes(),
+            first_requests: tokio::sync::Mutex::default(),
             sessions: Mutex::default(),
             attempts: LoginLimiter::new(ATTEMPTS_MAX),
 
@@ -125,13 +130,23 @@ impl Logins {
         password: String,
     ) -> Result<Arc<Session>, Problem> {
         // Before the lookup, which would otherwise answer guesses without any limit.
-        let place = self.enter(from)?;
+        let place = tokio::time::timeout(PLACE_WAIT_MAX, self.attempts.wait(from)).await;
+        let place = place.map_err(|_| Refusal::TooManyLogins)?;
         let id = self.id("basic", &format!("{user}:{password}"));
         if let Some(session) = self.find(&id) {
             return Ok(session);
         }
-        let keys = self.check(place, from, &user, password).await?;
-        self.begin(id, user, from, keys)
+        // A task of its own, so that a guess keeps its place if the client goes away.
+        let logins = Arc::clone(self);
+        let login = async move {
+            let _turn = logins.first_requests.lock().await;
+            if let Some(session) = logins.find(&id) {
+                return Ok(session);
+            }
+            let keys = logins.check(place, from, &user, password).await?;
+            logins.begin(id, user, from, keys)
+        };
+        tokio::spawn(login.boxed()).await.map_err(Problem::bug)?
     }
 
     pub(super) fn end(&self, session: &Arc<Session>) {
@@ -201,10 +216,6 @@ impl Logins {
         let session =
             Arc::new(Session { user, broker, keys, id: id.clone(), began: Instant::now(), forms, is_over });
         let mut sessions = self.sessions();
-        // A program may send its first requests at the same time.
-        if let Some(known) = sessions.get(&id) {
-            return Ok(Arc::clone(known));
-        }
         let own: Vec<_> = sessions.values().filter(|other| other.user == session.user).collect();
         let oldest = if own.len() >= SESSIONS_PER_USER_MAX {
             own.into_iter().min_by_key(|other| other.began)

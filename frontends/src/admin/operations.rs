@@ -7,14 +7,19 @@
 //! was created again.
 
 mod access;
+mod appends;
 mod backups;
 mod balance;
 mod channels;
+mod clients;
 mod dead_letters;
+mod following;
 mod groups;
+mod offsets;
 mod quotas;
 mod records;
 mod replicas;
+mod search;
 mod share_groups;
 mod transactions;
 
@@ -29,14 +34,19 @@ use tidelog_wire::protocol::{
 };
 
 pub(crate) use access::*;
+pub(crate) use appends::*;
 pub(crate) use backups::*;
 pub(crate) use balance::*;
 pub(crate) use channels::*;
+pub(crate) use clients::*;
 pub(crate) use dead_letters::*;
+pub(crate) use following::*;
 pub(crate) use groups::*;
+pub(crate) use offsets::*;
 pub(crate) use quotas::*;
 pub(crate) use records::*;
 pub(crate) use replicas::*;
+pub(crate) use search::*;
 pub(crate) use share_groups::*;
 pub(crate) use transactions::*;
 
@@ -56,8 +66,7 @@ pub(crate) async fn acknowledge_loss(caller: &HttpCaller, loss: u64) -> Result<(
 /// A page of events. Without a login it names no user, unless the caller could list the users anyway.
 pub(crate) async fn events(caller: &HttpCaller, request: EventsRequest) -> Result<EventPage, Problem> {
     let mut page = caller.viewing()?.monitoring().events(request).await?;
-    let may_list = |broker: Arc<Broker>| broker.check(Operation::Describe, ResourceKind::Cluster, "").is_ok();
-    if caller.name().is_none() && !caller.acting().is_ok_and(may_list) {
+    if !may_see_users(caller) {
         for event in &mut page.events {
             event.actor = event.actor.as_ref().map(|_| "(log in to see who)".to_owned());
             if event.kind == EventKind::Access {
@@ -66,6 +75,12 @@ pub(crate) async fn events(caller: &HttpCaller, request: EventsRequest) -> Resul
         }
     }
     Ok(page)
+}
+
+/// Whether an answer of the broker for viewing may name users. With a login, that broker has checked it.
+fn may_see_users(caller: &HttpCaller) -> bool {
+    let may_list = |broker: Arc<Broker>| broker.check(Operation::Describe, ResourceKind::Cluster, "").is_ok();
+    caller.name().is_some() || caller.acting().is_ok_and(may_list)
 }
 
 /// Rates and latencies of the last hour, the oldest first.

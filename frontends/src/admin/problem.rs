@@ -65,6 +65,11 @@ pub(crate) enum Refusal {
         "E2257 the request has more than {max} bytes; nothing was done: send less, or use a client library"
     )]
     TooLarge { max: usize },
+    #[error(
+        "E2183 the open requests of this user would have {used} bytes, but its share on this node is {max}; nothing was \
+         done: retry in a second, and send fewer large requests at a time"
+    )]
+    TooManyBytes { used: u64, max: u64 },
     #[error("E2258 there is no {what}; nothing was done: {next}")]
     Missing { what: String, next: &'static str },
     #[error(
@@ -73,9 +78,20 @@ pub(crate) enum Refusal {
     )]
     TooSlow { seconds: u64 },
     #[error(
-        "E2260 {max} event streams are open, which is the limit: close pages of the console, or use another node"
+        "E2260 this node has {all} places for event streams and waiting requests, and your share of {max} is used up; \
+         nothing was done: close streams or pages of the console, or use another node"
     )]
-    TooManyStreams { max: usize },
+    TooManyStreams { max: u64, all: u64 },
+    #[error(
+        "E2271 `receipts.{place}` is not from the current queues of this group and channel; nothing was done: send it unchanged \
+         to the path of its take. If the group or the channel was created again, drop it"
+    )]
+    UnknownReceipt { place: usize },
+    #[error(
+        "E2272 the receipts at the places {places:?} are not confirmed, but all others are. One has failed with: {}",
+        as_cause(&.cause.message)
+    )]
+    PartlyAcknowledged { places: Vec<usize>, cause: Problem },
     #[error("E2261 the request is plain HTTP, but this address demands TLS; nothing was done: use https://")]
     TlsNeeded,
     #[error("E2262 cannot list the backups in {url}: {reason}; check the store and its credentials")]
@@ -125,7 +141,9 @@ impl From<Refusal> for Problem {
         let status = match &refusal {
             Refusal::UnknownHost { .. } => StatusCode::MISDIRECTED_REQUEST,
             Refusal::LoginNeeded | Refusal::WrongPassword => StatusCode::UNAUTHORIZED,
-            Refusal::TooManyLogins | Refusal::TooManyStreams { .. } => StatusCode::TOO_MANY_REQUESTS,
+            Refusal::TooManyLogins | Refusal::TooManyBytes { .. } | Refusal::TooManyStreams { .. } => {
+                StatusCode::TOO_MANY_REQUESTS
+            }
             Refusal::UsersUnconfirmed | Refusal::Store { .. } => StatusCode::SERVICE_UNAVAILABLE,
             Refusal::CrossSite { .. } | Refusal::StaleForm => StatusCode::FORBIDDEN,
             Refusal::Malformed { status, .. } => *status,
@@ -134,6 +152,8 @@ impl From<Refusal> for Problem {
             Refusal::TooSlow { .. } | Refusal::PartlyReset { .. } | Refusal::PartlySettled { .. } => {
                 StatusCode::GATEWAY_TIMEOUT
             }
+            Refusal::UnknownReceipt { .. } => StatusCode::CONFLICT,
+            Refusal::PartlyAcknowledged { cause, .. } => cause.status,
             Refusal::TlsNeeded => StatusCode::BAD_REQUEST,
         };
         Self { status, message: refusal.to_string(), login_helps: status == StatusCode::UNAUTHORIZED }
@@ -146,6 +166,7 @@ impl From<ErrorReply> for Problem {
             ErrorCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             _ if retry == Retry::MayHaveCommitted => StatusCode::GATEWAY_TIMEOUT,
             ErrorCode::TimedOutMayHaveCommitted => StatusCode::GATEWAY_TIMEOUT,
+            ErrorCode::KeyReused => StatusCode::UNPROCESSABLE_ENTITY,
             ErrorCode::Unauthorized => StatusCode::FORBIDDEN,
             ErrorCode::UnknownChannel | ErrorCode::NotSubscribed => StatusCode::NOT_FOUND,
             ErrorCode::BatchTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,

@@ -1,5 +1,7 @@
 //! Admin HTTP over real connections. Each answer of the API is checked against the schema of its route.
 
+mod appends;
+mod applications;
 mod bad_input;
 mod client;
 mod console;

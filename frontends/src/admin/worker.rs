@@ -1,4 +1,4 @@
-//! The thread that answers the requests of admin HTTP, except probes.
+//! The thread that answers the requests of admin HTTP, except probes and the appends of applications.
 //!
 //! A page about 10,000 partitions takes a processor for many milliseconds. On a network thread that would delay
 //! `/healthz` and the appends of clients. With one thread of their own, all callers together take at most one

@@ -73,6 +73,7 @@ impl Configuration {
         self.check_peers()?;
         self.check_zone()?;
         self.check_traces()?;
+        self.check_schemas()?;
         self.check_raft_dir()?;
         self.check_raft()
     }
@@ -131,6 +132,24 @@ impl Configuration {
         let because = "this program was built without the feature `otlp`";
         let allowed = "an empty value, or a program from `cargo build --release --features otlp`";
         self.reject("otlp.endpoint", because, allowed)
+    }
+
+    fn check_schemas(&self) -> Result<(), ConfigError> {
+        let (settings, user, password) = (&self.settings, "schemas.user", "schemas.password_file");
+        let is_plain = settings.schemas_registry.as_ref().is_some_and(|url| !url.starts_with("https:"));
+        if is_plain && settings.schemas_ca.is_some() {
+            return self.reject(
+                "schemas.registry",
+                "`schemas.ca` is given",
+                "a URL that begins with https://",
+            );
+        }
+        let (missing, given) = match (&settings.schemas_user, &settings.schemas_password_file) {
+            (Some(_), None) => (password, user),
+            (None, Some(_)) => (user, password),
+            (Some(_), Some(_)) | (None, None) => return Ok(()),
+        };
+        self.reject(missing, &format!("`{given}` is given"), "a value for both, or for none")
     }
 
     fn check_ports(&self) -> Result<(), ConfigError> {

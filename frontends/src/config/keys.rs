@@ -11,13 +11,15 @@ use std::path::PathBuf;
 use tidelog_node::runtime::WhenDiskFull;
 use tidelog_wire::access::Principal;
 use tidelog_wire::address::{self, Host};
+use tidelog_wire::cluster_name::ClusterName;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 
 use super::error::ConfigError;
 use super::rules::{
-    ADDRESS, Bytes, Choice, FilePath, HOST_NAMES, HTTP_URL, IP, Millis, NODE_MAX, Number, Optional,
-    PRINCIPALS, Peers, PerListener, REACHED, REACHED_ADDRESS, Ratio, Rule, STORE_URL, YES_NO, ZONE, ZONES,
+    ADDRESS, Bytes, CLUSTER_NAME, Choice, FilePath, HOST_NAMES, HTTP_URL, IP, Millis, NODE_MAX, Number,
+    Optional, PRINCIPALS, Peers, PerListener, REACHED, REACHED_ADDRESS, Ratio, Rule, STORE_URL, USER, YES_NO,
+    ZONE, ZONES,
 };
 use super::sources::Text;
 use crate::listeners::{ByListener, Security};
@@ -109,7 +111,11 @@ macro_rules! settings {
 fn read_one<R: Rule>(key: &'static str, text: Text, rule: &R) -> Result<R::Value, ConfigError> {
     rule.parse(&text.text).ok_or_else(|| ConfigError::BadValue {
         key,
-        value: text.text,
+        // The message reaches logs and the doctor's bundle, so it omits the password of a URL.
+        value: match text.text.rsplit_once('@') {
+            Some((login, rest)) if login.contains(':') && !key.starts_with("access.") => format!("…@{rest}"),
+            Some(_) | None => text.text,
+        },
         origin: text.origin,
         allowed: rule.allowed(),
     })
@@ -174,6 +180,8 @@ settings! {
     advertise_host: Option<Host> = "advertise_host", "", Optional(REACHED);
     #[doc = "The nodes of the cluster, each with its address for other nodes. Host names are resolved for every connection attempt. The list may contain this node. Empty: a cluster of one node."]
     peers: BTreeMap<NodeId, address::Address> = "peers", "", Peers;
+    #[doc = "Name that the cluster gets if it has none yet. The console and the command line show it. Only `tidelog cluster name` changes it later."]
+    cluster_name: Option<ClusterName> = "cluster_name", "", Optional(CLUSTER_NAME);
     #[doc = "Zone of this node, such as its rack or its availability zone. The cluster spreads the voters of each group over the zones, and Kafka clients see them as racks. It must be in `zones`. Empty: none."]
     zone: Option<String> = "zone", "", Optional(ZONE);
     #[doc = "The zones of the cluster. A new cluster declares them. Later, a new zone also needs `tidelog cluster zone add`."]
@@ -250,6 +258,14 @@ settings! {
     stop_seconds: u64 = "stop_seconds", "20", Number { min: 1, max: 600 };
     #[doc = "Most channels, most consumer groups, and most subscriptions of share groups that have series of their own in the metrics of this node. The others share the label value `(other)`. Use the same on every node."]
     metrics_names_max: u64 = "metrics.names_max", "1000", Number { min: 0, max: 100_000 };
+    #[doc = "Address of a Confluent-compatible schema registry, such as `http://127.0.0.1:8081`. With it, the node shows and searches records of Avro, Protobuf and JSON Schema as JSON. Use the same on every node. Empty: none."]
+    schemas_registry: Option<String> = "schemas.registry", "", Optional(HTTP_URL);
+    #[doc = "Certificates of the authorities that the node trusts for that registry (PEM). Empty: those of the operating system."]
+    schemas_ca: Option<PathBuf> = "schemas.ca", "", Optional(FilePath);
+    #[doc = "User for the basic login at that registry. It only needs to read. Empty: no login."]
+    schemas_user: Option<String> = "schemas.user", "", Optional(USER);
+    #[doc = "File whose first line is the password of that user. A new password needs no restart."]
+    schemas_password_file: Option<PathBuf> = "schemas.password_file", "", Optional(FilePath);
     #[doc = "Receiver for traces of sampled appends: the URL of OTLP over HTTP, such as `http://127.0.0.1:4318/v1/traces`. Needs a build with the feature `otlp`. Empty: no traces."]
     otlp_endpoint: Option<String> = "otlp.endpoint", "", Optional(HTTP_URL);
     #[doc = "Share of the appends that get a trace."]

@@ -13,6 +13,7 @@ use std::str::FromStr;
 
 use tidelog_wire::access::Principal;
 use tidelog_wire::address::{self, Host};
+use tidelog_wire::cluster_name::ClusterName;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::zones::{ZONE_NAME_RULE, is_zone_name};
 
@@ -231,6 +232,10 @@ pub(super) const HTTP_URL: Parsed<String> = Parsed {
     allowed: "a URL that begins with http:// or https://, without a password",
 };
 
+/// The user of a basic login of HTTP.
+pub(super) const USER: Parsed<String> =
+    Parsed { parse: |text| (!text.contains(':')).then(|| text.to_owned()), allowed: "a name without `:`" };
+
 impl<T: ToString> Rule for Parsed<T> {
     type Value = T;
 
@@ -271,6 +276,9 @@ pub(super) const ZONES: List<String> = List(Parsed {
     parse: zone_name,
     allowed: "names as for `zone`, separated by commas; in a file also a list",
 });
+
+pub(super) const CLUSTER_NAME: Parsed<ClusterName> =
+    Parsed { parse: |text| text.parse().ok(), allowed: ClusterName::RULE };
 
 fn zone_name(text: &str) -> Option<String> {
     is_zone_name(text).then(|| text.to_owned())

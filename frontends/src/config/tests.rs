@@ -445,6 +445,15 @@ proptest! {
 }
 
 #[test]
+fn the_login_at_a_schema_registry_is_complete_and_no_error_shows_its_password() {
+    let refusal = |flags: &[&str]| message(run(flags, &[], ""));
+    let in_url = refusal(&["--schemas-registry", "https://me:secret@host"]);
+    assert!(in_url.starts_with("E2204") && !in_url.contains("secret"), "{in_url}");
+    assert!(refusal(&["--schemas-user", "me"]).contains("schemas.password_file"));
+    assert!(refusal(&["--schemas-registry", "http://host", "--schemas-ca", "ca.pem"]).contains("https://"));
+}
+
+#[test]
 fn a_sample_ratio_is_a_decimal_number_and_traces_need_their_feature() {
     let ratio = |text: &str| run(&[], &[], &format!("[otlp]\nsample_ratio = {text}\n")).ok();
     let millionths = ["0", "0.000001", "0.25", "1.0", "1.1", "0.0000001", "1e-3", "-0.5"]

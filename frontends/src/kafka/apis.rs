@@ -85,6 +85,7 @@ pub(super) async fn begin(
     if !is_served(api) {
         return Err(DecodeError::Unsupported { api: api.number(), version }.into());
     }
+    client.listed.set_client_id(header.client_id.as_deref().unwrap_or_default());
     let request = decode_request(frame)?;
     let named = named(&request);
     if !u32::try_from(named).is_ok_and(|named| named <= PARTITIONS_MAX) {
@@ -212,7 +213,7 @@ answers! {
         let broker = &client.broker;
         match request {
             ApiVersions(asked) => {
-                client.introduce(&asked.client_software_name);
+                client.introduce(&asked);
                 api_versions(broker, version)
             },
             Metadata(asked) => metadata::answer(client, version, asked).await,

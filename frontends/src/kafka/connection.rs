@@ -37,7 +37,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_tls::{CertifiedUser, HandshakeError, HostCredentials};
-use tidelog_wire::kafka::{ApiKey, DecodeError};
+use tidelog_wire::kafka::{ApiKey, ApiVersionsRequest, DecodeError};
+use tidelog_wire::protocol::ClientProtocol;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
@@ -55,7 +56,9 @@ use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, Response
 use crate::connections::ShareInUse;
 use crate::listeners::Security;
 use crate::login_limiter::LoginPermit;
-use tidelog_broker::{Broker, Later, Meter, Principal, ProducePipeline, TransactionSession, ZoneReads};
+use tidelog_broker::{
+    Broker, Later, ListedConnection, Meter, Principal, ProducePipeline, TransactionSession, ZoneReads,
+};
 
 /// Longest time between two requests. Kafka's limit is the same.
 const IDLE_MAX: Duration = Duration::from_secs(600);
@@ -88,6 +91,8 @@ pub(super) struct Client {
     pub(super) is_held: AtomicBool,
     /// Which replicas serve its fetches, if it names its zone.
     pub(super) zone_reads: Mutex<ZoneReads>,
+    /// Its entry in the list of connections.
+    pub(super) listed: ListedConnection,
     /// Its quotas.
     pub(super) meter: Meter,
     /// Its produce requests.
@@ -101,7 +106,9 @@ impl Client {
     ///
     /// librdkafka repeats no batch once its application aborts, and yet waits for it. So a demand to repeat one would stall
     /// the abort. Its bindings use names of their own.
-    pub(super) fn introduce(&self, software: &str) {
+    pub(super) fn introduce(&self, request: &ApiVersionsRequest) {
+        let software = &request.client_software_name;
+        self.listed.set_software(&format!("{software} {}", request.client_software_version));
         if software == "librdkafka" || software.starts_with("confluent-kafka-") {
             self.pipeline.client_reuses_sequences();
         }
@@ -320,7 +327,7 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
     let certificate = user.as_ref().map(|user| user.certificate.id);
     let limits = arrival.shared.settings.limits;
     let (mut read, mut out) = (FrameReader::new(read, limits.stall), Outbox::new(write, limits));
-    let mut software = String::new();
+    let mut software = ApiVersionsRequest::default();
     let (principal, login_ended): (Principal, Later<()>) = if arrival.listener.security.has_passwords() {
         let User { name, keys } =
             enter(&arrival, Box::pin(login(&arrival, &mut read, &mut out, &mut software))).await?;
@@ -336,6 +343,7 @@ async fn converse<R: Socket, W: AsyncWrite + Unpin>(
     let _share = shared.connections.count_for(&broker).map_err(Broken::from)?;
     let response_budget = ConnectionBudget::new(limits.bytes, &shared.budget, broker.limited_client());
     let client = Arc::new(Client {
+        listed: broker.list_connection(ClientProtocol::Kafka, from),
         meter: broker.access().meter(),
         pipeline: broker.records().pipeline(),
         broker,

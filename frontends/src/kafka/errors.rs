@@ -197,7 +197,7 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         BrokerError::BatchTooLarge { .. } => ErrorCode::MESSAGE_TOO_LARGE,
         BrokerError::CorruptBatch { .. } => ErrorCode::CORRUPT_MESSAGE,
         BrokerError::InvalidBatch { .. } | BrokerError::KeyMissing { .. } => ErrorCode::INVALID_RECORD,
-        BrokerError::InvalidDeliveryTime { .. } => ErrorCode::INVALID_RECORD,
+        BrokerError::InvalidDeliveryTime { .. } | BrokerError::KeyReused => ErrorCode::INVALID_RECORD,
         BrokerError::LockLost { .. } => ErrorCode::INVALID_RECORD_STATE,
         BrokerError::NotSubscribed { .. } | BrokerError::ConsumerGroupExists { .. } => {
             ErrorCode::GROUP_ID_NOT_FOUND
@@ -242,6 +242,8 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         BrokerError::NoAnswer { .. }
         | BrokerError::PartlyReset { .. }
         | BrokerError::Forwarded(_)
+        | BrokerError::TooManyKeys { .. }
+        | BrokerError::PartlyAppended { .. }
         | BrokerError::OverQuota { .. } => ErrorCode::REQUEST_TIMED_OUT,
         BrokerError::Unexpected { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,
     }

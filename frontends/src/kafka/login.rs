@@ -30,8 +30,8 @@ use bytes::Bytes;
 use tidelog_broker::{Hashing, LoginKeys, Random as _, SystemRandom, Users};
 use tidelog_tls::scram::ScramKeys;
 use tidelog_wire::kafka::{
-    ErrorCode, Request, RequestHeader, Response, SaslAuthenticateResponse, SaslHandshakeRequest,
-    SaslHandshakeResponse, decode_header, decode_request, encode_response_parts,
+    ApiVersionsRequest, ErrorCode, Request, RequestHeader, Response, SaslAuthenticateResponse,
+    SaslHandshakeRequest, SaslHandshakeResponse, decode_header, decode_request, encode_response_parts,
 };
 use tidelog_wire::limits::KAFKA_FRAME_BYTES_BEFORE_LOGIN;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -164,7 +164,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     arrival: &Arrival,
     read: &mut FrameReader<R>,
     out: &mut Outbox<W>,
-    software: &mut String,
+    software: &mut ApiVersionsRequest,
 ) -> Result<User, End> {
     let shared = &arrival.shared;
     let offered = Mechanism::offered(arrival.listener.security, arrival.listener.is_local);
@@ -186,7 +186,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         }
         match decode_request(frame).map_err(Broken::from)? {
             Request::ApiVersions(request) => {
-                *software = request.client_software_name;
+                *software = request;
                 let versions = apis::api_versions(&shared.broker, header.version);
                 send(out, &header, &Response::ApiVersions(versions)).await?;
             }

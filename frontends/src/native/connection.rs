@@ -22,7 +22,7 @@ use tidelog_tls::{Holder, Refusal};
 use tidelog_wire::ids::{CertificateId, Incarnation};
 use tidelog_wire::limits::TEXT_BYTES_MAX;
 use tidelog_wire::protocol::{
-    FrameLimits, Hello, HelloAnswer, HelloRefusal, ProtocolError, ServerLimits, Welcome,
+    ClientProtocol, FrameLimits, Hello, HelloAnswer, HelloRefusal, ProtocolError, ServerLimits, Welcome,
 };
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -34,7 +34,7 @@ use super::{
 };
 use crate::budget::{ConnectionBudget, ConnectionRequests, Stalled};
 use crate::thread_shares::ThreadShare;
-use tidelog_broker::{Broker, Meter, Principal};
+use tidelog_broker::{Broker, ListedConnection, Meter, Principal};
 
 /// Longest TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
@@ -146,6 +146,7 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
         }
     };
     counts.connections_opened.inc();
+    let listed = peer.broker.list_connection(ClientProtocol::Native, from);
     tracing::debug!(%from, %holder, "a native connection is open");
     let certificate_ended = async {
         tokio::select! {
@@ -161,7 +162,7 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
             peer.broker.access().log_certificate_refused(&error.to_string());
             close(&connection, CLOSE_CERTIFICATE, &error.to_string());
         }
-        ended = converse(&peer) => if let Err(error) = ended {
+        ended = converse(&peer, &listed) => if let Err(error) = ended {
             counts.connections_broken.inc();
             tracing::info!(%from, %holder, %error, "a native connection violated the protocol and is closed");
             close(&connection, CLOSE_PROTOCOL, &error.to_string());
@@ -180,9 +181,9 @@ pub(super) fn close(connection: &Connection, code: VarInt, reason: &str) {
 }
 
 /// Exchanges the hellos, then accepts streams until the connection closes.
-async fn converse(peer: &Arc<Peer>) -> Result<(), ProtocolError> {
+async fn converse(peer: &Arc<Peer>, listed: &ListedConnection) -> Result<(), ProtocolError> {
     let hello = peer.shared.limits.hello;
-    let Ok(greeted) = timeout(hello, greet(peer)).await else {
+    let Ok(greeted) = timeout(hello, greet(peer, listed)).await else {
         close(&peer.connection, CLOSE_NOT_GREETED, &format!("no hello arrived within {hello:?}"));
         return Ok(());
     };
@@ -197,7 +198,10 @@ async fn converse(peer: &Arc<Peer>) -> Result<(), ProtocolError> {
 
 /// Reads the hello and answers it. Returns `None` if the connection is closed and the client knows
 /// the reason.
-async fn greet(peer: &Peer) -> Result<Option<(SendStream, FrameReader<RecvStream>)>, ProtocolError> {
+async fn greet(
+    peer: &Peer,
+    listed: &ListedConnection,
+) -> Result<Option<(SendStream, FrameReader<RecvStream>)>, ProtocolError> {
     let Ok((send, receive)) = peer.connection.accept_bi().await else { return Ok(None) };
     let mut reader = FrameReader::new(receive, HELLO_LIMITS);
     let frame = match reader.next(async |_| Ok(None)).await {
@@ -206,6 +210,7 @@ async fn greet(peer: &Peer) -> Result<Option<(SendStream, FrameReader<RecvStream
         Err(StreamEnd::Broken(error)) => return Err(error),
     };
     let hello = Hello::decode(&frame)?;
+    listed.set_software(&hello.client);
     let Some(identity) = peer.shared.broker.identity() else {
         close(&peer.connection, CLOSE_NOT_GREETED, "this node is not ready yet: retry shortly");
         return Ok(None);

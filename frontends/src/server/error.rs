@@ -37,6 +37,10 @@ pub(crate) enum ServerError {
          `tls.cert`"
     )]
     WrongCertificate { path: PathBuf, found: String, expected: NodeId },
+    #[error(
+        "E2292 no authority can verify the schema registry: {reason}; set `schemas.ca` to the certificate of its authority"
+    )]
+    RegistryTls { reason: String },
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]

@@ -283,6 +283,7 @@ async fn start(
     );
     let broker = Arc::new(broker);
     capacity.publish(broker.counts());
+    super::schemas::attach(&broker, settings)?;
     broker.access().attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
     let admin = admin::start(&broker, configuration, &endpoints, http, prepared.admin_credentials.clone())?;
 
@@ -296,8 +297,7 @@ async fn start(
     broker.monitoring().start_sampling(tidelog_wire::lengths::narrow(settings.metrics_names_max));
     #[cfg(feature = "otlp")]
     let traces = super::traces::Traces::start(&broker, settings)?;
-    let watching = Arc::clone(&broker);
-    tokio::spawn(async move { watching.monitoring().watch_health().await }.boxed());
+    spawn_tasks(&broker, settings);
     let [of_native, of_kafka] = limits::of_connections(settings, capacity);
     let requests = limits::request_budget(&broker, capacity);
     let native = NativeFrontEnd::start(
@@ -321,6 +321,15 @@ async fn start(
         kafka,
         renewal,
     })
+}
+
+/// Starts the tasks that end by themselves when the node stops.
+fn spawn_tasks(broker: &Arc<Broker>, settings: &Settings) {
+    let (watching, naming) = (Arc::clone(broker), Arc::clone(broker));
+    tokio::spawn(async move { watching.monitoring().watch_health().await }.boxed());
+    if let Some(name) = settings.cluster_name.clone() {
+        tokio::spawn(async move { drop(naming.cluster().give_first_name(name).await) }.boxed());
+    }
 }
 
 fn renewal(

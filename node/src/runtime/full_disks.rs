@@ -250,6 +250,7 @@ pub(super) const fn has_client_state(command: &Command) -> bool {
                 | ConsumerCommand::SetMembers { .. },
             ..
         } | Command::Log { command: LogCommand::SetCursor { .. }, .. }
+            | Command::ReserveKey { .. }
             | Command::Transactions(TransactionCommand::Init { .. } | TransactionCommand::Join { .. })
     )
 }

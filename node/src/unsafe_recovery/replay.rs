@@ -34,7 +34,8 @@ impl DryRun {
         Ok(Self { logs })
     }
 
-    /// Replays the entry `index`. Returns `false` if it has written the last frame of a log, which would now end elsewhere.
+    /// Replays the entry `index`. Returns `false` if it has written the last frame of a log, which would now end elsewhere,
+    /// or if its outcome is unknown.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "only transactions append otherwise, and are never replayed"
@@ -44,6 +45,8 @@ impl DryRun {
             Command::Append { log, batch, .. } | Command::Copy { log, batch, .. } => (log, batch, false),
             Command::AppendAs { log, batch, resumes, .. } => (log, batch, resumes.is_some()),
             Command::Resume { log, batch, .. } => (log, batch, true),
+            // Its outcome depends on idempotency keys, which no frame has.
+            Command::AppendOnce { .. } => return false,
             _ => return true,
         };
         let (Some((known, last, end)), Ok(header)) = (self.logs.get_mut(log), BatchHeader::parse(batch))

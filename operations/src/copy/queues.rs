@@ -15,7 +15,7 @@
 //! | the source has | the queue begins |
 //! |---|---|
 //! | a subscription, active or not, and no queue for a log | at the first record |
-//! | a queue of a deleted subscription | nowhere |
+//! | a queue of a deleted subscription | nowhere. The others hold the records that it has skipped |
 //! | a queue of a subscription that is newer than the catalogue | nowhere. That is a failure |
 //!
 //! Not here: what a copy lacks of a queue (`super::saved_queue`), and why a backup has the dead letter of each record that it
@@ -87,6 +87,8 @@ struct Group {
     channels: BTreeMap<String, Vec<Saved>>,
     /// The tenants of these subscriptions.
     tenants: BTreeMap<String, Owner>,
+    /// The channels in which its queues have no space for the skipped records of a deleted group.
+    unheld: BTreeSet<String>,
     /// Whether it has had subscriptions, and has none left.
     is_emptied: bool,
     /// The subscriptions that it had here before this command. `None` if it did not exist.
@@ -206,7 +208,7 @@ fn plan(
         let tenants = absent().map(|(name, subscription)| (name.clone(), subscription.tenant)).collect();
         let (settings, is_emptied) =
             (group.settings.clone(), group.has_subscribed && group.channels.is_empty());
-        groups.insert(name.to_owned(), Group { settings, channels, tenants, is_emptied, existing: None });
+        groups.insert(name.to_owned(), Group { settings, channels, tenants, is_emptied, ..Group::default() });
     }
     for (&log, copy) in copies {
         // A log that is newer than the catalogue has no name there, but may have queues.
@@ -218,13 +220,18 @@ fn plan(
         let is_original = scope.is_own && log == copy.log;
         let stored = saved.range::<QueueKey, _>(key(QueueId::ZERO)..=key(QueueId(u64::MAX)));
         let named = catalogue.name_of(log.generation).into_iter().flat_map(|name| all.of_channel(name));
-        for queue in named.chain(stored.map(|(key, _)| key.queue)).collect::<BTreeSet<_>>() {
+        for queue in named.chain(stored.clone().map(|(key, _)| key.queue)).collect::<BTreeSet<_>>() {
             let Some((name, source)) = all.owner(queue) else { continue };
             let new = || Group { settings: source.settings.clone(), ..Group::default() };
             let group = groups.entry(name.to_owned()).or_insert_with(new);
             let subscription = source.channels.values().find(|found| found.queue == queue);
             group.tenants.extend(subscription.map(|found| (copy.channel.clone(), found.tenant)));
             let mut fitted = Fitted::new(saved.get(&key(queue)).copied(), &copy.offsets, letters, now);
+            for (_, deleted) in stored.clone().filter(|(key, _)| catalogue.has_deleted(key.queue)) {
+                if !fitted.queue.hold_skipped(&deleted.filters, deleted.progress.next) {
+                    group.unheld.insert(copy.channel.clone());
+                }
+            }
             if !is_original {
                 fitted.note_gaps(goal, copy);
             }
@@ -236,6 +243,13 @@ fn plan(
 }
 
 impl Saved {
+    /// Where the queue begins until it has its state. `retention.finished` goes on in an original log, and must not pass a
+    /// skipped record meanwhile.
+    fn first_needed(&self) -> Offset {
+        let skipped = self.fitted.queue.filters.start().filter(|_| self.is_original || self.removes_finished);
+        skipped.into_iter().fold(self.fitted.start, Offset::min)
+    }
+
     /// Whether `queue` is a later state of this one. A queue that was deleted or reset has begun to count again.
     fn is_continued_by(&self, queue: &QueueInfo) -> bool {
         let progress = &self.fitted.queue.progress;
@@ -289,7 +303,7 @@ impl Group {
     }
 
     async fn copy(self, client: &AdminClient, name: &str, scope: Scope) -> Outcome {
-        let mut outcome = Outcome::default();
+        let mut outcome = Outcome { waits_in: self.unheld.clone(), ..Outcome::default() };
         if let Err(error) = self.try_copy(client, name, scope, &mut outcome).await {
             outcome.failures.push(format!("share group {name}: {error}"));
             outcome.waits_in.extend(self.channels.into_keys());
@@ -381,7 +395,7 @@ async fn copy_queues(
     queues: &[Saved],
 ) -> Result<BTreeSet<LogId>> {
     let mut starts: Vec<_> =
-        queues.iter().take(STARTS_MAX).map(|saved| (saved.log, saved.fitted.start)).collect();
+        queues.iter().take(STARTS_MAX).map(|saved| (saved.log, saved.first_needed())).collect();
     starts.extend(starts.is_empty().then_some(NO_START));
     subscribe(client, group, channel, starts, tenant).await?;
     let restore = |place: usize| {
@@ -449,6 +463,14 @@ impl Outcome {
                 self.fail(group, channel, &why);
                 continue;
             };
+            if let Some(skipped) = saved.fitted.queue.filters.start().filter(|first| *first < start) {
+                self.waits_in.extend(saved.removes_finished.then(|| channel.to_owned()));
+                self.notes.push(format!(
+                    "share group {group} may no longer keep the records that it has skipped in channel `{channel}`, partition \
+                     {partition}, unless an earlier run has restored it: reset it to offset {skipped} before you set \
+                     `retention.finished`"
+                ));
+            }
             match check_kept(client, group, channel, saved, start).await {
                 Ok(()) => partitions.push(partition.to_string()),
                 Err(error) => self.fail(group, channel, &error.to_string()),

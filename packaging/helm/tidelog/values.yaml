@@ -16,6 +16,10 @@ removedNodes: []
 # Allows `helm upgrade` while a pod is down. Kubernetes may then stop a second one, and partitions become unavailable.
 allowUnreadyUpgrade: false
 
+# The name that the console and the command line show. Empty: NAMESPACE.RELEASE. It counts only while the cluster has
+# no name: `tidelog cluster name` changes it later.
+clusterName: ""
+
 # The zones of the cluster, as in the label `topology.kubernetes.io/zone` of the machines. Each pod runs in one of
 # them, and tidelog places replicas by zone. Kubernetes must copy that label to pods.
 # Empty: Kubernetes still prefers different zones for the pods, but tidelog does not know them.
@@ -62,6 +66,16 @@ archive:
   url: ""
   # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID.
   credentialsSecret: ""
+
+# Shows and searches records of Avro, Protobuf and JSON Schema as JSON.
+schemas:
+  # Such as http://karapace:8081. Empty: no registry.
+  registry: ""
+  # For a basic login: the user, and a Secret with the key `password`.
+  user: ""
+  passwordSecret: ""
+  # A Secret with the key `ca.crt`, if the registry has an authority of its own.
+  caSecret: ""
 
 metrics:
   # Who may connect to the port `metrics`, which needs no login: `from` of a NetworkPolicy. Empty: nobody.

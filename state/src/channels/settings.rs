@@ -10,6 +10,7 @@
 mod table;
 #[cfg(test)]
 mod tests;
+mod units;
 mod values;
 
 use std::borrow::Cow;
@@ -20,6 +21,7 @@ use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 
 use crate::versions::GENESIS_VERSION;
 pub use table::{Setting, Support, UNUSED_MS_MIN};
+pub use units::{with_unit, without_unit};
 pub use values::{RATIO_MAX, Value, ValueType};
 
 /// Bit of [`Setting::CleanupPolicy`]: remove old records.

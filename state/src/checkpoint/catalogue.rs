@@ -44,6 +44,8 @@ const WITH_ARCHIVES: u16 = 5;
 const WITH_SPLITS: u16 = 6;
 /// The version of a catalogue with settings or decisions for the balance.
 const WITH_BALANCE: u16 = 7;
+/// The version of the catalogue of a cluster with a name.
+const WITH_NAME: u16 = 8;
 /// Maximum number of replicas of one group in a checkpoint, including those that are to leave.
 const REPLICAS_MAX: usize = 4 * MEMBERS_MAX;
 
@@ -89,7 +91,7 @@ impl Catalogue {
     ///
     /// | field             | size | meaning                                                       |
     /// |-------------------|-----:|---------------------------------------------------------------|
-    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, or 7 with a balance; a reader refuses every value it does not know |
+    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, 7 with a balance, or 8 with a name; a reader refuses every value it does not know |
     /// | `kind`            |    1 | 1, a catalogue                                                |
     /// | reserved          |    1 | zero, enforced                                                |
     /// | `next_generation` |    8 | never decreases                                               |
@@ -123,6 +125,7 @@ impl Catalogue {
     /// | `planned`         | list | from version 6 on: parent (8), plan of a split as in entries; ascending by parent |
     /// | `parents`         | list | from version 6 on: child (8), parent (8), index (8) and term (8) of the split, next replica id at its report (8); ascending by child |
     /// | `balance`         | list | from version 7 on: paused (1), optional limit of copies (8), optional time until a rebuild (8), list of nodes without leaders (8); optional list of: group (8), leader (8); list of: group (8), moving replica (8); list of: generation (8), replicas (4); all ascending |
+    /// | `name`            | text | from version 8 on, optional: the name of the cluster |
     ///
     /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
     /// setting (1), value (8). Both are ascending.
@@ -164,12 +167,17 @@ impl Catalogue {
         if self.state_version() >= WITH_BALANCE {
             out.put(&self.balance);
         }
+        if self.state_version() >= WITH_NAME {
+            out.put(&self.name);
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this catalogue.
     fn state_version(&self) -> u16 {
-        if self.balance != BalanceState::default() {
+        if self.name.is_some() {
+            WITH_NAME
+        } else if self.balance != BalanceState::default() {
             WITH_BALANCE
         } else if self.lineage != Lineage::default() {
             WITH_SPLITS
@@ -193,7 +201,7 @@ impl Catalogue {
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(bytes);
         let version: u16 = from.get("version")?;
-        if !(STATE_VERSION..=WITH_BALANCE).contains(&version) {
+        if !(STATE_VERSION..=WITH_NAME).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_CATALOGUE, 0])?;
@@ -247,6 +255,9 @@ impl Catalogue {
         }
         if version >= WITH_BALANCE {
             catalogue.balance = from.get("balance")?;
+        }
+        if version >= WITH_NAME {
+            catalogue.name = from.get("name")?;
         }
         if version != catalogue.state_version() {
             return Err(MalformedField { field: "version", problem: "newer than the state needs" });

@@ -10,7 +10,7 @@ use super::catalogue::STATE_VERSION;
 use crate::channels::RecentEnds;
 use crate::command::items;
 use crate::groups::{ConsumerState, offsets_max};
-use crate::logs::{ClosedGenerations, Marks, OwnedProducers};
+use crate::logs::{ClosedGenerations, IdempotencyKeys, Marks, OwnedProducers};
 use crate::queues::{Queue, QueueKey, Queues};
 use crate::splits::Splits;
 use crate::transactions::{Participant, TransactionState};
@@ -28,6 +28,8 @@ const WITH_QUEUES: u16 = 3;
 const WITH_OWNERS: u16 = 4;
 /// The version of a state with splits.
 const WITH_SPLITS: u16 = 5;
+/// The version of a state with idempotency keys.
+const WITH_KEYS: u16 = 6;
 
 /// The named positions in a checkpoint of a data group, for a restore from the archive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -103,6 +105,7 @@ pub(crate) struct DataState {
     /// The producers with an owner, for each log that has any. The checkpoint stores the others with their log.
     pub(crate) producers: BTreeMap<LogId, OwnedProducers>,
     pub(crate) splits: Splits,
+    pub(crate) keys: IdempotencyKeys,
 }
 
 impl DataState {
@@ -111,15 +114,16 @@ impl DataState {
         self.marks.retain(|log, _| kept(*log));
         self.in_logs.retain(|log, _| kept(*log));
         self.producers.retain(|log, _| kept(*log));
+        self.keys.retain(&kept);
         self.queues.retain(kept);
     }
 
     /// The state that a split gives to the child with `logs`.
     pub(crate) fn into_child(self, logs: &BTreeSet<LogId>) -> Self {
-        let Self { marks, mut transactions, in_logs, queues, producers, .. } = self;
+        let Self { marks, mut transactions, in_logs, queues, producers, keys, .. } = self;
         let participant = transactions.participant.split_off(logs);
         let transactions = TransactionState { participant, ..TransactionState::default() };
-        let mut child = Self { marks, transactions, in_logs, queues, producers, ..Self::default() };
+        let mut child = Self { marks, transactions, in_logs, queues, producers, keys, ..Self::default() };
         child.retain(|log| logs.contains(&log));
         child
     }
@@ -128,7 +132,7 @@ impl DataState {
     ///
     /// | field             | size | meaning                                                    |
     /// |-------------------|-----:|------------------------------------------------------------|
-    /// | `version`         |    2 | 1 to 5; a reader refuses every value it does not know      |
+    /// | `version`         |    2 | 1 to 6; a reader refuses every value it does not know      |
     /// | `kind`            |    1 | 2, a data machine                                          |
     /// | reserved          |    1 | zero, enforced                                             |
     /// | `forgotten_to`    |    8 | all generations up to this one are closed, unless their logs are open |
@@ -142,7 +146,7 @@ impl DataState {
     ///
     /// Version 2 continues with the fields of [`TransactionState`], with those of [`LogTransactions`] by log, and with the
     /// staged offsets of each consumer group that has any. Version 3 then has the [`Queues`], and version 4 the
-    /// [`OwnedProducers`] by log. Version 5 ends with the [`Splits`].
+    /// [`OwnedProducers`] by log. Version 5 adds the [`Splits`], and version 6 the [`IdempotencyKeys`].
     pub(crate) fn encode(&self) -> Vec<u8> {
         let staged: Vec<_> = self.consumers.groups().filter(|(_, group)| !group.staged.is_empty()).collect();
         let version = self.version();
@@ -164,11 +168,17 @@ impl DataState {
         if version >= WITH_SPLITS {
             out.put(&self.splits);
         }
+        if version >= WITH_KEYS {
+            out.put(&self.keys);
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this state.
     fn version(&self) -> u16 {
+        if !self.keys.is_empty() {
+            return WITH_KEYS;
+        }
         if !self.splits.all().is_empty() {
             return WITH_SPLITS;
         }
@@ -189,7 +199,7 @@ impl DataState {
     pub(crate) fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(state);
         let (version, logs_max) = (from.get::<u16>("version")?, items(LOGS_PER_GROUP_MAX));
-        if !(STATE_VERSION..=WITH_SPLITS).contains(&version) {
+        if !(STATE_VERSION..=WITH_KEYS).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_DATA, 0])?;
@@ -219,6 +229,9 @@ impl DataState {
         }
         if version >= WITH_SPLITS {
             state.splits = from.get("splits")?;
+        }
+        if version >= WITH_KEYS {
+            state.keys = from.get("keys")?;
         }
         if version != state.version() {
             return Err(MalformedField { field: "version", problem: "newer than the state needs" });

@@ -103,6 +103,7 @@ pub fn continue_after_loss(
     let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
     state.transactions.coordinator.fence_all();
     state.consumers.rewind(ends);
+    state.keys.continue_after_loss(ends);
     state.queues.continue_after_loss(|log| ends.get(&log).copied());
     checkpoint.state = state.encode().into();
     Ok(())

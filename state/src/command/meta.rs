@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_wire::cluster_name::ClusterName;
 use tidelog_wire::encode_enum;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{Generation, GroupId, NodeId, RaftIndex, ReplicaId};
@@ -149,6 +150,8 @@ encode_enum! {
             copies: u32,
             staying: BTreeSet<ReplicaId> as set MEMBERS_MAX,
         } since 2 => Leader,
+        /// Names the cluster. With `only_first`, a cluster that has a name keeps it.
+        33 = NameCluster { name: ClusterName, only_first: bool } since 2 => Member,
     }
 }
 
@@ -184,7 +187,7 @@ impl MetaCommand {
 }
 
 /// The numbers of the commands that can have a cause.
-const AUDITED: [u8; 12] = [3, 4, 5, 12, 13, 14, 16, 17, 21, 23, 24, 29];
+const AUDITED: [u8; 13] = [3, 4, 5, 12, 13, 14, 16, 17, 21, 23, 24, 29, 33];
 
 /// A command with its cause. [`MetaCommand::caused_by`] makes it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -181,9 +181,12 @@ fn may_change(command: &Command, log: LogId) -> bool {
         | Command::Consumers { .. }
         | Command::Queues(_)
         | Command::OpenLogs { .. }
+        | Command::ReserveKey { .. }
+        | Command::ExpireKeys { .. }
         | Command::Checkpoint => false,
         Command::Append { log: changed, .. }
         | Command::AppendAs { log: changed, .. }
+        | Command::AppendOnce { log: changed, .. }
         | Command::AppendInTransaction { log: changed, .. }
         | Command::Resume { log: changed, .. }
         | Command::Copy { log: changed, .. }

@@ -1,4 +1,4 @@
-//! Removes expired producers, and idle ones of crowded logs, after a wait.
+//! Removes expired producers, idle ones of crowded logs, and idempotency keys, after a wait.
 //!
 //! The log's time may jump, by weeks if the clock of a new leader is wrong. Then every producer
 //! seems to be silent for long, even one that is about to retry a batch. If that producer were
@@ -6,13 +6,16 @@
 //! jump ([`Expiries`]). It then removes only producers that were already due when the wait began,
 //! and that have not appended since. A crowded log needs its space sooner, so it waits for ten minutes.
 //!
+//! For idempotency keys, each replica notes how far it has applied. Ten minutes later, the leader removes the keys that no
+//! later entry has used. So a change of the leader does not prolong the wait, but a restart does.
+//!
 //! Not here: which producers have expired (`super::expiry`) or are evicted (`super::producers`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use tidelog_engine::seeded;
-use tidelog_wire::ids::{GroupId, LogId};
+use tidelog_wire::ids::{GroupId, LogId, RaftIndex};
 
 use super::command::LogCommand;
 use crate::command::Command;
@@ -20,6 +23,8 @@ use crate::machine::Machines;
 
 /// Time that a leader waits before it proposes the removal. Clients retry for at most ten minutes.
 pub const PRODUCER_EXPIRY_DELAY: Duration = Duration::from_secs(3_600);
+/// A log keeps an idempotency key at least this long after its last use.
+pub const IDEMPOTENCY_WINDOW: Duration = Duration::from_secs(600);
 /// Number of checks during that time.
 const CHECKS: u32 = 60;
 /// Longest time that a leader waits before it proposes an eviction.
@@ -34,6 +39,8 @@ pub struct Expiries {
     check_at: Duration,
     /// By log, and by whether it is an eviction: when this node first saw the need, and the command of that moment.
     waiting: BTreeMap<(LogId, bool), (Duration, LogCommand)>,
+    /// For each group with idempotency keys: its applied index at each check of the last window.
+    progress: BTreeMap<GroupId, VecDeque<(Duration, RaftIndex)>>,
 }
 
 impl Default for Expiries {
@@ -47,7 +54,7 @@ impl Expiries {
     /// batch.
     #[must_use]
     pub const fn after(delay: Duration) -> Self {
-        Self { delay, check_at: Duration::ZERO, waiting: BTreeMap::new() }
+        Self { delay, check_at: Duration::ZERO, waiting: BTreeMap::new(), progress: BTreeMap::new() }
     }
 
     /// Returns the commands that this node should propose at `now` for the groups `leading`. `now`
@@ -80,6 +87,28 @@ impl Expiries {
             } else {
                 self.waiting.insert((log, evicts), (since, command));
             }
+        }
+        due.extend(self.of_keys(machines, now).into_iter().filter(|(group, _)| leading.contains(group)));
+        due
+    }
+
+    /// The expiries of idempotency keys in all groups. Each includes the earlier ones, so one may get lost.
+    fn of_keys(&mut self, machines: &Machines, now: Duration) -> Vec<(GroupId, Command)> {
+        let (mut known, mut due) = (std::mem::take(&mut self.progress), Vec::new());
+        let window = self.delay.min(IDEMPOTENCY_WINDOW);
+        for (group, applied) in machines.all_applied() {
+            if machines.logs_of(group).is_none_or(|logs| logs.keys.is_empty()) {
+                continue;
+            }
+            let mut checks = known.remove(&group).unwrap_or_default();
+            // A replica may have started again from an older checkpoint.
+            checks.retain(|(_, index)| *index <= applied.index);
+            let old = checks.partition_point(|(time, _)| now.saturating_sub(*time) >= window);
+            due.extend(
+                checks.drain(..old).next_back().map(|(_, last)| (group, Command::ExpireKeys { last })),
+            );
+            checks.push_back((now, applied.index));
+            self.progress.insert(group, checks);
         }
         due
     }

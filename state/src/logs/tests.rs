@@ -2,6 +2,7 @@
 
 mod ahead;
 mod cursors;
+pub(crate) mod idempotency;
 mod log_starts;
 pub(crate) mod owners;
 mod producer_ids;

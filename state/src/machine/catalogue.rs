@@ -24,6 +24,7 @@ use rpds::RedBlackTreeMapSync as PersistentMap;
 use tidelog_consensus::invariants::{Contradiction, GroupInvariant, at_most, check};
 use tidelog_wire::access::UserKeys;
 use tidelog_wire::certificates::Revocations;
+use tidelog_wire::cluster_name::ClusterName;
 use tidelog_wire::ids::{
     ChannelUuid, Generation, GroupId, Incarnation, LeaderEpoch, LogId, NodeId, ProducerId, ReplicaId,
 };
@@ -95,6 +96,7 @@ pub struct Catalogue {
     pub(crate) archives: BTreeSet<String>,
     pub(crate) lineage: Lineage,
     pub(crate) balance: BalanceState,
+    pub(crate) name: Option<ClusterName>,
 }
 
 impl Catalogue {
@@ -151,6 +153,7 @@ impl Catalogue {
             archives: BTreeSet::new(),
             lineage: Lineage::default(),
             balance: BalanceState::default(),
+            name: None,
         }
     }
 
@@ -169,6 +172,7 @@ impl Catalogue {
             MetaCommand::DrainNode { node } => self.drain(node),
             MetaCommand::KeepNode { node } => self.keep(node),
             MetaCommand::ForgetNode { node } => self.forget(node),
+            MetaCommand::NameCluster { name, only_first } => Ok(self.name_cluster(name, only_first)),
             MetaCommand::AddZone { zone } => self.add_zone(zone),
             MetaCommand::RemoveZone { zone } => self.remove_zone(zone),
             MetaCommand::CreateGroup { group, replication, nodes } => {

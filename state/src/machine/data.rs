@@ -30,7 +30,7 @@ use crate::command::{Command, items};
 use crate::groups::{ConsumerCommand, ConsumerGroups};
 use crate::logs::{
     Append, CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, ClosedGenerations, Expiry, GroupProducers,
-    LogCommand, Marks, OpenLog, Producers, SharedMarks, SharedProducers, expire_before,
+    IdempotencyKeys, LogCommand, Marks, OpenLog, Producers, SharedMarks, SharedProducers, expire_before,
 };
 use crate::queues::{Queues, SharedQueues};
 use crate::splits::{FirstCheckpoint, Splits};
@@ -96,6 +96,7 @@ pub(crate) struct DataMachine {
     /// Logs with producers to expire.
     pub(crate) expiring: BTreeSet<LogId>,
     pub(crate) producers: GroupProducers,
+    pub(crate) keys: IdempotencyKeys,
     /// Logs to be synced before the next checkpoint.
     pub(crate) to_sync: BTreeSet<LogId>,
 }
@@ -129,6 +130,7 @@ impl DataMachine {
             queues,
             mut producers,
             splits,
+            keys,
         } = DataState::decode(&state).map_err(bad_state)?;
         let (consumers, transactions) =
             (ConsumerGroups::new(consumers), SharedTransactions::new(transactions));
@@ -151,6 +153,7 @@ impl DataMachine {
             cursors: 0,
             expiring: BTreeSet::new(),
             producers: GroupProducers::default(),
+            keys: if seeded!(RestoreWithoutKeys) { IdempotencyKeys::default() } else { keys },
             to_sync: BTreeSet::new(),
         };
         let (leaving, logs): (Vec<_>, Vec<_>) = logs.into_iter().partition(|log| log.closed);
@@ -263,6 +266,14 @@ impl DataMachine {
             Command::AppendAs { log, append_time, owner, resumes, batch } => {
                 self.append(log, resumes, Append { at, append_time, owner: Some(owner), batch })
             }
+            Command::AppendOnce { log, append_time, owner, key, batch } => {
+                self.append_once(log, owner, key, Append { at, append_time, owner: Some(owner), batch })
+            }
+            Command::ReserveKey { log, owner, key } => Ok(self.reserve_key(at, log, owner, key)),
+            Command::ExpireKeys { last } => {
+                self.keys.expire(last);
+                Ok(Outcome::KeysExpired)
+            }
             Command::OpenLogs { logs } => self.open_logs(&logs),
             Command::Copy { log, append_time, base, chain, after, batch } => {
                 self.copy(log, base, chain, after, Append { at, append_time, owner: None, batch })
@@ -327,7 +338,7 @@ impl DataMachine {
         self.splits.child_with(log).map(|group| Refusal::LogMoved { log, group })
     }
 
-    /// Takes an open log out of this machine, in the entry `at`. Its files and its queues stay.
+    /// Takes an open log out of this machine, in the entry `at`. Its files, queues and idempotency keys stay.
     pub(crate) fn release(&mut self, at: EntryId, log: LogId) -> Result<Option<OpenedLog>, ApplyError> {
         let Some(opened) = self.logs.remove(&log) else { return Ok(None) };
         self.readers.remove(log);
@@ -353,8 +364,9 @@ impl DataMachine {
         let queues = self.queues.read(Queues::clone);
         let producers = self.logs.iter().map(|(log, opened)| (*log, opened.producers.view().owned.clone()));
         let producers = producers.filter(|(_, owned)| !owned.is_empty()).collect();
-        let (consumers, splits) = (self.consumers.all(), Splits::clone(&self.splits));
-        DataState { closed, ends, consumers, marks, transactions, in_logs, queues, producers, splits }
+        let (consumers, splits, keys) =
+            (self.consumers.all(), Splits::clone(&self.splits), self.keys.clone());
+        DataState { closed, ends, consumers, marks, transactions, in_logs, queues, producers, splits, keys }
     }
 
     /// The logs for a checkpoint, and the syncs that must finish before it is written.
@@ -476,6 +488,7 @@ impl DataMachine {
             }
         }
         self.queues.change(|queues| queues.retain(|log| self.logs.contains_key(&log)));
+        self.keys.retain(|log| self.logs.contains_key(&log));
         Ok(Outcome::LogsClosed)
     }
 }

@@ -11,6 +11,8 @@ use tidelog_engine::replica::PRODUCERS_MAX;
 pub const OWNED_PRODUCERS_MAX: usize = 65_536;
 /// Most producers with an owner in all logs of one raft group. They take less than half of the largest checkpoint.
 const GROUP_PRODUCERS_MAX: usize = 2_097_152;
+/// Most idempotency keys in all logs of one raft group. Each takes up to 89 bytes of a checkpoint.
+const IDEMPOTENCY_KEYS_MAX: usize = 524_288;
 /// Maximum size of the transactional ids of one raft group, and that of their transactions. An id counts its name twice,
 /// 256 bytes, and its logs.
 pub const COORDINATOR_BYTES_MAX: usize = 16 << 20;
@@ -34,6 +36,8 @@ pub struct TableSizes {
     pub former_ids_kept: usize,
     /// Number of producers whose last finished transaction a participant remembers.
     pub finished_kept: usize,
+    /// The principals share this number of idempotency keys in a raft group.
+    pub keys_max: usize,
 }
 
 thread_local! {
@@ -49,6 +53,7 @@ impl TableSizes {
         id_bytes_max: COORDINATOR_BYTES_MAX,
         former_ids_kept: FORMER_IDS_KEPT,
         finished_kept: FINISHED_KEPT,
+        keys_max: IDEMPOTENCY_KEYS_MAX,
     };
 
     /// The sizes on this thread.

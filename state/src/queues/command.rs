@@ -8,6 +8,7 @@ use tidelog_wire::ids::{LogId, Offset, ProducerId, QueueId, RaftIndex, Timestamp
 use tidelog_wire::protocol::FailureReport;
 use tidelog_wire::{encode_enum, encode_struct};
 
+use super::filters::{Filter, FilterHistory};
 use crate::command::Owner;
 
 /// Most unfinished records of one queue, besides delayed ones.
@@ -44,10 +45,17 @@ encode_enum! {
     pub enum QueueCommand {
         /// Opens queues at these offsets. An existing one stays as it is, unless the command `replaces` it. That is
         /// refused while one of them has locked or dead records.
-        1 = Open { queue: QueueId, starts: Vec<(LogId, Opening)>, replaces: bool, time: TimestampMs } since 2,
+        /// A replaced queue holds the records that it jumps over and that `filter` skips.
+        1 = Open {
+            queue: QueueId,
+            starts: Vec<(LogId, Opening)>,
+            replaces: bool,
+            time: TimestampMs,
+            filter: Option<Filter>,
+        } since 2,
         /// Stores what the leader has decided for one queue.
         2 = Change { key: QueueKey, change: Box<QueueChange> } since 2,
-        /// Deletes queues. A missing one is not an error.
+        /// Deletes queues. A missing one is not an error. One whose skipped records no other queue can hold yet stays.
         3 = Delete { keys: Vec<QueueKey> } since 2,
         /// Replaces a queue by one of another cluster, as the change that makes it from nothing. Refused if it [is
         /// used](Progress::is_used).
@@ -127,12 +135,14 @@ pub struct QueueChange {
     pub dead_letters: BTreeMap<Offset, Option<DeadLetter>>,
     /// The reports for records that have just become dead. Each ends with the next change of its record.
     pub reports: BTreeMap<Offset, FailureReport>,
+    /// The new history of filters, if it has changed.
+    pub filters: Option<FilterHistory>,
 }
 
 /// The part of a queue's state that has a fixed size.
 ///
 /// Each offset below `next` is in exactly one place: among the unfinished records, the delayed ones or the dead letters, or
-/// in one of the counts `accepted`, `discarded`, `removed` and `skipped`.
+/// in one of the counts `accepted`, `discarded`, `removed`, `skipped` and `filtered`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// The first offset that the queue has not reached.
@@ -141,7 +151,7 @@ pub struct Progress {
     pub mark: Due,
     /// No waiting or delayed record can be delivered before this time. [`NEVER`] if there is none.
     pub wake: TimestampMs,
-    /// When it last locked a record, or else when it was opened. Only for people and tools.
+    /// When it last locked or skipped a record for a worker, or else when it was opened. Only for people and tools.
     pub delivered_at: TimestampMs,
     /// How often a record was given up.
     pub given_up: u64,
@@ -155,7 +165,10 @@ pub struct Progress {
     pub discarded: u64,
     /// Number of offsets that never were its jobs: those before its first one, markers, aborted records and old gaps.
     pub skipped: u64,
+    /// Number of records that its filter has skipped.
+    pub filtered: u64,
     /// The first and the end of the offsets that the log still has from before the queue began at a later position.
+    /// From that end up to `next`, it has left no record out.
     pub unseen: (Offset, Offset),
     /// The [`goal_sum`] that the leader had reached when the queue was opened. 0 in the copy of a log.
     pub goal_sum: u64,
@@ -276,11 +289,11 @@ encode_struct! {
     Opening { unseen, goal_sum }
     QueueChange {
         revision, progress, records: list CHANGED_MAX, spans: map 2 * SPANS_MAX, outbox,
-        dead_letters: map 2 * DEAD_LETTERS_MAX, reports: map REPORTS_MAX,
+        dead_letters: map 2 * DEAD_LETTERS_MAX, reports: map REPORTS_MAX, filters,
     }
     Progress {
-        next, mark, wake, delivered_at, given_up, removed, removed_at, accepted, discarded, skipped, unseen, goal_sum,
-        source_lost_to, tenant, is_used,
+        next, mark, wake, delivered_at, given_up, removed, removed_at, accepted, discarded, skipped, filtered, unseen,
+        goal_sum, source_lost_to, tenant, is_used,
     }
     Unfinished { state, deliveries, failures, is_suspect, batch_max, copy }
     DeadLetter { deliveries, failure, letter, has_copy }
@@ -312,6 +325,7 @@ impl Progress {
             accepted: 0,
             discarded: 0,
             skipped: start.get(),
+            filtered: 0,
             unseen: (start, start),
             goal_sum: 0,
             source_lost_to: Offset::ZERO,

@@ -19,24 +19,28 @@ use super::command::{
     CHANGED_MAX, DEAD_LETTERS_MAX, DeadLetter, Letter, Outbox, Progress, QueueChange, REPORTS_MAX,
     RecordState, SPANS_MAX, Span, UNFINISHED_MAX, Unfinished,
 };
+use super::filters::{FILTERS_MAX, FilterHistory};
 
 /// The weight of an empty queue.
 pub(super) const EMPTY_WEIGHT: usize = 4;
+/// The weight of an entry in the history of filters.
+const FILTER_WEIGHT: usize = 4;
 /// The weight of a worker's report.
 pub const REPORT_WEIGHT: usize = 16;
 
 /// What queues store. The two parts have separate limits, so dead letters stop no delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Weight {
-    /// One for each unfinished record and each span, 4 for each queue, and [`REPORT_WEIGHT`] for each report.
+    /// One for each unfinished record and each span, 4 for each queue and each filter, and [`REPORT_WEIGHT`] for each report.
     pub unfinished: usize,
     /// One for each dead letter.
     pub dead_letters: usize,
 }
 
 impl Weight {
-    const fn of([records, spans, reports, dead_letters]: [usize; 4]) -> Self {
-        Self { unfinished: EMPTY_WEIGHT + records + spans + REPORT_WEIGHT * reports, dead_letters }
+    const fn of([records, spans, reports, dead_letters, filters]: [usize; 5]) -> Self {
+        let texts = REPORT_WEIGHT * reports + FILTER_WEIGHT * filters;
+        Self { unfinished: EMPTY_WEIGHT + records + spans + texts, dead_letters }
     }
 }
 
@@ -77,6 +81,8 @@ pub struct Queue {
     pub dead_letters: BTreeMap<Offset, DeadLetter>,
     /// What workers have reported of the dead records, until their letters are written.
     pub reports: BTreeMap<Offset, FailureReport>,
+    /// Which records it has skipped.
+    pub filters: FilterHistory,
     records: BTreeMap<Offset, Unfinished>,
     /// Derived from `records`.
     counts: RecordCounts,
@@ -117,6 +123,7 @@ impl Queue {
             outbox: None,
             dead_letters: BTreeMap::new(),
             reports: BTreeMap::new(),
+            filters: FilterHistory::default(),
             records: BTreeMap::new(),
             counts: RecordCounts::default(),
         }
@@ -169,8 +176,8 @@ impl Queue {
     /// Whether each offset that it has reached is in exactly one of the places that [`Progress`] names.
     #[must_use]
     pub fn is_balanced(&self) -> bool {
-        let Progress { next, accepted, discarded, removed, skipped, .. } = self.progress;
-        [accepted, discarded, removed, skipped].into_iter().try_fold(self.kept(), u64::checked_add)
+        let Progress { next, accepted, discarded, removed, skipped, filtered, .. } = self.progress;
+        [accepted, discarded, removed, skipped, filtered].into_iter().try_fold(self.kept(), u64::checked_add)
             == Some(next.get())
     }
 
@@ -187,13 +194,15 @@ impl Queue {
         lost.into_iter().for_each(|offset| _ = self.set(offset, None));
         self.dead_letters.split_off(&end);
         self.spans.split_off(&end);
+        self.filters.applied.split_off(&end);
         for (start, span) in &mut self.spans {
             span.end = span.end.min(end);
             span.count = span.count.min(span.end.get().saturating_sub(start.get()));
         }
         let mut left = end.get().saturating_sub(self.kept());
-        let Progress { next, unseen, accepted, discarded, removed, skipped, .. } = &mut self.progress;
-        for count in [&mut *skipped, removed, discarded, accepted] {
+        let Progress { next, unseen, accepted, discarded, removed, skipped, filtered, .. } =
+            &mut self.progress;
+        for count in [&mut *skipped, removed, discarded, filtered, accepted] {
             *count = left.min(*count);
             left -= *count;
         }
@@ -235,13 +244,15 @@ impl Queue {
             outbox: self.outbox,
             dead_letters: self.dead_letters.into_iter().map(|(offset, dead)| (offset, Some(dead))).collect(),
             reports: self.reports,
+            filters: Some(self.filters),
         }
     }
 
     /// Its part of the limits of its raft group.
     #[must_use]
     pub fn weight(&self) -> Weight {
-        Weight::of([self.records.len(), self.spans.len(), self.reports.len(), self.dead_letters.len()])
+        let Self { records, spans, reports, dead_letters, filters, .. } = self;
+        Weight::of([records.len(), spans.len(), reports.len(), dead_letters.len(), filters.applied.len()])
     }
 
     /// The weight after `change`. `None` if it breaks a rule of a queue whose log ends at `end`.
@@ -269,8 +280,9 @@ impl Queue {
             && change.dead_letters.keys().all(|offset| *offset < next);
         let (spans, dead) =
             (len_after(&self.spans, &change.spans), len_after(&self.dead_letters, &change.dead_letters));
-        let sizes = [records, spans, reports + change.reports.len(), dead];
-        let limits = [UNFINISHED_MAX, SPANS_MAX, REPORTS_MAX, DEAD_LETTERS_MAX];
+        let filters = change.filters.as_ref().unwrap_or(&self.filters).applied.len();
+        let sizes = [records, spans, reports + change.reports.len(), dead, filters];
+        let limits = [UNFINISHED_MAX, SPANS_MAX, REPORTS_MAX, DEAD_LETTERS_MAX, FILTERS_MAX];
         (is_valid && sizes.into_iter().zip(limits).all(|(size, max)| size <= max)).then(|| Weight::of(sizes))
     }
 
@@ -285,6 +297,9 @@ impl Queue {
         update(&mut self.dead_letters, change.dead_letters);
         self.reports.extend(change.reports);
         self.outbox = change.outbox.or(self.outbox.take());
+        if let Some(filters) = change.filters {
+            self.filters = filters;
+        }
     }
 }
 
@@ -310,7 +325,7 @@ impl Field for Queue {
             records.to_mut().retain(|_, record| !matches!(record.state, RecordState::Waiting(_)));
         }
         out.map(&*records, UNFINISHED_MAX).map(&self.dead_letters, DEAD_LETTERS_MAX);
-        out.map(&self.reports, REPORTS_MAX);
+        out.map(&self.reports, REPORTS_MAX).put(&self.filters);
     }
 
     fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
@@ -328,6 +343,7 @@ impl Field for Queue {
         }
         queue.dead_letters = from.map("dead letters", DEAD_LETTERS_MAX)?;
         queue.reports = from.map("reports", REPORTS_MAX)?;
+        queue.filters = from.get("filters")?;
         Ok(queue)
     }
 }

@@ -15,6 +15,7 @@ use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{LogId, Offset, ProducerId, QueueId, RaftIndex, TimestampMs};
 
 use super::command::{Opening, QueueChange, QueueCommand, QueueKey};
+use super::filters::{Filter, FilterHistory};
 use super::queue::{EMPTY_WEIGHT, Queue, Weight};
 use super::refusal::QueueRefusal;
 use crate::command::Owner;
@@ -50,6 +51,11 @@ impl Queues {
         &self.all
     }
 
+    /// The queues of one log, also those whose subscriptions were just deleted.
+    pub fn of_log(&self, log: LogId) -> impl Iterator<Item = (&QueueKey, &Queue)> {
+        self.all.range(QueueKey { log, queue: QueueId::ZERO }..=QueueKey { log, queue: QueueId(u64::MAX) })
+    }
+
     /// The sum of their weights.
     #[must_use]
     pub const fn weight(&self) -> Weight {
@@ -70,18 +76,19 @@ impl Queues {
         end_of: impl Fn(LogId) -> Option<Offset>,
     ) -> Outcome {
         let applied = match command {
-            QueueCommand::Open { queue, starts, replaces, time } => {
+            QueueCommand::Open { queue, starts, replaces, time, filter } => {
                 // A log that is not open gets no queue. One that opens later begins at its first record.
                 let within = |(log, opening): (LogId, Opening)| {
                     let end = opening.unseen.end.min(end_of(log)?);
                     Some((log, Opening { unseen: opening.unseen.start.min(end)..end, ..opening }))
                 };
-                self.open(at, time, queue, starts.into_iter().filter_map(within).collect(), replaces)
+                let starts = starts.into_iter().filter_map(within).collect();
+                self.open(at, time, queue, starts, replaces, filter.as_ref())
             }
             QueueCommand::Change { key, change } => self.change(at, key, *change, end_of(key.log)),
             QueueCommand::Restore { key, change } => self.restore(at, key, *change, end_of(key.log)),
             QueueCommand::Delete { keys } => {
-                keys.into_iter().for_each(|key| self.put(key, None));
+                keys.into_iter().for_each(|key| self.delete(at, key));
                 Ok(())
             }
         };
@@ -95,6 +102,7 @@ impl Queues {
         queue: QueueId,
         starts: BTreeMap<LogId, Opening>,
         replaces: bool,
+        filter: Option<&Filter>,
     ) -> Result<(), QueueRefusal> {
         let existing = || starts.keys().filter_map(|&log| self.all.get(&QueueKey { log, queue }));
         if replaces && existing().any(|known| known.counts().locked + known.counts().dead > 0) {
@@ -115,14 +123,41 @@ impl Queues {
             let mut new = Queue::at(unseen.end, time);
             (new.revision, new.progress.is_used) = (at, replaces);
             (new.progress.unseen, new.progress.goal_sum) = ((unseen.start, unseen.end), goal_sum);
+            let reached = self.all.get(&key).map_or(Offset::ZERO, |old| old.progress.next);
             if let Some(old) = self.take(key) {
+                // A reset that leaves no record out still shows which ones the queue has finished.
+                if unseen.end <= old.start() {
+                    let first = old.progress.unseen.1.min(unseen.end);
+                    new.progress.unseen = (first, first);
+                }
+                new.filters = old.filters;
                 // The queue delivers the records of later dead letters again.
                 (new.dead_letters, new.progress.tenant) = (old.dead_letters, old.progress.tenant);
                 new.truncate(unseen.end);
             }
+            if replaces {
+                // It has no delayed record, so its history has space.
+                new.hold_skipped(&FilterHistory { applied: [(reached, filter.cloned())].into() }, unseen.end);
+            }
             self.put(key, Some(new));
         }
         Ok(())
+    }
+
+    /// Deletes a queue. The one that has begun last holds the skipped records before its start. All queues see the later ones.
+    fn delete(&mut self, at: RaftIndex, key: QueueKey) {
+        let Some(old) = self.take(key) else { return };
+        let Some(first) = old.filters.start() else { return };
+        let last = self.of_log(key.log).map(|(key, queue)| (queue.progress.unseen.1, *key)).max();
+        let Some((_, heir_key)) = last.filter(|(start, _)| first < *start) else { return };
+        let Some(mut heir) = self.take(heir_key) else { return };
+        if heir.hold_skipped(&old.filters, old.progress.next) {
+            // Neither a decision for its earlier state nor a restore may undo that.
+            (heir.revision, heir.progress.is_used) = (at, true);
+        } else {
+            self.put(key, Some(old));
+        }
+        self.put(heir_key, Some(heir));
     }
 
     fn change(
@@ -262,7 +297,13 @@ mod tests {
     }
 
     fn open(start: u64, replaces: bool) -> QueueCommand {
-        QueueCommand::Open { queue: KEY.queue, starts: vec![(KEY.log, at(start))], replaces, time: TIME }
+        QueueCommand::Open {
+            queue: KEY.queue,
+            starts: vec![(KEY.log, at(start))],
+            replaces,
+            time: TIME,
+            filter: None,
+        }
     }
 
     /// Gives the records below `next`, from `from` on, this state.
@@ -317,6 +358,7 @@ mod tests {
             starts: starts.clone(),
             replaces: false,
             time: TIME,
+            filter: None,
         };
         assert!((0..100).any(|queue| apply(&mut queues, 1, open(queue)) == QueueRefusal::Full.into()));
         assert_eq!(queues.weight().unfinished, QUEUE_WEIGHT_MAX / 4);

@@ -91,6 +91,7 @@ impl DataMachine {
             self.release(at, *log)?;
         }
         self.queues.change(|queues| queues.retain(|log| !logs.contains(&log)));
+        self.keys.retain(|log| !logs.contains(&log));
         self.transactions.change(|kept| drop(kept.participant.split_off(logs)));
         if seeded!(SplitWithoutProducers) {
             state.producers.clear();

@@ -8,6 +8,7 @@ use tidelog_wire::records::TransactionEnd::{Aborted, Committed};
 use super::*;
 use crate::channels::ChannelState;
 use crate::command::{Command, MetaCommand};
+use crate::logs::tests::idempotency::{BOB, key, once};
 use crate::machine::Catalogue;
 use crate::machine::catalogue::tests::{closed, created, delete, opened};
 use crate::machine::tests::world::{DATA_GROUP, World, append, close, committed, log, open, plain};
@@ -44,6 +45,15 @@ fn a_child_continues_offsets_chains_and_producers_as_if_nothing_had_happened() {
         assert_eq!(in_child(&mut split, command.clone()), whole.apply(command));
     }
     assert_eq!(split.reader(2).end(), Offset(5));
+}
+
+#[test]
+fn idempotency_keys_move_with_their_log() {
+    let mut world = World::with_logs(2);
+    world.apply(once(2, BOB, key(1)));
+    split_and_restart(&mut world);
+    assert!(matches!(in_child(&mut world, once(2, BOB, key(1))), Outcome::Appended { duplicate: true, .. }));
+    assert!(world.machines.logs_of(DATA_GROUP).unwrap().keys.is_empty());
 }
 
 #[test]

@@ -39,7 +39,7 @@ pub const fn catcher(defect: Defect) -> Catcher {
         | HaltForCoveredDamage | GiveUpWithoutMajority | FoundWithoutSilentHosts | ReplaceNeededDirectory
         | RunRetiredReplicas | IgnoreProducerOwner | EvictActiveProducer | ReferBeforeSync
         | WriteAheadOfAnything | CheckpointOfBuffer | StartChildEarly
-        | SplitWithoutProducers => Search(None),
+        | SplitWithoutProducers | RestoreWithoutKeys => Search(None),
         StopForOneGroup | EndAfterRefusedRead
         | EndAfterRefusedWrite => Search(Some(Focus::RefusedOperations)),
         WaitForLostGroup => Search(Some(Focus::OnlyReplicas)),
@@ -59,7 +59,8 @@ pub const fn catcher(defect: Defect) -> Catcher {
         | CompactAborted | CompactOpen => Search(Some(Focus::Transactions)),
         CheckpointWithoutWaiting | IgnoreRevision | ConfirmBeforeCommit | DeliverBeforeCommit | KeepOldTimer
         | ReleaseAnyLock | NewSequenceForLetter | FinishWithoutLetter | MarkWithoutOffset | SkipByClock
-        | LaterLogAtEnd | SkipCompactedJobs | LettersWithoutRights | SplitWithoutQueues => Search(Some(Focus::Queues)),
+        | LaterLogAtEnd | SkipCompactedJobs | LettersWithoutRights | SplitWithoutQueues
+        | ReleaseUnclaimed => Search(Some(Focus::Queues)),
 
         ReleaseBeforeEnds | CommitOpenTransactions => Search(Some(Focus::Backups)),
         SkipKeptDataSync => Test("engine/tests/scenarios/recovery_under_consensus.rs"),

@@ -34,6 +34,9 @@ struct Arguments {
     /// Simulate only the seeds of the range that force splits.
     #[arg(long, conflicts_with_all = ["seed", "defects"])]
     splits: bool,
+    /// Simulate only the seeds of the range in which a share group has a filter.
+    #[arg(long, conflicts_with_all = ["seed", "defects"])]
+    filters: bool,
     /// Print all events of the seed.
     #[arg(long, requires = "seed")]
     trace: bool,
@@ -120,7 +123,9 @@ fn one(seed: u64, arguments: &Arguments, out: &mut impl Write) -> io::Result<End
 fn many(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> {
     let began = now();
     let chosen = |seed| {
-        has_focus(seed, arguments.focus) && (!arguments.splits || Settings::of(seed).scaling.has_splits())
+        has_focus(seed, arguments.focus)
+            && (!arguments.splits || Settings::of(seed).scaling.has_splits())
+            && (!arguments.filters || Settings::of(seed).queues.has_filters())
     };
     let summary = play_chosen(&arguments.seeds, &chosen, arguments.defect, arguments.threads);
     let seconds = now().duration_since(began).as_secs_f64();

@@ -21,6 +21,7 @@ const FEATURES: &[(Name, Seen)] = &[
     ("delays", Seen::DelayedTaken),
     ("drains", Seen::LeadersKeptOff),
     ("expired_producers", Seen::ProducersExpired),
+    ("filters", Seen::RecordFiltered),
     ("full.abort_list", Seen::OutcomeSearched),
     ("full.delay_cache", Seen::DelayedSearched),
     ("little_memory", Seen::TailFull),

@@ -441,6 +441,11 @@ impl Settings {
             .with_scaling(Chance::new(seed).fork(590))
     }
 
+    /// In a third of the runs, a client appends with idempotency keys.
+    pub(crate) fn posts(&self) -> bool {
+        Chance::new(self.seed).fork(600).one_in(3)
+    }
+
     /// A quarter of the runs has a few transactions beside its other clients.
     fn with_transactions(mut self, mut chance: Chance) -> Self {
         if self.transactions.clients == 0 && chance.one_in(4) {
@@ -530,10 +535,12 @@ mod tests {
                 ("consumer groups", settings.members > 0),
                 ("defaults", !settings.kept.by_prefix.is_empty()),
                 ("delays", settings.queues.has_delays),
+                ("filters", settings.queues.has_filters()),
                 ("founding", settings.founds_by_rule),
                 ("little memory", settings.little_memory),
                 ("more partitions", settings.queues.grows_from_micros.is_some()),
                 ("permissions", settings.has_guest),
+                ("idempotency keys", settings.posts()),
                 ("queues", !settings.queues.groups.is_empty()),
                 ("quotas", settings.quota_bytes_per_second.is_some()),
                 ("recreation", settings.admin_micros > 0),

@@ -71,6 +71,8 @@ class Tab:
     def inspect(self, name):
         """Checks the present page in light and dark and on a phone, and saves a screenshot of each."""
         assert self.locator("[data-level]").count() == 1, f"{name} has no verdict"
+        cluster = self.locator("#cluster").text_content().removeprefix("Cluster ")
+        assert f" · {cluster} · " in self.title(), f"the title of {name} lacks the cluster"
         self.evaluate(self.axe)
         for look, scheme, size in [("dark", "dark", DESKTOP), ("phone", "light", PHONE), ("light", "light", DESKTOP)]:
             self.emulate_media(color_scheme=scheme)

@@ -1,5 +1,6 @@
 """The pages of the console, on three nodes under load. The command line verifies each change."""
 
+import base64
 import itertools
 import json
 import math
@@ -10,9 +11,15 @@ import time
 import pytest
 
 from system.harness.processes import until
+from system.schemas.registries import StandIn
 
 # An open page must show what has happened within this time.
 SHOWN_MS = 5_000
+PARCEL = {
+    "type": "record",
+    "name": "Parcel",
+    "fields": [{"name": "grams", "type": "int"}, {"name": "note", "type": "string"}],
+}
 HOSTILE = '</pre><img src="//evil.example/x" onerror="alert(1)"><script>alert(2)</script>\u202egpj.exe\x1b[31m'
 
 
@@ -20,7 +27,10 @@ HOSTILE = '</pre><img src="//evil.example/x" onerror="alert(1)"><script>alert(2)
 def cluster(new_cluster):
     with new_cluster() as cluster:
         (archive := cluster.folder / "archive").mkdir()
-        cluster.start("--archive", archive.as_uri()).create("orders", "--retention-age", "7d", partitions=3)
+        registry = cluster.own(StandIn())
+        registry.answers["/schemas/ids/77"] = {"schema": json.dumps(PARCEL)}
+        cluster.start("--name", "prod-eu", "--archive", archive.as_uri(), "--schema-registry", registry.url)
+        cluster.create("orders", "--retention-age", "7d", partitions=3)
         cluster.run("channel", "create", "audit", "payments")
         cluster.run("produce", "audit", given="".join(f"entry {number}\n" for number in range(120)))
         for group, channel in [("billing", "orders"), ("archiver", "audit"), (HOSTILE, "audit")]:
@@ -58,7 +68,7 @@ def test_channels(cluster, page):
 
     page.visit("/console/channels", "channels")
     page.link("Create a channel")
-    page.enter({"Name": "in voices", "Partitions": "2", "Settings": "segment.ms=600000"})
+    page.enter({"Name": "in voices", "Partitions": "2", "Settings": "segment.ms=10m"})
     page.press("Create the channel")
     page.main.get_by_role("alert").wait_for()
     page.inspect("create-channel")
@@ -67,23 +77,46 @@ def test_channels(cluster, page):
     assert len(described()["partitions"]) == 2 and "600000" in str(described())
 
     page.link("Configure")
-    page.enter({"retention.ms": "86400123", "segment.ms": "", "Partitions": "3"})
+    assert page.main.get_by_role("textbox").nth(1).input_value() == "10 minutes", "the changed setting is first"
+    page.enter({"retention.ms": "86400123", "segment.ms": "", "retention.bytes": "2 GB", "Partitions": "3"})
+    page.press("Review the changes", "a whole number of TiB")
+    page.enter({"retention.bytes": "2048MiB"})
     page.inspect("configure-channel")
     page.press("Review the changes", "A lower limit takes effect at once.")
     page.inspect("review")
+    page.shows("2 GiB")
     assert "86400123" not in str(described())
-    page.press("Apply the changes", "The channel is changed.")
+    page.press("Apply the changes", "The channel is changed. Cluster: prod-eu")
     assert len(described()["partitions"]) == 3 and "86400123" in str(described()) and "600000" not in str(described())
 
     page.link("Delete")
     page.enter({"Type the name of the channel": "invoices"})
+    page.shows("Readers: ")
     page.inspect("delete-channel")
     page.press("Delete the channel", "The channel is deleted.")
     assert "invoices" not in cluster.run("channel", "list")
 
     page.link("orders")
     page.locator("#partitions").get_by_text("equal", exact=True).nth(2).wait_for()
+
+
+def test_readers_and_connections(cluster, page):
+    cluster.run("cursor", "set", "orders", "nightly-export", 0)
+    kcat = cluster.spawn("kcat", "kcat", "-b", cluster.servers, "-C", "-t", "orders", "-X", f"client.id={HOSTILE}")
+    page.goto("/console/channel?name=orders")
+    for row in [r"billing consumer group 0 \d", r"nightly-export cursor - \d", "anonymous kafka .*onerror", " native "]:
+        page.get_by_role("row", name=re.compile(row)).first.wait_for()
+    page.locator("#settings tbody tr").first.get_by_text("7 days").wait_for()
     page.inspect("channel")
+
+    page.visit("/console/connections", "connections")
+    for software in ["librdkafka", "tidelog 0.", "Chrome"]:
+        page.shows(software)
+    assert page.locator("main img, main script").count() == 0
+    page.enter({"Principal, address, client": "RDKAFKA"})
+    page.press("Filter", "onerror")
+    kcat.close()
+    page.shows("Nothing matches the filter.")
 
 
 def test_records(cluster, page):
@@ -117,6 +150,48 @@ def test_records(cluster, page):
         page.goto(f"/console/records?name=audit&from={start}")
         assert page.locator(".records pre").first.text_content() == first
     page.visit("/console/records?name=orders&format=json&search=c-37%22", "records")
+
+
+def test_search(cluster, page):
+    cluster.create("parcels", partitions=24)
+    lines = "".join(f"parcel-{number},sent\n" for number in range(120))
+    cluster.run("produce", "parcels", "--key-column", 1, "--header", "region=eu", given=lines)
+    page.goto("/console/records?name=parcels")
+    page.enter({"Key is": "parcel-11", "Header": "region=eu"})
+    page.press("Show", "Searched 120 offsets")
+    assert page.locator(".records > li").count() == 1
+    page.inspect("search-key")
+    page.enter({"Until": "1h"})
+    page.press("Show", "No record matches.")
+    page.goto("/console/records?name=parcels&search=sent&from=1h")
+    page.link("Search on")
+    # A page also ends after 2 s, so a busy machine has searched fewer.
+    page.shows(re.compile(r"Searched (5[1-9]|[6-9]\d|100) offsets. \d+ offsets left"))
+    page.inspect("search-progress")
+    cluster.delete("parcels")
+
+
+def test_records_with_a_schema(cluster, page):
+    def line(schema, grams, note):
+        """Avro writes a number below 64 as one byte with twice its value."""
+        value = bytes([0, 0, 0, 0, schema, 2 * grams, 2 * len(note)]) + note.encode()
+        return json.dumps({"value_base64": base64.b64encode(value).decode()}) + "\n"
+
+    cluster.create("scans")
+    lines = line(77, 42, "<img src=x onerror=alert(1)>") + line(77, 17, "fragile") + line(78, 1, "unknown schema")
+    cluster.run("produce", "scans", "--format", "json", given=lines)
+    page.visit("/console/records?name=scans", "records-schema")
+    for text in ["Avro Parcel", "onerror", "E1701", "00 00 00 00 4e"]:
+        page.shows(text)
+    assert page.locator("main img").count() == 0
+    page.enter({"Key or value contains": '"grams":42'})
+    page.press("Show", "Searched 2 offsets. 1 offset could not be searched.")
+    assert page.locator(".records > li").count() == 1
+    page.inspect("search-schema")
+    page.locator(".records > li a").first.click()
+    page.link("As JSON")
+    page.shows('"grams": 42')
+    page.inspect("record-schema")
 
 
 def test_groups(cluster, page):
@@ -174,6 +249,22 @@ def test_share_groups_and_dead_letters(cluster, page):
     page.press("Retry all dead letters", "The group has no dead letters.")
     group = cluster.json("group", "describe", "resize")
     assert (group["waiting"], group["discarded"]) == (3, 1)
+
+
+def test_a_share_group_with_a_filter(cluster, page):
+    cluster.create("edits")
+    cluster.run(
+        "group", "configure", "cropper", "--set", "share.filter=type=crop", "--set", "share.release.backoff.ms=2m"
+    )
+    for kind, jobs in [("blur", "1\n2\n3\n"), ("crop", "4\n")]:
+        cluster.run("produce", "edits", "--header", f"type={kind}", given=jobs)
+    cluster.run("work", "edits", "--group", "cropper", "--max", 1, "--", "true")
+    page.goto("/console/channel?name=edits")
+    page.get_by_role("row", name="cropper share group 0 0").get_by_role("link").click()
+    page.locator("#channels").get_by_role("row", name=re.compile("^edits 0 .* 3$")).wait_for()
+    for text in ["Skipped", "type=crop", "2 minutes"]:
+        page.shows(text)
+    page.inspect("share-group-filter")
 
 
 def test_keyboard(cluster, page):
@@ -234,6 +325,12 @@ def test_open_pages_show_a_killed_and_a_replaced_node(cluster, new_tab):
     overview.reload()
     overview.inspect("overview-degraded")
     repairs.inspect("repairs-degraded")
+    other = new_tab((victim + 1) % 3)
+    other.goto("/console/connections")
+    other.shows(f"No answer from node {victim}.")
+    other.goto("/console/channel?name=orders")
+    other.shows(f"because node {victim} has not answered")
+    other.save("channel-degraded-light")
 
     cluster.run("cluster", "replace-node", "--dir", cluster.dir, victim)
     left = within_shown_time()

@@ -4,11 +4,12 @@ For each fault:
 1. The cluster is healthy, and no alert for a finding fires.
 2. After the fault, the verdict has the expected finding, and Prometheus fires its alert.
 3. The operator runs the commands that `tidelog doctor --json` prints, and nothing else, until it finds nothing.
+   If one of them runs the doctor on the machine of a node, the operator follows that doctor there.
    If the fault needs a person, the doctor must say so, and the test plays that person first.
 4. The verdict is healthy, the alert has ended, and the acknowledged records are there.
 
 Each test has its own network and mount namespaces. So its ports are fixed, and it may mount disks and drop packets.
-The root of `unshare --map-root-user --net --mount` is enough for that.
+It needs root, because the nodes of `machines.py` run as another user.
 """
 
 import contextlib
@@ -21,22 +22,32 @@ import shlex
 
 import pytest
 
+from system.faults.machines import Machines
+from system.harness.cluster import Cluster
 from system.harness.kafka import compare
 from system.harness.namespaces import namespace
-from system.harness.processes import SECONDS_MAX, run, until, write_script
+from system.harness.processes import SECONDS_MAX, attempt, run, until
 from system.harness.prometheus import Prometheus
 
-BASE_PORT = 7400
 RECORDS = 2000
 EXIT_CODES = {"healthy": 0, "unknown": 3, "degraded": 4, "unavailable": 5, "data_lost": 6}
-COMMANDS_MAX = 8
+COMMANDS_MAX = 10
+GIVES_UP = r"channel (delete|trim)|replace-node.*--force|--join"
+# The doctor has other commands for a cluster of `tidelog up`.
+also_local = pytest.mark.parametrize("cluster", [Machines, Cluster], ids=["systemd", "up"], indirect=True)
+
+
+@pytest.fixture
+def cluster(request, new_sandbox, programs):
+    with new_sandbox(getattr(request, "param", Machines), programs) as cluster:
+        cluster.enter_context(namespace("net"))
+        cluster.enter_context(namespace("mnt"))
+        run("mount", "-t", "tmpfs", "shm", "/dev/shm")
+        yield cluster
 
 
 @pytest.fixture
 def operator(cluster):
-    cluster.enter_context(namespace("net"))
-    cluster.enter_context(namespace("mnt"))
-    run("mount", "-t", "tmpfs", "shm", "/dev/shm")
     return Operator(cluster)
 
 
@@ -47,20 +58,12 @@ class Operator:
 
     def start(self, *options, nodes=3, settings=()):
         """Starts the nodes, and fills the channel `orders`."""
-        settings = {"checkpoint.seconds": 1, **dict(settings)}
-        self.cluster.start("--base-port", BASE_PORT, *options, nodes=nodes, settings=settings, server=self.server())
+        # Many clusters share the processors, and a late heartbeat must not cause an election.
+        settings = {"checkpoint.seconds": 1, "raft.tick_ms": 150, **dict(settings)}
+        self.cluster.start(*options, nodes=nodes, settings=settings)
+        until("a founded cluster", lambda: not self.cluster.findings())
         self.prometheus = Prometheus(self.cluster, is_impatient=True)
         self.fill("orders", partitions=2)
-
-    def server(self):
-        """A program that starts tidelogd, with a false clock if the node's folder has a file `clock`."""
-        libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
-        assert libraries, "Debian's package `faketime` is not installed"
-        clock = "FAKETIME_TIMESTAMP_FILE=clock FAKETIME_CACHE_DURATION=1 FAKETIME_DONT_FAKE_MONOTONIC=1"
-        # Many clusters share the processors, and a late heartbeat must not cause an election.
-        script = f"export TIDELOG_RAFT_TICK_MS=150\n[ -e clock ] && export LD_PRELOAD={libraries[0]} {clock}\n"
-        program = shlex.quote(str(self.cluster.programs / "tidelogd"))
-        return write_script(self.cluster.folder / "server", f'{script}exec {program} "$@"')
 
     def fill(self, channel, *options, partitions=1):
         self.cluster.create(channel, "--segment-bytes", "64KiB", *options, partitions=partitions)
@@ -75,8 +78,13 @@ class Operator:
 
     def false_clock(self, node):
         """Returns the file with the seconds by which the node's clock is wrong."""
+        libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+        assert libraries, "Debian's package `faketime` is not installed"
         clock = self.cluster.node(node) / "clock"
         clock.write_text("+0")
+        self.cluster.give_to_service(clock)
+        false = {"FAKETIME_TIMESTAMP_FILE": "clock", "FAKETIME_CACHE_DURATION": 1, "FAKETIME_DONT_FAKE_MONOTONIC": 1}
+        self.cluster.set_variables(node, false | {"LD_PRELOAD": libraries[0]})
         self.cluster.restart(node)
         self.wait_for_quiet()
         return clock
@@ -109,17 +117,20 @@ class Operator:
         assert self.commands, "the fault has ended without a command"
 
     @contextlib.contextmanager
-    def needs_person(self, kind):
-        """The block does what the doctor has asked for."""
+    def needs_person(self, kind, host=None):
+        """The block does what the doctor has asked for, perhaps that on `host`."""
         self.notices(kind)
-        findings = self.doctor()
-        assert kind in [finding["kind"] for finding in steps_of(findings, "person")], "it asks for no person"
+        findings = self.doctor(host)
+        assert any(host or one["kind"] == kind for one in steps_of(findings, "person")), "it asks for no person"
         assert not steps_of(findings, "run"), "it prints a command that cannot help"
         yield
         self.recover(kind, None)
 
-    def doctor(self):
-        done = self.cluster.attempt("--json", "doctor")
+    def doctor(self, host=None, user="root"):
+        if host:
+            done = attempt(*self.cluster.site.on(host), f"sudo -u {user} tidelog --json doctor --quick")
+        else:
+            done = self.cluster.attempt("--json", "doctor")
         with open(self.cluster.folder / "doctor.log", "a") as log:
             log.write(done.stdout)
         report = json.loads(done.stdout)
@@ -133,15 +144,7 @@ class Operator:
         def finds_nothing():
             findings = self.doctor()
             levels.update(finding["level"] for finding in findings)
-            pasted = [finding["next"]["command"] for finding in steps_of(findings, "run")]
-            assert not re.search(r"channel (delete|trim)|replace-node.*--force", " ".join(pasted)), (
-                "they give records up"
-            )
-            # Only a person gives records up. This one has nothing to save.
-            tasks = " ".join(finding["next"]["task"] for finding in steps_of(findings, "person"))
-            typed = [shlex.split(command)[1:] for command in re.findall(r"Only then [^`]*`([^`]+)`", tasks)]
-            for command in dict.fromkeys(pasted + [shlex.join(self.cluster.line(*words)) for words in typed]):
-                self.paste(command)
+            self.follow(findings)
             return not findings
 
         until("the doctor finds nothing", finds_nothing)
@@ -154,17 +157,35 @@ class Operator:
             compare(read, sent[len(sent) - len(read) :] if channel == loses else sent)
         self.send("orders")
 
-    def paste(self, command):
+    def follow(self, findings, host=None):
+        """Takes the steps in their order, on the machine where the doctor has printed them."""
+        commands = []
+        for step in (finding["next"] for finding in findings):
+            if step["action"] == "run":
+                assert not re.search(GIVES_UP, step["command"]), "it gives records up"
+                commands.append(step["command"])
+            # Only a person gives records up. This one has nothing to save.
+            for typed in re.findall(r"Only then [^`]*`([^`]+)`", step.get("task", "")):
+                commands.append(re.sub("^tidelog", lambda _: shlex.join(self.cluster.line()), typed))
+        for command in dict.fromkeys(commands):
+            self.paste(command, host)
+
+    def paste(self, command, host):
         """Runs a command as an operator would: in a shell, elsewhere, and ready to confirm a recovery."""
-        print(f"$ {command}")
-        self.commands.append(command)
+        print(f"{host or ''}$ {command}")
+        # A node that catches up may still show an acknowledged loss.
+        if " --acknowledge " not in command or command not in self.commands:
+            self.commands.append(command)
         assert len(self.commands) <= COMMANDS_MAX, "the commands do not help"
         keyboard, terminal = pty.openpty()
         os.write(keyboard, b"accept the loss\n")
-        shell = self.cluster.spawn("shell", "sh", "-c", command, stdin=terminal, cwd="/", env=self.cluster.variables)
+        line = self.cluster.site.on(host) if host else ["sh", "-c"]
+        shell = self.cluster.spawn("shell", *line, command, stdin=terminal, cwd="/", env=self.cluster.variables)
         code = shell.wait(SECONDS_MAX)
         os.close(keyboard)
         os.close(terminal)
+        if code in (4, 5, 6) and (visit := re.match(r"ssh (\S+) sudo tidelog doctor ", command)):
+            return self.follow(self.doctor(visit[1]), visit[1])
         # `health` ends with the verdict, which may have further findings.
         assert code in (EXIT_CODES.values() if " health --acknowledge " in command else [0]), shell.output()
 

@@ -1,5 +1,6 @@
 """Provokes faults on real nodes, and lets the doctor heal them. `conftest.py` has the checks."""
 
+import os
 import re
 import shutil
 import signal
@@ -8,8 +9,10 @@ import struct
 import subprocess
 from pathlib import Path
 
-from system.faults.conftest import BASE_PORT
+from system.faults.conftest import also_local
+from system.faults.machines import ANONYMOUS, Machines
 from system.harness.kafka import Connection, text
+from system.harness.namespaces import namespace
 from system.harness.processes import run, until
 
 OFFSET_COMMIT, API_VERSIONS = 8, 18
@@ -23,14 +26,17 @@ def overwrite(path, start, count):
         file.write(b"\xa5" * count)
 
 
-def peer_port(node):
-    return BASE_PORT + 10 * node + 1
+def start_with_anonymous_clients(cluster, operator, settings=()):
+    cluster.prepare(1)
+    cluster.set_variables(0, ANONYMOUS)
+    operator.start(nodes=1, settings=settings)
 
 
-def drop(*rules):
-    """Drops the UDP packets that match one of these rules of nftables. No rule: none."""
-    chain = "".join(f"udp {rule} drop; " for rule in rules)
-    run("nft", f"flush ruleset; table inet faults {{ chain in {{ type filter hook input priority 0; {chain}}}; }}")
+def load_certificate(cluster, node, issued, name):
+    if isinstance(cluster, Machines):
+        for part, end in ("key", "key"), ("cert", "pem"):
+            shutil.copyfile(issued[part], cluster.etc(node) / f"{name}.{end}")
+    cluster.signal(signal.SIGHUP, node)
 
 
 def test_at_most_ten_faults_need_a_person():
@@ -45,6 +51,7 @@ def test_leader_killed(cluster, operator):
     operator.heals("node_down")
 
 
+@also_local
 def test_majority_killed(cluster, operator):
     operator.start()
     cluster.kill(0, 1)
@@ -57,6 +64,7 @@ def test_all_killed(cluster, operator):
     operator.heals("unknown")
 
 
+@also_local
 def test_process_frozen(cluster, operator):
     operator.start()
     cluster.signal(signal.SIGSTOP, 1)
@@ -78,6 +86,7 @@ def test_raft_log_damaged(cluster, operator):
     operator.heals("node_down")
 
 
+@also_local
 def test_identity_damaged(cluster, operator):
     operator.start()
     cluster.kill(0)
@@ -93,6 +102,7 @@ def test_only_replica_down(cluster, operator):
     operator.heals("partitions_offline")
 
 
+@also_local
 def test_only_replica_lost(cluster, operator):
     operator.start()
     operator.fill("single", "--replicas", 1)
@@ -102,6 +112,7 @@ def test_only_replica_lost(cluster, operator):
     operator.heals("partitions_offline", loses="single")
 
 
+@also_local
 def test_majority_of_disks_lost(cluster, operator):
     operator.start()
     cluster.kill(1, 2)
@@ -110,6 +121,7 @@ def test_majority_of_disks_lost(cluster, operator):
     operator.heals("no_majority", loses="")
 
 
+@also_local
 def test_single_raft_log_lost(cluster, operator):
     operator.start(nodes=1)
     cluster.down()
@@ -126,22 +138,33 @@ def test_damaged_on_all_replicas(cluster, operator):
     for node in cluster.admin:
         overwrite(min(cluster.data(node).glob(f"logs/{generation}/0/*.seg")), 20_000, 100)
     cluster.up()
-    cluster.attempt("cluster", "compare", "--deep")
+    # systemd does not wait until the nodes serve.
+    until("a loss", lambda: cluster.attempt("cluster", "compare", "--deep") and "records_lost" in cluster.findings())
     operator.heals("records_lost", loses="rotten")
 
 
 def test_removal_interrupted(cluster, operator):
     operator.start(nodes=4)
-    removal = cluster.spawn("removal", *cluster.line("cluster", "remove-node", 3, "--dir", cluster.dir))
-    while operator.verdict()["nodes"][3]["membership"] != "draining":
-        removal.check()
+    # Without a slow copy, the removal may end before the node is killed, or before the alert fires.
+    cluster.create("ballast", partitions=4)
+    cluster.run("produce", "ballast", given="\n".join(os.urandom(8_000).hex() for _ in range(3_000)))
+    assert cluster.shares("ballast")[1][3] > 0
+    cluster.run("cluster", "rebalance", "--bandwidth", "64KiB")
+    removal = cluster.spawn("removal", *cluster.line("cluster", "remove-node", 3))
+    until("a leaving node", lambda: removal.check() or operator.verdict()["nodes"][3]["membership"] == "draining")
     removal.close()
     cluster.kill(0)
-    operator.heals("removal_stuck")
+    operator.notices("removal_stuck")
+    operator.follow(operator.doctor())
+    until("the return of node 0", lambda: operator.verdict()["nodes"][0]["presence"]["state"] == "up")
+    cluster.run("cluster", "rebalance", "--bandwidth", "none")
+    cluster.run("cluster", "remove-node", 3)
+    cluster.on(3, "systemctl stop tidelog")
+    operator.recover("removal_stuck", None)
 
 
 def test_too_many_consumer_groups(cluster, operator):
-    operator.start("--groups", 1, nodes=1)
+    start_with_anonymous_clients(cluster, operator, {"raft.data_groups": 1})
     links = [Connection(cluster.servers) for _ in range(50)]
     # From a client that is no member of its group.
     commit = (
@@ -155,24 +178,29 @@ def test_too_many_consumer_groups(cluster, operator):
     operator.heals("limit_near")
 
 
+@also_local
 def test_node_certificate_expires(cluster, operator):
     operator.start()
-    cluster.run("certs", "issue", "--dir", cluster.dir / "tls", "--node", 1, "--days", 2)
-    cluster.signal(signal.SIGHUP, 1)
+    ca = cluster.dir / ("ca" if cluster.hosts else "tls")
+    load_certificate(cluster, 1, cluster.json("certs", "issue", "--dir", ca, "--node", 1, "--days", 2), "node")
     operator.heals("certificate_expiring")
 
 
+@also_local
 def test_kafka_certificate_expires(cluster, operator):
-    operator.start("--kafka-tls", nodes=1)
-    cluster.run("certs", "kafka", "--dir", cluster.dir / "kafka-tls", "--host", "127.0.0.1", "--days", 2)
-    cluster.signal(signal.SIGHUP, 0)
+    operator.start(*[] if isinstance(cluster, Machines) else ["--kafka-tls"], nodes=1)
+    ca, host = ("kafka-ca", cluster.hosts[0]) if cluster.hosts else ("kafka-tls", "127.0.0.1")
+    issued = cluster.json("certs", "kafka", "--dir", cluster.dir / ca, "--host", host, "--days", 2)
+    load_certificate(cluster, 0, issued, "host")
     operator.heals("certificate_expiring")
 
 
 def test_store_unreachable(cluster, operator):
-    store, elsewhere = cluster.folder / "store", cluster.folder / "elsewhere"
+    cluster.prepare(1)
+    store, elsewhere = cluster.node(0) / "store", cluster.node(0) / "elsewhere"
     store.mkdir()
-    operator.start("--archive", f"file://{store}", nodes=1)
+    cluster.give_to_service(store)
+    operator.start(nodes=1, settings={"archive.url": "file:///var/lib/tidelog/store"})
     store.rename(elsewhere)
     operator.send("orders")
     with operator.needs_person("archive_lagging"):
@@ -180,26 +208,27 @@ def test_store_unreachable(cluster, operator):
 
 
 def test_disk_filling(cluster, operator):
-    cluster.node(1).mkdir(parents=True)
-    run("mount", "-t", "tmpfs", "-o", "size=100g", "disk", cluster.node(1))
+    cluster.prepare(3)
+    run("mount", "-t", "tmpfs", "-o", "size=100g,mode=700", "disk", cluster.node(1))
+    cluster.give_to_service(cluster.node(1))
     operator.start()
     run("mount", "-o", f"remount,size={shutil.disk_usage(cluster.node(1)).used + (100 << 20)}", cluster.node(1))
     with operator.needs_person("disk_filling"):
         run("mount", "-o", "remount,size=100g", cluster.node(1))
 
 
-def test_link_broken(operator):
+def test_link_broken(cluster, operator):
     operator.start()
-    drop(f"sport {peer_port(0)} udp dport {peer_port(1)}", f"sport {peer_port(1)} udp dport {peer_port(0)}")
+    cluster.drop(0, f"ip saddr {cluster.hosts[1]}")
     with operator.needs_person("broken_link"):
-        drop()
+        cluster.drop(0)
 
 
-def test_node_isolated(operator):
+def test_node_isolated(cluster, operator):
     operator.start()
-    drop(f"sport {peer_port(0)}", f"dport {peer_port(0)}")
+    cluster.drop(0, "udp dport 7401")
     with operator.needs_person("node_down"):
-        drop()
+        cluster.drop(0)
 
 
 def test_clock_wrong(operator):
@@ -219,7 +248,7 @@ def test_clocks_jump(operator):
 
 
 def test_transaction_abandoned(cluster, operator):
-    operator.start(nodes=1)
+    start_with_anonymous_clients(cluster, operator)
     clock = operator.false_clock(0)
     settings = ["-X", "transactional.id=billing", "-X", "transaction.timeout.ms=3600000"]
     producer = cluster.spawn(
@@ -252,7 +281,7 @@ def test_job_rejected(cluster, operator):
 
 
 def test_too_many_connections(cluster, operator):
-    operator.start(nodes=1, settings={"limits.connections": 40})
+    start_with_anonymous_clients(cluster, operator, {"limits.connections": 40})
     links = [Connection(cluster.servers) for _ in range(38)]
     for link in links:
         link.send(API_VERSIONS, 0)
@@ -264,7 +293,8 @@ def test_too_many_connections(cluster, operator):
 def test_port_taken(cluster, operator):
     operator.start()
     cluster.kill(2)
-    other = cluster.own(socket.socket(type=socket.SOCK_DGRAM))
-    other.bind(("127.0.0.1", BASE_PORT + 20))
-    with operator.needs_person("node_down"):
+    with namespace("net", f"/run/netns/{cluster.network.namespace(3)}"):
+        other = cluster.own(socket.socket(type=socket.SOCK_DGRAM))
+    other.bind(("0.0.0.0", 7400))
+    with operator.needs_person("node_down", cluster.hosts[2]):
         other.close()

@@ -1,6 +1,7 @@
-"""Stands in for `systemctl enable --now tidelog` and `systemctl stop tidelog` on a machine without systemd.
+"""Stands in for `systemctl` on a machine without systemd.
 
 It reads the real unit: it runs `ExecStart` as `User`, and returns when the service reports that it is ready.
+It never restarts a service by itself, as if systemd had given up.
 """
 
 import os
@@ -18,16 +19,32 @@ PID, LOG, NOTIFY = (Path(f"/var/lib/tidelog.{end}") for end in ["pid", "log", "n
 SECONDS_MAX = 60
 
 
+def values(file):
+    lines = file.read_text().splitlines() if file.exists() else []
+    return dict(line.split("=", 1) for line in lines if "=" in line and line[0] != "#")
+
+
+def running():
+    """A descriptor of the service's process, or None."""
+    try:
+        service = os.pidfd_open(int(PID.read_text()))
+    except (FileNotFoundError, ProcessLookupError):
+        return None
+    return None if select.select([service], [], [], 0)[0] else service
+
+
 def start():
-    lines = (line.split("=", 1) for line in UNIT.read_text().splitlines() if "=" in line and line[0] != "#")
-    unit = dict(lines)
-    assert unit["Type"] == "notify" and not PID.exists()
+    if running():
+        return
+    unit = values(UNIT)
+    assert unit["Type"] == "notify"
+    variables = values(Path(unit["EnvironmentFile"].lstrip("-"))) | {"NOTIFY_SOCKET": str(NOTIFY)}
     messages = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     NOTIFY.unlink(missing_ok=True)
     messages.bind(str(NOTIFY))
     NOTIFY.chmod(0o666)
     user = {"user": unit["User"], "group": unit["Group"], "extra_groups": [], "umask": int(unit["UMask"], 8)}
-    place = {"cwd": unit["WorkingDirectory"], "env": {"NOTIFY_SOCKET": str(NOTIFY)}, "start_new_session": True}
+    place = {"cwd": unit["WorkingDirectory"], "env": variables, "start_new_session": True}
     files = {"stdin": subprocess.DEVNULL, "stdout": LOG.open("a"), "stderr": subprocess.STDOUT}
     service = subprocess.Popen(shlex.split(unit["ExecStart"]), **user, **place, **files)
     PID.write_text(str(service.pid))
@@ -39,11 +56,19 @@ def start():
 
 
 def stop():
-    service = os.pidfd_open(int(PID.read_text()))
+    if not (service := running()):
+        return
     signal.pidfd_send_signal(service, signal.SIGTERM)
     if not select.select([service], [], [], SECONDS_MAX)[0]:
         sys.exit("the service did not stop")
     PID.unlink()
 
 
-{"enable --now tidelog": start, "stop tidelog": stop}[" ".join(sys.argv[1:])]()
+def reload():
+    signal.pidfd_send_signal(running(), signal.SIGHUP)
+
+
+COMMANDS = {"enable --now": [start], "start": [start], "stop": [stop], "restart": [stop, start], "reload": [reload]}
+assert sys.argv[-1] == "tidelog"
+for step in COMMANDS[" ".join(sys.argv[1:-1])]:
+    step()

@@ -1,31 +1,25 @@
 """Follows docs/operations/three-machines.md literally, on machines that are network namespaces.
 
-Each machine has its own /etc and /var/lib, and finds the programs in /usr/bin. `ssh`, `sudo` and `systemctl`
-are scripts. Besides the page, the test tries a bundle on the wrong machine, two machines with one bundle, and
-two wiped disks. Needs root, `nft` and `kcat`.
+Besides the page, the test tries a bundle on the wrong machine, two machines with one bundle, and two wiped disks.
+Needs root, `nft` and `kcat`.
 """
 
 import json
-import os
 import re
-import shlex
-import shutil
-import subprocess
 import sys
 import urllib.error
-from pathlib import Path
 
 import pytest
 
 from system.harness.namespaces import Network
 from system.harness.network import get
-from system.harness.processes import ROOT, attempt, during, output_of, run, until, write_script
+from system.harness.processes import ROOT, during, run, until
+from system.hosts.site import Site
 
 pytestmark = pytest.mark.story
 
 PAGE = ROOT / "docs/operations/three-machines.md"
 A, B, C, D, SPARE, DESK = HOSTS = [f"{name}.example.com" for name in ["a", "b", "c", "d", "spare", "desk"]]
-SERVICE_ID = 977
 
 # Logs in as a browser does, and loads the first page.
 CONSOLE = """
@@ -54,55 +48,8 @@ def different_commands(script):
     return {" ".join(command.split()[:3]) for command in carried}
 
 
-class Site:
-    """The machines, as they are after the installation of the package. The administrator sits at DESK."""
-
-    def __init__(self, network, folder, programs, unit):
-        self.network, self.folder = network, folder
-        (folder / "bin").mkdir()
-        for name in ["tidelog", "tidelogd"]:
-            shutil.copy(programs / name, folder / "bin")
-        write_script(folder / "bin/sudo", 'exec "$@"')
-        write_script(
-            folder / "bin/systemctl",
-            f'exec {sys.executable} -B {Path(__file__).resolve().with_name("systemctl.py")} "$@"',
-        )
-        # A command on a machine first returns to the namespaces of the test.
-        outside = f"nsenter --mount=/proc/{os.getpid()}/ns/mnt"
-        cases = "".join(f'{host}) exec {outside} {shlex.join(self.on(host))} "$*";;\n' for host in HOSTS)
-        write_script(folder / "bin/ssh", f"host=$1; shift\ncase $host in\n{cases}esac\nexit 255")
-        for host in HOSTS:
-            self.install_package(folder / host, unit)
-
-    def install_package(self, root, unit):
-        for path, owner, mode in [("etc/tidelog", 0, 0o750), ("lib/tidelog", SERVICE_ID, 0o700), ("home", 0, 0o700)]:
-            (root / path).mkdir(parents=True)
-            (root / path).chmod(mode)
-            shutil.chown(root / path, owner, SERVICE_ID)
-        (root / "etc/systemd/system").mkdir(parents=True)
-        shutil.copy(unit, root / "etc/systemd/system")
-        for name in ["ld.so.cache", "protocols", "services"]:
-            if Path("/etc", name).exists():
-                shutil.copy(Path("/etc", name), root / "etc")
-        shutil.copy(Path("/etc/netns", self.network.namespace(1), "hosts"), root / "etc")
-        (root / "etc/passwd").write_text(f"root:x:0:0::/:/bin/sh\ntidelog:x:{SERVICE_ID}:{SERVICE_ID}::/:/bin/false\n")
-        (root / "etc/group").write_text(f"root:x:0:\ntidelog:x:{SERVICE_ID}:\n")
-
-    def on(self, host):
-        """The command that runs its next argument in a shell of `host`."""
-        root = self.folder / host
-        enter = (
-            f"mount -t overlay overlay -o lowerdir={self.folder}/bin:/usr/bin /usr/bin"
-            f" && mount --bind {root}/lib /var/lib && mount --bind {root}/etc /etc && cd {root}/home"
-            f' && exec env -i HOME="$PWD" PATH=/usr/bin:/usr/sbin bash -e -o pipefail -c "$0"'
-        )
-        return self.network.command(HOSTS.index(host) + 1, ["sh", "-c", enter])
-
-    def attempt(self, script, host=DESK, given=""):
-        return attempt(*self.on(host), script, given=given, stderr=subprocess.STDOUT)
-
-    def run(self, script, host=DESK, given=""):
-        return output_of(self.attempt(script, host, given))
+class PageSite(Site):
+    """The machines of the page. The administrator sits at DESK."""
 
     def refuses(self, script, code):
         done = self.attempt(script)
@@ -141,7 +88,7 @@ def site(new_sandbox, programs, option):
         if option("--deb"):
             run("dpkg-deb", "--extract", option("--deb"), folder / "deb")
             programs, unit = folder / "deb/usr/bin", next(folder.glob("deb/**/tidelog.service"))
-        yield Site(Network(sandbox, "three", len(HOSTS), HOSTS), folder, programs, unit)
+        yield PageSite(Network(sandbox, "three", len(HOSTS), HOSTS), folder, programs, unit)
 
 
 def test_found_the_cluster(site):

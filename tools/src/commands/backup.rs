@@ -12,13 +12,14 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
 use serde_json::json;
-use tidelog_archive::BackupName;
+use tidelog_archive::{Archive, BackupName};
 use tidelog_client::Client;
 use tidelog_operations::OperationError;
 use tidelog_operations::backup::list::{Listed, ListedBackup, ListedPartition, list};
 use tidelog_operations::backup::{self, Options, Taken};
 use tidelog_wire::ids::{LogId, Partition};
 
+use crate::confirm::{Consent, Question, fact};
 use crate::error::Result;
 use crate::online::{self, Timeouts};
 use crate::output::{Answer, Output, row, table};
@@ -47,6 +48,8 @@ enum Action {
         name: BackupName,
         #[command(flatten)]
         place: ArchiveFlags,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -90,13 +93,16 @@ pub(crate) async fn run(
         Some(Action::List(place)) => {
             output.print(&list(&place.open_alone(profile).await?, times::rfc3339).await?);
         }
-        Some(Action::Delete { name, place }) => {
+        Some(Action::Delete { name, place, consent }) => {
             let archive = place.open_alone(profile).await?;
             if let Some(profile) = profile.filter(|_| is_named) {
                 place.check_owner(archive.id(), profile).await?;
             }
             if !archive.backups().await?.contains(&name) {
                 return Err(OperationError::NoBackup { name: name.to_string() }.into());
+            }
+            if consent.is_needed() {
+                Box::pin(ask(&archive, &name.to_string(), profile)).await?;
             }
             archive.remove_backup(&name).await?;
             let cluster = archive.id().to_string();
@@ -105,6 +111,28 @@ pub(crate) async fn run(
         }
     }
     Ok(())
+}
+
+/// Asks whether to delete a backup. The archive may belong to another cluster than the profile, or to a lost one.
+async fn ask(archive: &Archive, name: &str, profile: Option<&Path>) -> Result<()> {
+    let id = archive.id();
+    let mut cluster = id.to_string();
+    if let Ok(client) = online::connect(profile, Timeouts::Look)
+        && client.archive().await.is_ok_and(|own| (own.cluster, own.origin) == (id.cluster, id.origin))
+    {
+        cluster = online::cluster_name(&client).await;
+    }
+    let all = fact(list(archive, times::rfc3339)).await.map(|listed| listed.backups);
+    let backup = all.iter().flatten().find(|backup| backup.name == name);
+    let size = |backup: &ListedBackup| {
+        format!(
+            "{}, of which nothing else keeps {}",
+            HumanBytes(backup.bytes),
+            HumanBytes(backup.exclusive_bytes)
+        )
+    };
+    let facts = vec![("created", backup.map(|backup| backup.created.clone())), ("size", backup.map(size))];
+    Question { cluster, action: format!("Delete backup {name}"), facts }.ask()
 }
 
 async fn take(

@@ -1,4 +1,6 @@
-//! `tidelog channel`: makes, changes, lists, describes, deletes and trims channels.
+//! `tidelog channel`: makes, changes, lists, describes, deletes, purges and trims channels.
+
+pub(crate) mod removal;
 
 use std::collections::BTreeMap;
 
@@ -9,8 +11,8 @@ use tidelog_client::{
     BalanceRequest, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, Client, ClientError, LogStarts,
     NewChannel, Outcome, ReplicaProgress, SettingInfo, channel_portions,
 };
-use tidelog_state::channels::settings::Setting;
-use tidelog_wire::ids::{Generation, Offset};
+use tidelog_state::channels::settings::{Setting, with_unit};
+use tidelog_wire::ids::Offset;
 use tokio::time::{Duration, Instant};
 
 use crate::arguments::Channel;
@@ -24,13 +26,19 @@ use crate::progress;
 /// After this time, `describe` shows the starts of the logs as unknown.
 const STARTS_WITHIN: Duration = Duration::from_secs(3);
 
-pub(super) fn setting_row(setting: &SettingInfo) -> Vec<String> {
+/// Settings with their units. Those that somebody has set come first.
+pub(super) fn settings_table<'a>(all: impl Iterator<Item = &'a SettingInfo>) -> String {
+    let (set, others): (Vec<_>, Vec<_>) = all.partition(|setting| setting.is_set);
+    table(&["setting", "value", ""], set.into_iter().chain(others).map(setting_row))
+}
+
+fn setting_row(setting: &SettingInfo) -> Vec<String> {
     let note = match (setting.is_enforced, setting.is_set) {
         (false, _) => "no effect",
         (true, true) => "",
         (true, false) => "default",
     };
-    row(&[&setting.name, &setting.value, &note])
+    row(&[&setting.name, &with_unit(&setting.name, &setting.value), &note])
 }
 
 pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> Result<()> {
@@ -82,21 +90,12 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
             describe(client, &name, output).await?;
         }
         Channel::List => list(client, output).await?,
+        Channel::Readers { name } => super::clients::readers(&name, client, output).await?,
         Channel::Describe { name } => describe(client, &name, output).await?,
-        Channel::Delete { name, generation } => {
-            let generation = client.delete_channel(&name, generation.map(Generation)).await?;
-            let text = format!("deleted channel {name}: generation {generation}");
-            output.show(&text, &json!({ "name": name, "generation": generation }));
-        }
-        Channel::Trim { name, partition, to, generation } => {
-            let log = client.log(&name, partition).await?;
-            if generation.is_some_and(|asked| asked != log.generation.get()) {
-                return Err(ClientError::ChannelChanged { channel: name }.into());
-            }
-            let log_start = client.trim(&name, log, Offset(to)).await?;
-            let text =
-                format!("channel {name}, partition {partition}: the log starts at offset {log_start} now");
-            output.show(&text, &json!({ "name": name, "partition": partition, "log_start": log_start }));
+        Channel::Delete(target) => Box::pin(removal::delete(client, &target, output)).await?,
+        Channel::Purge(target) => Box::pin(removal::purge(client, &target, output)).await?,
+        Channel::Trim { partition, to, target } => {
+            Box::pin(removal::trim(client, &target, partition, Offset(to), output)).await?;
         }
     }
     Ok(())
@@ -238,7 +237,7 @@ async fn describe(client: &Client, name: &str, output: &Output) -> Result<()> {
         }
     };
     let settings = client.settings(name).await?;
-    let text = table(&["setting", "value", ""], settings.iter().map(setting_row));
+    let text = settings_table(settings.iter());
     let json = with(json, "settings", json!(settings));
     output.show_with_warning(&format!("{text}{partitions}"), json, warning.as_deref());
     Ok(())

@@ -39,6 +39,8 @@ mod zones;
 use std::path::Path;
 
 use arguments::Cluster;
+use tidelog_client::Client;
+use tidelog_wire::cluster_name::ClusterName;
 
 use crate::error::Result;
 use crate::online::{self, Timeouts};
@@ -51,6 +53,7 @@ pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Outpu
         Cluster::Init(asked) => init::run(asked, output),
         Cluster::Install(asked) => install::run(&asked, output),
         Cluster::Status => status::run(profile, output).await,
+        Cluster::Name { name: new } => name(new, &client().await?, output).await,
         Cluster::AddNode(add) => Box::pin(members::add(add, profile, output)).await,
         Cluster::RemoveNode(remove) => Box::pin(members::remove(remove, profile, output)).await,
         Cluster::ReplaceNode(replace) => Box::pin(members::replace(replace, profile, output)).await,
@@ -72,4 +75,19 @@ pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Outpu
         }
         Cluster::Compare(compare) => compare::online(&compare, profile, output).await,
     }
+}
+
+async fn name(new: Option<ClusterName>, client: &Client, output: &Output) -> Result<()> {
+    let (old, id) = (online::ask_name(client).await?, client.cluster_id());
+    let shown = ClusterName::or_id(old.clone(), id);
+    let (text, name) = match new.map(|new| new.to_string()) {
+        Some(new) => {
+            client.rename_cluster(&new).await?;
+            (format!("cluster {shown} has the name {new} now"), Some(new))
+        }
+        None if old.is_some() => (shown, old),
+        None => (format!("cluster {shown} has no name: `tidelog cluster name NAME` gives it one"), None),
+    };
+    output.show(&text, &serde_json::json!({ "name": name, "cluster_id": id }));
+    Ok(())
 }

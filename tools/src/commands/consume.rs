@@ -6,10 +6,13 @@
 //!    at any moment repeats records in the next run, and never skips one.
 //!
 //! With `--node` it reads only the replica on that node, so that replicas can be compared.
+//! With conditions or `--last`, the nodes choose the records (`search`). They also decode those with schemas (`decoding`).
 
+mod decoding;
 pub(crate) mod format;
 mod printer;
 pub(crate) mod reading;
+pub(crate) mod search;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,7 +31,7 @@ use crate::output::Output;
 use crate::signals::interrupted;
 use format::Format;
 use printer::Printer;
-use reading::{Chunk, Reading, Source, WAIT, joined};
+use reading::{Chunk, Extent, Reading, Source, WAIT, joined};
 
 /// Limit of answers that wait to be printed, over all partitions.
 const ANSWERS_WAITING: usize = 4;
@@ -56,6 +59,9 @@ struct Committer<'a> {
 
 pub(crate) async fn run(consume: Consume, client: &Client, output: &Output) -> Result<()> {
     let info = client.active_channel(&consume.channel).await?;
+    if consume.search != search::SearchFlags::default() {
+        return Box::pin(search::run(&consume, info.generation, client, output)).await;
+    }
     let committed = match &consume.group {
         Some(name) => committed(client, name).await?,
         None => BTreeMap::new(),
@@ -70,7 +76,16 @@ pub(crate) async fn run(consume: Consume, client: &Client, output: &Output) -> R
     let mut printer = Printer::of_standard_output(format, consume.max, consume.group.is_some())?;
     let mut group = consume.group.map(|name| Committer { client, name, due: Instant::now() + COMMIT_EVERY });
     let (chunks, received) = mpsc::channel(ANSWERS_WAITING);
-    let task = tokio::spawn(Box::pin(Arc::clone(&reading).run(consume.follow, chunks)));
+    let is_raw = consume.raw || node.is_some();
+    let received = if is_raw { received } else { decoding::decoded(client.clone(), uncommitted, received) };
+    let extent = match consume.follow {
+        true if consume.partition.is_some() => Extent::FollowPartition,
+        true => Extent::FollowChannel,
+        // A group gets the rest in its next run.
+        false if output.is_json() && group.is_none() => Extent::Whole,
+        false => Extent::Stable,
+    };
+    let task = tokio::spawn(Box::pin(Arc::clone(&reading).run(extent, chunks)));
     // Otherwise a signal ends the process at once, which loses nothing.
     let mut signal: Pin<Box<dyn Future<Output = io::Result<()>>>> = match consume.follow || group.is_some() {
         true => Box::pin(interrupted()),

@@ -8,8 +8,9 @@ use serde_json::json;
 use tidelog_client::{Client, CursorInfo};
 use tidelog_wire::ids::Offset;
 
+use crate::confirm::{self, Consent, fact};
 use crate::error::{CliError, Result};
-use crate::output::{Output, row, table};
+use crate::output::{Output, or_dash, row, table};
 use crate::values::channel_name;
 
 /// The commands for cursors.
@@ -42,6 +43,8 @@ pub(crate) enum Cursor {
         place: PartitionFlags,
         /// Name of the cursor.
         name: String,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -80,7 +83,14 @@ pub(crate) async fn run(cursor: Cursor, client: &Client, output: &Output) -> Res
             let json = json!({ "channel": channel, "partition": partition, "cursors": listed });
             output.show(&table(&["cursor", "offset"], rows), &json);
         }
-        Cursor::Delete { place, name } => {
+        Cursor::Delete { place, name, consent } => {
+            if consent.is_needed() {
+                let offset = fact(client.cursor(&place.channel, log, &name)).await;
+                let channel =
+                    format!("{}, generation {}, partition {}", place.channel, log.generation, log.partition);
+                let facts = vec![("channel", Some(channel)), ("offset", offset.map(or_dash))];
+                confirm::ask(client, format!("Delete cursor {name}"), facts).await?;
+            }
             client.delete_cursor(&place.channel, log, &name).await?;
             place.show(&name, None, output);
         }

@@ -31,7 +31,8 @@ use crate::arguments::Demo;
 use crate::commands::consume::reading::{joined, read_available};
 use crate::commands::local::server_program;
 use crate::commands::produce;
-use crate::commands::produce::input::{KeyColumn, Line, Lines, read_ahead};
+use crate::commands::produce::input::{Line, Lines, read_ahead};
+use crate::commands::produce::syntax::Key;
 use crate::commands::produce::{Chunks, Summary};
 use crate::commands::status;
 use crate::error::{CliError, Result};
@@ -52,7 +53,7 @@ const BATCH_RECORDS_MAX: u32 = 500;
 /// Smallest number of batches per input.
 const BATCHES_MIN: u64 = 100;
 /// The column with the airline, which is the key of a flight.
-const KEY: KeyColumn = KeyColumn { column: 10, delimiter: b',' };
+const KEY: Key = Key::Column(10);
 /// Time limit for an election and for replicas to catch up.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two checks.

@@ -17,9 +17,10 @@ pub(crate) mod work;
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use tidelog_client::{Client, DeadLetterAction, Start};
+use tidelog_client::{Client, Start};
 use tidelog_wire::ids::Generation;
 
+use crate::confirm::Consent;
 use crate::error::Result;
 use crate::output::{Output, or_unknown};
 use crate::times::rough_duration;
@@ -60,6 +61,8 @@ pub(crate) enum Group {
         /// With --empty: deletes them.
         #[arg(long)]
         apply: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Changes the settings of a share group.
     ///
@@ -103,16 +106,14 @@ pub(crate) async fn run(group: Group, client: &Client, output: &Output) -> Resul
         Group::Describe { name } => describe::describe(client, name, output).await,
         Group::Configure(configure) => Box::pin(queues::configure(client, configure, output)).await,
         Group::DeadLetters(list) => Box::pin(dead_letters::list(client, list, output)).await,
-        Group::Retry(selection) => {
-            Box::pin(dead_letters::settle(client, selection, DeadLetterAction::Retry, output)).await
-        }
-        Group::Discard(discard) => {
-            Box::pin(dead_letters::settle(client, discard.selection, DeadLetterAction::Discard, output)).await
-        }
+        Group::Retry(selection) => Box::pin(dead_letters::retry(client, selection, output)).await,
+        Group::Discard(discard) => Box::pin(dead_letters::discard(client, discard, output)).await,
         Group::Reset(reset) => reset::reset(client, reset, output).await,
-        Group::Delete { name: Some(name), .. } => delete::one(client, name, output).await,
-        Group::Delete { name: None, prefix, apply, .. } => {
-            delete::empty(client, &prefix.unwrap_or_default(), apply, output).await
+        Group::Delete { name: Some(name), consent, .. } => {
+            Box::pin(delete::one(client, name, consent, output)).await
+        }
+        Group::Delete { name: None, prefix, apply, consent, .. } => {
+            delete::empty(client, &prefix.unwrap_or_default(), apply, consent, output).await
         }
     }
 }

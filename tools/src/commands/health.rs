@@ -8,15 +8,16 @@
 mod restart;
 pub(crate) mod text;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueHint};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 use tidelog_client::{Client, ClientError, ErrorCode, Health, Level};
 use tokio::time::Instant;
 
+use crate::doctor::own_node;
 use crate::error::{CliError, Result};
 use crate::online::{self, Timeouts};
 use crate::output::{Answer, Output, printable};
@@ -39,6 +40,10 @@ pub(crate) struct HealthFlags {
     /// Succeeds if a node may be restarted, also while a disk fills slowly or the archive is behind.
     #[arg(long)]
     for_restart: bool,
+    /// Asks with the certificate of the node that has this configuration. Without a profile, the default is
+    /// TIDELOG_CONFIG or /etc/tidelog/config.toml.
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, conflicts_with = "acknowledge")]
+    pub(crate) config: Option<PathBuf>,
 }
 
 /// The verdict of a node, or why there is none.
@@ -118,12 +123,17 @@ impl Answer for Shown<'_> {
 }
 
 pub(crate) async fn run(flags: HealthFlags, profile: Option<&Path>, output: &Output) -> Result<()> {
-    let HealthFlags { acknowledge, wait, for_restart } = flags;
+    let HealthFlags { acknowledge, wait, for_restart, config } = flags;
     let is_good: fn(&Health) -> bool = if for_restart { restart::is_safe } else { is_healthy };
     if let Some(loss) = acknowledge {
         online::reach(profile, Timeouts::Work).await?.acknowledge_loss(loss).await?;
     }
-    let verdict = match online::connect(profile, Timeouts::Look) {
+    let config = if config.is_some() { config } else { own_node::default_config(profile)? };
+    let client = match config {
+        Some(config) => online::client_of(own_node::profile(config)?, Timeouts::Look),
+        None => online::connect(profile, Timeouts::Look),
+    };
+    let verdict = match client {
         Ok(client) => {
             let wait = Duration::from_secs(wait.unwrap_or(0));
             progress::during("asking for the verdict", awaited(&client, acknowledge, wait, is_good)).await

@@ -19,16 +19,16 @@ use std::sync::Arc;
 use clap::{Args, ValueEnum, ValueHint};
 use serde::Serialize;
 use tidelog_client::{Client, ClientError};
-use tidelog_engine::storage::os::OsStorage;
 use tidelog_operations::import::{self, Choices, ImportedChannel, ImportedLog, Skipped, Source, Unproven};
 use tidelog_operations::{OperationError, Positioned};
 use tidelog_wire::ids::Generation;
 
-use crate::commands::produce::input::KeyColumn;
+use crate::commands::produce::syntax::{Format, Input, refuse_if};
 use crate::error::{CliError, Result};
 use crate::output::{Answer, Failure, Output, row, table};
+use crate::owners::KeepOwner;
 use crate::progress::{self, Bar};
-use crate::values::{channel_name, delimiter};
+use crate::values::channel_name;
 use crate::{doctor, files, online};
 
 /// The flags of `tidelog import`.
@@ -39,7 +39,7 @@ pub(crate) struct Import {
     channel: String,
     /// Data directory of an embedded engine that no process uses, or a copy of any data directory. Can be repeated,
     /// if several nodes have the partitions of the channel. Of several copies of a partition, the newest is used.
-    #[arg(long = "data-dir", value_name = "DIR", value_hint = ValueHint::DirPath, conflicts_with_all = ["file", "partition"])]
+    #[arg(long = "data-dir", value_name = "DIR", value_hint = ValueHint::DirPath, conflicts_with_all = ["Input", "partition"])]
     data_dirs: Vec<PathBuf>,
     /// Which channel of the directories to import. Default: the one with this name, or the only one.
     #[arg(long, value_name = "G", requires = "data_dirs")]
@@ -52,18 +52,11 @@ pub(crate) struct Import {
     /// Without this flag, they stop the import before it begins.
     #[arg(long, value_name = "CHOICE", value_enum, requires = "data_dirs")]
     unproven: Option<UnprovenChoice>,
-    /// File with one record per line. Default, or `-`: standard input.
-    #[arg(long, value_name = "F", value_hint = ValueHint::FilePath)]
-    file: Option<PathBuf>,
+    #[command(flatten)]
+    input: Input,
     /// Partition to import lines into. It must have no other writer during the import.
     #[arg(long, value_name = "P", default_value_t = 0)]
     partition: u32,
-    /// Column that contains the record's key, from 1.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000), conflicts_with = "data_dirs")]
-    key_column: Option<u32>,
-    /// Separator of the columns: one byte, or `\t` for a tab.
-    #[arg(long, value_name = "C", default_value = ",", requires = "key_column", value_parser = delimiter)]
-    delimiter: u8,
 }
 
 /// The values of `--unproven`.
@@ -78,14 +71,13 @@ enum UnprovenChoice {
 pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Result<()> {
     let Import { channel, data_dirs, generation, skip_damaged, unproven, .. } = import;
     if data_dirs.is_empty() {
-        let key = import.key_column.map(|column| KeyColumn { column, delimiter: import.delimiter });
-        output.print(
-            &Box::pin(stream::import(client, channel, import.partition, import.file.as_deref(), key)).await?,
-        );
+        let rule = "`import` fills one partition, so --format json needs `tidelog produce`";
+        refuse_if(import.input.format == Format::Json, rule)?;
+        output.print(&Box::pin(stream::import(client, channel, import.partition, &import.input)).await?);
         return Ok(());
     }
     let dirs = data_dirs.iter().map(|dir| files::absolute(dir)).collect::<Result<_>>()?;
-    let source = Source::open(Arc::new(OsStorage), dirs, doctor::uncovered)?;
+    let source = Source::open(Arc::new(KeepOwner), dirs, doctor::uncovered)?;
     let generation = generation.map(Generation);
     let unproven = unproven.map(|choice| match choice {
         UnprovenChoice::Take => Unproven::Take,

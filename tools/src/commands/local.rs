@@ -31,10 +31,18 @@ pub(crate) async fn up(up: Up, output: &Output) -> Result<()> {
         let probed = progress::during("testing the archive", remote::probe(url, fastrand::u64(..))).await;
         probed.map_err(|source| CliError::StoreUnusable { source })?;
     }
-    let Up { nodes, base_port, groups, kafka_tls, archive, memory, .. } = up;
-    let shape = Shape { nodes, base_port, groups, kafka_tls, archive, memory, ..Shape::default() };
+    let Up { nodes, base_port, groups, kafka_tls, archive, schema_registry, memory, .. } = up;
+    let shape =
+        Shape { nodes, base_port, groups, kafka_tls, archive, schema_registry, memory, ..Shape::default() };
     let starting = local::start(&up.local.dir, shape, &server, up.local.server.wait_seconds);
     let brought = progress::during("waiting until all nodes are ready", starting).await?;
+    if let Some(name) = up.name {
+        let client = online::connect(Some(&brought.layout.profile()), Timeouts::Work)?;
+        client.rename_cluster(&name.to_string()).await.map_err(|cause| CliError::Incomplete {
+            state: format!("the cluster runs, but may lack the name {name}"),
+            cause: cause.to_string(),
+        })?;
+    }
     show_nodes(&brought.layout, &brought.started, output)
 }
 

@@ -1,4 +1,4 @@
-//! `tidelog produce`: sends lines as records, and counts the acknowledgements.
+//! `tidelog produce`: sends the records of an input, and counts the acknowledgements.
 //!
 //! One task passes lines to the client's producer, which batches, pipelines and retries. Another
 //! task counts the acknowledgements in order. Sending ends with the input, with the first failure
@@ -8,6 +8,7 @@
 
 pub(crate) mod input;
 mod summary;
+pub(crate) mod syntax;
 
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
@@ -21,15 +22,14 @@ use tidelog_wire::ids::Partition;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::arguments::Produce;
 use crate::error::{CliError, Result};
-use crate::files;
 use crate::online::{self, Timeouts};
-use crate::output::{Failure, Output};
+use crate::output::{Failure, Output, warn};
 use crate::progress::{self, interrupted_or};
-use crate::values::{header, positive_duration};
-use input::{InputError, KeyColumn, Line, Lines, read_ahead};
+use crate::values::{channel_name, header, positive_duration};
+use input::{InputError, Line, Problem, read_ahead};
 pub(crate) use summary::Summary;
+use syntax::{Format, Input, refuse_if};
 
 /// Limit of records that wait for an acknowledgement.
 const PENDING_MAX: usize = 64 * 1024;
@@ -39,10 +39,21 @@ const AFTER_INTERRUPT: Duration = Duration::from_secs(3);
 /// Lines of the input, in chunks.
 pub(crate) type Chunks = mpsc::Receiver<Result<Vec<Line>, InputError>>;
 
+#[derive(Debug, Args)]
+pub(crate) struct Produce {
+    /// Name of the channel.
+    #[arg(value_parser = channel_name)]
+    channel: String,
+    #[command(flatten)]
+    input: Input,
+    #[command(flatten)]
+    shape: Shape,
+}
+
 /// How lines are sent as records.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Shape {
-    /// Deletes keys in a compacted channel: each line, or its key column, is a key, and the record has no value.
+    /// Deletes keys in a compacted channel: the records have no value. Without a flag for the key, each line is a key.
     #[arg(long)]
     pub(crate) tombstones: bool,
     /// Largest number of records per batch. A batch also ends when it is large, or when no more
@@ -52,6 +63,9 @@ pub(crate) struct Shape {
     /// Sends all records to this partition, whatever their keys are.
     #[arg(long, value_name = "P")]
     pub(crate) partition: Option<u32>,
+    /// With --format json: chooses the partitions by key, instead of those in the input.
+    #[arg(long, conflicts_with = "partition")]
+    pub(crate) repartition: bool,
     /// Adds this header to each record. Can be repeated.
     #[arg(long = "header", short = 'H', value_name = "NAME=VALUE", value_parser = header)]
     pub(crate) headers: Vec<(Bytes, Option<Bytes>)>,
@@ -70,15 +84,20 @@ pub(crate) struct Sent {
 /// Sends the records and prints how many were acknowledged, also after a failure.
 pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Output) -> Result<()> {
     let client = &online::connect(profile, Timeouts::Work)?;
-    let key = produce.key_column.map(|column| KeyColumn { column, delimiter: produce.delimiter });
-    let bar = bar_for(produce.file.as_deref());
+    let bar = bar_for(produce.input.file());
     let started = Instant::now();
     let sent = async {
+        let is_copy = produce.input.format == Format::Json;
+        refuse_if(is_copy && produce.shape.tombstones, "--format json takes no --tombstones")?;
+        refuse_if(!is_copy && produce.shape.repartition, "--repartition needs --format json")?;
+        let lines = produce.input.open()?;
         online::wait_for_answer(client, profile).await?;
         if produce.shape.delay.is_some() {
             check_delays(client, &produce.channel).await?;
         }
-        let lines = lines(produce.file.as_deref(), key)?;
+        if is_copy {
+            warn_of_new_timestamps(client, &produce.channel).await?;
+        }
         let chunks = read_ahead(lines, produce.shape.batch_records)?;
         let counted = |records| bar.set_position(records);
         send(client, &produce.channel, produce.shape.clone(), chunks, counted).await
@@ -97,10 +116,25 @@ pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Outpu
 /// Fails if the queues of the channel would deliver a delayed record at once.
 async fn check_delays(client: &Client, channel: &str) -> Result<()> {
     client.active_channel(channel).await?;
-    let settings = client.settings(channel).await?;
-    let is_enabled =
-        settings.iter().any(|found| found.name == "delivery.delay.enable" && found.value == "true");
+    let is_enabled = has_setting(client, channel, "delivery.delay.enable", "true").await?;
     if is_enabled { Ok(()) } else { Err(CliError::NoDelays { channel: channel.to_owned() }) }
+}
+
+/// A client may write to a channel without the permission to see its settings.
+async fn warn_of_new_timestamps(client: &Client, channel: &str) -> Result<()> {
+    client.active_channel(channel).await?;
+    match has_setting(client, channel, "message.timestamp.type", "LogAppendTime").await {
+        Ok(false) => {}
+        Ok(true) => {
+            warn("the copies get new timestamps: the channel has `message.timestamp.type=LogAppendTime`");
+        }
+        Err(error) => warn(&format!("it is unknown whether the channel keeps the timestamps: {error}")),
+    }
+    Ok(())
+}
+
+async fn has_setting(client: &Client, channel: &str, name: &str, value: &str) -> Result<bool> {
+    Ok(client.settings(channel).await?.iter().any(|found| found.name == name && found.value == value))
 }
 
 /// Sends `chunks` to a channel. Calls `acknowledged` with the number of records that a majority has
@@ -127,7 +161,8 @@ pub(crate) async fn send(
         Ok(tokio::select! {
             fed = feeding => {
                 let undelivered = (&mut collecting).await;
-                fed.err().or(undelivered)
+                // An error of the input promises that all earlier records are stored.
+                undelivered.or(fed.err())
             }
             // This ends first only after a failure. Then `feeding` would wait for input that is no
             // longer needed.
@@ -164,14 +199,17 @@ async fn feed(
 ) -> Result<()> {
     while let Some(chunk) = chunks.recv().await {
         for line in chunk? {
-            let bytes = u64::try_from(line.value.len()).unwrap_or(u64::MAX);
-            let number = line.number;
+            let bytes = u64::try_from(line.value().len()).unwrap_or(u64::MAX);
+            let refused = |problem| Err(InputError { line: line.number, problem }.into());
             // Reserve the place first, so that every sent record has a receiver for its
             // acknowledgement.
             let Ok(place) = pending.reserve().await else { return Ok(()) };
-            let delivery = match producer.send(record(line, &shape)).await {
-                Err(ClientError::Record(source)) => {
-                    return Err(InputError::NoRecord { line: number, source }.into());
+            let delivery = match producer.send(shaped(line.record, &shape)).await {
+                Err(ClientError::Record(source)) => return refused(Problem::NoRecord(source)),
+                Err(ClientError::UnknownPartition { partition, partitions, .. })
+                    if shape.partition.is_none() =>
+                {
+                    return refused(Problem::NoPartition { partition, partitions });
                 }
                 sent => sent?,
             };
@@ -181,13 +219,13 @@ async fn feed(
     Ok(())
 }
 
-fn record(line: Line, shape: &Shape) -> NewRecord {
-    let (key, value) = match shape.tombstones {
-        true => (line.key.or(Some(line.value)), None),
-        false => (line.key, Some(line.value)),
-    };
-    let record =
-        NewRecord { partition: shape.partition, key, value, headers: shape.headers.clone(), timestamp: None };
+fn shaped(mut record: NewRecord, shape: &Shape) -> NewRecord {
+    if shape.tombstones {
+        let line = record.value.take();
+        record.key = record.key.or(line);
+    }
+    record.partition = shape.partition.or(record.partition.filter(|_| !shape.repartition));
+    record.headers.extend_from_slice(&shape.headers);
     match shape.delay {
         Some(delay) => record.deliver_after(delay),
         None => record,
@@ -216,15 +254,6 @@ async fn collect(
         }
     }
     failure
-}
-
-/// The lines of a file, or of standard input.
-pub(crate) fn lines(file: Option<&Path>, key: Option<KeyColumn>) -> Result<Lines<Box<dyn io::Read + Send>>> {
-    let input: Box<dyn io::Read + Send> = match file {
-        Some(path) if path != Path::new("-") => Box::new(files::open(path)?),
-        Some(_) | None => Box::new(io::stdin()),
-    };
-    Ok(Lines::new(input, key))
 }
 
 /// Shows the number of acknowledged records, unless the user types the input on this terminal.

@@ -37,15 +37,16 @@ pub(crate) async fn run(with_groups: bool, profile: Option<&Path>, output: &Outp
     let collecting = async {
         online::wait_for_answer(client, profile).await?;
         let metadata = client.metadata(None).await?;
-        let answers = ask_all(client, &metadata).await;
+        let (answers, name) = tokio::join!(ask_all(client, &metadata), online::ask_name(client));
         let channels = channel_views(client, &metadata.channels, &answers).await?;
-        Ok((metadata, answers, channels))
+        Ok((metadata, name.unwrap_or_default(), answers, channels))
     };
-    let (health, (metadata, answers, channels)) =
+    let (health, (metadata, cluster_name, answers, channels)) =
         health::beside(client, output, Box::pin(collecting)).await?;
     let status = Status {
         health,
         cluster_id: metadata.cluster,
+        cluster_name,
         nodes: metadata.nodes.iter().map(|node| node_view(node, answers.get(&node.node))).collect(),
         groups: group_views(&answers),
         channels,

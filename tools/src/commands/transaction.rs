@@ -12,6 +12,7 @@ use tidelog_client::{Client, OpenRecords, Owner, TransactionInfo, TransactionSta
 use tidelog_wire::ids::{ProducerId, TimestampMs};
 
 use super::group::channel_names;
+use crate::confirm::{self, Consent};
 use crate::error::{CliError, Result};
 use crate::output::{Output, or_dash, printable, row, table, with};
 use crate::times::{self, rough_duration};
@@ -54,6 +55,8 @@ pub(crate) enum Transaction {
         /// With --channel: its producer.
         #[arg(long, value_name = "ID", requires = "channel")]
         producer: Option<i64>,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -61,10 +64,20 @@ pub(crate) async fn run(command: Transaction, client: &Client, output: &Output) 
     match command {
         Transaction::List { all } => list(client, all, output).await,
         Transaction::Describe { id } => describe(client, &id, output).await,
-        Transaction::Abort { id: Some(id), number, .. } => abort(client, &id, number, output).await,
-        Transaction::Abort { id: None, channel, partition, producer, .. } => {
+        Transaction::Abort { id: Some(id), number, consent, .. } => {
+            abort(client, &id, number, consent, output).await
+        }
+        Transaction::Abort { id: None, channel, partition, producer, consent, .. } => {
             let (channel, partition) = (channel.unwrap_or_default(), partition.unwrap_or_default());
-            abort_copied(client, channel, partition, ProducerId(producer.unwrap_or_default()), output).await
+            abort_copied(
+                client,
+                channel,
+                partition,
+                ProducerId(producer.unwrap_or_default()),
+                consent,
+                output,
+            )
+            .await
         }
     }
 }
@@ -137,14 +150,29 @@ async fn describe(client: &Client, id: &str, output: &Output) -> Result<()> {
     Ok(())
 }
 
-async fn abort(client: &Client, id: &str, number: Option<u64>, output: &Output) -> Result<()> {
-    let summary = find(client, id).await?.summary;
+async fn abort(
+    client: &Client,
+    id: &str,
+    number: Option<u64>,
+    consent: Consent,
+    output: &Output,
+) -> Result<()> {
+    let TransactionInfo { summary, logs, consumer_groups } = find(client, id).await?;
     let current = summary.number.filter(|_| summary.status != TransactionStatus::Committing);
     let Some(number) = number.or(current) else {
         let found =
             format!("`{}` has no open transaction: its state is {}", printable(id), summary.status.name());
         return Err(CliError::NothingOpen { found });
     };
+    if consent.is_needed() {
+        let size = format!(
+            "its records in {} partitions, and its offsets of {} groups",
+            logs.len(),
+            consumer_groups.len()
+        );
+        let facts = vec![("deletes", (current == Some(number)).then_some(size))];
+        confirm::ask(client, format!("Abort transaction {number} of {id}"), facts).await?;
+    }
     client.abort_transaction(id, number).await?;
     let text = format!("aborted transaction {number} of {}", printable(id));
     output.show(&text, &json!({ "id": id, "number": number }));
@@ -156,6 +184,7 @@ async fn abort_copied(
     channel: String,
     partition: u32,
     producer: ProducerId,
+    consent: Consent,
     output: &Output,
 ) -> Result<()> {
     let (log, place) =
@@ -166,6 +195,10 @@ async fn abort_copied(
         return Err(CliError::NothingOpen {
             found: format!("{place} has no copied transaction of producer {producer}"),
         });
+    }
+    if consent.is_needed() {
+        let facts = vec![("deletes", Some(format!("its records in {place}")))];
+        confirm::ask(client, format!("Abort the copied transaction of producer {producer}"), facts).await?;
     }
     client.abort_copied_transaction(&channel, log, producer).await?;
     let json = json!({ "channel": channel, "partition": partition, "producer": producer.0 });

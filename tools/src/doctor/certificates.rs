@@ -18,7 +18,7 @@ use crate::times::{now, to_the_second};
 /// How long before its end a certificate is a finding: 14 days.
 pub(super) const NOTICE_MS: i64 = 14 * 86_400_000;
 /// Days for which a new certificate is valid.
-const DAYS: u32 = 365;
+pub(super) const DAYS: u32 = 365;
 /// The certificate for Kafka clients that `tidelog up` issues, and its hosts.
 const OF_UP: (&str, &str) = ("kafka-tls/127.0.0.1.pem", "--host 127.0.0.1 --host ::1 --host localhost");
 
@@ -49,7 +49,7 @@ impl PemPaths {
         Some(Self { ca: path("ca")?, cert: path("cert")?, key: path("key")? })
     }
 
-    fn load(&self) -> Result<Credentials, String> {
+    pub(super) fn load(&self) -> Result<Credentials, String> {
         let (ca, cert, key) = (read(&self.ca)?, read(&self.cert)?, read(&self.key)?);
         Credentials::parse(&pem(&self.ca, &ca), &pem(&self.cert, &cert), &pem(&self.key, &key))
             .map_err(|error| error.to_string())

@@ -2,19 +2,21 @@
 //!
 //! 1. It checks the profile and its certificate, and asks for the verdict.
 //! 2. For a cluster of `tidelog up`, `local` looks at the processes and stopped nodes, and replaces the verdict's
-//!    advice by commands.
+//!    advice by commands. For systemd and Kubernetes, `supervisor` does that.
 //! 3. It compares the chains of all replicas, which no node does by itself.
-//! 4. `queues` looks for work queues that lack workers.
+//! 4. `queues` looks for work queues that lack workers, and `addresses` tries the addresses of the nodes.
 
 use std::path::Path;
 use std::time::Duration;
 
-use tidelog_client::{Client, Profile};
+use tidelog_client::{Client, ClientError, Profile};
+use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{FindingKind, Health, Level, NextStep};
 
 use super::local::Plan;
 use super::report::{Diagnosis, Kind, Report};
-use super::{certificates, directory, queues, shell};
+use super::supervisor::Supervised;
+use super::{addresses, certificates, directory, queues, shell};
 use crate::commands::cluster::compare;
 use crate::error::CliError;
 use crate::local::Layout;
@@ -49,40 +51,82 @@ pub(super) async fn examine(path: &Path) -> Seen {
     certificates::check_client(path, &profile.credentials, &mut report);
     let layout = path.parent().and_then(|dir| Layout::load(dir).ok()?);
     let layout = layout.filter(|layout| layout.cluster_id() == profile.cluster.to_string());
+    Box::pin(examine_with(&profile, Some(path), layout, report)).await
+}
+
+/// `path` is `None` if the profile has the certificate of a node.
+pub(super) async fn examine_with(
+    profile: &Profile,
+    path: Option<&Path>,
+    layout: Option<Layout>,
+    mut report: Report,
+) -> Seen {
     let is_stopped =
         layout.as_ref().is_some_and(|own| matches!(own.check_runs(), Err(CliError::ClusterStopped { .. })));
     let answered = match is_stopped {
-        true => Err("no process of a node runs".to_owned()),
-        false => progress::during("asking for the verdict", verdict(path)).await,
+        true => Err(NoVerdict::Silence("no process of a node runs".to_owned())),
+        false => progress::during("asking for the verdict", verdict(profile)).await,
     };
     let health = answered.as_ref().ok().map(|(_, health)| health);
-    let plan = match &layout {
-        Some(layout) => Some(Plan::of(layout, health, &mut report).await),
-        None => None,
+    let steps = match (&layout, &answered) {
+        (Some(layout), _) => Steps::Local(Plan::of(layout, health, &mut report).await),
+        (None, Err(NoVerdict::Refusal(_))) => Steps::Unknown,
+        (None, _) => Supervised::of(profile, health).await.map_or(Steps::Unknown, Steps::Supervised),
     };
     match &answered {
         Ok((client, health)) => {
-            add_verdict(health, path, plan.as_ref(), &mut report);
-            let ((), usage) =
-                tokio::join!(check_replicas(client, path, &mut report), Box::pin(queues::ask(client)));
+            add_verdict(health, path, &steps, &mut report);
+            let ((), usage, probes) = tokio::join!(
+                check_replicas(client, path, &mut report),
+                Box::pin(queues::ask(client)),
+                addresses::probe(profile, health)
+            );
             queues::check(usage, path, &mut report);
+            addresses::check(&probes, health, &mut report);
         }
-        Err(error) => {
-            let down = plan.iter().flat_map(|plan| plan.diagnoses(|_| true)).collect::<Vec<_>>();
-            report.add(no_answer(error, &profile, !down.is_empty(), &report));
+        Err(NoVerdict::Silence(error) | NoVerdict::Refusal(error)) => {
+            let down = steps.diagnoses(|_| true);
+            report.add(no_answer(error, profile, layout.is_some() && !down.is_empty(), &report));
             down.into_iter().for_each(|found| report.add(found));
-            report.skip("the verdict and the replicas, because no node answers");
+            report.skip("the verdict, the replicas and the addresses, because no node answers");
             report.level = None;
         }
     }
     Seen { report, answered: answered.ok(), layout }
 }
 
-async fn verdict(profile: &Path) -> Result<(Client, Health), String> {
-    let client = online::connect(Some(profile), Timeouts::Work).map_err(|error| error.to_string())?;
+/// What the doctor knows about how the nodes start.
+enum Steps<'a> {
+    Local(Plan<'a>),
+    Supervised(Supervised),
+    Unknown,
+}
+
+impl Steps<'_> {
+    /// A finding for each absent node that is `wanted`.
+    fn diagnoses(&self, wanted: impl Fn(NodeId) -> bool) -> Vec<Diagnosis> {
+        match self {
+            Self::Local(plan) => plan.diagnoses(wanted),
+            Self::Supervised(nodes) => nodes.diagnoses(wanted),
+            Self::Unknown => Vec::new(),
+        }
+    }
+}
+
+enum NoVerdict {
+    Silence(String),
+    /// A node runs, so a start does not help.
+    Refusal(String),
+}
+
+async fn verdict(profile: &Profile) -> Result<(Client, Health), NoVerdict> {
+    let client = online::client_of(profile.clone(), Timeouts::Work);
+    let client = client.map_err(|error| NoVerdict::Refusal(error.to_string()))?;
     match tokio::time::timeout(ANSWER_MAX, Box::pin(client.health())).await {
-        Ok(answer) => answer.map(|health| (client, health)).map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no verdict within {} s", ANSWER_MAX.as_secs())),
+        Ok(Ok(health)) => Ok((client, health)),
+        Ok(Err(error @ ClientError::Unreachable { .. })) => Err(NoVerdict::Silence(error.to_string())),
+        Ok(Err(error)) => Err(NoVerdict::Refusal(error.to_string())),
+        Err(_) => Err(NoVerdict::Silence(format!("no verdict within {} s", ANSWER_MAX.as_secs()))),
     }
 }
 
@@ -103,7 +147,7 @@ fn no_answer(error: &str, profile: &Profile, has_steps: bool, report: &Report) -
         .risking("Unknown. Nodes that are only stopped or unreachable lose nothing.")
 }
 
-fn add_verdict(health: &Health, profile: &Path, plan: Option<&Plan<'_>>, report: &mut Report) {
+fn add_verdict(health: &Health, profile: Option<&Path>, steps: &Steps<'_>, report: &mut Report) {
     report.checked.push("verdict of the nodes");
     (report.loss_budget, report.time) = (Some(health.loss_budget), health.time);
     if !health.current {
@@ -117,19 +161,26 @@ fn add_verdict(health: &Health, profile: &Path, plan: Option<&Plan<'_>>, report:
     let (absent, others): (Vec<_>, Vec<_>) =
         health.findings.iter().cloned().partition(|one| is_absence(one.kind));
     let is_new = |node| absent.iter().all(|finding| !finding.nodes.contains(&node));
-    plan.iter().flat_map(|plan| plan.diagnoses(is_new)).for_each(|found| report.add(found));
+    steps.diagnoses(is_new).into_iter().for_each(|found| report.add(found));
     for mut finding in absent.into_iter().chain(others) {
-        if let NextStep::Run { command, .. } = &mut finding.next {
-            *command = shell::with_profile(command, profile);
+        if let NextStep::Run { command, effect } = &finding.next {
+            finding.next = match profile {
+                Some(_) => shell::run(shell::with_profile(command, profile), effect),
+                None => {
+                    shell::person(format!("With the profile of an administrator, run `{command}`. {effect}"))
+                }
+            };
         }
-        if let Some(plan) = plan {
-            plan.improve(&mut finding, health);
+        match steps {
+            Steps::Local(plan) => plan.improve(&mut finding, health),
+            Steps::Supervised(nodes) => nodes.improve(&mut finding, health, profile.and_then(Path::parent)),
+            Steps::Unknown => {}
         }
         report.add_of_verdict(finding);
     }
 }
 
-async fn check_replicas(client: &Client, profile: &Path, report: &mut Report) {
+async fn check_replicas(client: &Client, profile: Option<&Path>, report: &mut Report) {
     let deep = shell::with_profile("tidelog cluster compare --deep", profile);
     report.skip(format!("bytes on the disks that no client or scrub has read yet: `{deep}`"));
     let compared = match compare::by_chains(client).await {

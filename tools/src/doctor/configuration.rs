@@ -10,12 +10,14 @@ use std::process::{Command, Stdio};
 use tidelog_wire::protocol::NextStep;
 use toml::{Table, Value};
 
-use super::shell;
+use super::{shell, supervisor};
 use crate::files;
 use crate::local::{self, Layout};
 
 /// Name of a node's configuration in a cluster of `tidelog up`.
 const CONFIG: &str = "config.toml";
+/// The variables of the systemd unit.
+const ENVIRONMENT: &str = "/etc/tidelog/environment";
 /// The flag with which `tidelogd` only prints its settings.
 const CHECK: &str = "--check-config";
 /// How a line of that output begins that describes the limits of the node.
@@ -72,12 +74,26 @@ impl Start {
         }
     }
 
+    /// Whether the systemd unit of the package starts this node.
+    pub(super) fn is_unit(&self) -> bool {
+        self.config.as_deref() == Some(Path::new(supervisor::CONFIG)) && supervisor::has_unit()
+    }
+
+    /// How a command begins that changes the files of the node.
+    pub(super) fn sudo(&self) -> &'static str {
+        if self.is_unit() { "sudo " } else { "" }
+    }
+
+    /// The command that starts the node, if the doctor knows it.
+    pub(super) fn command(&self) -> Option<String> {
+        let of_unit = self.is_unit().then(|| supervisor::START.to_owned());
+        self.local.as_ref().map(|(layout, node)| restart(layout, *node)).or(of_unit)
+    }
+
     /// The step that starts the node. `effect` says what the start does about a finding.
     pub(super) fn step(&self, effect: &str) -> NextStep {
-        match &self.local {
-            Some((layout, node)) => {
-                shell::run(restart(layout, *node), format!("Starts node {node}. {effect}"))
-            }
+        match self.command() {
+            Some(command) => shell::run(command, format!("Starts the node. {effect}")),
             None => shell::person(format!("Start the node as usual. {effect}")),
         }
     }
@@ -93,6 +109,12 @@ impl Start {
         let mut command = Command::new(&program);
         if self.local.is_some() {
             command.env_clear();
+        } else if self.is_unit() {
+            // They override the file. Only root may be able to read them.
+            let text = files::read(Path::new(ENVIRONMENT)).unwrap_or_default();
+            let all = text.lines().filter_map(|line| line.trim().split_once('='));
+            let own = all.filter(|(name, _)| name.starts_with("TIDELOG_"));
+            command.envs(own.map(|(name, value)| (name.trim(), value.trim().trim_matches(['"', '\'']))));
         }
         for (flag, path) in [("--config", &self.config), ("--data-dir", &self.data_dir)] {
             command.args(path.iter().flat_map(|path| [flag.as_ref(), path.as_os_str()]));

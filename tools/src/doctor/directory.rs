@@ -21,7 +21,7 @@ use tidelog_state::checkpoint::Uncovered;
 use tidelog_wire::ids::{GroupId, LogId};
 use tidelog_wire::protocol::Level;
 
-use super::configuration::{Settings, Start, restart};
+use super::configuration::{Settings, Start};
 use super::machine::{check_disk, listing};
 use super::report::{Diagnosis, Kind, Report};
 use super::shell;
@@ -31,6 +31,9 @@ use crate::{files, progress};
 
 /// The end of a recovery report that has its last summary.
 const SUMMARY_BYTES: u64 = 64 << 10;
+/// What the recovery of the only node does.
+pub(super) const RECOVERY_ALONE: &str = "Shows what is lost, and asks you to confirm. The node then continues with its \
+    checkpoints and segments, and gives up later entries. The old raft log stays in quarantine.";
 
 /// A check that could not be done. Unknown is not good, so it is a finding.
 pub(super) fn failed(what: &str, error: String, task: &str) -> Diagnosis {
@@ -109,13 +112,12 @@ pub(super) fn check_replicas(
 
 /// The recovery of the only node of a cluster. `first` is a command that ends with `&&`, or empty.
 pub(super) fn recovery_alone(dir: &Path, start: &Start, first: &str) -> tidelog_wire::protocol::NextStep {
+    let (sudo, tidelog) = (start.sudo(), shell::tidelog());
     let recover =
-        format!("{first}{} cluster recover --data-dir {} --accept-loss", shell::tidelog(), shell::path(dir));
-    let effect = "Shows what is lost, and asks you to confirm. The node then continues with its checkpoints and \
-                  segments, and gives up later entries. The old raft log stays in quarantine.";
-    match &start.local {
-        Some((layout, node)) => shell::run(format!("{recover} && {}", restart(layout, *node)), effect),
-        None => shell::run(recover, format!("{effect} Start the node afterwards.")),
+        format!("{first}{sudo}{tidelog} cluster recover --data-dir {} --accept-loss", shell::path(dir));
+    match start.command() {
+        Some(start) => shell::run(format!("{recover} && {start}"), RECOVERY_ALONE),
+        None => shell::run(recover, format!("{RECOVERY_ALONE} Start the node afterwards.")),
     }
 }
 
@@ -254,7 +256,7 @@ pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>,
         report.add(found.because(shared.into_iter().map(line)).risking(risk));
     }
     let (of_logs, of_directory): (Vec<_>, Vec<_>) = others.into_iter().partition(|found| found.log.is_some());
-    let repair = format!("{} segment repair --apply {}", shell::tidelog(), shell::path(dir));
+    let repair = format!("{}{} segment repair --apply {}", start.sudo(), shell::tidelog(), shell::path(dir));
     let repair = shell::run(repair, "Rebuilds them from the frames. The old bytes go to quarantine.");
     let healing = start.step("It uses the other copy of the identity, or the older checkpoint.");
     for (damage, next) in [(of_logs, repair), (of_directory, healing)] {

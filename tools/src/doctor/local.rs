@@ -32,7 +32,7 @@ use crate::local::{Layout, Page};
 use crate::times::now;
 
 const DISK_LOST: &str = "Everything that only this node had. The next step says whether there is such data.";
-const LOSES_NOTHING: &str = "No acknowledged record is lost.";
+const LOSES_NOTHING: &str = "This step gives no record up.";
 
 /// Why a node does not take part.
 #[derive(Debug)]

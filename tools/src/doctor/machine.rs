@@ -1,20 +1,20 @@
-//! Checks what the operating system grants a stopped node: its lock, its files, its disk and its ports.
+//! Checks what the operating system grants a stopped node: its lock, its disk and its ports.
 
 #![expect(clippy::disallowed_methods, reason = "the storage trait shows neither owners nor modes")]
 
 use std::fs::{self, Metadata};
 use std::io;
 use std::net::{TcpListener, UdpSocket};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use indicatif::HumanBytes;
-use rustix::fs::{Access, StatVfsMountFlags};
+use rustix::fs::StatVfsMountFlags;
 use tidelog_engine::directory::RESERVE_BYTES_DEFAULT;
 use tidelog_engine::storage::{EntryKind, is_of_volume};
 use tidelog_wire::protocol::Level;
 
-use super::configuration::{Settings, Transport};
+use super::configuration::{Settings, Start, Transport};
+use super::own_node::LastStart;
 use super::report::{Diagnosis, Kind, Report};
 use super::shell;
 use crate::files;
@@ -42,7 +42,12 @@ pub(super) fn listing(dir: &Path) -> Vec<(PathBuf, Metadata)> {
 }
 
 /// Returns whether a process uses the data directory.
-pub(super) fn check_lock(dir: &Path, report: &mut Report) -> bool {
+pub(super) fn check_lock(
+    dir: &Path,
+    start: &Start,
+    settings: Option<&Settings>,
+    report: &mut Report,
+) -> bool {
     let lock = dir.join(files::LOCK);
     match files::is_locked(dir) {
         Ok(false) => {
@@ -50,11 +55,22 @@ pub(super) fn check_lock(dir: &Path, report: &mut Report) -> bool {
             false
         }
         Ok(true) => {
-            let next = shell::person(format!(
-                "If that is the node, examine its cluster with `tidelog doctor --profile FILE`. Otherwise stop the \
-                 process, which `fuser {}` shows. Do not delete the file.",
-                shell::path(&lock)
-            ));
+            let advice = match start.is_unit() {
+                true => {
+                    "`systemctl status tidelog` shows whether it still starts, and `sudo systemctl restart tidelog` restarts it"
+                }
+                false => "wait until it has started, and run `tidelog doctor --config FILE`",
+            };
+            let next = match settings.and_then(paused) {
+                Some(pid) => {
+                    shell::run(format!("{}kill -CONT {pid}", start.sudo()), "Continues the paused node.")
+                }
+                None => shell::person(format!(
+                    "If that is the node, {advice}. Otherwise stop the process, which `fuser {}` shows. Do not delete \
+                     the file.",
+                    shell::path(&lock)
+                )),
+            };
             let summary = "a process uses the data directory";
             let found = Diagnosis::new(Kind::DirectoryInUse, Level::Degraded, summary, next);
             report.add(found.because([format!("{} is locked, so no second node can start", lock.display())]));
@@ -67,54 +83,10 @@ pub(super) fn check_lock(dir: &Path, report: &mut Report) -> bool {
     }
 }
 
-/// Returns whether this process can read all files.
-pub(super) fn check_permissions(dir: &Path, report: &mut Report) -> bool {
-    report.checked.push("permissions");
-    let all = listing(dir);
-    let all: Vec<_> = all.iter().filter(|(_, facts)| !facts.is_symlink()).collect();
-    let shown = |(path, facts): &&(PathBuf, Metadata)| {
-        format!("{}: user {}, mode {:o}", path.display(), facts.uid(), facts.mode() & 0o777)
-    };
-    let denied = |summary: &str, next, found: Vec<String>| {
-        Diagnosis::new(Kind::NoPermission, Level::Unavailable, summary, next).because(found)
-    };
-    let before = report.diagnoses().count();
-    // The node has created this folder, whereas the data directory may be a volume of another user.
-    let owner = fs::metadata(dir.join("identity")).ok().filter(|facts| facts.uid() != 0);
-    if let Some(owner) = owner {
-        let is_foreign = |(path, facts): &&(PathBuf, Metadata)| path != dir && facts.uid() != owner.uid();
-        let foreign: Vec<_> = all.iter().copied().filter(is_foreign).map(|one| shown(&one)).collect();
-        let command = format!("chown -R {}:{} {}", owner.uid(), owner.gid(), shell::path(dir));
-        let next = shell::run(command, "Gives all files to the user of the node. Run it as root.");
-        if !foreign.is_empty() {
-            report.add(denied("files belong to another user than the node", next, foreign));
-        }
-    }
-    let is_closed = |(_, facts): &&&(PathBuf, Metadata)| {
-        let needed = if facts.is_dir() { 0o700 } else { 0o600 };
-        facts.mode() & needed != needed
-    };
-    let closed: Vec<_> = all.iter().filter(is_closed).map(shown).collect();
-    if !closed.is_empty() {
-        let next = shell::run(
-            format!("chmod -R u+rwX {}", shell::path(dir)),
-            "Lets their owner read and write them.",
-        );
-        report.add(denied("the node cannot read or write some of its files", next, closed));
-    }
-    let is_hidden = |(path, _): &&&(PathBuf, Metadata)| rustix::fs::access(path, Access::READ_OK).is_err();
-    let hidden: Vec<_> = all.iter().filter(is_hidden).map(shown).collect();
-    let is_readable = hidden.is_empty();
-    if !is_readable && report.diagnoses().count() == before {
-        let next = shell::person("Run the node and the doctor as the user that owns these files.");
-        report.add(denied("this user cannot read the data directory", next, hidden));
-    }
-    if let Some(open) = all.first().filter(|(_, facts)| facts.mode() & 0o007 != 0) {
-        let next = shell::run(format!("chmod o-rwx {}", shell::path(dir)), "Closes it for other users.");
-        let summary = "all users of this machine can look into the data directory";
-        report.add(Diagnosis::new(Kind::OpenToOthers, Level::Degraded, summary, next).because([shown(open)]));
-    }
-    is_readable
+/// The process of the node, if a signal or a debugger has paused it.
+fn paused(settings: &Settings) -> Option<i32> {
+    let found = procfs::process::Process::new(LastStart::read(settings)?.pid).ok()?.stat().ok()?;
+    (found.comm == "tidelogd" && matches!(found.state, 'T' | 't')).then_some(found.pid)
 }
 
 pub(super) fn check_disk(dir: &Path, report: &mut Report) {

@@ -6,13 +6,15 @@ use std::path::Path;
 use tidelog_engine::directory::identity::{Identity, IdentityError};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::ids::{ClusterId, NodeId};
-use tidelog_wire::protocol::Level;
+use tidelog_wire::protocol::{Level, NextStep};
 
 use super::certificates::{self, PemPaths};
 use super::configuration::{Settings, Start, Unknown};
 use super::report::{Diagnosis, Kind, Report};
-use super::{directory, machine, shell};
+use super::supervisor::START;
+use super::{directory, machine, permissions, shell};
 use crate::files;
+use crate::times::now;
 
 /// How much of a data directory is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,12 +46,12 @@ pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
     let is_segment = |path: &Path| path.extension().is_some_and(|end| end == "seg");
     let has_records = machine::listing(&dir.join("logs")).iter().any(|(path, _)| is_segment(path));
     if files::exists(&dir) {
-        if machine::check_lock(&dir, &mut report) {
+        if machine::check_lock(&dir, start, settings.as_ref(), &mut report) {
             report.skip("everything else, because that process may change it");
             return Examined { report, has_records };
         }
         machine::check_disk(&dir, &mut report);
-        if !machine::check_permissions(&dir, &mut report) {
+        if !permissions::check(&dir, start, settings.as_ref(), &mut report) {
             report.skip("everything else, because this user cannot read it");
             return Examined { report, has_records };
         }
@@ -80,6 +82,40 @@ pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
     }
     report.skip("whether the cluster accepts this node: `tidelog doctor --profile FILE`");
     Examined { report, has_records }
+}
+
+/// Checks those files of a running node that it does not change.
+pub(super) fn examine_running(dir: &Path, start: &Start, settings: &Settings) -> Report {
+    let mut report = Report::of(String::new());
+    report.checked.push("configuration");
+    permissions::check(dir, start, Some(settings), &mut report);
+    let identity = Identity::read(&OsStorage, dir).ok().map(|opened| opened.identity);
+    check_owner(dir, Some(settings), identity, &mut report);
+    certificates::check_hosts(settings, &mut report);
+    report
+}
+
+/// Adds the start as the last step. If the operator has named a sound node, that is no finding: the exit code then says
+/// that it can start.
+pub(super) fn add_start(start: &Start, is_named: bool, report: &mut Report) {
+    let is_stopped = report.checked.contains(&"lock");
+    if !is_stopped || (is_named && (!start.is_unit() || report.level == Some(Level::Healthy))) {
+        let command = start.command().filter(|_| is_stopped && report.level == Some(Level::Healthy));
+        return report
+            .notes
+            .extend(command.map(|command| format!("the node is stopped: `{command}` starts it")));
+    }
+    let comes_first = |found: &Diagnosis| found.level > Level::Degraded || found.kind == Kind::ReadErrors;
+    let next = match (report.diagnoses().any(comes_first), start.is_unit()) {
+        (true, _) => NextStep::Wait { until: "the steps above are done; then run the doctor again".to_owned() },
+        (false, true) => start.step(
+            "`sudo journalctl -u tidelog` shows why it has ended. After many failed starts, systemd first needs `sudo \
+             systemctl reset-failed tidelog`.",
+        ),
+        (false, false) => start.step("Its log shows why it has ended."),
+    };
+    let found = Diagnosis::new(Kind::NodeDown, Level::Degraded, "the node is stopped", next);
+    report.add(found.risking("`tidelog health` shows what the cluster lacks without it."));
 }
 
 fn check_configuration(start: &Start, report: &mut Report) -> Option<Settings> {
@@ -123,11 +159,14 @@ fn check_identity(dir: &Path, start: &Start, has_records: bool, report: &mut Rep
             return None;
         }
         IdentityError::Missing { .. } if !has_records => {
-            let next = shell::person(
-                "If the path is wrong or the disk is not mounted, correct that. If the disk is lost, start the node \
-                 with the other nodes in `peers`: see docs/operations/replace.md. A new cluster starts \
-                 once all nodes in `peers` run.",
-            );
+            let lost = match start.is_unit() {
+                true => format!("Make sure that the disk is new or lost. Only then run `{START}`"),
+                false => "If the disk is lost, start the node with the other nodes in `peers`".to_owned(),
+            };
+            let next = shell::person(format!(
+                "If the path is wrong or the disk is not mounted, correct that. {lost}: see docs/operations/replace.md. \
+                 A new cluster starts if all nodes in `peers` are empty."
+            ));
             let summary = "the data directory is missing or empty";
             let found = Diagnosis::new(Kind::NoDirectory, Level::Unavailable, summary, next);
             let state =
@@ -137,10 +176,18 @@ fn check_identity(dir: &Path, start: &Start, has_records: bool, report: &mut Rep
             return None;
         }
         IdentityError::Missing { .. } | IdentityError::BothBad { .. } => {
+            let dir = shell::path(dir);
+            let replace = start.is_unit().then(|| {
+                format!(
+                    " Make sure that the other nodes run, and that the disk has space for a second copy. Only then run \
+                     `sudo mv -T {dir} {dir}.replaced-{} && {START}`. If it is a mount point, mount a new disk instead.",
+                    now().get() / 1000
+                )
+            });
             let next = shell::person(format!(
                 "Keep this directory. In a cluster, replace the node: see docs/operations/replace.md. Copy channels \
-                 that only it has with `tidelog import NEW --data-dir {}`.",
-                shell::path(dir)
+                 that only it has with `tidelog import NEW --data-dir {dir}`.{}",
+                replace.unwrap_or_default()
             ));
             let summary = "the identity of the data directory is lost";
             Diagnosis::new(Kind::IdentityDamaged, Level::Unavailable, summary, next)

@@ -44,7 +44,7 @@ pub(super) async fn ask(client: &Client) -> Result<QueueUsage, String> {
     }
 }
 
-pub(super) fn check(usage: Result<QueueUsage, String>, profile: &Path, report: &mut Report) {
+pub(super) fn check(usage: Result<QueueUsage, String>, profile: Option<&Path>, report: &mut Report) {
     let QueueUsage { subscriptions, complete } = match usage {
         Ok(usage) => usage,
         Err(why) => return report.skip(format!("work queues: {why}")),
@@ -91,7 +91,7 @@ fn first_notes(mut all: impl Iterator<Item = String>, others: &str) -> Vec<Strin
 }
 
 /// A subcommand of `tidelog group` for the group of a subscription.
-fn command(name: &str, one: &SubscriptionUsage, profile: &Path) -> String {
+fn command(name: &str, one: &SubscriptionUsage, profile: Option<&Path>) -> String {
     let dashes = if one.group.starts_with('-') { "-- " } else { "" };
     format!("{} {name} {dashes}{}", shell::with_profile("tidelog group", profile), shell::quoted(&one.group))
 }
@@ -106,7 +106,7 @@ fn stalled(
     cause: StuckCause,
     what: &str,
     task: &str,
-    profile: &Path,
+    profile: Option<&Path>,
 ) -> Option<Diagnosis> {
     let all: Vec<_> = all
         .iter()
@@ -134,7 +134,7 @@ fn stalled(
     });
     let summary = format!("{} is stuck{more}: {what}", named(first));
     Some(Diagnosis::new(Kind::QueueStalled, Level::Degraded, summary, next).because(evidence).risking(
-        "No record is lost yet. Retention may remove records before a worker gets them. With `retention.finished`, \
+        "This has lost no record yet. Retention may remove records before a worker gets them. With `retention.finished`, \
          they fill the disks instead.",
     ))
 }
@@ -153,7 +153,7 @@ mod tests {
         let subscriptions =
             vec![SubscriptionUsage { group, channel, totals, stuck: causes.iter().map(stuck).collect() }];
         let mut report = Report::of(String::new());
-        check(Ok(QueueUsage { subscriptions, complete: true }), Path::new("/p"), &mut report);
+        check(Ok(QueueUsage { subscriptions, complete: true }), Some(Path::new("/p")), &mut report);
         report
     }
 

@@ -18,6 +18,7 @@ pub(super) enum Kind {
     BadProfile,
     NoAnswer,
     NodeDown,
+    AddressUnreachable,
     ReplicasDiffer,
     QueueStalled,
     BadConfiguration,

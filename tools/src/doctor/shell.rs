@@ -26,7 +26,8 @@ pub(super) fn tidelog() -> String {
 }
 
 /// A command of the verdict, whose nodes know neither this program nor the profile.
-pub(super) fn with_profile(command: &str, profile: &Path) -> String {
+pub(super) fn with_profile(command: &str, profile: Option<&Path>) -> String {
+    let Some(profile) = profile else { return command.to_owned() };
     let complete = |part: &str| match part.strip_prefix("tidelog ") {
         Some(rest) => format!("{} --profile {} {rest}", tidelog(), path(profile)),
         None => part.to_owned(),
@@ -48,7 +49,7 @@ mod tests {
 
     #[test]
     fn each_part_of_a_command_gets_the_quoted_profile() {
-        let command = with_profile("tidelog backup && tidelog health", Path::new("/a b/$(x).toml"));
+        let command = with_profile("tidelog backup && tidelog health", Some(Path::new("/a b/$(x).toml")));
         let program = tidelog();
         let profile = "--profile '/a b/$(x).toml'";
         assert_eq!(command, format!("{program} {profile} backup && {program} {profile} health"));

@@ -35,6 +35,8 @@ pub struct Shape {
     pub kafka_tls: bool,
     /// URL of the archive.
     pub archive: Option<String>,
+    /// URL of the schema registry.
+    pub schema_registry: Option<String>,
     /// Bytes of memory of each node; `None` uses the node's default.
     pub memory: Option<u64>,
     /// Whether node i has an address of its own, `127.0.1.(i + 1)`. A proxy between the nodes needs that.
@@ -72,6 +74,9 @@ struct Facts {
     /// URL of the archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     archive: Option<String>,
+    /// URL of the schema registry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    schema_registry: Option<String>,
     /// Bytes of memory of each node, unless it is the node's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     memory: Option<u64>,
@@ -188,6 +193,7 @@ impl Layout {
             checkpoint_seconds: shape.checkpoint_seconds,
             kafka_tls: shape.kafka_tls,
             archive: shape.archive,
+            schema_registry: shape.schema_registry,
             memory: shape.memory,
             has_own_hosts: shape.has_own_hosts,
             formed: false,
@@ -284,12 +290,15 @@ impl Layout {
         let checkpoint = checkpoint.map(|seconds| format!("\n[checkpoint]\nseconds = {seconds}\n"));
         let kafka = kafka::section(host, self.facts.kafka_tls);
         let archive = self.facts.archive.as_ref().map(|url| format!("\n[archive]\nurl = {url:?}\n"));
+        let schemas =
+            self.facts.schema_registry.as_ref().map(|url| format!("\n[schemas]\nregistry = {url:?}\n"));
         let memory = self.facts.memory.map(|bytes| format!("\n[limits]\nmemory = {bytes}\n"));
         let text = format!(
-            "{CONFIG_HEAD} Every key: `tidelogd --print-config-reference`.\nhost = \"{host}\"\n{needed}{kafka}\n[raft]\ndata_groups = {}\n{}{}{}",
+            "{CONFIG_HEAD} Every key: `tidelogd --print-config-reference`.\nhost = \"{host}\"\n{needed}{kafka}\n[raft]\ndata_groups = {}\n{}{}{}{}",
             self.facts.groups,
             checkpoint.unwrap_or_default(),
             archive.unwrap_or_default(),
+            schemas.unwrap_or_default(),
             memory.unwrap_or_default()
         );
         files::replace(&path, &text, Access::Public)
@@ -324,9 +333,13 @@ impl Layout {
         if shape.kafka_tls && !self.facts.kafka_tls {
             return differs("kafka-tls", "off".to_owned(), "on".to_owned());
         }
-        if shape.archive.is_some() && shape.archive != self.facts.archive {
-            let found = self.facts.archive.clone().unwrap_or_else(|| "off".to_owned());
-            return differs("archive", found, shape.archive.clone().unwrap_or_default());
+        for (key, found, asked) in [
+            ("archive", &self.facts.archive, &shape.archive),
+            ("schema-registry", &self.facts.schema_registry, &shape.schema_registry),
+        ] {
+            if let Some(asked) = asked.as_ref().filter(|_| asked != found) {
+                return differs(key, found.as_deref().unwrap_or("off").to_owned(), asked.clone());
+            }
         }
         if let Some(memory) = shape.memory.filter(|memory| Some(*memory) != self.facts.memory) {
             let found = self.facts.memory.map_or_else(|| "unset".to_owned(), |bytes| bytes.to_string());

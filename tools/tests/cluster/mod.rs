@@ -12,6 +12,7 @@
 mod kafka;
 mod ports;
 mod profile;
+mod terminal;
 
 use std::io::{Read as _, Write as _};
 use std::ops::Deref;
@@ -24,6 +25,7 @@ pub(crate) use kafka::Kafka;
 pub(crate) use ports::Ports;
 pub(crate) use profile::Profile;
 use rustix::process::{Pid, Signal, kill_process};
+pub(crate) use terminal::Terminal;
 
 use serde_json::Value;
 

@@ -43,6 +43,11 @@ fn the_exit_codes_follow_the_verdict_while_one_node_after_the_other_fails() {
         }
     }
 
+    for line in [&["connections"][..], &["channel", "readers", "flights"]] {
+        let error = cluster.refused(1, line);
+        assert!(error.contains("E3490") && error.contains("node 1 has not answered"), "{error}");
+    }
+
     cluster.signal(2, Signal::STOP);
     until_level(&cluster, "unavailable");
     for (line, _, unavailable) in commands {
@@ -62,7 +67,7 @@ fn the_exit_codes_follow_the_verdict_while_one_node_after_the_other_fails() {
 
 /// A cluster whose channel `single` has three partitions with one replica and one record each. Returns it
 /// with the node of partition 1.
-fn single_replicas() -> (Cluster, u64) {
+pub(super) fn single_replicas() -> (Cluster, u64) {
     let cluster = Cluster::start();
     cluster.create("single", &["--partitions", "3", "--replicas", "1"]);
     for partition in ["0", "1", "2"] {

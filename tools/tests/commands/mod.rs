@@ -1,10 +1,15 @@
 //! Commands for records and channels. Most tests share one cluster, and each uses its own channel.
 
 mod bench;
+mod clients;
+mod deletions;
+mod examples;
 mod groups;
 mod health;
 mod init;
+mod produce;
 mod queues;
+mod search;
 mod transactions;
 mod work;
 

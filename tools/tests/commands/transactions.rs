@@ -12,7 +12,7 @@ use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 use crate::cluster::{Cluster, Kafka};
 
 /// Opens a transaction of `id` with two records in partition 0 of the channel `t`, and abandons it.
-fn abandon(cluster: &Cluster, id: &str) {
+pub(super) fn abandon(cluster: &Cluster, id: &str) {
     let (mut kafka, transactional_id) = (Kafka::connect(cluster), Some(id.to_owned()));
     let init = Request::InitProducerId(InitProducerIdRequest {
         transactional_id: transactional_id.clone(),
@@ -50,6 +50,9 @@ fn an_abandoned_transaction_holds_consumers_back_until_an_operator_aborts_it() {
     cluster.send_with(&["t"], b"b\n");
     assert_eq!(cluster.consume(&["t", "--group", "g"]), b"a\n");
     assert!(cluster.refused(0, &["consume", "t"]).contains("an open transaction holds"));
+    // Regression: a copy through `consume --json` lacked the acknowledged record b, and exited with 0.
+    let copied = crate::cluster::output(&mut cluster.command(&["consume", "t", "--json"]));
+    assert_eq!(copied.status.code(), Some(3), "{copied:?}");
     assert_eq!(cluster.consume(&["t", "--uncommitted", "--group", "all"]), b"a\nx\ny\nb\n");
     assert_eq!(cluster.consume(&["t", "--group", "all"]), b"");
 

@@ -145,6 +145,31 @@ fn a_refused_start_names_the_doctor_whose_command_then_helps() {
     cluster.wait_for(&["doctor"], "nothing is found", |report| report["level"] == "healthy");
 }
 
+/// Regression: on the machine of a healthy node, the doctor found only that its directory was in use, and `health`
+/// demanded a profile. And the doctor found nothing although no Kafka client could reach the advertised address.
+#[test]
+fn the_configuration_of_a_running_node_suffices_to_find_its_wrong_kafka_address() {
+    let cluster = Cluster::of(1);
+    let config = cluster.dir().join("node-0/config.toml");
+    let here = |words: &[&str]| doctor(tidelog().arg("--json").args(words).env("TIDELOG_CONFIG", &config));
+    assert_eq!(here(&["health", "--wait", "60"]).1, Some(0));
+    let (report, exit_code) = here(&["doctor"]);
+    assert_eq!((kinds(&report), exit_code), (vec![], Some(0)), "{report}");
+    let change = output(tidelog().args(["health", "--acknowledge", "1"]).env("TIDELOG_CONFIG", &config));
+    assert_eq!(change.status.code(), Some(2), "a change needs a profile");
+
+    cluster.down();
+    let text = fs::read_to_string(&config).unwrap();
+    fs::write(&config, text.replace("[kafka]\n", "[kafka]\nadvertise = '127.0.0.1:1'\n")).unwrap();
+    let (stopped, _) = here(&["doctor"]);
+    assert_eq!(kinds(&stopped), ["node_down"], "{stopped}");
+    assert!(output(&mut shell(stopped["findings"][0]["next"]["command"].as_str().unwrap())).status.success());
+
+    assert_eq!(here(&["health", "--wait", "60"]).1, Some(0));
+    let (report, exit_code) = here(&["doctor"]);
+    assert_eq!((kinds(&report), exit_code), (vec!["address_unreachable"], Some(4)), "{report}");
+}
+
 #[test]
 fn a_bundle_has_neither_records_nor_secrets() {
     let cluster = Cluster::with(1, &["--kafka-tls"]);

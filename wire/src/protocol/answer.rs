@@ -3,6 +3,7 @@
 use bincode::{Decode, Encode};
 use serde::Serialize;
 
+use super::appends::AppendedPart;
 use super::backup::{ArchiveInfo, BackupProgress};
 use super::balance::BalanceAnswer;
 use super::browse::Browsed;
@@ -12,6 +13,7 @@ use super::events::EventPage;
 use super::failure::ErrorReply;
 use super::health::{Health, NodeReport};
 use super::queues::QueueAnswer;
+use super::search::SearchAnswer;
 use super::transactions::TransactionAnswer;
 use super::usage::UsageAnswer;
 use crate::access::Acl;
@@ -136,6 +138,12 @@ pub enum Answer {
     StaysRemoved,
     /// To `Balance`, unless it changes something.
     Balancing(BalanceAnswer),
+    /// To `ClusterName`. `None` if the cluster has none.
+    ClusterName(Option<String>),
+    /// To `Append`: a result for each batch, in order.
+    Appended(Vec<Result<AppendedPart, ErrorReply>>),
+    /// To `Search`.
+    Search(SearchAnswer),
 }
 
 impl Answer {

@@ -3,6 +3,7 @@
 use bincode::{Decode, Encode};
 
 use crate::ids::{LogId, Offset, TimestampMs};
+use crate::lengths::wide;
 
 /// Most records in one page.
 pub const BROWSED_RECORDS_MAX: u32 = 500;
@@ -61,6 +62,26 @@ pub struct BrowsedRecord {
     pub headers: Vec<(Excerpt, Option<Excerpt>)>,
     /// Number of all its headers.
     pub header_count: u64,
+}
+
+impl BrowsedRecord {
+    /// The bytes of its key, its value and its headers that it has.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.excerpts().map(|excerpt| excerpt.bytes.len()).sum()
+    }
+
+    /// Whether it has all of them.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        wide(self.headers.len()) == self.header_count
+            && self.excerpts().all(|excerpt| wide(excerpt.bytes.len()) == excerpt.length)
+    }
+
+    fn excerpts(&self) -> impl Iterator<Item = &Excerpt> {
+        let headers = self.headers.iter().flat_map(|(name, value)| value.iter().chain([name]));
+        self.key.iter().chain(&self.value).chain(headers)
+    }
 }
 
 /// The first bytes of a key, a value or a header.

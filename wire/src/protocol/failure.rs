@@ -103,6 +103,8 @@ enum_table! {
         LockLost => "the worker does not hold the lock",
         /// No share group has this name, or it does not subscribe to the channel.
         NotSubscribed => "the share group does not subscribe to the channel",
+        /// An earlier request had the same idempotency key, but other records.
+        KeyReused => "the idempotency key belongs to another request",
     }
 
     /// A short description of the cause. It does not say whether the request took effect, unlike

@@ -208,6 +208,8 @@ enum_table! {
         HotPartition => "hot_partition",
         /// An operator keeps leaders off a node.
         NodeDrained => "node_drained",
+        /// `retention.finished` keeps a record that every share group has skipped.
+        UnclaimedRecords => "unclaimed_records",
     }
 
     /// The stable name in JSON, in the labels of metrics, and in `docs/operations/health.md`.

@@ -263,6 +263,8 @@ pub enum QueueAnswer {
     Relinked(u64),
     /// To `CheckLetters`: whether the log has each of the first offsets. The list may be empty.
     CheckedLetters(LetterGaps, Vec<bool>),
+    /// To a `Take` that a node has forwarded. Such an answer has no payload, so the batches are here.
+    TakenWithBatches(Taken, Vec<Vec<u8>>),
 }
 
 /// Where a log with dead letters may have gaps.
@@ -347,8 +349,8 @@ pub struct QueueInfo {
     pub log: LogId,
     /// No record below this offset is unfinished.
     pub start: Offset,
-    /// The offsets that the queue has not reached yet. Some may have no record or a delayed one, or wait for an open
-    /// transaction.
+    /// The offsets that the queue has not reached yet. Some may have no record or a delayed one, wait for an open
+    /// transaction, or not pass the filter.
     pub ready: u64,
     /// A worker has them.
     pub locked: u64,
@@ -366,6 +368,10 @@ pub struct QueueInfo {
     pub given_up: u64,
     /// So many dead letters were discarded since then.
     pub discarded: u64,
+    /// So many were skipped by the filter of the group since then.
+    pub skipped: u64,
+    /// The first record that it has skipped and that no other group has finished. Only with `retention.finished`, which keeps it.
+    pub unclaimed: Option<Offset>,
     /// At most so many unfinished ones were removed by retention, a trim or compaction since then.
     pub removed: u64,
     /// When the last of them was removed.
@@ -373,7 +379,7 @@ pub struct QueueInfo {
     /// The append time of the record at `start`, or of the oldest one on the nodes. `None` if all are finished, or if
     /// it cannot be read.
     pub oldest: Option<TimestampMs>,
-    /// When the queue last locked a record, or else when it was opened.
+    /// When the queue last locked or skipped a record for a worker, or else when it was opened.
     pub delivered_at: TimestampMs,
     /// When the next waiting or delayed record is due.
     pub due: Option<TimestampMs>,

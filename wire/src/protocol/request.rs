@@ -3,6 +3,7 @@
 use bincode::{Decode, Encode};
 
 use super::access::AccessRequest;
+use super::appends::AppendRequest;
 use super::backup::{BackupStep, BarrierStep};
 use super::balance::BalanceRequest;
 use super::browse::BrowseRequest;
@@ -10,6 +11,7 @@ use super::consumers::ConsumerRequest;
 use super::events::EventsRequest;
 use super::health::HealthRequest;
 use super::queues::QueueRequest;
+use super::search::SearchRequest;
 use super::transactions::TransactionRequest;
 use super::usage::UsageRequest;
 use crate::ids::{Chain, Generation, GroupId, LogId, NodeId, Offset, TimestampMs};
@@ -128,6 +130,12 @@ pub enum Request {
     Import { log: LogId, base: Offset, chain: Chain, after: Option<Chain> },
     /// Shows or steers the balance of the cluster, or changes a channel's number of replicas.
     Balance(BalanceRequest),
+    /// Returns the name of the cluster, as the node knows it. With `new`, changes it first. Any node answers.
+    ClusterName { new: Option<String> },
+    /// Appends batches to several partitions of a channel. Only nodes may send it.
+    Append(AppendRequest),
+    /// Reads the records of a channel that match a filter.
+    Search(SearchRequest),
 }
 
 /// Most channels in one request.
@@ -220,6 +228,7 @@ impl Request {
             Self::TransferLeader { .. } => "TransferLeader",
             Self::CreateChannels { .. } => "CreateChannels",
             Self::Cluster => "Cluster",
+            Self::ClusterName { .. } => "ClusterName",
             Self::DrainNode { .. } => "DrainNode",
             Self::ForgetNode { .. } => "ForgetNode",
             Self::Rebalance { .. } => "Rebalance",
@@ -236,6 +245,7 @@ impl Request {
             Self::Access(request) => request.name(),
             Self::Copy { .. } => "Copy",
             Self::Import { .. } => "Import",
+            Self::Append(_) => "Append",
             Self::Archive => "Archive",
             Self::Backup(_) | Self::ExpiringBackup { .. } => "Backup",
             // Errors and logs have always had this name.
@@ -243,6 +253,7 @@ impl Request {
             Self::Health(_) => "Health",
             Self::Events(_) => "Events",
             Self::Usage(_) => "Usage",
+            Self::Search(_) => "Search",
             Self::Browse(_) | Self::BrowseCommitted(_) => "Browse",
             Self::Transactions(request) => request.name(),
             Self::Queues(request) => request.name(),
@@ -271,10 +282,12 @@ impl Request {
             | Self::SetCursor { .. }
             | Self::Copy { .. }
             | Self::Import { .. }
+            | Self::Append(_)
             | Self::Barrier { .. }
             | Self::ExpiringBackup { .. }
             | Self::Backup(_) => true,
             Self::Rebalance { dry_run } => !*dry_run,
+            Self::ClusterName { new } => new.is_some(),
             Self::Balance(request) => request.has_side_effects(),
             Self::Health(request) => {
                 matches!(request, HealthRequest::Acknowledge { .. } | HealthRequest::ConfirmTime { .. })
@@ -297,6 +310,7 @@ impl Request {
             | Self::Cursors { .. }
             | Self::Events(_)
             | Self::Usage(_)
+            | Self::Search(_)
             | Self::Browse(_)
             | Self::BrowseCommitted(_)
             | Self::FetchCommitted(_)
@@ -312,7 +326,11 @@ impl Request {
             Self::CreateChannels { .. } | Self::DeleteChannel { .. } | Self::ConfigureChannel { .. }
         );
         // A second retry would bring back the records that workers have accepted since the first.
-        !changes_channel && !matches!(self, Self::Produce { .. } | Self::Queues(QueueRequest::Settle { .. }))
+        !changes_channel
+            && !matches!(
+                self,
+                Self::Produce { .. } | Self::Append(_) | Self::Queues(QueueRequest::Settle { .. })
+            )
     }
 
     /// Whether the request or its answer may contain generations, which are valid in one cluster only.

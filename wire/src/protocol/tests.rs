@@ -1,14 +1,17 @@
 //! Tests of the protocol: every message survives encoding, and malformed bytes only cause errors.
 
+mod appends;
 mod balance;
 mod barrier;
 mod certificates;
+mod clients;
 mod copies;
 mod monitoring;
 mod queues;
 mod quotas;
 mod removal;
 mod samples;
+mod search;
 mod transactions;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -37,7 +40,10 @@ fn requests() -> Vec<Request> {
     [
         samples::requests(),
         certificates::requests(),
+        clients::requests(),
         copies::requests(),
+        search::requests(),
+        appends::requests(),
         balance::requests(),
         barrier::requests(),
         monitoring::requests(),
@@ -53,7 +59,10 @@ fn answers() -> Vec<Result<Answer, ErrorReply>> {
     [
         samples::answers(),
         certificates::answers(),
+        clients::answers(),
         copies::answers(),
+        search::answers(),
+        appends::answers(),
         balance::answers(),
         barrier::answers(),
         monitoring::answers(),

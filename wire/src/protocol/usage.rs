@@ -11,6 +11,7 @@ use std::fmt;
 use bincode::{Decode, Encode};
 use serde::Serialize;
 
+use super::clients::{ChannelReaders, ConnectionFilter, ConnectionList, NodeReaders};
 use crate::enum_table::enum_table;
 use crate::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, QueueId, TimestampMs};
 
@@ -49,6 +50,14 @@ pub enum UsageRequest {
     Starts { channel: String },
     /// The same for the logs that the node leads.
     NodeStarts(Generation),
+    /// Who reads a channel.
+    Readers { channel: String },
+    /// The node's part of that.
+    NodeReaders(Generation),
+    /// The connections of clients to all nodes.
+    Connections(ConnectionFilter),
+    /// Those to the node.
+    NodeConnections(ConnectionFilter),
 }
 
 /// Where a log starts, and why the cluster removes no more of it.
@@ -96,6 +105,8 @@ pub enum Holder {
     Backup,
     /// A backup may have them: the node has not been able to read it.
     UnknownBackup,
+    /// A work queue has skipped one of them, and no other is known to have finished it.
+    Filter,
 }
 
 impl fmt::Display for HeldStart {
@@ -110,6 +121,7 @@ impl fmt::Display for HeldStart {
             Holder::RunningBackup => "running backup",
             Holder::Backup => "backup",
             Holder::UnknownBackup => "backup of unknown contents",
+            Holder::Filter => "skipped by a filter",
         })?;
         self.name.iter().try_for_each(|name| write!(out, ": {}", name.escape_debug()))
     }
@@ -141,6 +153,12 @@ pub enum UsageAnswer {
     NodeQueues(Vec<(QueueId, QueueTotals)>),
     /// Also to `NodeStarts`. Ordered by partition, without those whose leader has not answered.
     Starts(Vec<LogStarts>),
+    /// As far as the client may see them.
+    Readers(Box<ChannelReaders>),
+    /// Without consumer groups, which `NodeGroups` lists.
+    NodeReaders(Box<NodeReaders>),
+    /// Also to `NodeConnections`.
+    Connections(ConnectionList),
 }
 
 /// Size and rates of a channel. A rate is the mean of the last 15 s or so, rounded up.
@@ -367,13 +385,18 @@ pub struct QueueTotals {
     pub holding_retention: u64,
     /// Records that were given up, since the opening or the last reset.
     pub given_up: u64,
+    /// Records that the filter of the group has skipped since then.
+    pub skipped: u64,
+    /// The first skipped record that `retention.finished` keeps because no group has finished it, in the lowest such partition.
+    #[serde(skip)]
+    pub unclaimed: Option<(Partition, Offset)>,
     /// Unfinished records that retention, a trim or compaction removed since then.
     pub removed: u64,
     /// When the last of them was counted.
     pub removed_at: Option<TimestampMs>,
     /// Age of the oldest unfinished record, by its append time; 0 if there is none.
     pub oldest_seconds: Option<u64>,
-    /// Time since any of the queues has delivered a record, or was opened.
+    /// Time since any of the queues has delivered or skipped a record for a worker, or was opened.
     pub idle_seconds: u64,
     /// The longest time for which one of them has had a deliverable record and has delivered none.
     pub stalled_seconds: Option<u64>,

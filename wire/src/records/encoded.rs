@@ -23,6 +23,15 @@ pub struct EncodedRecord {
     pub bytes: Bytes,
 }
 
+impl EncodedRecord {
+    /// Whether the key and the value of one of its headers are wanted.
+    pub fn has_header(&self, is_wanted: impl Fn(&[u8], Option<&[u8]>) -> bool) -> bool {
+        let mut rest = take_record(&mut &*self.bytes).map(|fields| fields.headers).unwrap_or_default();
+        std::iter::from_fn(|| Some((take_sized(&mut rest)??, take_sized(&mut rest)?)))
+            .any(|(key, value)| is_wanted(key, value))
+    }
+}
+
 /// Iterator over the records of one batch. It ends after an error.
 #[derive(Clone, Debug)]
 pub struct EncodedRecords(Records);

@@ -113,6 +113,8 @@ pub(super) struct Fields<'a> {
     pub(super) key: Option<&'a [u8]>,
     /// The value of the last header [`DELIVER_AT`]. `Some(None)` if it is malformed.
     pub(super) deliver_at: Option<Option<TimestampMs>>,
+    /// The key and the value of each header, with their lengths.
+    pub(super) headers: &'a [u8],
     has_binary_header_key: bool,
 }
 
@@ -124,9 +126,9 @@ pub(super) fn take_record<'a>(rest: &mut &'a [u8]) -> Result<Fields<'a>, &'stati
     let offset_delta = take_int(&mut record).ok_or("offset delta")?;
     let key = take_sized(&mut record).ok_or("key")?;
     take_sized(&mut record).ok_or("value")?;
-    let headers = take_int(&mut record).and_then(|count| usize::try_from(count).ok());
-    let (mut has_binary_header_key, mut deliver_at) = (false, None);
-    for _ in 0..headers.filter(|count| *count <= limits::RECORD_HEADERS_MAX).ok_or("header count")? {
+    let count = take_int(&mut record).and_then(|count| usize::try_from(count).ok());
+    let (mut has_binary_header_key, mut deliver_at, headers) = (false, None, record);
+    for _ in 0..count.filter(|count| *count <= limits::RECORD_HEADERS_MAX).ok_or("header count")? {
         let key = take_sized(&mut record).flatten().ok_or("header key")?;
         has_binary_header_key |= std::str::from_utf8(key).is_err();
         let value = take_sized(&mut record).ok_or("header value")?;
@@ -137,7 +139,7 @@ pub(super) fn take_record<'a>(rest: &mut &'a [u8]) -> Result<Fields<'a>, &'stati
     if !record.is_empty() {
         return Err("extra bytes after the headers");
     }
-    Ok(Fields { time_delta, offset_delta, key, deliver_at, has_binary_header_key })
+    Ok(Fields { time_delta, offset_delta, key, deliver_at, headers, has_binary_header_key })
 }
 
 /// Reads 1 to 18 digits, which cannot overflow.

@@ -13,7 +13,7 @@ const PAGES: &str = "docs/errors/";
 /// The sections of a page, in their order.
 const SECTIONS: [&str; 3] = ["## Cause", "## Risk to data", "## What to do"];
 /// The first two digits of each crate's codes.
-const RANGES: [(&str, &[&str]); 12] = [
+const RANGES: [(&str, &[&str]); 13] = [
     ("engine", &["E01", "E02"]),
     // E21: errors of proposals; E24: of transactions. The front-ends return them to clients unchanged.
     ("consensus", &["E11", "E12", "E13", "E21"]),
@@ -23,6 +23,7 @@ const RANGES: [(&str, &[&str]); 12] = [
     // E3118: the client and the operations both report an answer of the wrong kind.
     ("wire", &["E15", "E3118"]),
     ("archive", &["E16"]),
+    ("schemas", &["E17"]),
     ("broker", &["E21", "E22", "E24"]),
     ("frontends", &["E21", "E22"]),
     ("client", &["E31"]),

@@ -5,11 +5,12 @@ use super::{Report, numbered};
 use crate::tree::Tree;
 
 /// The folder of each crate, and the folders of our crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 18] = [
+const LAYERS: [(&str, &[&str]); 19] = [
     ("wire", &[]),
     ("tls", &["wire"]),
     ("engine", &["wire"]),
     ("archive", &["engine", "wire"]),
+    ("schemas", &[]),
     ("consensus", &["engine", "tls", "wire"]),
     ("state", &["archive", "consensus", "engine", "tls", "wire"]),
     ("node", &["archive", "consensus", "engine", "state", "tls", "wire"]),
@@ -17,7 +18,18 @@ const LAYERS: [(&str, &[&str]); 18] = [
     ("operations", &["archive", "engine", "node", "state", "wire"]),
     (
         "frontends",
-        &["archive", "broker", "consensus", "engine", "node", "operations", "state", "tls", "wire"],
+        &[
+            "archive",
+            "broker",
+            "consensus",
+            "engine",
+            "node",
+            "operations",
+            "schemas",
+            "state",
+            "tls",
+            "wire",
+        ],
     ),
     ("client", &["tls", "wire"]),
     ("tools", &["archive", "client", "engine", "node", "operations", "state", "tls", "wire"]),

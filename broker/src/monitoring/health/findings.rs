@@ -16,6 +16,8 @@
 //! A cause and its consequence are two findings. Only the cause has a step that acts, and the consequence waits for
 //! it. No command to paste deletes records. That is a task for a person, and begins with a copy.
 //!
+//! A finding states only its own risk. None says that no record is lost, because no node sees the disk of a missing one.
+//!
 //! Scripts wait for a healthy verdict before they restart the next node. So whatever a tenant can cause alone is only a
 //! [notice](draft::NOTICE).
 

@@ -124,6 +124,24 @@ impl World {
     }
 }
 
+/// Regression: beside two empty disks, the verdict said "No record is lost", and advised to wait.
+#[test]
+fn without_a_majority_the_verdict_promises_nothing_about_missing_disks() {
+    let mut world = World::new(None);
+    world.reports.retain(|node, _| *node == NodeId(2));
+    world.node(2).connected.clear();
+    let first = |health: &Health, kind| health.findings.iter().find(|one| one.kind == kind).unwrap().clone();
+    assert!(first(&world.judge().0, FindingKind::NodeDown).risk.starts_with("Unknown."));
+
+    let mut survey = Survey::new(&world.catalogue, NodeId(2), NOW, &world.reports);
+    survey.directories = [0, 1].map(|node| (NodeId(node), tidelog_node::runtime::OtherDirectory::New)).into();
+    let (health, _) = findings::judge(survey, false);
+
+    assert!(first(&health, FindingKind::NodeDown).summary.contains("empty"));
+    let next = first(&health, FindingKind::NoMajority).next;
+    assert!(matches!(&next, NextStep::Person { task } if task.contains("cluster recover")), "{next:?}");
+}
+
 fn budget(before_unavailable: Option<u32>, before_loss: Option<u32>) -> LossBudget {
     LossBudget { before_unavailable, before_loss, zones: None }
 }

@@ -26,7 +26,7 @@ const STATES: [State; 5] = [
 /// Name, help, value, and how two values are folded.
 type Gauge = (&'static str, &'static str, fn(&QueueTotals) -> Option<u64>, fn(u64, u64) -> u64);
 
-const GAUGES: [Gauge; 6] = [
+const GAUGES: [Gauge; 7] = [
     (
         "tidelog_queue_dead_letters",
         "Records that were given up, and that nobody has retried or discarded. Without those in the state `dead`.",
@@ -40,6 +40,12 @@ const GAUGES: [Gauge; 6] = [
         u64::saturating_add,
     ),
     (
+        "tidelog_queue_skipped_records",
+        "Records that the filter of the group has skipped since the queues were opened or reset.",
+        |totals| Some(totals.skipped),
+        u64::saturating_add,
+    ),
+    (
         "tidelog_queue_oldest_seconds",
         "Time since the oldest unfinished record was appended; 0 without one. Missing while it is unknown.",
         |totals| totals.oldest_seconds,
@@ -47,7 +53,7 @@ const GAUGES: [Gauge; 6] = [
     ),
     (
         "tidelog_queue_idle_seconds",
-        "Time since any of the queues has delivered a record, or was opened.",
+        "Time since any of the queues has delivered or skipped a record for a worker, or was opened.",
         |totals| Some(totals.idle_seconds),
         u64::min,
     ),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tidelog_node::runtime::NodeHandle;
-use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::ids::{Generation, GroupId, NodeId};
 use tidelog_wire::limits::MIB;
 use tidelog_wire::protocol::{
     Answer, CoordinatedGroups, GroupLag, GroupLagDetail, GroupLags, PartitionLag, ReadPosition, Request,
@@ -47,6 +47,8 @@ pub(crate) struct OwnLags {
 pub(super) struct Lags {
     of_node: Cache<OwnLags>,
     of_cluster: Cache<GroupLags>,
+    /// The positions of all consumer groups, for the readers of channels.
+    positions: Cache<CoordinatedGroups>,
     details: Mutex<BTreeMap<String, Arc<Cache<Detail>>>>,
     trends: Mutex<BTreeMap<String, VecDeque<Option<u64>>>>,
 }
@@ -71,14 +73,28 @@ impl Monitoring<'_> {
     pub(super) async fn group_lags(self, handle: &NodeHandle) -> Arc<GroupLags> {
         let measure = async {
             let CoordinatedGroups { stored_by, groups, .. } = self.collect_groups("", false).await;
-            let catalogue = handle.catalogue();
-            let mut wanted = catalogue.data_groups().filter(|group| catalogue.may_coordinate(*group));
-            let complete = !stored_by.is_empty() && wanted.all(|group| stored_by.contains(&group));
-            drop(wanted);
+            let complete = is_complete(handle, &stored_by);
             let (groups, items) = self.lags(handle, groups).await;
             (GroupLags { groups, complete }, items)
         };
         self.shared.usage.lags.of_cluster.get(self.context.effects(), |_| true, measure).await
+    }
+
+    /// The consumer groups that read a channel, with their lags in only that one.
+    pub(super) async fn channel_lags(self, handle: &NodeHandle, generation: Generation) -> GroupLags {
+        let collect = async {
+            let all = self.collect_groups("", false).await;
+            let items = all.groups.iter().map(|(_, positions)| 4 + positions.len()).sum();
+            (all, items)
+        };
+        let all = self.shared.usage.lags.positions.get(self.context.effects(), |_| true, collect).await;
+        let mut reading = Vec::new();
+        for (lag, positions) in &all.groups {
+            let own = Vec::from_iter(positions.iter().copied().filter(|at| at.log.generation == generation));
+            reading.extend((!own.is_empty()).then(|| (lag.clone(), own)));
+        }
+        let complete = is_complete(handle, &all.stored_by);
+        GroupLags { groups: self.lags(handle, reading).await.0, complete }
     }
 
     /// The lag of one consumer group in each partition.
@@ -205,6 +221,13 @@ impl Monitoring<'_> {
         }
         Some(list)
     }
+}
+
+/// Whether these are all raft groups that may store consumer groups.
+fn is_complete(handle: &NodeHandle, stored_by: &[GroupId]) -> bool {
+    let catalogue = handle.catalogue();
+    let mut wanted = catalogue.data_groups().filter(|group| catalogue.may_coordinate(*group));
+    !stored_by.is_empty() && wanted.all(|group| stored_by.contains(&group))
 }
 
 /// One unknown partition makes the whole unknown.

@@ -132,6 +132,8 @@ impl Measured {
             dead_letters: info.dead_letters,
             holding_retention: self.state.holds_retention.into(),
             given_up: info.given_up,
+            skipped: info.skipped,
+            unclaimed: info.unclaimed.map(|offset| (info.log.partition, offset)),
             removed: info.removed,
             removed_at: info.removed_at,
             oldest_seconds: self.oldest,
@@ -162,12 +164,14 @@ fn add(all: &mut NodeQueues, queue: QueueId, part: QueueTotals) {
         (&mut sum.dead_letters, part.dead_letters),
         (&mut sum.holding_retention, part.holding_retention),
         (&mut sum.given_up, part.given_up),
+        (&mut sum.skipped, part.skipped),
         (&mut sum.removed, part.removed),
     ] {
         *sum = sum.saturating_add(part);
     }
     sum.oldest_seconds = sum.oldest_seconds.zip(part.oldest_seconds).map(|(one, other)| one.max(other));
     sum.removed_at = sum.removed_at.max(part.removed_at);
+    sum.unclaimed = sum.unclaimed.into_iter().chain(part.unclaimed).min();
     sum.idle_seconds = sum.idle_seconds.min(part.idle_seconds);
     sum.stalled_seconds = longer_stall(sum.stalled_seconds, part.stalled_seconds);
     for stuck in part.stuck {
@@ -239,7 +243,7 @@ impl Monitoring<'_> {
     }
 
     /// The sums of the queues that this node leads. Without `with_ages` it reads nothing, and has only the queues that are
-    /// stuck, have dead letters or have lost records. `None` if the node stops.
+    /// stuck, or have dead letters, lost or unclaimed records. `None` if the node stops.
     pub(crate) async fn own_queues(self, handle: &NodeHandle, with_ages: bool) -> Arc<Option<NodeQueues>> {
         let (effects, measures) = (self.context.effects(), &self.shared.usage.queues);
         let measure = async {
@@ -256,7 +260,11 @@ impl Monitoring<'_> {
             match with_ages {
                 true => Box::pin(self.add_ages(handle, &mut queues, now)).await,
                 false => queues.retain(|Measured { state: QueueState { info, cause, .. }, .. }| {
-                    cause.is_some() || info.dead > 0 || info.dead_letters > 0 || info.removed > 0
+                    cause.is_some()
+                        || info.dead > 0
+                        || info.dead_letters > 0
+                        || info.removed > 0
+                        || info.unclaimed.is_some()
                 }),
             }
             queues.iter().for_each(|queue| add(&mut all, queue.key.queue, queue.totals(now)));
@@ -385,6 +393,8 @@ mod tests {
             accepted: 0,
             given_up: 0,
             discarded: 0,
+            skipped: 0,
+            unclaimed: None,
             removed: 0,
             removed_at: None,
             oldest: None,

@@ -36,7 +36,7 @@ impl Monitoring<'_> {
     fn may_see_holder(self, holder: Holder, name: &str) -> bool {
         match holder {
             Holder::Retention | Holder::Transaction | Holder::Archive => true,
-            Holder::Queue => self.consumer_groups().may_see(name),
+            Holder::Queue | Holder::Filter => self.consumer_groups().may_see(name),
             Holder::RunningBackup | Holder::Backup | Holder::UnknownBackup => {
                 self.context.may(Operation::Describe, ResourceKind::Cluster, "")
             }

@@ -3,7 +3,7 @@
 use super::*;
 
 const fn any_job() -> Job {
-    Job::Look { passes_delayed: false }
+    Job::Look { moves_on: false }
 }
 
 #[tokio::test(start_paused = true)]

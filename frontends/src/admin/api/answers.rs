@@ -249,3 +249,9 @@ pub(super) struct Permissions {
 pub(super) struct Quotas {
     pub(super) quotas: Vec<Quota>,
 }
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ClusterName {
+    /// `None` if the cluster has none.
+    pub(super) name: Option<String>,
+}

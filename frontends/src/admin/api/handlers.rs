@@ -8,8 +8,6 @@ use std::sync::Arc;
 use axum::Json;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use tidelog_broker::{Broker, BrokerError, Isolation};
 use tidelog_operations::reset_offsets::{Reset, ResetTo};
@@ -17,27 +15,32 @@ use tidelog_wire::access::{Acl, Operation, ResourceKind};
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 use tidelog_wire::lengths::narrow;
 use tidelog_wire::protocol::{
-    BalanceRequest, BrowseFrom, Browsed, ConsumerPartitionInfo, DeadLetterAction, DeadLetterInfo,
-    EventsRequest,
+    BalanceRequest, BrowseFrom, Browsed, ConnectionFilter, ConsumerPartitionInfo, DeadLetterAction,
+    DeadLetterInfo, EventsRequest,
 };
 use tidelog_wire::quotas::{Entity, Rates};
 
-use super::requests::{self, Encoding, IsolationName, Permission, Quota, ResetTarget};
+pub(super) use super::appends::{append_batch, append_raw, produce};
+pub(super) use super::events::follow_records;
+pub(super) use super::jobs::{acknowledge_jobs, subscribe, take_jobs};
+pub(super) use super::offsets::{commit_offsets, fetch_offsets};
+use super::requests::{self, IsolationName, Permission, Quota, ResetTarget};
 use super::routes::PROMETHEUS;
+pub(super) use super::search::search_records;
 use super::{Call, answers};
 use crate::admin::operations::{
     self, COMPARED_MAX, Chains, ChannelDraft, ComparedPartition, ComparedReplica, GroupDetail, ListedChannel,
-    NamedQueue, NewRecord, RecordQuery, ResetPreview,
+    NamedQueue, RecordQuery, ResetPreview,
 };
 use crate::admin::problem::Problem;
 use crate::log_lines::LOG_LINES;
 
-type Answered = Result<Response, Problem>;
+pub(super) type Answered = Result<Response, Problem>;
 
 const EVENTS_DEFAULT: u32 = 100;
 const RECORDS_DEFAULT: u32 = 50;
 
-fn shown(answer: impl Serialize) -> Response {
+pub(super) fn shown(answer: impl Serialize) -> Response {
     Json(answer).into_response()
 }
 
@@ -45,7 +48,7 @@ fn created(answer: impl Serialize) -> Response {
     (StatusCode::CREATED, Json(answer)).into_response()
 }
 
-fn done((): ()) -> Response {
+pub(super) fn done((): ()) -> Response {
     StatusCode::NO_CONTENT.into_response()
 }
 
@@ -92,6 +95,25 @@ pub(super) async fn cluster(call: Call) -> Answered {
         .view()
         .map(shown)
         .ok_or_else(|| BrokerError::NotReady { what: format!("node {}", broker.node()) }.into())
+}
+
+pub(super) async fn cluster_name(call: Call) -> Answered {
+    Ok(shown(answers::ClusterName { name: call.caller.viewing()?.cluster().name()? }))
+}
+
+pub(super) async fn rename_cluster(call: Call) -> Answered {
+    let requests::NewName { name } = call.body()?;
+    Ok(call.caller.acting()?.cluster().rename(&name).await.map(done)?)
+}
+
+pub(super) async fn list_connections(call: Call) -> Answered {
+    let requests::ConnectionsQuery { node, principal, contains: text } = call.parameters()?;
+    operations::connections(&call.caller, ConnectionFilter { node, principal, text }).await.map(shown)
+}
+
+pub(super) async fn list_readers(call: Call) -> Answered {
+    let requests::ChannelPath { channel } = call.parameters()?;
+    operations::channel_readers(&call.caller, &channel).await.map(shown)
 }
 
 pub(super) async fn health(call: Call) -> Answered {
@@ -238,23 +260,6 @@ pub(super) async fn compare_replicas(call: Call) -> Answered {
     let operations::Comparison { generation, partition_count, partitions } = found;
     let partitions = partitions.into_iter().map(partition).collect();
     Ok(shown(answers::Comparison { generation, partition_count, partitions }))
-}
-
-pub(super) async fn produce(call: Call) -> Answered {
-    let requests::ChannelPath { channel } = call.parameters()?;
-    let requests::RecordBody { generation, partition, encoding, key, value, headers } = call.body()?;
-    let bytes = |text: Option<String>, name: &str| match (text, encoding) {
-        (Some(text), Encoding::Base64) => STANDARD
-            .decode(text)
-            .map(Some)
-            .map_err(|error| Problem::malformed(format!("a {name} is not base64: {error}"))),
-        (text, _) => Ok(text.map(String::into_bytes)),
-    };
-    let header = |requests::HeaderBody { name, value }| Ok((name.into_bytes(), bytes(value, "value")?));
-    let headers = headers.into_iter().map(header).collect::<Result<_, Problem>>()?;
-    let (key, value) = (bytes(key, "key")?, bytes(value, "value")?);
-    let record = NewRecord { generation, partition, key, value, headers };
-    operations::produce(&call.caller, &channel, record).await.map(created)
 }
 
 pub(super) async fn browse(call: Call) -> Answered {

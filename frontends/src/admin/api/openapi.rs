@@ -3,7 +3,7 @@
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value, json};
 
-use super::routes::{Content, JSON, Needs, PROMETHEUS, ROUTES, Route};
+use super::routes::{BYTES, Content, EVENTS, JSON, Needs, PROMETHEUS, Parsing, ROUTES, Route};
 use super::schema;
 use crate::admin::AdminState;
 use crate::admin::caller::WithoutLogin;
@@ -14,8 +14,9 @@ const ABOUT: &str = "Any node answers for the whole cluster. A number that is nu
 
 const REFUSED: &str = "Nothing was done. 400, 408, 413, 415: the request is malformed, slow or large. 401: it needs a \
                        login. 403: a permission is missing, or the request comes from another site. 404: it names \
-                       something unknown. 409: the channel exists, or was created again. 421: Host is unknown. 429: \
-                       too many logins.";
+                       something unknown. 409: the channel exists, or was created again. 421: Host is unknown. \
+                       422: the Idempotency-Key belongs to other records. 429: \
+                       too many logins, event streams or waiting requests.";
 
 const FAILED: &str =
     "503: nothing was done, so retry. 504: a change may have taken effect. 500: a bug, or a disk error.";
@@ -62,6 +63,9 @@ fn operation(route: &Route, without_login: WithoutLogin, named: &mut SchemaGener
             Content::Empty => json!({ "description": description }),
             Content::Metrics => with(PROMETHEUS, json!({ "type": "string" })),
             Content::Json(describe) => with(JSON, describe(named).to_value()),
+            Content::Events(describe) => {
+                with(EVENTS, json!({ "type": "string", "x-record": describe(named) }))
+            }
         };
         responses.insert(status.to_string(), response);
     }
@@ -83,15 +87,16 @@ fn operation(route: &Route, without_login: WithoutLogin, named: &mut SchemaGener
         "parameters": parameters(route),
         "responses": responses,
     });
-    if let (Some(describe), Some(operation)) = (route.body, operation.as_object_mut()) {
-        let body =
-            json!({ "required": true, "content": { JSON: { "schema": schema::of_request(describe) } } });
+    let typed = |describe| json!({ "required": true, "content": { JSON: { "schema": schema::of_request(describe) } } });
+    let raw = || json!({ "content": { BYTES: { "schema": { "type": "string", "format": "binary" } } } });
+    let body = route.body.map(typed).or_else(|| (route.parsing == Parsing::Never).then(raw));
+    if let (Some(body), Some(operation)) = (body, operation.as_object_mut()) {
         operation.insert("requestBody".to_owned(), body);
     }
     operation
 }
 
-/// Those of the path in their order, then those of the query.
+/// Those of the path in their order, then those of the query, then the headers.
 fn parameters(route: &Route) -> Vec<Value> {
     let all = schema::of_request(route.parameters);
     let position = |name: &str| route.path.find(&format!("{{{name}}}"));
@@ -109,5 +114,8 @@ fn parameters(route: &Route) -> Vec<Value> {
             "schema": own,
         })
     });
-    described.collect()
+    let headers = route.headers.iter().map(|(name, about)| {
+        json!({ "name": name, "in": "header", "required": false, "description": about, "schema": { "type": "string" } })
+    });
+    described.chain(headers).collect()
 }

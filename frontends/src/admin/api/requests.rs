@@ -20,6 +20,22 @@ pub(super) struct Login {
 }
 
 #[derive(Deserialize, JsonSchema)]
+pub(super) struct NewName {
+    /// 1 to 63 letters, digits, `.`, `_` and `-`.
+    pub(super) name: String,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct ConnectionsQuery {
+    /// Only the connections to this node.
+    pub(super) node: Option<NodeId>,
+    /// Only those of this principal, such as `user:alice`.
+    pub(super) principal: Option<String>,
+    /// Only those whose protocol, principal, address, client id or software contains this text, in any case.
+    pub(super) contains: Option<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
 pub(super) struct LossPath {
     /// Its number in the verdict.
     pub(super) loss: u64,
@@ -93,10 +109,10 @@ pub(super) struct ReplicasQuery {
 }
 
 #[derive(Deserialize, JsonSchema)]
-#[schemars(extend("required" = ["generation", "value"]))]
+#[schemars(extend("required" = ["value"]))]
 pub(super) struct RecordBody {
     /// The generation that you saw. The request fails if the channel was created again.
-    pub(super) generation: Generation,
+    pub(super) generation: Option<Generation>,
     /// Default: by the key, as Kafka's clients do it, or at random without one.
     pub(super) partition: Option<Partition>,
     /// Of the key, the value and the values of headers. Default: text.

@@ -6,14 +6,18 @@ use axum::response::Response;
 use schemars::JsonSchema;
 use serde_json::{Map, Value};
 use tidelog_broker::{Broker, ClusterView, Later};
-use tidelog_wire::protocol::{BalancePlan, EventPage, GroupLags, Health, QueueUsage, ReplicaProgress};
+use tidelog_wire::protocol::{
+    BalancePlan, ChannelReaders, ConnectionList, EventPage, GroupLags, Health, QueueUsage, ReplicaProgress,
+};
 
 use super::schema::{Describe, of};
-use super::{Call, answers, handlers, requests};
+use super::{Call, answers, appends, events, handlers, jobs, offsets, requests};
 use crate::admin::operations;
 use crate::admin::problem::Problem;
 
 pub(crate) const JSON: &str = "application/json";
+pub(crate) const EVENTS: &str = "text/event-stream";
+pub(crate) const BYTES: &str = "application/octet-stream";
 /// Content type of Prometheus's text format.
 pub(crate) const PROMETHEUS: &str = "text/plain; version=0.0.4";
 
@@ -29,9 +33,23 @@ pub(crate) struct Route {
     /// Those of the path and those of the query.
     pub(crate) parameters: Describe,
     pub(crate) body: Option<Describe>,
+    pub(crate) parsing: Parsing,
+    /// The optional headers that the handler reads: name and description.
+    pub(crate) headers: &'static [(&'static str, &'static str)],
     /// The responses that are not errors: status and body.
     pub(crate) answers: &'static [(u16, Content)],
     pub(super) serve: Serve,
+}
+
+/// How the body of a request reaches its handler.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Parsing {
+    /// As JSON that agrees with the schema of the route.
+    BySchema,
+    /// As the bytes of JSON. The handler parses them without a tree of values, which would be many times as large.
+    ByHandler,
+    /// As bytes of any type.
+    Never,
 }
 
 /// The body of an answer.
@@ -41,6 +59,8 @@ pub(crate) enum Content {
     /// Prometheus's text format.
     Metrics,
     Json(Describe),
+    /// Server-sent events. The data of an event `record` is JSON of this type.
+    Events(Describe),
 }
 
 const fn json<T: JsonSchema>() -> Content {
@@ -90,6 +110,8 @@ const EMPTY: Route = Route {
     needs: Needs::Acting,
     parameters: of::<requests::NoParameters>(),
     body: None,
+    parsing: Parsing::BySchema,
+    headers: &[],
     answers: &[(204, Content::Empty)],
     serve: Serve::Probe(|broker| Box::pin(handlers::alive(broker))),
 };
@@ -116,6 +138,15 @@ pub(crate) const ROUTES: &[Route] = routes! {
 
     /// Nodes, channels, and the groups and logs of this node, as this node knows them.
     GET "/v1/cluster", Viewing => Call(cluster) { answers: &[(200, json::<ClusterView>())] }
+    /// The name of the cluster.
+    GET "/v1/cluster/name", Viewing => Call(cluster_name) { answers: &[(200, json::<answers::ClusterName>())] }
+    /// Changes that name.
+    PUT "/v1/cluster/name", Acting => Call(rename_cluster) { body: Some(of::<requests::NewName>()) }
+    /// The open connections of clients to all nodes.
+    GET "/v1/connections", Acting => Call(list_connections) {
+        parameters: of::<requests::ConnectionsQuery>(),
+        answers: &[(200, json::<ConnectionList>())],
+    }
     /// The health verdict. The status is 200 at every level.
     GET "/v1/health", Viewing => Call(health) { answers: &[(200, json::<Health>())] }
     /// Acknowledges a loss, so that the verdict no longer shows it.
@@ -176,6 +207,11 @@ pub(crate) const ROUTES: &[Route] = routes! {
     }
     /// Deletes a channel with all its records.
     DELETE "/v1/channels/{channel}", Acting => Call(delete_channel) { parameters: of::<requests::DeletionQuery>() }
+    /// The groups, cursors and connections that read a channel.
+    GET "/v1/channels/{channel}/readers", Viewing => Call(list_readers) {
+        parameters: of::<requests::ChannelPath>(),
+        answers: &[(200, json::<ChannelReaders>())],
+    }
     /// Compares the chains of the replicas of each partition.
     GET "/v1/channels/{channel}/replicas", Viewing => Call(compare_replicas) {
         parameters: of::<requests::ReplicasQuery>(),
@@ -185,12 +221,39 @@ pub(crate) const ROUTES: &[Route] = routes! {
     POST "/v1/channels/{channel}/records", Acting => Call(produce) {
         parameters: of::<requests::ChannelPath>(),
         body: Some(of::<requests::RecordBody>()),
-        answers: &[(201, json::<operations::Appended>())],
+        headers: appends::HEADERS,
+        answers: &[(201, json::<appends::Appended>())],
+    }
+    /// Appends the body as the value of one record.
+    POST "/v1/channels/{channel}/raw", Acting => Call(append_raw) {
+        parameters: of::<appends::RawQuery>(),
+        parsing: Parsing::Never,
+        headers: appends::HEADERS,
+        answers: &[(201, json::<appends::Appended>())],
+    }
+    /// Appends several records.
+    POST "/v1/channels/{channel}/batch", Acting => Call(append_batch) {
+        parameters: of::<appends::BatchQuery>(),
+        body: Some(of::<appends::BatchBody<'_>>()),
+        parsing: Parsing::ByHandler,
+        headers: appends::HEADERS,
+        answers: &[(201, json::<appends::AppendedBatch>())],
+    }
+    /// Reads or searches all partitions: the last records, or by time, key, header or text.
+    GET "/v1/channels/{channel}/records", Acting => Call(search_records) {
+        parameters: of::<super::search::PageQuery>(),
+        answers: &[(200, json::<super::search::Found>())],
     }
     /// A page of records, by offset or time, with an optional search.
     GET "/v1/channels/{channel}/partitions/{partition}/records", Acting => Call(browse) {
         parameters: of::<requests::RecordsQuery>(),
         answers: &[(200, json::<answers::Records>())],
+    }
+    /// Follows a channel as server-sent events: `record`, `position`, `gap`, `unavailable` and `failure`.
+    GET "/v1/channels/{channel}/events", Acting => Call(follow_records) {
+        parameters: of::<super::search::SearchQuery>(),
+        headers: &[events::LAST_EVENT_ID],
+        answers: &[(200, Content::Events(of::<super::search::ChannelRecord>()))],
     }
     /// Deletes the records before an offset.
     POST "/v1/channels/{channel}/partitions/{partition}/trim", Acting => Call(trim) {
@@ -208,6 +271,16 @@ pub(crate) const ROUTES: &[Route] = routes! {
     }
     /// Deletes a consumer group that has no members.
     DELETE "/v1/groups/{group}", Acting => Call(delete_group) { parameters: of::<requests::GroupPath>() }
+    /// The committed offsets of a consumer group in one channel.
+    GET "/v1/groups/{group}/offsets/{channel}", Acting => Call(fetch_offsets) {
+        parameters: of::<offsets::OffsetsPath>(),
+        answers: &[(200, json::<offsets::CommittedOffsets>())],
+    }
+    /// Commits offsets. The group must have no members.
+    PUT "/v1/groups/{group}/offsets/{channel}", Acting => Call(commit_offsets) {
+        parameters: of::<offsets::OffsetsPath>(),
+        body: Some(of::<offsets::Commit>()),
+    }
     /// Previews a reset, and changes nothing.
     GET "/v1/groups/{group}/reset", Viewing => Call(preview_reset) {
         parameters: of::<requests::ResetQuery>(),
@@ -225,6 +298,18 @@ pub(crate) const ROUTES: &[Route] = routes! {
     GET "/v1/share-groups/{group}", Viewing => Call(describe_share_group) {
         parameters: of::<requests::ShareGroupPath>(),
         answers: &[(200, json::<answers::ShareGroup>())],
+    }
+    /// Subscribes a share group to a channel, unless it has subscribed before.
+    PUT "/v1/share-groups/{group}/channels/{channel}", Acting => Call(subscribe) { parameters: of::<jobs::QueuePath>() }
+    /// Locks jobs, and returns them with their receipts. It can wait for one.
+    POST "/v1/share-groups/{group}/channels/{channel}/take", Acting => Call(take_jobs) {
+        parameters: of::<jobs::TakeQuery>(),
+        answers: &[(200, json::<jobs::Jobs>())],
+    }
+    /// Accepts, releases or rejects jobs, or extends their locks.
+    POST "/v1/share-groups/{group}/channels/{channel}/acknowledge", Acting => Call(acknowledge_jobs) {
+        parameters: of::<jobs::QueuePath>(),
+        body: Some(of::<jobs::Receipts>()),
     }
     /// A page of the dead letters of a share group, with their reasons, exit codes and error output.
     GET "/v1/share-groups/{group}/dead-letters", Acting => Call(list_dead_letters) {

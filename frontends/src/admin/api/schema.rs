@@ -70,10 +70,16 @@ fn refuse_unknown_fields(schema: &mut Schema) {
 
 /// The value of the parameter `name` with this text. [`check`] finds out whether it is valid.
 pub(super) fn parse(parameters: &Value, name: &str, text: &str) -> Value {
-    let is_number = property(parameters, name).is_some_and(|schema| has_type(schema, "integer"));
+    let is = |kind| property(parameters, name).is_some_and(|schema| has_type(schema, kind));
+    if is("array") {
+        return Value::Array(vec![text.into()]);
+    }
+    if let (true, Ok(flag)) = (is("boolean"), text.parse()) {
+        return Value::Bool(flag);
+    }
     let number =
         || text.parse::<u64>().map(Value::from).or_else(|_| text.parse::<i64>().map(Value::from)).ok();
-    is_number.then(number).flatten().unwrap_or_else(|| text.into())
+    is("integer").then(number).flatten().unwrap_or_else(|| text.into())
 }
 
 /// Checks a value against a [`strict`] schema. The error names the `place` and what is expected there. It never

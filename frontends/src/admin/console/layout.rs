@@ -7,6 +7,7 @@ use super::verdict::RenderedVerdict;
 use super::visit::{Page, Visit, link};
 use super::widgets::{self, DOCUMENTATION};
 use super::{contents, text};
+use crate::admin::operations;
 
 /// The value of `done` after a change, and what the next page says. A link cannot choose the words.
 const DONE: [(&str, &str); 16] = [
@@ -37,6 +38,7 @@ pub(super) fn document(route: &Route, visit: &Visit, verdict: &RenderedVerdict, 
     let may_view = visit.caller.viewing().is_ok();
     let source = may_view.then(|| format!("/console/live/{}{query}", route.name));
     let has_full_verdict = route.is_overview() && may_view;
+    let cluster = operations::cluster_label(&visit.caller);
     let done = DONE.iter().find(|(name, _)| *name == visit.fields.text("done"));
     html! {
         (DOCTYPE)
@@ -44,7 +46,11 @@ pub(super) fn document(route: &Route, visit: &Visit, verdict: &RenderedVerdict, 
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                title { (verdict.level) " · " (contents::plain(&page.title)) " · tidelog" }
+                title {
+                    (verdict.level) " · "
+                    @if let Some(cluster) = &cluster { (cluster) " · " }
+                    (contents::plain(&page.title)) " · tidelog"
+                }
                 link rel="icon" href="/console/assets/icon.svg";
                 link rel="stylesheet" href="/console/assets/console.css";
                 script type="module" src="/console/assets/console.js" {}
@@ -52,12 +58,14 @@ pub(super) fn document(route: &Route, visit: &Visit, verdict: &RenderedVerdict, 
             body data-source=[source] data-failed[page.has_failed] {
                 header {
                     a.skip href="#main" { "Skip to the content" }
-                    (top(route, visit, &here))
+                    (top(route, visit, &here, cluster.as_deref()))
                     @if !has_full_verdict { (verdict.region) }
                 }
                 div #stale role="alert" {}
                 main #main tabindex="-1" {
-                    @if let Some((_, message)) = done { p.notice.good role="status" { (message) } }
+                    @if let Some((_, message)) = done {
+                        p.notice.good role="status" { (message) @if let Some(cluster) = &cluster { " Cluster: " b { (cluster) } } }
+                    }
                     @if has_full_verdict { (verdict.region) }
                     div #trouble {}
                     @for (_, part) in &page.parts { (part) }
@@ -74,11 +82,12 @@ pub(super) fn document(route: &Route, visit: &Visit, verdict: &RenderedVerdict, 
     }
 }
 
-fn top(route: &Route, visit: &Visit, here: &str) -> Markup {
+fn top(route: &Route, visit: &Visit, here: &str, cluster: Option<&str>) -> Markup {
     let now = text::now();
     html! {
         div.top {
             a.brand href="/" { img src="/console/assets/icon.svg" alt="" width="22" height="22"; "tidelog" }
+            @if let Some(cluster) = cluster { span #cluster { span.unseen { "Cluster " } (cluster) } }
             nav aria-label="Sections" {
                 @for (page, title) in SECTIONS {
                     a href=(link(page, &[])) aria-current=[(page == route.section).then_some("true")] { (title) }

@@ -3,6 +3,7 @@
 mod access;
 mod channel_forms;
 mod channels;
+mod clients;
 mod cluster;
 mod dead_letters;
 mod group_forms;
@@ -29,10 +30,11 @@ const LIVE_SECONDS_MAX: u64 = 5;
 const STILL_SECONDS_MAX: u64 = 20;
 
 /// The pages in the navigation, with their titles.
-pub(super) const SECTIONS: [(&str, &str); 8] = [
+pub(super) const SECTIONS: [(&str, &str); 9] = [
     ("overview", "Overview"),
     ("channels", "Channels"),
     ("groups", "Groups"),
+    ("connections", "Connections"),
     ("transactions", "Transactions"),
     ("access", "Access"),
     ("repairs", "Repairs"),
@@ -97,6 +99,7 @@ pub(super) static ROUTES: &[Route] = routes! {
     "discard-dead-letters" in "groups": dead_letters::discard_form, Form(dead_letters::discard);
     "reset-group" in "groups": group_forms::reset_form, Form(group_forms::reset);
     "delete-group" in "groups": group_forms::delete_form, Form(group_forms::delete);
+    "connections" in "connections": clients::list, Live;
     "transactions" in "transactions": transactions::list, Live;
     "transaction" in "transactions": transactions::one, Live;
     "access" in "access": access::list, Live;

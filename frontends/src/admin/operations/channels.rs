@@ -156,8 +156,13 @@ pub(crate) async fn find_channel(
         return Ok(info);
     }
     // Another node may have created the channel a moment ago.
-    broker.catch_up_catalogue().await;
-    Ok(find()?)
+    let is_current = broker.catch_up_catalogue().await;
+    match find() {
+        Err(BrokerError::UnknownChannel { .. } | BrokerError::GenerationMismatch { .. }) if !is_current => {
+            Err(BrokerError::NotReady { what: "the meta group".to_owned() }.into())
+        }
+        found => Ok(found?),
+    }
 }
 
 /// The log of a partition.

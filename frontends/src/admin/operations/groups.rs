@@ -160,7 +160,7 @@ pub(crate) async fn delete_group(caller: &HttpCaller, name: &str) -> Result<(), 
     call(&broker, Request::Consumers(ConsumerRequest::Delete { name: name.to_owned() })).await.map(drop)
 }
 
-async fn describe(broker: &Broker, name: &str) -> Result<Option<ConsumerGroupInfo>, Problem> {
+pub(super) async fn describe(broker: &Broker, name: &str) -> Result<Option<ConsumerGroupInfo>, Problem> {
     let answer =
         call(broker, Request::Consumers(ConsumerRequest::Describe { name: name.to_owned() })).await?;
     let Answer::ConsumerGroup(group) = answer else { return Err(Problem::unexpected()) };

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::super::guard::BODY_BYTES_MAX;
-use super::super::listener::STREAMS_MAX;
+use super::super::places::PLACES_MAX;
 use super::client::read;
 use super::*;
 
@@ -159,7 +159,7 @@ async fn a_flood_of_logins_is_refused_and_spares_sessions_and_health_checks() {
 async fn streams_that_nobody_reads_are_limited_and_delay_neither_a_health_check_nor_a_stop() {
     let served = serve();
     let (client, mut streams) = (served.client(), Vec::new());
-    for _ in 0..STREAMS_MAX {
+    for _ in 0..PLACES_MAX * 3 / 4 {
         let (mut stream, mut status) = (client.begin("GET", "/test/stream").await, [0; 12]);
         stream.read_exact(&mut status).await.unwrap();
         assert_eq!(&status, b"HTTP/1.1 200");

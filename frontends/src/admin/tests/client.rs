@@ -252,6 +252,7 @@ fn check(route: &Route, answer: &Answer) {
     let describe = match route.answers.iter().find(|(status, _)| *status == answer.status) {
         Some((_, Content::Empty)) => return assert_eq!(answer.body, ""),
         Some((_, Content::Metrics)) => return assert_eq!(answer.header("content-type"), Some(PROMETHEUS)),
+        Some((_, Content::Events(_))) => return,
         Some((_, Content::Json(describe))) => *describe,
         None if answer.status >= 400 => schema::of::<ErrorBody<'_>>(),
         None => panic!("{} has no status {}", route.operation, answer.status),

@@ -105,6 +105,7 @@ async fn every_page_has_the_verdict_and_escapes_what_clients_chose() {
         "records?name=orders".to_owned(),
         "record?name=orders&partition=0&offset=0".to_owned(),
         "groups".to_owned(),
+        "connections".to_owned(),
         "access".to_owned(),
         "transactions".to_owned(),
         format!("transaction?name={hostile}"),
@@ -120,7 +121,7 @@ async fn every_page_has_the_verdict_and_escapes_what_clients_chose() {
     ];
     for (page, has_hostile) in harmless.map(|page| (page, false)).chain(with_hostile.map(|page| (page, true)))
     {
-        let answer = client.get(&format!("/console/{page}")).await;
+        let answer = client.with(&format!("User-Agent: {HOSTILE}")).get(&format!("/console/{page}")).await;
         assert_eq!(answer.status, 200, "{page}: {}", answer.body);
         assert!(answer.body.contains("data-level=\"healthy\""), "{page}: {}", answer.body);
         let policy = answer.header("content-security-policy").unwrap();
@@ -212,7 +213,7 @@ async fn settings_change_only_after_a_review_and_only_where_they_were_edited() {
     assert_eq!((review.status, value("segment.ms").as_str()), (200, "-1"));
     assert_eq!(post(&client, &filled(&review, &[])).await.status, 303);
 
-    let review = post(&client, &filled(&old_form, &[("segment.ms", ""), ("retention.ms", "90000")])).await;
+    let review = post(&client, &filled(&old_form, &[("segment.ms", ""), ("retention.ms", "90 s")])).await;
     assert_eq!(post(&client, &filled(&review, &[])).await.status, 303);
     assert_eq!([value("segment.ms"), value("retention.ms")], ["70000", "90000"]);
 }
@@ -326,4 +327,25 @@ async fn the_records_of_an_open_transaction_appear_only_on_request() {
     assert!(!client.get(api).await.body.contains("undecided"));
     assert!(client.get(&format!("{api}&isolation=uncommitted")).await.body.contains("\"high_watermark\":1"));
     assert!(client.get(&format!("{api}&isolation=committed")).await.body.contains("\"high_watermark\":0"));
+}
+
+/// Regression: above 16 partitions the console searched only the first one, and said that no record matches.
+#[tokio::test]
+async fn a_search_reads_all_partitions_and_its_token_fits_no_other_search_or_generation() {
+    let node = TestNode::start().await;
+    let served = Served::anonymous(&node);
+    let log = create(&served, "orders", 24).await[21];
+    served.broker.records().produce(log, batch_of(&["paid-in-full", "open", "paid-late"])).await.unwrap();
+    let (client, api) = (served.client(), "/v1/channels/orders/records");
+    assert!(client.get("/console/records?name=orders&search=paid").await.body.contains("paid-in-full"));
+
+    let first = client.read(&format!("{api}?text=paid&last=1")).await;
+    assert_eq!(json!([first["records"][0]["value"]["text"], first["complete"]]), json!(["paid-late", false]));
+    let next = format!("{api}?text=paid&last=9&position={}", first["position"].as_str().unwrap());
+    let second = client.read(&next).await;
+    assert_eq!(json!([second["records"][0]["offset"], second["complete"]]), json!([0, true]));
+    assert_eq!(client.get(&format!("{next}&key=other")).await.status, 400);
+    served.broker.channels().delete_channel("orders", None).await.unwrap();
+    create(&served, "orders", 1).await;
+    assert!(client.get(&next).await.body.contains("E2105"));
 }

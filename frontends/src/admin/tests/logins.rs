@@ -59,9 +59,18 @@ async fn on_loopback_only_records_changes_and_users_need_a_login() {
     let node = TestNode::start().await;
     let served = Served::local(&node);
     for route in ROUTES.iter().filter(|route| !route.path.ends_with("session")) {
-        let is_private = ["/records", "/users", "/permissions", "/quotas", "/dead-letters"]
-            .iter()
-            .any(|end| route.path.ends_with(end));
+        let is_private = [
+            "/records",
+            "/users",
+            "/permissions",
+            "/quotas",
+            "/connections",
+            "/dead-letters",
+            "{channel}/events",
+            "/offsets/{channel}",
+        ]
+        .iter()
+        .any(|end| route.path.ends_with(end));
         let needs_login = route.method != "GET" || is_private;
         assert_eq!(route.needs == Needs::Acting, needs_login, "{}", route.operation);
         let answer = served.client().json(route.method, &path(route), json!({})).await;
@@ -225,4 +234,20 @@ async fn a_session_expires() {
         session.ended().await;
     }
     assert!(logins.of_browser(&secret).is_none());
+}
+
+#[tokio::test]
+async fn the_readers_of_a_channel_name_users_only_after_a_login() {
+    let node = TestNode::start().await;
+    let served = Served::local(&node);
+    served.set_user("ops", "secret", &[("describe", "cluster"), ("describe", "channel:*")]).await;
+    let generation = console::create(&served, "orders", 1).await[0].generation;
+    let http = tidelog_wire::protocol::ClientProtocol::Http;
+    let reader = served.broker.list_connection(http, ([10, 0, 0, 7], 1).into());
+    reader.note_fetch(generation);
+    for (client, listed) in [(served.client(), 0), (served.client().logged_in("ops", "secret").await, 1)] {
+        let found = client.read("/v1/channels/orders/readers").await;
+        assert_eq!((&found["fetching"], found["clients"].as_array().unwrap().len()), (&json!(1), listed));
+        assert_eq!(client.get("/console/connections").await.status == 200, listed == 1);
+    }
 }

@@ -64,6 +64,16 @@ async fn channels_and_records(client: &Client) {
     assert_eq!(client.get(ORDERS).await.refusal(), "404 E2103");
 }
 
+async fn name_and_connections(client: &Client) {
+    assert_eq!(client.read("/v1/cluster/name").await["name"], NONE);
+    assert_eq!(client.json("PUT", "/v1/cluster/name", json!({ "name": "<b>" })).await.status, 400);
+    client.ok("PUT", "/v1/cluster/name", json!({ "name": "prod" })).await;
+    assert_eq!(client.read("/v1/cluster/name").await["name"], "prod");
+    let found = client.with("User-Agent: Probe/1").read("/v1/connections?contains=probe&node=0").await;
+    assert_eq!((&found["total"], &found["connections"][0]["protocol"]), (&json!(1), &json!("http")));
+    assert_eq!(client.get("/v1/connections?node=9").await.status, 400);
+}
+
 async fn balance(client: &Client) {
     client.ok("PUT", "/v1/balance/pause", NONE).await;
     client.ok("PUT", "/v1/balance/bandwidth", json!({ "bytes_per_second": 1_000_000 })).await;
@@ -109,6 +119,7 @@ async fn consumer_groups(client: &Client) {
         );
     }
     assert_eq!(client.read("/v1/groups").await["groups"][0]["name"], "billing");
+    assert_eq!(client.read(&format!("{ORDERS}/readers")).await["readers"][0]["lag"], 1);
     client.ok("DELETE", "/v1/groups/billing", NONE).await;
     assert_eq!(client.send("DELETE", "/v1/groups/billing", b"").await.refusal(), "404 E2258");
 }
@@ -168,6 +179,7 @@ async fn every_route_does_what_it_says_and_answers_as_the_document_says() {
     let client = served.client();
     losses(&client, &node).await;
     channels_and_records(&client).await;
+    name_and_connections(&client).await;
     balance(&client).await;
     consumer_groups(&client).await;
     served.broker.queues().subscribe("mailer", "jobs", Vec::new()).await.unwrap();
@@ -181,8 +193,10 @@ async fn every_route_does_what_it_says_and_answers_as_the_document_says() {
             json!({ "done": 0, "gone": 0 })
         );
     }
+    applications::use_each_route(&served, &client).await;
     users_and_permissions(&client).await;
     quotas(&client).await;
+    appends::raw_and_batch(&client).await;
     for path in
         ["/healthz", "/readyz", "/metrics", "/openapi.json", "/v1/cluster", "/v1/history", "/v1/backups"]
     {
@@ -275,5 +289,7 @@ async fn the_verdict_needs_no_majority() {
     let node = TestNode::start_without_quorum().await;
     let served = Served::local(&node);
     assert_eq!(served.client().read("/v1/health").await["level"], "unavailable");
+    // Regression: a node with an old catalogue answered 404 for a channel that existed.
+    assert_eq!(served.client().get("/v1/channels/orders").await.status, 503);
     assert_eq!(served.client().basic("alice", "secret").get("/v1/health").await.refusal(), "503 E2253");
 }

@@ -110,7 +110,7 @@ impl NodeHandle {
     }
 
     /// Sends `request` to the broker of another member, and returns its answer: empty if that node has no broker
-    /// yet. Only 8 RPCs to one node are open at a time, and the node's own questions need some of them.
+    /// yet. Only 16 RPCs to one node are open at a time, and the node's own questions need some of them.
     ///
     /// # Errors
     /// As [`Network::ask`](tidelog_consensus::transport::Network::ask).

@@ -12,6 +12,7 @@
 //! | removal from the archive | | | | yes | yes |
 //!
 //! A queue holds its unfinished records, its dead letters that may lack their copy, and all of its dead-letter channel.
+//! It also holds the records that its filter has skipped, until its leader has seen that another queue has finished them.
 //!
 //! On the nodes, a running backup holds the log start during its barrier, for at most 5 s. After that it holds only records
 //! that it has yet to upload, and none while the store fails or the disks are full. It notices if it has lost a record
@@ -51,12 +52,12 @@ pub(crate) enum Remover {
 
 impl Remover {
     fn waits_for(self) -> &'static [Holder] {
-        use Holder::{Archive, Backup, Queue, RunningBackup, Transaction, UnknownBackup};
+        use Holder::{Archive, Backup, Filter, Queue, RunningBackup, Transaction, UnknownBackup};
         match self {
             Self::LocalLimit if seeded!(RemoveUnarchived) => &[Transaction],
             Self::Compaction if seeded!(CompactOpen) => &[Archive],
             Self::Limit => &[Transaction, RunningBackup],
-            Self::Finished => &[Transaction, Queue, RunningBackup],
+            Self::Finished => &[Transaction, Queue, Filter, RunningBackup],
             Self::LocalLimit | Self::Compaction => &[Transaction, Archive],
             Self::FullDisk => &[Transaction],
             Self::Trim => &[RunningBackup],
@@ -141,9 +142,7 @@ impl NodeHandle {
         let contents = self.shared.archive.as_ref().map(|archive| archive.contents.get());
         let archived = contents.map(|known| known.map_or(start, |known| known.safe_until(log, start)));
         let mut holds = Holds::of(reader, archived);
-        if let Some((unfinished, group)) = self.slowest_queue(log) {
-            holds.add(Holder::Queue, group, unfinished..ENDLESS);
-        }
+        holds.all.extend(self.holds_of_queues(log).into_iter().flatten().flatten());
         let Some(group) = self.group_of(log) else { return holds };
         if self.is_in_barrier(group) {
             holds.add(Holder::RunningBackup, None, Offset::ZERO..ENDLESS);
@@ -210,25 +209,34 @@ impl NodeHandle {
         self.leases(|leases, now| leases.needed_until(group, log, now))?
     }
 
-    /// The first offset of the log that a queue needs, and its share group. A queue that is not stored has finished nothing.
-    fn slowest_queue(&self, log: LogId) -> Option<(Offset, Option<String>)> {
+    /// The first offset of the log that a queue needs, and the first one that a queue has skipped and still holds. Both
+    /// are of one moment. A queue that is not stored has finished nothing.
+    fn holds_of_queues(&self, log: LogId) -> Option<[Option<Hold>; 2]> {
         let catalogue = self.catalogue();
         let (channel, groups) = (catalogue.channel_of(log.generation)?, catalogue.share_groups());
         // Any letter may be the only copy of a job, and the readers of letters must have no effect on a retry.
         if let Some(group) = groups.with_target(&channel.name).next() {
-            return Some((Offset::ZERO, Some(group.to_owned())));
+            let name = Some(group.to_owned());
+            return Some([Some(Hold { holder: Holder::Queue, name, offsets: Offset::ZERO..ENDLESS }), None]);
         }
         let log_start = self.log_start(log).unwrap_or_default();
         let needed = |key: QueueKey, queue: &Queue| {
             let dead = self.first_without_copy(&catalogue, key, queue, log_start);
             dead.into_iter().fold(queue.start(), Offset::min)
         };
-        let (start, queue) = self.readers().queues(channel.group(log.partition)?)?.read(|queues| {
+        let firsts = self.readers().queues(channel.group(log.partition)?)?.read(|queues| {
             let start =
                 |key: QueueKey| queues.all().get(&key).map_or(Offset::ZERO, |queue| needed(key, queue));
-            groups.of_channel(&channel.name).map(|queue| (start(QueueKey { log, queue }), queue)).min()
-        })?;
-        Some((start, groups.owner(queue).map(|(name, _)| name.to_owned())))
+            let keys = groups.of_channel(&channel.name).map(|queue| QueueKey { log, queue });
+            // The queue of a deleted group holds them until it has left them to another one.
+            let skipped = queues.of_log(log).filter_map(|(key, queue)| Some((queue.filters.start()?, *key)));
+            [(Holder::Queue, keys.map(|key| (start(key), key)).min()), (Holder::Filter, skipped.min())]
+        });
+        Some(firsts.map(|(holder, first)| {
+            let (start, key) = first?;
+            let name = groups.owner(key.queue).map(|(name, _)| name.to_owned());
+            Some(Hold { holder, name, offsets: start..ENDLESS })
+        }))
     }
 }
 

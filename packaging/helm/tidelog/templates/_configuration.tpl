@@ -4,6 +4,7 @@ the image. Kubernetes replaces $(TIDELOG_NODE).
 */}}
 {{- define "tidelog.keys" -}}
 {{- $kafka := .Values.kafka -}}
+cluster_name: {{ .Values.clusterName | default (printf "%s.%s" .Release.Namespace .Release.Name | trunc 63) | quote }}
 data_dir: /var/lib/tidelog/data
 advertise_host: {{ .Release.Name }}-$(TIDELOG_NODE).{{ include "tidelog.domain" . }}
 listen.native: 0.0.0.0:7400
@@ -32,6 +33,18 @@ kafka.advertise: ""
 access.admins: {{ join "," .Values.admins | quote }}
 access.admins_when_cut_off: "false"
 archive.url: {{ .Values.archive.url | quote }}
+{{- with (.Values.schemas).registry }}
+schemas.registry: {{ quote . }}
+{{- end }}
+{{- with (.Values.schemas).passwordSecret }}
+schemas.user: {{ required "`schemas.passwordSecret` needs `schemas.user`" $.Values.schemas.user | quote }}
+schemas.password_file: /etc/tidelog/schemas-login/password
+{{- else }}
+{{- if (.Values.schemas).user }}{{ fail "`schemas.user` needs `schemas.passwordSecret`" }}{{ end }}
+{{- end }}
+{{- if (.Values.schemas).caSecret }}
+schemas.ca: /etc/tidelog/schemas-ca/ca.crt
+{{- end }}
 zones: {{ join "," .Values.zones | quote }}
 {{- end }}
 

@@ -139,6 +139,12 @@ spec:
             - { name: settings, mountPath: /etc/tidelog/settings, readOnly: true }
             - { name: nodes, mountPath: /etc/tidelog/nodes, readOnly: true }
             - { name: hosts, mountPath: /etc/tidelog/hosts, readOnly: true }
+            {{- if (.Values.schemas).passwordSecret }}
+            - { name: schemas-login, mountPath: /etc/tidelog/schemas-login, readOnly: true }
+            {{- end }}
+            {{- if (.Values.schemas).caSecret }}
+            - { name: schemas-ca, mountPath: /etc/tidelog/schemas-ca, readOnly: true }
+            {{- end }}
             - { name: temporary, mountPath: /tmp }
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
@@ -151,6 +157,14 @@ spec:
           secret: { secretName: {{ .Values.tls.nodesSecret | default (print .Release.Name "-nodes") }}, defaultMode: 288 }
         - name: hosts
           secret: { secretName: {{ .Values.tls.hostsSecret | default (print .Release.Name "-hosts") }}, defaultMode: 288 }
+        {{- with (.Values.schemas).passwordSecret }}
+        - name: schemas-login
+          secret: { secretName: {{ quote . }}, defaultMode: 288, items: [{ key: password, path: password }] }
+        {{- end }}
+        {{- with (.Values.schemas).caSecret }}
+        - name: schemas-ca
+          secret: { secretName: {{ quote . }}, defaultMode: 288, items: [{ key: ca.crt, path: ca.crt }] }
+        {{- end }}
         - name: temporary
           emptyDir: {}
         {{- with .Values.extraVolumes }}

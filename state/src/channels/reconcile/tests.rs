@@ -29,12 +29,15 @@ impl Done {
                 Command::Meta(command) => assert_eq!(catalogue.apply(command), Outcome::Noted),
                 Command::Append { .. }
                 | Command::AppendAs { .. }
+                | Command::AppendOnce { .. }
                 | Command::Resume { .. }
                 | Command::Copy { .. }
                 | Command::Log { .. }
                 | Command::AppendInTransaction { .. }
                 | Command::Transactions(_)
                 | Command::Queues(_)
+                | Command::ReserveKey { .. }
+                | Command::ExpireKeys { .. }
                 | Command::Checkpoint
                 | Command::Split(_)
                 | Command::Consumers { .. }

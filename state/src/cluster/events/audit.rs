@@ -42,6 +42,7 @@ impl Catalogue {
             }
             MetaCommand::ForgetNode { node } => (EventKind::Member, change.node(*node, "removed")),
             MetaCommand::ChangeBalance(balance) => (EventKind::Member, change.balance(*balance)),
+            MetaCommand::NameCluster { .. } => (EventKind::Member, change.name()),
             MetaCommand::AddZone { zone } => (EventKind::Member, change.zone(zone, "added")),
             MetaCommand::RemoveZone { zone } => (EventKind::Member, change.zone(zone, "removed")),
             MetaCommand::AcknowledgeLoss { number } => (EventKind::Loss, change.acknowledged(*number)),
@@ -188,6 +189,13 @@ impl Change<'_> {
             }
             BalanceChange::KeepLeadersOff { node, off: false } => format!("let node {node} lead again"),
         })
+    }
+
+    fn name(&self) -> Option<String> {
+        match (self.before.cluster_name(), self.after.cluster_name()?) {
+            (None, new) => Some(format!("named the cluster `{new}`")),
+            (Some(old), new) => (old != new).then(|| format!("renamed the cluster from `{old}` to `{new}`")),
+        }
     }
 
     fn zone(&self, zone: &str, verb: &str) -> Option<String> {

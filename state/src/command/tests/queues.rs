@@ -6,8 +6,8 @@ use tidelog_wire::protocol::FailureReport;
 use super::*;
 use crate::channels::settings::Settings;
 use crate::queues::{
-    DeadLetter, Failure, Holder, Opening, Outbox, Progress, QueueChange, QueueKey, RecordState, ShareChange,
-    Span, Unfinished,
+    DeadLetter, Failure, Filter, FilterHistory, Holder, Opening, Outbox, Progress, QueueChange, QueueKey,
+    RecordState, ShareChange, Span, Unfinished,
 };
 
 fn change(time: TimestampMs) -> QueueChange {
@@ -38,6 +38,7 @@ fn change(time: TimestampMs) -> QueueChange {
             removed_at: Some(time),
             accepted: 6,
             discarded: 7,
+            filtered: 3,
             goal_sum: 8,
             source_lost_to: Offset(30),
             tenant: Owner(9),
@@ -63,6 +64,9 @@ fn change(time: TimestampMs) -> QueueChange {
         }),
         dead_letters: [(Offset(0), None), (Offset(2), Some(dead))].into(),
         reports: [(Offset(6), report)].into(),
+        filters: Some(FilterHistory {
+            applied: [(Offset(7), Filter::parse("t=a,b")), (Offset(15), None)].into(),
+        }),
     }
 }
 
@@ -71,7 +75,8 @@ pub(super) fn golden() -> Vec<Golden> {
     let (key, change) = (QueueKey { log: log(), queue }, change(time));
     let restore = QueueCommand::Restore { key, change: Box::new(change.clone()) };
     let opening = Opening { unseen: Offset(3)..Offset(20), goal_sum: 8 };
-    let open = QueueCommand::Open { queue, starts: vec![(log(), opening)], replaces: true, time };
+    let open =
+        QueueCommand::Open { queue, starts: vec![(log(), opening)], replaces: true, time, filter: None };
     let group = |change| Command::Meta(MetaCommand::ChangeShareGroup { name: "mail".to_owned(), change });
     let changes = [("a".to_owned(), None), ("b".to_owned(), Some("c".to_owned()))].into();
     let channel = || "jobs".to_owned();

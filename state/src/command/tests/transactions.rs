@@ -8,6 +8,7 @@ use tidelog_wire::records::TransactionEnd::{Aborted, Committed};
 
 use super::*;
 use crate::cluster::BalanceChange;
+use crate::logs::tests::idempotency::{BOB, key};
 use crate::splits::{Split, SplitPlan};
 use crate::test_transactions::{TIME, permit, run};
 use crate::transactions::{EndRule, Joined};
@@ -56,15 +57,26 @@ pub(super) fn golden() -> Vec<Golden> {
         ),
     ];
     let archive = Command::Meta(MetaCommand::UseArchive { url: "file:///a".to_owned() });
+    let name = Command::Meta(MetaCommand::NameCluster { name: "prod".parse().unwrap(), only_first: true });
     [
         of_participants,
         golden_of_coordinators(),
         golden_of_quotas(),
         golden_of_splits(),
         golden_of_balance(),
-        vec![case!("format-2", "use-archive", archive)],
+        golden_of_keys(),
+        vec![case!("format-2", "use-archive", archive), case!("format-2", "name-cluster", name)],
     ]
     .concat()
+}
+
+fn golden_of_keys() -> Vec<Golden> {
+    let (log, owner, key, batch) = (log(), BOB, key(7), Bytes::from_static(b"a batch as it came"));
+    vec![
+        case!("format-2", "append-once", Command::AppendOnce { log, append_time: TIME, owner, key, batch }),
+        case!("format-2", "reserve-key", Command::ReserveKey { log, owner, key }),
+        case!("format-2", "expire-keys", Command::ExpireKeys { last: RaftIndex(40) }),
+    ]
 }
 
 fn golden_of_balance() -> Vec<Golden> {

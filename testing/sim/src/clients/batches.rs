@@ -10,15 +10,17 @@ use crate::chance::Chance;
 use crate::oracle::history::FORGED_BEFORE_MS;
 
 /// Number of keys in a compacted channel.
-const KEYS: u64 = 12;
+pub(super) const KEYS: u64 = 12;
 /// The earliest timestamp of a record that is not forged.
-const TIME_MS: i64 = 1_700_000_000_000;
+pub(super) const TIME_MS: i64 = 1_700_000_000_000;
 
 /// What the records of a run have besides a value.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     /// Each record has one of a few keys. Some of these records have no value: they delete their key.
     has_keys: bool,
+    /// Each record has the header `tag`: `a`, `b`, or rarely `c`.
+    has_tags: bool,
     /// Most records have a delivery time near this one.
     pub(super) due_near: Option<TimestampMs>,
 }
@@ -28,7 +30,7 @@ impl Shape {
         let (settings, queues) = (context.settings, &context.settings.queues);
         let has_keys =
             settings.tombstones_ms.is_some() || queues.groups.iter().any(|group| group.orders_by_key);
-        Self { has_keys, due_near: queues.has_delays.then_some(context.wall) }
+        Self { has_keys, has_tags: queues.has_filters(), due_near: queues.has_delays.then_some(context.wall) }
     }
 }
 
@@ -72,7 +74,7 @@ pub(super) fn forged(producer: ProducerStamp, shape: Shape, chance: &mut Chance)
 fn build(
     producer: ProducerStamp,
     records_max: u64,
-    Shape { has_keys, due_near }: Shape,
+    Shape { has_keys, has_tags, due_near }: Shape,
     time: TimestampMs,
     chance: &mut Chance,
 ) -> Option<Batch> {
@@ -84,8 +86,15 @@ fn build(
         let value = (!has_keys || !chance.one_in(5)).then_some(value.as_slice());
         let due = due_near.and_then(|now| delivery_time(now, chance)).map(|time| time.to_string());
         let header = due.as_ref().map(|time| (DELIVER_AT.as_bytes(), Some(time.as_bytes())));
+        let tag = has_tags.then(|| match chance.below(41) {
+            0..20 => "a",
+            20..40 => "b",
+            _ => "c",
+        });
+        let tag = tag.map(|tag| (b"tag".as_slice(), Some(tag.as_bytes())));
+        let headers: Vec<_> = tag.into_iter().chain(header).collect();
         // A batch of six small records is never full.
-        let _taken = builder.push(time, key.as_deref().map(str::as_bytes), value, header.as_slice()).ok()?;
+        let _taken = builder.push(time, key.as_deref().map(str::as_bytes), value, &headers).ok()?;
     }
     builder.build(Some(producer)).ok()
 }

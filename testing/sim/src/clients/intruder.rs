@@ -42,6 +42,7 @@ pub(crate) fn table_sizes(seed: u64) -> TableSizes {
         id_bytes_max: 6_400,
         former_ids_kept,
         finished_kept,
+        keys_max: 16,
     }
 }
 

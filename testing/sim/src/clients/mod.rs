@@ -7,6 +7,7 @@
 //! | file | client |
 //! |---|---|
 //! | `producer` | an idempotent producer with up to five requests in flight |
+//! | `poster` | repeats appends with idempotency keys, as a client of HTTP does |
 //! | `reader` | reads logs from any replica |
 //! | `transactor` | a transactional producer, with either protocol; may commit offsets, too |
 //! | `auditor` | reads committed records and offsets |
@@ -31,6 +32,7 @@ mod group_tool;
 mod guest;
 pub(crate) mod intruder;
 mod member;
+pub(crate) mod poster;
 mod producer;
 pub mod protocol;
 mod queue_admin;
@@ -65,6 +67,7 @@ use group_tool::GroupTool;
 use guest::Guest;
 use intruder::{INTRUDER, Intruder, NextBatch};
 use member::{Member, Protocol};
+use poster::{POSTER, Poster};
 use producer::Producer;
 use queue_admin::QueueAdmin;
 use reader::Reader;
@@ -200,6 +203,9 @@ impl Clients {
         let mut clients = Self { all: numbered.collect(), next_batch: None };
         if TableSizes::current() != TableSizes::REAL {
             clients.all.insert(INTRUDER, (Box::new(Intruder::new()), chance.fork(INTRUDER.0)));
+        }
+        if settings.posts() {
+            clients.all.insert(POSTER, (Box::<Poster>::default(), chance.fork(POSTER.0)));
         }
         clients
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tidelog_broker::{BrokerError, Fetched, Produced, Protocol, Setting, SettingChange};
+use tidelog_broker::{AppendedRecords, BrokerError, Fetched, Produced, Protocol, Setting, SettingChange};
 use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{ChannelUuid, Generation, LogId, NodeId, Offset, ProducerEpoch, ProducerId};
 use tidelog_wire::kafka::{
@@ -15,6 +15,8 @@ use tidelog_wire::protocol::{
     FailureReport, NewChannel, Settled, ShareGroupInfo, TakeRequest,
 };
 use tidelog_wire::records::TransactionEnd;
+
+use super::poster::Post;
 
 /// The user whose permission comes and goes. All other clients are administrators.
 pub(crate) const GUEST: &str = "guest";
@@ -54,6 +56,7 @@ pub(crate) enum Request {
         topic: Topic,
         batches: Vec<(u32, Bytes)>,
     },
+    Post(Post),
     /// Without an offset, reads from the log start.
     Fetch {
         log: LogId,
@@ -314,6 +317,8 @@ pub enum Response {
     Run(ProducerEpoch),
     /// A result for each batch.
     Produced(Vec<Produced>),
+    /// The places of the records of a request with an idempotency key.
+    Posted(AppendedRecords),
     /// The batches from this offset on.
     Fetched(Offset, Fetched),
     /// The coordinator of a group.

@@ -169,6 +169,8 @@ impl QueueAdmin {
     fn compare(&mut self, found: &ShareGroupInfo, context: &mut Context<'_>) {
         let is_stuck = |queue: &QueueInfo| queue.dead > 0 && queue.trouble.is_some();
         context.coverage.add(Seen::LettersWaited, u64::from(found.queues.iter().any(is_stuck)));
+        let has_unclaimed = found.queues.iter().any(|queue| queue.unclaimed.is_some());
+        context.coverage.add(Seen::RecordUnclaimed, u64::from(has_unclaimed));
         let with_dead = found.queues.iter().filter(|queue| queue.dead + queue.dead_letters > 0);
         self.with_dead = with_dead.map(|queue| (queue.log, queue.start)).collect();
         let totals = |queue: &QueueInfo| context.oracles.queues.totals(&self.group.name, queue.log);

@@ -136,6 +136,9 @@ async fn execute(
             broker.cluster().add_expected_leaders(&mut found);
             return Ok(Response::Channel(found.channels.pop()));
         }
+        Request::Post(post) => {
+            return post.execute(broker).await.map(Response::Posted).map_err(BrokerError::Forwarded);
+        }
         Request::InitProducer => return broker.channels().init_producer().await.map(Response::Producer),
         Request::Fetch { log, from, is_linearizable, any_replica } => {
             if *is_linearizable {

@@ -38,6 +38,7 @@ impl World {
                 Command::Append { log, .. }
                 | Command::Resume { log, .. }
                 | Command::AppendAs { log, .. }
+                | Command::AppendOnce { log, .. }
                 | Command::AppendInTransaction { log, .. },
             )) = decode(group, &committed.entry)
         {
@@ -55,6 +56,7 @@ impl World {
                     Command::Append { log, batch, .. }
                     | Command::Resume { log, batch, .. }
                     | Command::AppendAs { log, batch, .. }
+                    | Command::AppendOnce { log, batch, .. }
                     | Command::AppendInTransaction { log, batch, .. },
                 ),
                 Outcome::Appended { base_offset, duplicate, append_time, .. },
@@ -70,6 +72,12 @@ impl World {
                     );
                     let producer = BatchHeader::parse(batch).map_or(-1, |header| header.producer_id);
                     self.oracles.delivery.stored(ProducerId(producer), content(batch));
+                    self.oracles.idempotency.appended(
+                        *log,
+                        *base_offset,
+                        content(batch),
+                        self.schedule.now(),
+                    )?;
                     self.oracles.compaction.appended(*log, *base_offset, batch);
                 }
                 Ok(())

@@ -62,6 +62,7 @@ impl World {
                 Command::Append { log, batch, .. }
                 | Command::Resume { log, batch, .. }
                 | Command::AppendAs { log, batch, .. }
+                | Command::AppendOnce { log, batch, .. }
                 | Command::AppendInTransaction { log, batch, .. },
                 Outcome::Appended { base_offset, duplicate, .. },
             ) => match (queues.has_letters(*log), duplicate) {

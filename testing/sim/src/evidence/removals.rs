@@ -30,6 +30,9 @@ impl World {
             Request::Transaction(TransactionRequest::Produce(_, writes)) => {
                 writes.iter().for_each(|write| checker.arrived(content(write.batch.bytes()), now));
             }
+            Request::Post(post) => {
+                post.batches().iter().for_each(|batch| checker.arrived(content(batch), now));
+            }
             Request::Trim { log, start } => checker.asked(*log, *start),
             Request::Delete { generation, .. } => checker.asked_to_delete(*generation),
             _ => {}
@@ -44,6 +47,7 @@ impl World {
                 Command::Append { log, batch, .. }
                 | Command::Resume { log, batch, .. }
                 | Command::AppendAs { log, batch, .. }
+                | Command::AppendOnce { log, batch, .. }
                 | Command::AppendInTransaction { log, batch, .. },
                 Outcome::Appended { base_offset, last_offset, append_time, duplicate: false, .. },
             ) => {

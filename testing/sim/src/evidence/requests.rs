@@ -16,10 +16,12 @@ use tidelog_wire::kafka::{ConsumerGroupHeartbeatRequest, ErrorCode};
 use tidelog_wire::protocol::AccessRequest;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::clients::poster::Post;
 use crate::clients::protocol::{
     Call, GUEST, GroupRequest, Request, Response, Share, Topic, TransactionRequest,
 };
 use crate::coverage::Seen;
+use crate::oracle::broker::idempotency::Posted;
 use crate::oracle::broker::register::Ending;
 use crate::oracle::{Result, Violation};
 use crate::schedule::Micros;
@@ -39,6 +41,11 @@ pub(super) fn content(batch: &[u8]) -> u64 {
     xxh3_64(batch.get(CHAIN_FROM..).unwrap_or_default())
 }
 
+fn posted(post: &Post) -> Posted {
+    let Post { generation, key, known_until, .. } = *post;
+    Posted { generation, key, contents: post.batches().map(|batch| content(&batch)), known_until }
+}
+
 impl World {
     /// A node begins a request.
     pub(crate) fn record_served(&mut self, call: Arc<Call>) {
@@ -55,6 +62,7 @@ impl World {
                     self.oracles.generation_isolation.sent(log, content(batch));
                 }
             }
+            Request::Post(post) => self.oracles.idempotency.sent(posted(post)),
             Request::Access(change) => {
                 if let Some(right) = right_of_guest(change) {
                     self.oracles.permissions.right.begins(call.number, right, began);
@@ -162,6 +170,9 @@ impl World {
                 let is_allowed = matches!(response, Response::Done);
                 self.coverage.note(if is_allowed { Seen::GuestAllowed } else { Seen::GuestDenied });
                 self.oracles.permissions.decided(call.node, is_allowed, served.began)?;
+            }
+            (Request::Post(post), Response::Posted(appended)) => {
+                self.oracles.idempotency.answered(posted(post), appended, self.schedule.now())?;
             }
             (_, Response::Produced(batches)) => {
                 let errors = batches.iter().filter_map(|batch| batch.result.as_ref()?.as_ref().err());

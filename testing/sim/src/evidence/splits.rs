@@ -43,6 +43,7 @@ impl World {
                 Command::Append { log, .. }
                 | Command::Resume { log, .. }
                 | Command::AppendAs { log, .. }
+                | Command::AppendOnce { log, .. }
                 | Command::AppendInTransaction { log, .. },
                 _,
             ) => self.oracles.splits.changed(*log, group)?,

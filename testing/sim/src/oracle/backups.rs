@@ -223,6 +223,14 @@ impl Compared<'_> {
                 .range(history.first..)
                 .filter(|(offset, record)| new.committed.contains(offset) && !self.may_lack(record));
             for (offset, record) in jobs {
+                if self.oracles.queues.skips(group, record) {
+                    let is_held = *offset >= queue.filters.start().unwrap_or(queue.progress.next);
+                    let is_taken = old.queues.values().any(|other| other.jobs.contains_key(offset));
+                    holds(JOBS, is_held || is_taken || self.oracles.queues.is_trimmed(id, *offset), || {
+                        format!("log {id}, {group} no longer holds the skipped offset {offset}")
+                    })?;
+                    continue;
+                }
                 let (found, states) = (job_in(queue, record), history.jobs.get(offset));
                 let is_new = states.is_none_or(|states| states.before(period).is_none());
                 let mut possible =

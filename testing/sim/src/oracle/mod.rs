@@ -36,6 +36,7 @@
 //! | [`queues`] | a record is delivered until it is accepted or given up, and never after a confirmed accept |
 //! | [`backups`] | a restored backup has everything that was acknowledged before it, and no part of a transaction |
 //! | [`broker::delivery`] | a batch that its producer reports as delivered is stored |
+//! | [`broker::idempotency`] | an append with an idempotency key is stored once |
 //! | [`broker::committed_offsets`] | an acknowledged commit is never lost or undone |
 //! | [`broker::membership`] | a member keeps its place and its partitions during its session |
 //! | [`broker::permissions`] | a removed right ends within 10 s |
@@ -126,6 +127,7 @@ pub(crate) struct Oracles {
     pub(crate) log_start: log_start::LogStart,
     pub(crate) compaction: compaction::Compaction,
     pub(crate) delivery: broker::delivery::Delivery,
+    pub(crate) idempotency: broker::idempotency::Idempotency,
     pub(crate) committed_offsets: broker::committed_offsets::CommittedOffsets,
     pub(crate) membership: broker::membership::Membership,
     pub(crate) permissions: broker::permissions::Permissions,
@@ -175,7 +177,7 @@ impl Oracles {
     /// Neither is true.
     pub(crate) fn origin(&self, node: NodeId, log: LogId, read: &history::Read) -> Result<()> {
         match read.step {
-            None if self.queues.has_letters(log) => Ok(()),
+            None if self.queues.has_letters(log) || self.idempotency.was_sent(log, read.content) => Ok(()),
             // A disk may have interrupted a `Finish` that no replica has applied yet.
             Some(TransactionStep::End(_)) if read.first >= self.continuation.end(log) => Ok(()),
             Some(TransactionStep::End(record)) => {

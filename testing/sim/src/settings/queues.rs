@@ -5,6 +5,7 @@
 //! Not here: the workers (`crate::clients`), and the checkers (`crate::oracle::queues`).
 
 use tidelog_wire::access::{Acl, Operation, Principal, Resource, ResourceKind};
+use tidelog_wire::records::Record;
 
 use super::{FaultKind, Focus, Settings};
 use crate::chance::Chance;
@@ -58,6 +59,8 @@ pub struct ShareGroup {
     pub(crate) letters: Letters,
     /// Whether its letters are written for a user whose rights come and go.
     pub(crate) has_principal: bool,
+    /// The values of the header `tag` that its filter passes. Empty without a filter.
+    pub(crate) tags: &'static [&'static str],
 }
 
 /// How long a record waits after a failure, in milliseconds.
@@ -74,6 +77,26 @@ pub(crate) enum Letters {
     None,
     Notices,
     Copies,
+}
+
+impl QueueSettings {
+    /// Whether a group has a filter. Records then have the header `tag`.
+    #[must_use]
+    pub fn has_filters(&self) -> bool {
+        self.groups.iter().any(|group| !group.tags.is_empty())
+    }
+
+    /// In a third of the runs, the groups divide one channel by filters, mostly with `retention.finished`.
+    fn draw_filters(&mut self, mut chance: Chance) {
+        const TAGS: [[&[&str]; 3]; 2] = [[&["a"], &["a", "c"], &["a", "b"]], [&["b"], &["b", "c"], &[]]];
+        if !chance.one_in(3) {
+            return;
+        }
+        self.removes_finished |= chance.one_in(2);
+        for (group, tags) in self.groups.iter_mut().zip(TAGS) {
+            (group.channel, group.tags) = (0, chance.pick(&tags).unwrap_or_default());
+        }
+    }
 }
 
 impl ShareGroup {
@@ -93,7 +116,15 @@ impl ShareGroup {
             backoff: chance.pick(&backoffs).unwrap_or(Backoff::Off),
             letters: chance.pick(&letters).unwrap_or(Letters::Copies),
             has_principal: Chance::new(settings.seed).fork(560 + number).one_in(3),
+            tags: &[],
         }
+    }
+
+    /// Whether its filter skips a record.
+    pub(crate) fn skips(&self, record: &Record) -> bool {
+        let found = record.headers.iter().find(|header| header.key == "tag");
+        let found = found.and_then(|header| header.value.as_deref());
+        !self.tags.is_empty() && !self.tags.iter().any(|tag| Some(tag.as_bytes()) == found)
     }
 
     /// The user for whom its letters are written.
@@ -135,7 +166,7 @@ impl ShareGroup {
     }
 
     /// Its settings, as an operator writes them.
-    pub(crate) fn texts(&self) -> [(&'static str, String); 12] {
+    pub(crate) fn texts(&self) -> [(&'static str, String); 13] {
         let word =
             |is_first: bool, first: &str, second: &str| if is_first { first } else { second }.to_owned();
         let (mode, backoff_ms) = match self.backoff {
@@ -159,6 +190,7 @@ impl ShareGroup {
                 self.principal().map(|user| user.to_string()).unwrap_or_default(),
             ),
             ("share.order", word(self.orders_by_key, "key", "none")),
+            ("share.filter", word(self.tags.is_empty(), "", &format!("tag={}", self.tags.join(",")))),
         ]
     }
 }
@@ -195,6 +227,7 @@ impl Settings {
             letters_from_micros: if chance.one_in(3) { chance.between(2_000_000, 6_000_000) } else { 0 },
             ..self.queues
         };
+        self.queues.draw_filters(Chance::new(self.seed).fork(6_001));
         if self.queues.groups.iter().any(|group| group.failures_max == 1) {
             // Each take has one record.
             self.pause_micros = self.pause_micros.max(self.producers * 100_000);

@@ -625,3 +625,32 @@ fn a_node_catches_up_before_its_metadata_lacks_a_channel() {
         assert!(matches!(&answer, Ok(Answer::Metadata(found)) if found.channels.len() == 1), "{answer:?}");
     });
 }
+
+#[test]
+fn any_node_searches_the_archive_and_one_that_is_cut_off_does_not_report_an_empty_channel() {
+    use protocol::{Search, SearchAnswer, SearchRequest};
+    Cluster::with_archive().play(async |cluster| {
+        let (_, log) = cluster.begin_with_archived_records().await;
+        let step = async |broker: Arc<Broker>, search: &mut Search| {
+            let answer = broker.records().answer_search(SearchRequest::Step(Box::new(search.clone()))).await;
+            let Ok(SearchAnswer::Page(page)) = answer else { panic!("{answer:?}") };
+            search.position = Some(page.position.clone());
+            page
+        };
+        for (backward, expected) in [(false, [0, 1, 2]), (true, [2, 1, 0])] {
+            let (mut search, mut found) =
+                (Search { backward, count: 1, ..Search::of(log.generation) }, Vec::new());
+            // Some operations of the simulated store fail, and their steps find nothing.
+            for round in 0..30 {
+                let page = step(cluster.broker(round % 3), &mut search).await;
+                found.extend(page.records.iter().map(|found| found.record.offset.get()));
+                assert_eq!(page.is_complete(), found.len() == 3, "{page:?}");
+            }
+            assert_eq!(found, expected);
+        }
+        cluster.cut(0, 2);
+        cluster.cut(1, 2);
+        let page = step(cluster.broker(2), &mut Search::of(log.generation)).await;
+        assert!(page.unavailable.is_some_and(|missing| missing.partitions.contains(&log.partition)));
+    });
+}

@@ -14,8 +14,6 @@ use crate::output::{Output, row, table};
 #[derive(Debug, Subcommand)]
 pub(crate) enum Permission {
     /// Allows a client operations, in addition to what it may do already.
-    ///
-    /// Example: `tidelog acl add user:alice read,write 'channel:orders-*'`
     Add(Rule),
     /// Lists all permissions.
     List,

@@ -15,8 +15,6 @@ pub(crate) enum Quota {
     /// Lists all quotas.
     List,
     /// Sets one rate or both. A rate that you do not name stays.
-    ///
-    /// Example: `tidelog quota set --user alice --produce 10MiB`
     #[command(group(ArgGroup::new("rates").args(["produce", "consume"]).required(true).multiple(true)))]
     Set {
         #[command(flatten)]

@@ -11,7 +11,9 @@ use console::Term;
 use serde_json::json;
 use tidelog_client::Client;
 use tidelog_tls::scram;
+use tidelog_wire::access::Principal;
 
+use crate::confirm::{self, Consent, fact};
 use crate::error::{CliError, Result};
 use crate::files;
 use crate::output::Output;
@@ -39,6 +41,8 @@ pub(crate) enum User {
     Remove {
         /// Name of the user.
         name: String,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -57,10 +61,17 @@ pub(crate) async fn run(user: User, client: &Client, output: &Output) -> Result<
             let users = client.users().await?;
             output.show(&users.join("\n"), &json!({ "users": users }));
         }
-        User::Remove { name } => {
+        User::Remove { name, consent } => {
             // The removal of a missing user succeeds, so that the client can repeat it.
             if !client.users().await?.contains(&name) {
                 return Err(CliError::NoUser { name });
+            }
+            if consent.is_needed() {
+                let (user, acls) = (Principal::User(name.clone()), fact(client.acls()).await);
+                let rules = acls.map(|acls| acls.iter().filter(|acl| acl.principal == user).count());
+                let facts =
+                    vec![("deletes", rules.map(|rules| format!("the password and {rules} permissions")))];
+                confirm::ask(client, format!("Remove user {name}, and close its connections"), facts).await?;
             }
             client.remove_user(&name).await?;
             output.show(&format!("removed user {name}"), &json!({ "user": name }));

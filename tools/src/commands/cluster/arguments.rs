@@ -1,14 +1,15 @@
 //! Commands and flags of `tidelog cluster`.
 
-use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand, ValueHint};
+use tidelog_wire::cluster_name::ClusterName;
 
 use super::init::Init;
 use super::install::Install;
 use super::raft_log::MoveRaftLog;
-use crate::error::{CliError, Result};
+use crate::confirm;
+use crate::error::Result;
 use crate::values::{Server, age, channel_name, size, size_limit};
 
 /// The text that confirms the loss.
@@ -32,6 +33,14 @@ pub(crate) enum Cluster {
     /// A group is a set of replicas that agree by Raft; it replicates the logs of some partitions.
     /// If no change is in progress, the next step of a procedure is safe.
     Status,
+    /// Shows the name of the cluster, or changes it.
+    ///
+    /// The console shows it on every page, and the command line after each change. Without a name,
+    /// they show the first digits of the cluster's id.
+    Name {
+        /// The new name: 1 to 63 letters, digits, `.`, `_` and `-`.
+        name: Option<ClusterName>,
+    },
     /// Adds a node and waits until it is a member. The cluster then gives it its share of the load.
     ///
     /// With --dir it adds a node to a cluster that `tidelog up` created: it issues a certificate,
@@ -265,17 +274,7 @@ pub(crate) struct Recover {
 impl Recover {
     /// Shows what would be lost, and asks for confirmation if no flag has given it.
     pub(super) fn confirm(&self, found: &str) -> Result<()> {
-        if self.yes {
-            return Ok(());
-        }
-        if !io::stdin().is_terminal() {
-            return Err(CliError::NotConfirmed { sentence: SENTENCE });
-        }
-        eprint!("{found}\ntype `{SENTENCE}` to continue: ");
-        let mut typed = String::new();
-        let read = io::stderr().flush().and_then(|()| io::stdin().read_line(&mut typed));
-        read.map_err(|source| CliError::Runtime { source })?;
-        if typed.trim() == SENTENCE { Ok(()) } else { Err(CliError::NotConfirmed { sentence: SENTENCE }) }
+        if self.yes { Ok(()) } else { confirm::demand(found, SENTENCE) }
     }
 }
 

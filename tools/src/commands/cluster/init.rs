@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidelog_tls::{Authority, HostAuthority, scram};
 use tidelog_wire::address::{Address, Host};
+use tidelog_wire::cluster_name::ClusterName;
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::zones::is_zone_name;
@@ -54,7 +55,7 @@ pub(crate) struct Init {
     /// Directory for the bundles and the administrator's files. Keep it secret, and keep a copy.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     dir: PathBuf,
-    /// Name of the profile that the command adds and selects. Default: the name of DIR.
+    /// Name of the cluster, and of the profile that the command adds and selects. Default: the name of DIR.
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// IP address that the nodes listen on. Default: 0.0.0.0, or :: if a host is an IPv6 address.
@@ -102,6 +103,9 @@ impl From<Machine> for String {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Site {
+    /// The first name of the cluster. It is not stored, because further machines join a cluster that has one.
+    #[serde(skip)]
+    name: Option<ClusterName>,
     listen: IpAddr,
     /// The zones of the first hosts.
     zones: BTreeSet<String>,
@@ -131,7 +135,7 @@ fn create(dir: &Path, Init { hosts, name, listen, .. }: Init, output: &Output) -
     let has_v6 = hosts.iter().any(|machine| matches!(machine.host, Host::Ip(IpAddr::V6(_))));
     let any = if has_v6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     let zones = hosts.iter().filter_map(|machine| machine.zone.clone()).collect();
-    let site = Site { listen: listen.unwrap_or(any), zones, hosts };
+    let mut site = Site { name: None, listen: listen.unwrap_or(any), zones, hosts };
     site.check()?;
     let profile = dir.join("client.toml");
     let own = [CA, KAFKA_CA, "bundles", "client.toml", "kafka.properties"].map(|name| dir.join(name));
@@ -144,6 +148,7 @@ fn create(dir: &Path, Init { hosts, name, listen, .. }: Init, output: &Output) -
     let name = name.unwrap_or_else(|| dir.file_name().unwrap_or_default().to_string_lossy().into_owned());
     let mut profiles = Profiles::load()?;
     profiles.add(&name, &profile)?;
+    site.name = Some(name.parse().map_err(|why| CliError::ProfileName { name: name.clone(), why })?);
 
     let authorities = Authorities { nodes: certs::new_authority()?, hosts: HostAuthority::create()? };
     let Authorities { nodes, hosts } = &authorities;
@@ -266,6 +271,7 @@ impl Site {
             format!("zone = \"{zone}\"\nzones = {:?}\n", Vec::from_iter(known))
         });
         let zones = zones.unwrap_or_default();
+        let name = self.name.as_ref().map(|name| format!("cluster_name = \"{name}\"\n")).unwrap_or_default();
         let ports = [NATIVE_PORT, PEERS_PORT, ADMIN_PORT, METRICS_PORT, KAFKA_PORT];
         let [native, peer, admin, metrics, kafka] = ports.map(|port| SocketAddr::new(self.listen, port));
         let ([ca, cert, key], [host_cert, host_key]) = (NODE_FILES, HOST_FILES);
@@ -274,7 +280,7 @@ impl Site {
 node = {node}
 data_dir = "/var/lib/tidelog/data"
 advertise_host = "{host}"
-{zones}# An empty node founds a cluster only if all of these are empty. Otherwise it waits or joins.
+{name}{zones}# An empty node founds a cluster only if all of these are empty. Otherwise it waits or joins.
 peers = [
 {peers}]
 

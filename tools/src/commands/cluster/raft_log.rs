@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args, ValueHint};
 use serde_json::json;
 use tidelog_engine::directory::raft_volume::{self, moves};
-use tidelog_engine::storage::os::OsStorage;
 use tidelog_node::unsafe_recovery::RecoverError;
 
 use crate::error::Result;
 use crate::files;
 use crate::output::Output;
+use crate::owners::{self, KeepOwner};
 use crate::times::now;
 
 #[derive(Debug, Args)]
@@ -36,11 +36,15 @@ pub(crate) struct MoveRaftLog {
 pub(super) fn run(asked: &MoveRaftLog, output: &Output) -> Result<()> {
     let data_dir = files::absolute(&asked.data_dir)?;
     let moved = match &asked.to {
-        Some(dir) => moves::to_volume(&OsStorage, &data_dir, dir, now()),
-        None if asked.back => moves::back(&OsStorage, &data_dir, now()),
-        None => moves::give_up(&OsStorage, &data_dir, now()),
+        Some(dir) => {
+            owners::hand_over_volume(dir, &data_dir)
+                .map_err(files::failed(dir, "give it to the node's user"))?;
+            moves::to_volume(&KeepOwner, &data_dir, dir, now())
+        }
+        None if asked.back => moves::back(&KeepOwner, &data_dir, now()),
+        None => moves::give_up(&KeepOwner, &data_dir, now()),
     };
-    let volume = moved.and_then(|()| raft_volume::find(&OsStorage, &data_dir));
+    let volume = moved.and_then(|()| raft_volume::find(&KeepOwner, &data_dir));
     let volume = volume.map_err(|error| Box::new(RecoverError::Open(error)))?;
     let log = volume.as_ref().unwrap_or(&data_dir).join(raft_volume::LOG);
     let has_log = files::exists(&log);

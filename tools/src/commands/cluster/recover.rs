@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use serde_json::json;
 use tidelog_engine::storage::Storage;
-use tidelog_engine::storage::os::OsStorage;
 use tidelog_node::unsafe_recovery::evidence::ReplicaEvidence;
 use tidelog_node::unsafe_recovery::majority::{self, Left};
 use tidelog_node::unsafe_recovery::{self, Loss, RecoverError};
@@ -25,6 +24,7 @@ use super::survivor;
 use crate::error::{CliError, Result};
 use crate::files;
 use crate::output::Output;
+use crate::owners::KeepOwner;
 use crate::times::now;
 
 /// Describes a loss. `is_accepted` if the node was recovered, and not only examined.
@@ -94,7 +94,7 @@ fn print(dir: &Path, loss: &Loss, is_accepted: bool, output: &Output) {
 /// Shows what would be lost. Recovers the node if the flags ask for it and the operator confirms.
 pub(super) async fn run(recover: &Recover, profile: Option<&Path>, output: &Output) -> Result<()> {
     let dir = files::absolute(&recover.data_dir)?;
-    let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+    let storage: Arc<dyn Storage> = Arc::new(KeepOwner);
     let lost: BTreeSet<NodeId> = recover.lost_nodes.iter().copied().map(NodeId).collect();
     let of_one = if lost.is_empty() { Some(unsafe_recovery::examine(&storage, &dir, now())) } else { None };
     let of_one = match of_one {

@@ -1,16 +1,52 @@
 //! The formats of a record: its value, its headers and value, or JSON.
 
-use std::io;
+use std::io::{self, Write as _};
+use std::sync::Once;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
 use tidelog_wire::ids::Partition;
+use tidelog_wire::protocol::Decoded;
 use tidelog_wire::records::{Record, RecordHeader};
 
-use crate::output::printable;
+use crate::output::{printable, to_json, warn};
 use crate::times::rfc3339;
+
+/// What the schemas of a record say.
+#[derive(Debug, Default)]
+pub(super) struct Decodings {
+    pub(super) key: Option<Decoded>,
+    pub(super) value: Option<Decoded>,
+}
+
+impl Decodings {
+    /// Reports the first value of this process that cannot be decoded. A registry that is down affects all of them.
+    pub(super) fn warn_once(&self) {
+        static WARNED: Once = Once::new();
+        if let Some(Decoded::Failed { message }) = &self.value {
+            WARNED.call_once(|| {
+                warn(&format!("some values are printed raw; --json has each reason. The first: {message}"));
+            });
+        }
+    }
+
+    /// Adds fields to the JSON object at the end of `out`. The JSON is not parsed, so its numbers and its order stay.
+    fn add_fields(&self, out: &mut Vec<u8>) -> io::Result<()> {
+        out.pop();
+        for (part, decoded) in [("key", &self.key), ("value", &self.value)] {
+            match decoded {
+                Some(Decoded::Json { schema, json }) => {
+                    write!(out, r#","{part}_schema":{},"{part}_decoded":{json}"#, to_json(schema))?;
+                }
+                Some(Decoded::Failed { message }) => write!(out, r#","{part}_error":{}"#, to_json(message))?,
+                None => {}
+            }
+        }
+        out.write_all(b"}")
+    }
+}
 
 /// How `consume` prints a record.
 #[derive(Clone, Copy, Debug)]
@@ -31,8 +67,17 @@ impl Format {
     }
 
     /// Appends the line of a record to `out`.
-    pub(super) fn write(self, partition: Partition, record: &Record, out: &mut Vec<u8>) -> io::Result<()> {
-        let value = record.value.as_deref().unwrap_or_default();
+    pub(super) fn write(
+        self,
+        partition: Partition,
+        record: &Record,
+        decoded: &Decodings,
+        out: &mut Vec<u8>,
+    ) -> io::Result<()> {
+        let value = match &decoded.value {
+            Some(Decoded::Json { json, .. }) => json.as_bytes(),
+            Some(Decoded::Failed { .. }) | None => record.value.as_deref().unwrap_or_default(),
+        };
         match self {
             Self::Values => out.extend_from_slice(value),
             Self::WithHeaders => {
@@ -41,7 +86,10 @@ impl Format {
                 out.push(b'\t');
                 out.extend_from_slice(value);
             }
-            Self::Json => serde_json::to_writer(&mut *out, &RecordLine { partition, record })?,
+            Self::Json => {
+                serde_json::to_writer(&mut *out, &RecordLine { partition, record })?;
+                decoded.add_fields(out)?;
+            }
         }
         out.push(b'\n');
         Ok(())

@@ -26,7 +26,7 @@ use tokio::io::Interest;
 use tokio::net::unix::pipe;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::format::Format;
+use super::format::{Decodings, Format};
 use super::reading::Chunk;
 use crate::error::{CliError, Result};
 
@@ -43,6 +43,8 @@ pub(super) struct Printer {
     left: Option<u64>,
     /// The rest of the current chunk: its log, its records, and the offset behind them.
     current: Option<(LogId, std::vec::IntoIter<Record>, Offset)>,
+    /// Those of the current chunk.
+    decoded: BTreeMap<Offset, Decodings>,
     /// The write in progress. See [`write()`].
     writing: Option<JoinHandle<(usize, io::Result<()>)>>,
     /// Bytes that the output has accepted, without those of the write in progress.
@@ -63,8 +65,8 @@ impl Printer {
 
     fn new(out: File, format: Format, left: Option<u64>, commits: bool) -> Result<Self> {
         let (kind, marks) = (out.metadata().map_err(failed)?.file_type(), commits.then(VecDeque::new));
-        let (out, taken) = (Arc::new(out), BTreeMap::new());
-        Ok(Self { out, kind, format, left, current: None, writing: None, written: 0, marks, taken })
+        let (out, decoded, taken) = (Arc::new(out), BTreeMap::new(), BTreeMap::new());
+        Ok(Self { out, kind, format, left, current: None, decoded, writing: None, written: 0, marks, taken })
     }
 
     /// Whether the requested number of records is reached, or the reader is gone.
@@ -75,6 +77,7 @@ impl Printer {
     /// Takes the next chunk, after [`Printer::write_next`] has returned `false`.
     pub(super) fn accept(&mut self, chunk: Chunk) {
         self.current = Some((chunk.log, chunk.records.into_iter(), chunk.next));
+        self.decoded = chunk.decoded;
     }
 
     /// Writes the next piece. Returns `false` if nothing was left to write. Cancelling it loses nothing.
@@ -114,7 +117,8 @@ impl Printer {
             }
             match records.next() {
                 Some(record) => {
-                    self.format.write(log.partition, &record, &mut piece)?;
+                    let decoded = self.decoded.remove(&record.offset).unwrap_or_default();
+                    self.format.write(log.partition, &record, &decoded, &mut piece)?;
                     self.left = self.left.map(|left| left - 1);
                     next = record.offset.plus(1);
                 }
@@ -198,7 +202,7 @@ fn write(mut out: &File, piece: &[u8]) -> (usize, io::Result<()>) {
     (done, Ok(()))
 }
 
-fn failed(source: io::Error) -> CliError {
+pub(super) fn failed(source: io::Error) -> CliError {
     CliError::File { path: "standard output".into(), action: "write to it", source }
 }
 
@@ -224,7 +228,12 @@ mod tests {
             headers: Vec::new(),
         };
         let mut printer = Printer::new(out, Format::Values, max, true).unwrap();
-        printer.accept(Chunk { log: LOG, records: (0..3).map(record).collect(), next: Offset(10) });
+        printer.accept(Chunk {
+            log: LOG,
+            records: (0..3).map(record).collect(),
+            next: Offset(10),
+            decoded: BTreeMap::new(),
+        });
         while printer.write_next().await.unwrap() {}
         printer
     }

@@ -1,7 +1,7 @@
 //! Reads the partitions of `tidelog consume`, and passes their records on in chunks.
 //!
 //! Without `--follow` it reads one partition after the other, each up to the end in its first
-//! answer. With `--follow` it reads all of them in parallel.
+//! answer. With `--follow` it reads all of them in parallel, and looks for added ones.
 //!
 //! A partition that is unavailable does not hide the others. The command names it, goes on, and fails at the
 //! end. With `--follow` it keeps trying, unless all partitions are unavailable. The partitions of one raft
@@ -13,11 +13,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidelog_client::{Client, ClientError, Consumer, ConsumerOptions, Fetched, Record, Start};
-use tidelog_wire::ids::{GroupId, LogId, Offset, Partition};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Partition};
 use tidelog_wire::protocol::OffsetSpec;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::format::Decodings;
 use crate::error::{CliError, Result};
 use crate::output::warn;
 
@@ -28,12 +29,30 @@ const EMPTY_MAX: u32 = 60;
 /// Most partitions that a message names.
 const NAMED_MAX: usize = 20;
 
+/// Time between two looks for added partitions.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// How far the command reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extent {
+    /// Up to the first open transaction, with a warning.
+    Stable,
+    /// The same, with an error. A program that copies the records sees no warning.
+    Whole,
+    /// One partition, for ever.
+    FollowPartition,
+    /// For ever, also the partitions that are added.
+    FollowChannel,
+}
+
 /// Records of one log, in order. It may have none, if only the position has changed.
 pub(crate) struct Chunk {
     pub(crate) log: LogId,
     pub(crate) records: Vec<Record>,
     /// Where a reader continues that has all of them.
     pub(crate) next: Offset,
+    /// What schemas say about some of the records.
+    pub(super) decoded: BTreeMap<Offset, Decodings>,
 }
 
 /// A partition to read.
@@ -50,7 +69,9 @@ pub(super) struct Reading {
     client: Client,
     channel: String,
     options: ConsumerOptions,
+    /// Those at the start.
     sources: Vec<Source>,
+    added: Mutex<Vec<Source>>,
     /// The partitions that are unavailable, with the cause.
     unread: Mutex<BTreeMap<Partition, ClientError>>,
 }
@@ -62,22 +83,67 @@ impl Reading {
         options: ConsumerOptions,
         sources: Vec<Source>,
     ) -> Arc<Self> {
-        Arc::new(Self { client, channel, options, sources, unread: Mutex::default() })
+        Arc::new(Self {
+            client,
+            channel,
+            options,
+            sources,
+            added: Mutex::default(),
+            unread: Mutex::default(),
+        })
     }
 
     /// Sends the records to `chunks`, until the end or until the receiver is dropped.
-    pub(super) async fn run(self: Arc<Self>, follow: bool, chunks: mpsc::Sender<Chunk>) -> Result<()> {
-        if !follow {
-            return self.one_by_one(&chunks).await;
+    pub(super) async fn run(self: Arc<Self>, extent: Extent, chunks: mpsc::Sender<Chunk>) -> Result<()> {
+        if matches!(extent, Extent::Stable | Extent::Whole) {
+            return self.one_by_one(extent, &chunks).await;
         }
         // Dropping the set stops its tasks.
         let (mut readers, mut turns) =
             (JoinSet::new(), BTreeMap::<GroupId, Arc<tokio::sync::Mutex<()>>>::new());
-        for source in &self.sources {
-            let turn = Arc::clone(turns.entry(source.group).or_default());
-            readers.spawn(Box::pin(Arc::clone(&self).follow(*source, turn, chunks.clone())));
+        let mut new = self.sources.clone();
+        loop {
+            for source in new {
+                let turn = Arc::clone(turns.entry(source.group).or_default());
+                readers.spawn(Box::pin(Arc::clone(&self).follow(source, turn, chunks.clone())));
+            }
+            new = tokio::select! {
+                ended = readers.join_next() => return ended.map_or(Ok(()), joined),
+                found = Box::pin(self.find_added()), if extent == Extent::FollowChannel => found?,
+            };
+            self.added().extend(&new);
         }
-        readers.join_next().await.map_or(Ok(()), joined)
+    }
+
+    /// Waits a moment, and returns the partitions that have no reader yet. The readers report outages and a deletion.
+    async fn find_added(&self) -> Result<Vec<Source>> {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let Ok(info) = self.client.channel(&self.channel).await else { return Ok(Vec::new()) };
+        if self.sources.first().is_none_or(|first| first.log.generation != info.generation) {
+            return Ok(Vec::new());
+        }
+        let known = self.sources.len() + self.added().len();
+        let mut new = Vec::new();
+        for found in info.partitions.iter().skip(known) {
+            if let Some(node) = self.options.node.map(NodeId).filter(|node| !found.replicas.contains(node)) {
+                return Err(CliError::NoReplica { log: found.log, node });
+            }
+            let source =
+                Source { log: found.log, group: found.group, start: Start::Earliest, is_commit: false };
+            match self.open(source).await {
+                Ok(_) => new.push(source),
+                // After a refusal, the next look tries again: the leader may not know the partition yet.
+                Err(error) => {
+                    new.extend(is_outage(&error).then_some(source));
+                    break;
+                }
+            }
+        }
+        Ok(new)
+    }
+
+    fn added(&self) -> MutexGuard<'_, Vec<Source>> {
+        self.added.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Fails if a partition is unavailable.
@@ -89,7 +155,7 @@ impl Reading {
         Err(CliError::PartitionsUnread { channel, partitions, source: Box::new(cause.clone()) })
     }
 
-    async fn one_by_one(self: Arc<Self>, chunks: &mpsc::Sender<Chunk>) -> Result<()> {
+    async fn one_by_one(self: Arc<Self>, extent: Extent, chunks: &mpsc::Sender<Chunk>) -> Result<()> {
         self.probe().await?;
         let mut held = Vec::new();
         for source in &self.sources {
@@ -106,6 +172,10 @@ impl Reading {
         }
         if !held.is_empty() {
             let (channel, held) = (&self.channel, named(&held));
+            if extent == Extent::Whole {
+                self.check_all_read()?;
+                return Err(CliError::RecordsHeld { channel: channel.clone(), partitions: held });
+            }
             warn(&format!(
                 "channel `{channel}`: an open transaction holds the newest records of {held} back: see `tidelog channel \
                  describe`, or add --uncommitted"
@@ -158,7 +228,8 @@ impl Reading {
                 }
             };
             self.unread().remove(&source.log.partition);
-            let chunk = Chunk { log: source.log, records, next: consumer.position() };
+            let chunk =
+                Chunk { log: source.log, records, next: consumer.position(), decoded: BTreeMap::new() };
             if sent.replace(chunk.next) != Some(chunk.next) && chunks.send(chunk).await.is_err() {
                 return Ok(());
             }
@@ -188,7 +259,8 @@ impl Reading {
         if !is_outage(&error) {
             return Err(error.into());
         }
-        let sources = self.sources.iter().filter(|source| source.group == group);
+        let added = self.added().clone();
+        let sources = self.sources.iter().chain(&added).filter(|source| source.group == group);
         let partitions = sources.map(|source| source.log.partition).filter(|partition| *partition >= first);
         let new: Vec<Partition> = {
             let mut unread = self.unread();
@@ -196,7 +268,7 @@ impl Reading {
             unread.extend(new.iter().map(|partition| (*partition, error.clone())));
             new
         };
-        if self.unread().len() == self.sources.len() {
+        if self.unread().len() == self.sources.len() + added.len() {
             return self.check_all_read();
         }
         if !new.is_empty() {
@@ -214,10 +286,11 @@ const fn is_outage(error: &ClientError) -> bool {
     matches!(error, ClientError::Timeout { .. } | ClientError::Unreachable { .. })
 }
 
-/// `partition 2`, or `partitions 2, 5 and 80 more`.
-fn named(partitions: &[Partition]) -> String {
+/// `partition 2`, or `partitions 2, 5 and 80 more`. A search names none if it may not know all.
+pub(super) fn named(partitions: &[Partition]) -> String {
     let first: Vec<String> = partitions.iter().take(NAMED_MAX).map(ToString::to_string).collect();
     match (partitions.len(), first.join(", ")) {
+        (0, _) => "the list of partitions".to_owned(),
         (1, first) => format!("partition {first}"),
         (..=NAMED_MAX, first) => format!("partitions {first}"),
         (all, first) => format!("partitions {first} and {} more", all - NAMED_MAX),
@@ -236,7 +309,12 @@ pub(crate) async fn read_available(mut consumer: Consumer, chunks: &mpsc::Sender
         let (end, is_held) = *end.get_or_insert((readable, readable < fetched.high_watermark));
         fetched.records.retain(|record| record.offset < end);
         empty = if consumer.position() == before { empty + 1 } else { 0 };
-        let chunk = Chunk { log, records: fetched.records, next: consumer.position().min(end) };
+        let chunk = Chunk {
+            log,
+            records: fetched.records,
+            next: consumer.position().min(end),
+            decoded: BTreeMap::new(),
+        };
         if chunks.send(chunk).await.is_err() {
             return Ok(false);
         }

@@ -36,12 +36,12 @@ impl<R: Read> Comparison<R> {
     pub(crate) fn value(&mut self, value: &[u8]) -> Result<(), InputError> {
         self.read += 1;
         let expected = self.input.read()?;
-        if expected.as_ref().is_some_and(|line| line.value == value) {
+        if expected.as_ref().is_some_and(|line| line.value() == value) {
             return Ok(());
         }
         self.identical = false;
         if let Some(line) = expected {
-            self.note(&line.value, 1);
+            self.note(line.value(), 1);
         }
         self.note(value, -1);
         Ok(())
@@ -51,7 +51,7 @@ impl<R: Read> Comparison<R> {
     pub(crate) fn finish(mut self) -> Result<Differences, InputError> {
         while let Some(line) = self.input.read()? {
             self.identical = false;
-            self.note(&line.value, 1);
+            self.note(line.value(), 1);
         }
         let sum = |sign: i64| {
             let counts = self.open.values().map(|count| u64::try_from(count * sign).unwrap_or(0));
@@ -70,9 +70,10 @@ impl<R: Read> Comparison<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::produce::syntax::Syntax;
 
     fn verdict(input: &'static str, read_back: &[&str]) -> Differences {
-        let mut comparison = Comparison::new(Lines::new(input.as_bytes(), None));
+        let mut comparison = Comparison::new(Lines::new(input.as_bytes(), Syntax::default()));
         for value in read_back {
             comparison.value(value.as_bytes()).unwrap();
         }

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
 
-use crate::commands::produce::input::{KeyColumn, Lines};
+use crate::commands::produce::input::Lines;
+use crate::commands::produce::syntax::{Key, Syntax};
 use crate::error::{CliError, Result};
 use crate::files;
 
@@ -43,15 +44,12 @@ impl Source {
     }
 
     /// The lines after the header line.
-    pub(crate) fn lines(&self, key: Option<KeyColumn>) -> Result<Lines<Box<dyn Read + Send>>> {
+    pub(crate) fn lines(&self, key: Option<Key>) -> Result<Lines<Box<dyn Read + Send>>> {
         let file = files::open(&self.path)?;
         let packed = self.path.extension().is_some_and(|extension| extension == "gz");
         let plain: Box<dyn Read + Send> =
             if packed { Box::new(GzDecoder::new(file)) } else { Box::new(file) };
-        let mut lines = Lines::new(plain, None);
-        lines.read()?;
-        lines.set_key(key);
-        Ok(lines)
+        Ok(Lines::new(plain, Syntax { key, has_header: true, ..Syntax::default() }))
     }
 
     /// Reads the whole file to count its records and bytes.
@@ -60,7 +58,7 @@ impl Source {
         let mut extent = Extent::default();
         while let Some(line) = lines.read()? {
             extent.records += 1;
-            extent.bytes += u64::try_from(line.value.len()).unwrap_or(u64::MAX);
+            extent.bytes += u64::try_from(line.value().len()).unwrap_or(u64::MAX);
         }
         Ok(extent)
     }

@@ -17,6 +17,7 @@ use tidelog_wire::protocol::{DEAD_LETTERS_PER_REQUEST_MAX, as_cause};
 
 use super::{ASKED_AT_ONCE, channel_names, queues};
 use crate::commands::health::text::field;
+use crate::confirm::{self, Consent};
 use crate::error::{CliError, Result};
 use crate::output::{Answer, Failure, Output, printable};
 use crate::times::to_the_second;
@@ -56,10 +57,12 @@ pub(crate) struct List {
 #[command(group(ArgGroup::new("which").required(true).args(["all", "offset"])))]
 pub(crate) struct Discard {
     #[command(flatten)]
-    pub(super) selection: Selection,
+    selection: Selection,
     /// Discards all dead letters of the group, the channel or the partition.
     #[arg(long)]
     all: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 /// One queue of a selection.
@@ -267,13 +270,34 @@ pub(super) async fn list(client: &Client, List { selection, max }: List, output:
     result
 }
 
-pub(super) async fn settle(
+pub(super) async fn retry(client: &Client, selection: Selection, output: &Output) -> Result<()> {
+    let queues = selection.queues(client).await?;
+    settle(client, selection, queues, DeadLetterAction::Retry, output).await
+}
+
+pub(super) async fn discard(client: &Client, discard: Discard, output: &Output) -> Result<()> {
+    let Discard { selection, consent, .. } = discard;
+    let queues = selection.queues(client).await?;
+    if let Some(first) = queues.first().filter(|_| consent.is_needed()) {
+        let letters = queues.iter().try_fold(0_u64, |sum, queue| Some(sum.saturating_add(queue.letters?)));
+        let size = match selection.offset {
+            Some(offset) => Some(format!("the dead letter of {}", first.place(Offset(offset)).text())),
+            None => letters.map(|letters| format!("{letters} dead letters in {} queues", queues.len())),
+        };
+        let action = format!("Discard dead letters of share group {}", selection.name);
+        confirm::ask(client, action, vec![("deletes", size)]).await?;
+    }
+    settle(client, selection, queues, DeadLetterAction::Discard, output).await
+}
+
+async fn settle(
     client: &Client,
     selection: Selection,
+    queues: Vec<Queue>,
     action: DeadLetterAction,
     output: &Output,
 ) -> Result<()> {
-    let (known, unfinished) = by_answer(selection.queues(client).await?);
+    let (known, unfinished) = by_answer(queues);
     let only = selection.offset.map(Offset);
     let settle = |queue: Queue| async move {
         let mut settled = Settled::default();

@@ -10,7 +10,7 @@ use tidelog_client::{Client, ClientError, DEAD_LETTER_CHANNEL, ErrorReply, Queue
 use tidelog_wire::ids::LogId;
 
 use super::channel_names;
-use crate::commands::channel::setting_row;
+use crate::commands::channel::settings_table;
 use crate::error::{CliError, Result};
 use crate::output::{Output, or_unknown, printable, row, table, with};
 use crate::times::{self, rough_duration};
@@ -43,13 +43,15 @@ Settings, with their values in a new group. Kafka's defaults follow in brackets 
       The principal for which the nodes write dead letters. A change of the two settings above sets it to you.
   share.order = none
       With `key`, a record waits until all earlier ones with its key are finished.
+  share.filter
+      A header and its values, such as type=resize,crop. The group skips all other records.
 Accepted without an effect: share.session.timeout.ms, share.heartbeat.interval.ms,
 share.assignment.interval.ms, share.assignor.offload.enable, share.renew.acknowledge.enable.";
 
 /// A number of records in a queue: its name in JSON, and its value.
 type Count = (&'static str, fn(&QueueInfo) -> u64);
 
-const COUNTS: [Count; 10] = [
+const COUNTS: [Count; 11] = [
     ("ready", |queue| queue.ready),
     ("locked", |queue| queue.locked),
     ("waiting", |queue| queue.waiting),
@@ -60,7 +62,10 @@ const COUNTS: [Count; 10] = [
     ("given_up", |queue| queue.given_up),
     ("discarded", |queue| queue.discarded),
     ("removed", |queue| queue.removed),
+    ("skipped", |queue| queue.skipped),
 ];
+/// What becomes of a record that every group has skipped.
+const KEPT: &str = "`retention.finished` keeps it, see `tidelog health`";
 /// Why the state of a queue is unknown.
 pub(super) const NO_ANSWER: &str = "its leader did not answer: see `tidelog health`";
 
@@ -69,7 +74,7 @@ pub(super) const NO_ANSWER: &str = "its leader did not answer: see `tidelog heal
 pub(crate) struct Configure {
     /// Name of the share group.
     name: String,
-    /// Sets a setting. Can be repeated.
+    /// Sets a setting. A time or a size may have a unit, such as 7d or 1GiB. Can be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
     set: Vec<(String, String)>,
     /// Returns a setting to Kafka's default. Can be repeated.
@@ -135,9 +140,6 @@ pub(super) async fn describe(
     let age = |queue: &QueueInfo| {
         queue.oldest.map(|oldest| u64::try_from(now.get().saturating_sub(oldest.get()) / 1000).unwrap_or(0))
     };
-    let age_text = |is_empty, seconds: Option<u64>| {
-        if is_empty { "-".to_owned() } else { or_unknown(seconds.map(rough_duration)) }
-    };
     let (mut rows, mut views, mut notes) = (Vec::new(), Vec::new(), String::new());
     for ((channel, partition), queue) in all {
         let (counts, seconds) = (COUNTS.map(|(_, count)| queue.map(count)), queue.and_then(age));
@@ -147,8 +149,10 @@ pub(super) async fn describe(
         rows.push(cells);
         let (trouble, error) =
             (queue.and_then(|queue| queue.trouble.as_deref()), queue.is_none().then_some(NO_ANSWER));
-        let note = |text| format!("\nchannel {channel}, partition {partition}: {}", printable(text));
+        let note = |text: &str| format!("\nchannel {channel}, partition {partition}: {}", printable(text));
         notes.extend(trouble.or(error).map(note));
+        let unclaimed = queue.and_then(|queue| queue.unclaimed);
+        notes.extend(unclaimed.map(|offset| note(&format!("no group takes offset {offset}: {KEPT}"))));
         let view = json!({
             "channel": channel,
             "partition": partition,
@@ -157,6 +161,7 @@ pub(super) async fn describe(
             "due": queue.and_then(|queue| queue.due),
             "removed_at": queue.and_then(|queue| queue.removed_at),
             "trouble": trouble,
+            "unclaimed": unclaimed,
         });
         views.push(with(with_counts(view, counts), "error", error));
     }
@@ -180,7 +185,7 @@ pub(super) async fn describe(
     let listed = members.iter().map(|one| row(&[&one.id, &one.client, &one.host]));
     parts.extend((!members.is_empty()).then(|| table(&["member", "client", "host"], listed)));
     let shown = settings.iter().filter(|setting| setting.is_enforced || setting.is_set);
-    parts.extend((!settings.is_empty()).then(|| table(&["setting", "value", ""], shown.map(setting_row))));
+    parts.extend((!settings.is_empty()).then(|| settings_table(shown)));
     let members = members.iter().map(|one| json!({ "id": one.id, "client": one.client, "host": one.host }));
     let json = json!({
         "group": name,
@@ -193,6 +198,10 @@ pub(super) async fn describe(
     });
     output.show(&parts.join("\n\n"), &with_counts(json, sums));
     Ok(())
+}
+
+fn age_text(is_empty: bool, seconds: Option<u64>) -> String {
+    if is_empty { "-".to_owned() } else { or_unknown(seconds.map(rough_duration)) }
 }
 
 /// Adds [`COUNTS`] to a JSON object. Unknown ones are `null`.

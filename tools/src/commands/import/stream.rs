@@ -3,7 +3,6 @@
 
 use std::collections::VecDeque;
 use std::io::Read;
-use std::path::Path;
 
 use serde::Serialize;
 use tidelog_client::{Client, ConsumerOptions, Start};
@@ -12,10 +11,12 @@ use tidelog_operations::import::first_offset;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::OffsetSpec;
 
+use crate::commands::channel::removal::settled_offsets;
 use crate::commands::consume::reading::next_records;
 use crate::commands::produce;
 use crate::commands::produce::Shape;
-use crate::commands::produce::input::{KeyColumn, Lines, read_ahead};
+use crate::commands::produce::input::{Lines, read_ahead};
+use crate::commands::produce::syntax::Input;
 use crate::error::{CliError, Result};
 use crate::output::Answer;
 use crate::{online, progress};
@@ -63,14 +64,8 @@ impl Receiver {
     }
 
     /// Returns the log end after every earlier request has taken effect or failed.
-    ///
-    /// A trim to the current log start changes nothing, but it goes through the group's raft log.
-    /// So when it returns, all earlier entries are applied.
     async fn settled_end(&self) -> Result<Offset> {
-        let Self { client, channel, log, .. } = self;
-        let start = client.offset_at(channel, *log, OffsetSpec::Earliest).await?;
-        client.trim(channel, *log, start).await?;
-        Ok(client.offset_at(channel, *log, OffsetSpec::Latest).await?)
+        Ok(settled_offsets(&self.client, &self.channel, self.log).await?.end)
     }
 
     /// Reads the partition from its start, and compares the records below `end` with the next lines.
@@ -101,7 +96,7 @@ impl Receiver {
                 waiting.extend(next_records(&mut consumer).await?.records);
             }
             let record = waiting.pop_front().ok_or(CliError::Stalled { log, offset, end: offset.plus(1) })?;
-            if record.value.as_ref() != Some(&line.value) || record.key != line.key {
+            if record.value != line.record.value || record.key != line.record.key {
                 return Err(differs("the record differs from the stream").into());
             }
         }
@@ -114,14 +109,13 @@ pub(super) async fn import(
     client: &Client,
     channel: String,
     partition: u32,
-    file: Option<&Path>,
-    key: Option<KeyColumn>,
+    input: &Input,
 ) -> Result<ImportedLines> {
     let log = client.log(&channel, partition).await?;
     let first = first_offset(&online::admin(client), &channel, log).await?;
     let receiver = Receiver { client: client.clone(), channel, log, first };
     let resumed_at = receiver.settled_end().await?;
-    let mut lines = produce::lines(file, key)?;
+    let mut lines = input.open()?;
     Box::pin(receiver.compare(&mut lines, resumed_at, "the stream has fewer records")).await?;
     let existed = receiver.records(resumed_at);
     let bar = progress::waiting("importing");
@@ -139,9 +133,9 @@ pub(super) async fn import(
         let why = format!("it ends at {end} after an import of {} records", resumed_at.get() + appended);
         return Err(OperationError::SourceMismatch { log, offset: end, why }.into());
     }
-    let proof = match file.filter(|file| *file != Path::new("-")) {
-        Some(file) => {
-            let mut lines = produce::lines(Some(file), key)?;
+    let proof = match input.file() {
+        Some(_) => {
+            let mut lines = input.open()?;
             Box::pin(receiver.compare(&mut lines, end, "the file became shorter")).await?;
             "all records were read back and compared with the file"
         }

@@ -23,6 +23,7 @@ const CHAIN_LEGEND: &str =
 pub(crate) struct Status {
     pub(crate) health: Verdict,
     pub(crate) cluster_id: ClusterId,
+    pub(crate) cluster_name: Option<String>,
     pub(crate) nodes: Vec<NodeView>,
     pub(crate) groups: Vec<GroupView>,
     pub(crate) channels: Vec<ChannelView>,
@@ -133,9 +134,10 @@ impl Answer for Status {
         let is_denied = matches!(self.health, Verdict::Denied(_));
         let nodes = table(&NODE_HEAD, self.nodes.iter().map(|node| node_row(node, is_denied)));
         let errors = self.nodes.iter().filter(|_| !is_denied).map(|node| (node.id, &node.error));
+        let name = self.cluster_name.as_ref().map(|name| format!("{name}, id ")).unwrap_or_default();
         let mut parts = vec![
             self.health.summary(),
-            format!("cluster {}\n{nodes}{}", self.cluster_id, silent_nodes(errors)),
+            format!("cluster {name}{}\n{nodes}{}", self.cluster_id, silent_nodes(errors)),
         ];
         if self.with_groups {
             let head =
@@ -287,6 +289,7 @@ mod tests {
             health: Verdict::Unknown("E3104".to_owned()),
             with_groups: false,
             cluster_id: ClusterId(1),
+            cluster_name: None,
             nodes: vec![node],
             groups: Vec::new(),
             channels: vec![channel],
@@ -310,6 +313,7 @@ mod tests {
             health: Verdict::Unknown("E3104".to_owned()),
             with_groups: false,
             cluster_id: ClusterId(1),
+            cluster_name: None,
             nodes: vec![NodeView {
                 id: NodeId(0),
                 pid: Some(7),

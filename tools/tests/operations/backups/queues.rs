@@ -141,6 +141,39 @@ async fn a_restore_returns_share_groups_and_names_those_that_it_cannot() {
 }
 
 #[tokio::test]
+async fn retention_keeps_a_record_that_every_group_has_skipped_also_after_a_restore() {
+    let (old, _store, url) = archived_cluster();
+    // Each record fills a segment.
+    old.create("jobs", &["--set", "segment.bytes=4096"]);
+    for header in ["type=a", "type=b", "type=c", "type=a", "type=b"] {
+        old.send_with(&["jobs", "--header", header], &[b'x'; 5_000]);
+    }
+    for (group, offsets) in [("a", [0, 3]), ("b", [1, 4])] {
+        old.json(&["group", "configure", group, "--set", &format!("share.filter=type={group}")]);
+        assert_eq!(accept(&client_of(&old), group, "jobs", 2).await, offsets);
+    }
+    old.json(&["backup", "--name", "night"]);
+    drop(old);
+
+    let new = Cluster::of(1);
+    new.json(&["restore", "--from", &url, "--backup", "night"]);
+    new.json(&["channel", "configure", "jobs", "--set", "retention.finished=true"]);
+    let start_from = |offset: u64| {
+        let has_moved = |channel: &Value| channel["starts"][0]["log"]["offset"].as_u64() >= Some(offset);
+        new.wait_for(&["channel", "describe", "jobs"], "the log start moves", has_moved)["starts"][0]["log"]
+            .take()
+    };
+    let start = start_from(2);
+    assert_eq!((&start["offset"], &start["held_by"]), (&json!(2), &json!("filter")));
+    let group = new.json(&["group", "describe", "b"]);
+    assert_eq!((&group["skipped"], &group["partitions"][0]["unclaimed"]), (&json!(3), &json!(2)));
+
+    new.json(&["group", "configure", "c", "--set", "share.filter=type=c"]);
+    assert_eq!(accept(&client_of(&new), "c", "jobs", 1).await, [2]);
+    start_from(4);
+}
+
+#[tokio::test]
 async fn a_restore_replaces_a_queue_only_until_a_worker_has_used_it() {
     let (old, _store, url) = backed_up_jobs().await;
     drop(old);

@@ -34,7 +34,7 @@ fn stuck(survey: &Survey<'_>) -> Option<Finding> {
     let (level, risk) = if groups.iter().any(|group| catalogue.is_splitting(*group)) {
         (
             Level::Degraded,
-            "No record is lost. The partitions of a split may take no records, and its replicas cannot move.",
+            "This loses no record. The partitions of a split may take no records, and its replicas cannot move.",
         )
     } else {
         (NOTICE, "None. A replica stays until its successor is complete.")

@@ -31,7 +31,7 @@ fn without_volume(survey: &Survey<'_>, node: NodeId) -> Finding {
     let groups = survey.catalogue.replicas_at_stake(node).into_keys();
     let needed: BTreeSet<GroupId> = groups.filter(|group| !has_intact_leader(*group)).collect();
     let (risk, next) = if needed.is_empty() {
-        let risk = "No record is lost. Each of its raft groups has a majority without it.".to_owned();
+        let risk = "This loses no record. Each of its raft groups has a majority without it.".to_owned();
         (risk, wait("it has replaced its old directory. If that takes more than a minute, read its log"))
     } else {
         let task = format!(
@@ -39,9 +39,9 @@ fn without_volume(survey: &Survey<'_>, node: NodeId) -> Finding {
              for good, see `tidelog explain E1164`."
         );
         let content = survey.catalogue.content_of(&needed);
-        (format!("Waiting loses nothing. A replacement may lose {content}."), person(task))
+        (format!("If its old volume is gone, these may be lost: {content}."), person(task))
     };
-    let summary = format!("node {node} runs without its data directory: a volume may be missing");
+    let summary = format!("node {node} runs with an empty data directory: a volume may be missing");
     Finding {
         nodes: vec![node],
         evidence: vec![format!("its old directory is needed by {}", named("raft group", &needed))],

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tidelog_node::runtime::{CLOCK_TOLERANCE_MS, TimeDoubt};
 use tidelog_wire::ids::{GroupId, NodeId};
-use tidelog_wire::protocol::{Finding, FindingKind, Level, NodeHealth, NodeState, Presence};
+use tidelog_wire::protocol::{Finding, FindingKind, GroupHealth, Level, NodeHealth, NodeState, Presence};
 
 use super::directories;
 use super::draft::{LISTED_MAX, duration, finding, named, person, wait};
@@ -26,8 +26,13 @@ fn absence(survey: &Survey<'_>, member: &NodeHealth) -> Option<Finding> {
     let (node, has_majority) = (member.info.node, survey.is_served(GroupId::META));
     let seen_by = survey.reports.values().filter(|other| other.connected.contains(&node));
     let seen_by = named("node", seen_by.map(|other| other.node));
+    let is_needed = |group: &GroupHealth| group.voters.contains(&node) && !group.state.is_served();
+    let has_damage = survey.reports.values().any(|one| !one.damaged.is_empty() || !one.unreadable.is_empty());
+    let risk = match !has_majority || has_damage || survey.groups.iter().any(is_needed) {
+        true => "Unknown. Its disk may have acknowledged records that no running node can serve, so keep it.",
+        false => "Its raft groups have a majority without it, but one working replica less.",
+    };
     let draft = |kind, summary, evidence, next| {
-        let risk = "No record is lost. The partitions of this node have one working replica less.";
         let evidence = vec![evidence];
         Finding { nodes: vec![node], evidence, ..finding(kind, Level::Degraded, summary, risk, next) }
     };
@@ -61,7 +66,7 @@ fn absence(survey: &Survey<'_>, member: &NodeHealth) -> Option<Finding> {
             };
             let task = format!(
                 "Start tidelogd on node {node}{place}, or repair its network. If it refuses to start, run `tidelog \
-                 doctor --data-dir DIR` there. If its disk is lost, see docs/operations/replace.md."
+                 doctor --config FILE` there. If its disk is lost, see docs/operations/replace.md."
             );
             let task = revoked_certificate(survey, node).unwrap_or_default() + &task;
             let evidence = format!("no connection from {witnesses}");
@@ -127,7 +132,7 @@ fn broken_links(survey: &Survey<'_>) -> Option<Finding> {
         format!("no connection between node {one} ({}) and node {other} ({})", address(one), address(other))
     };
     let risk =
-        "No record is lost. If one of these nodes leads a group, the other one gets none of its records.";
+        "This loses no record. If one of these nodes leads a group, the other one gets none of its records.";
     let next = person("Let UDP pass between these addresses in both directions: check firewalls and routes.");
     let nodes: BTreeSet<NodeId> = broken.iter().flat_map(|(one, other)| [*one, *other]).collect();
     Some(Finding {
@@ -150,7 +155,7 @@ fn clock_skew(survey: &Survey<'_>) -> Option<Finding> {
         format!("node {} is {by} {side} the median", report.node)
     });
     let summary = format!("the clock differs from the others on {}", named("node", &nodes));
-    let risk = "No record is lost. The node may misjudge the validity of certificates, and an object store may refuse it.";
+    let risk = "This loses no record. The node may misjudge the validity of certificates, and an object store may refuse it.";
     let next = person("Set the clock, and keep it right with NTP.");
     let draft = finding(FindingKind::ClockSkew, Level::Degraded, summary, risk, next);
     (!nodes.is_empty()).then(|| Finding { nodes, evidence: evidence.collect(), ..draft })
@@ -169,8 +174,7 @@ fn time_in_doubt(survey: &Survey<'_>) -> Option<Finding> {
         format!("the clock of node {} is {by} {side} the time of the cluster", report.node)
     });
     let summary = format!("removal by age pauses, because {cause}");
-    let risk =
-        "No record is lost, but the disks may fill. Append times and delays follow the time of the cluster.";
+    let risk = "This loses no record, but the disks may fill. Append times and delays follow the time of the cluster.";
     let next = person(
         "Set the clocks that are wrong, and start the nodes that are down. If the clocks are right, run `tidelog \
          cluster confirm-time`.",

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_state::channels::Channel;
 use tidelog_state::cluster::events::quoted;
-use tidelog_wire::ids::{LogId, QueueId};
+use tidelog_wire::ids::{LogId, Offset, QueueId};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{Finding, FindingKind, Level, NextStep, QueueTotals, StuckCause, StuckQueues};
 
@@ -60,6 +60,7 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let mut found = stuck(survey);
     found.extend(dead_letters(survey));
     found.extend(jobs_removed(survey));
+    found.extend(unclaimed_records(survey));
     found
 }
 
@@ -143,11 +144,52 @@ fn jobs_removed(survey: &Survey<'_>) -> Option<Finding> {
     })
 }
 
+/// The first unclaimed record of some logs, with the name of its channel. Each subscription reports one.
+fn unclaimed<'a>(survey: &Survey<'a>) -> BTreeMap<LogId, (&'a str, Offset)> {
+    let mut all = BTreeMap::new();
+    for (queue, totals) in &survey.queues {
+        let Some((partition, offset)) = totals.unclaimed else { continue };
+        let Some((_, name)) = names(survey, *queue) else { continue };
+        let Some(channel) = place::live(survey.catalogue, name) else { continue };
+        let first = all.entry(LogId { generation: channel.generation, partition }).or_insert((name, offset));
+        first.1 = offset.min(first.1);
+    }
+    all
+}
+
+fn unclaimed_evidence((log, (channel, offset)): (LogId, (&str, Offset))) -> String {
+    format!(
+        "channel {channel}, partition {}, offset {offset}: filters have skipped this record, and it stops `retention.finished`",
+        log.partition
+    )
+}
+
+fn unclaimed_records(survey: &Survey<'_>) -> Option<Finding> {
+    let all = unclaimed(survey);
+    let (&LogId { partition, .. }, &(channel, offset)) = all.first_key_value()?;
+    let (dashes, after) = (if channel.starts_with('-') { "-- " } else { "" }, offset.plus(1));
+    let next = person(format!(
+        "See the record with `tidelog consume --partition {partition} --from {offset} --max 1 --headers {dashes}{channel}`. \
+         Create a new group for its header with `tidelog group configure NAME --set share.filter=HEADER=VALUE`, and start a \
+         worker: it begins at the first record. If nobody needs this record or an earlier one, also not for a dead letter, run \
+         `tidelog channel trim --partition {partition} --to {after} {dashes}{channel}`."
+    ));
+    let risk = "This loses no record, but this job does not run. `retention.finished` keeps it and all later records, so the disks \
+                may fill. A limit of age or size still removes it.";
+    let summary =
+        format!("no share group takes the record at offset {offset} of {channel}, partition {partition}");
+    Some(Finding {
+        affected: survey.affected(&Vec::from_iter(all.keys().copied())),
+        evidence: all.into_iter().take(LISTED_MAX).map(unclaimed_evidence).collect(),
+        ..finding(FindingKind::UnclaimedRecords, NOTICE, summary, risk, next)
+    })
+}
+
 fn stuck(survey: &Survey<'_>) -> Vec<Finding> {
     by_problem(survey).into_iter().map(|(problem, all)| describe(survey, problem, &all)).collect()
 }
 
-/// Evidence for a disk that fills: the dead records, dead letters and dead-letter channels that stop `retention.finished`.
+/// Evidence for a disk that fills: the records, dead letters and dead-letter channels that stop `retention.finished`.
 pub(super) fn retention_holds(survey: &Survey<'_>) -> Vec<String> {
     let evidence = |StuckSubscription { group, channel, .. }: StuckSubscription<'_>| {
         format!(
@@ -181,7 +223,8 @@ pub(super) fn retention_holds(survey: &Survey<'_>) -> Vec<String> {
             quoted(group)
         )
     });
-    holding.map(evidence).chain(without_copy).chain(targets).take(LISTED_MAX).collect()
+    let skipped = unclaimed(survey).into_iter().map(unclaimed_evidence);
+    holding.map(evidence).chain(skipped).chain(without_copy).chain(targets).take(LISTED_MAX).collect()
 }
 
 fn by_problem<'a>(survey: &'a Survey<'_>) -> BTreeMap<Problem, Vec<StuckSubscription<'a>>> {
@@ -214,10 +257,10 @@ fn by_problem<'a>(survey: &'a Survey<'_>) -> BTreeMap<Problem, Vec<StuckSubscrip
 fn describe(survey: &Survey<'_>, problem: Problem, all: &[StuckSubscription<'_>]) -> Finding {
     let (hold, way_out) = if all.iter().any(|one| one.holds_retention) { (HOLD, WAY_OUT) } else { ("", "") };
     let letters_wait = format!(
-        "No record is lost yet. If retention removes a dead record first, its dead letter has no copy of it. Dead records \
+        "This has lost no record yet. If retention removes a dead record first, its dead letter has no copy of it. Dead records \
          count towards the limit of their queue.{hold}"
     );
-    let records_wait = "No record is lost yet. Retention may remove records before a worker gets them.";
+    let records_wait = "This has lost no record yet. Retention may remove records before a worker gets them.";
     let (what, risk, next) = match problem {
         Problem::NoTarget => {
             ("the dead-letter channel is missing for", letters_wait.as_str(), create_targets(all))

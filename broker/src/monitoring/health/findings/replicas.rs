@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_node::runtime::OtherDirectory;
 use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
     Finding, FindingKind, GroupHealth, GroupState, Level, NextStep, NodeReport, Presence, ReplicaReport,
@@ -66,7 +67,7 @@ fn no_majority_in_sync(survey: &Survey<'_>, groups: &[&GroupHealth]) -> Option<F
 }
 
 fn too_few_copies(survey: &Survey<'_>, groups: &[&GroupHealth]) -> Option<Finding> {
-    let risk = "No record is lost. Fewer nodes may fail until these replicas have caught up.";
+    let risk = "This loses no record. Fewer nodes may fail until these replicas have caught up.";
     let next =
         wait("the missing replicas run and have caught up; `tidelog cluster status` shows the progress");
     let draft = finding(FindingKind::UnderReplicated, Level::Degraded, String::new(), risk, next);
@@ -116,6 +117,8 @@ fn down_since(survey: &Survey<'_>, node: NodeId) -> Option<TimestampMs> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Missing {
     NoReport,
+    /// It runs with a new data directory, and the old one may return.
+    Empty,
     /// Its data directory was replaced, or its replica has lost entries or votes.
     LostState,
     Halted,
@@ -127,6 +130,7 @@ impl std::fmt::Display for Missing {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(match self {
             Self::NoReport => "does not answer",
+            Self::Empty => "runs with an empty data directory",
             Self::LostState => "has lost its replica",
             Self::Halted => "has a halted replica",
             Self::ApplyHangs => "applies nothing",
@@ -147,6 +151,8 @@ fn missing(survey: &Survey<'_>, group: &GroupHealth) -> Vec<(NodeId, Missing)> {
         let replica = survey.replicas(group.group).find(|(at, _)| *at == node).map(|(_, replica)| replica);
         if has_lost_vote(node) || replica.is_some_and(|replica| replica.lost_state) {
             Some(Missing::LostState)
+        } else if survey.directories.get(&node) == Some(&OtherDirectory::New) && replica.is_none() {
+            Some(Missing::Empty)
         } else if !survey.reports.contains_key(&node) {
             Some(Missing::NoReport)
         } else if replica.is_some_and(apply_hangs) {
@@ -175,9 +181,20 @@ fn way_back(survey: &Survey<'_>, groups: &[&GroupHealth]) -> NextStep {
              may have the newest records. Continue with the best replica: `tidelog cluster recover`, \
              see docs/operations/lost-quorum.md.",
         )
-    } else if lacks_majority(&[Missing::LostState, Missing::NoReport, Missing::Halted]) {
+    } else if lacks_majority(&[Missing::LostState, Missing::Empty]) {
+        person(
+            "Too many voters are empty for an election, so waiting does not help. Mount their volumes. If these are \
+             lost, keep all other disks, and see `tidelog cluster recover` in docs/operations/lost-quorum.md.",
+        )
+    } else if lacks_majority(&[Missing::LostState, Missing::Empty, Missing::NoReport, Missing::Halted]) {
         wait("the missing nodes run again. If their disks are lost, see docs/operations/lost-quorum.md")
-    } else if lacks_majority(&[Missing::LostState, Missing::NoReport, Missing::Halted, Missing::ApplyHangs]) {
+    } else if lacks_majority(&[
+        Missing::LostState,
+        Missing::Empty,
+        Missing::NoReport,
+        Missing::Halted,
+        Missing::ApplyHangs,
+    ]) {
         wait("the nodes apply entries again. Check their disks")
     } else {
         wait("the voters have elected a leader, which takes about a second if they reach each other")
@@ -219,7 +236,7 @@ fn halted(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     let (summary, risk) = match only_hangs {
         true => (
             format!("node {node} applies nothing"),
-            "No record is lost. The node acknowledges no records to clients. Its raft log still counts for a majority, so keep it.",
+            "This loses no record. The node acknowledges no records to clients. Its raft log still counts for a majority, so keep it.",
         ),
         false => (
             format!("node {node} has stopped its replica of {}", named("raft group", &groups)),

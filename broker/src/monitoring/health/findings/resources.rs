@@ -64,10 +64,10 @@ fn disk(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     };
     let refused = survey.logs_on(&survey.groups.iter().filter(refuses).map(|group| group.group).collect());
     let (level, risk) = match refused.is_empty() {
-        true => (Level::Degraded, "No record is lost. A node with a full disk takes no new ones."),
+        true => (Level::Degraded, "This loses no record. A node with a full disk takes no new ones."),
         false => (
             Level::Unavailable,
-            "No record is lost, but these partitions refuse new ones. Commits of offsets may stop too.",
+            "This loses no record, but these partitions refuse new ones. Commits of offsets may stop too.",
         ),
     };
     let next = person(
@@ -95,19 +95,19 @@ fn certificate(
             "certificate",
             "tls",
             format!("tidelog certs issue --dir CA --node {node} --days 365"),
-            "No record is lost. With an expired certificate, no client and no node can open a connection to this node.",
+            "This loses no record. With an expired certificate, no client and no node can open a connection to this node.",
         ),
         CertificatePurpose::Kafka => (
             "certificate for Kafka clients",
             "kafka",
             "tidelog certs kafka --dir KAFKA-CA --host HOST".to_owned(),
-            "No record is lost. Kafka clients refuse a node with an expired certificate.",
+            "This loses no record. Kafka clients refuse a node with an expired certificate.",
         ),
         CertificatePurpose::Admin => (
             "certificate for the console",
             "admin",
             "tidelog certs kafka --dir KAFKA-CA --host HOST".to_owned(),
-            "No record is lost. Browsers refuse a node with an expired certificate.",
+            "This loses no record. Browsers refuse a node with an expired certificate.",
         ),
     };
     let (level, when) = match expires <= report.time {
@@ -198,7 +198,7 @@ fn near(node: NodeId, limit: &LimitUse) -> Option<Finding> {
     let LimitUse { what, used, max, next } = limit;
     let state = if used >= max { "reached" } else { "nearly reached" };
     let summary = format!("the limit of {what} is {state}: {used} of {max}");
-    let risk = "No record is lost. At the limit, the cluster refuses new ones of these.";
+    let risk = "This loses no record. At the limit, the cluster refuses new ones of these.";
     Some(Finding {
         nodes: vec![node],
         evidence: vec![format!("node {node} counts {used}, and the limit is {max}")],

@@ -39,9 +39,13 @@ fn of_node(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     let stopped: Vec<_> = survey.groups.iter().filter(is_stopped).map(|group| group.group).collect();
     let is_of_tenant = stalls(report).all(|(task, _)| task == BATCH_COMPACTION);
     let (level, risk) = match stopped.is_empty() {
-        true if is_of_tenant => (NOTICE, "No record is lost. The partition is not compacted, so it grows."),
-        true => (Level::Degraded, "No record is lost. The work of these tasks waits, so the disk may fill."),
-        false => (Level::Unavailable, "No record is lost, but some raft groups can store nothing new."),
+        true if is_of_tenant => {
+            (NOTICE, "This loses no record. The partition is not compacted, so it grows.")
+        }
+        true => {
+            (Level::Degraded, "This loses no record. The work of these tasks waits, so the disk may fill.")
+        }
+        false => (Level::Unavailable, "This loses no record, but some raft groups can store nothing new."),
     };
     let (node, tasks) = (report.node, named("task", stalls(report).map(|(task, _)| format!("`{task}`"))));
     let next = person(format!(

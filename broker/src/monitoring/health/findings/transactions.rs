@@ -69,7 +69,7 @@ fn describe(survey: &Survey<'_>, problem: Problem, mut open: Vec<&OpenRecords>) 
         if open.iter().all(|open| is_up_to_producer(survey, open)) { NOTICE } else { Level::Degraded };
     let affected = survey.affected(&open.iter().map(|open| open.log).collect::<Vec<_>>());
     let summary = format!("{what} hold {} back", counted(affected.partition_count, "partition"));
-    let risk = "No record is lost. Readers of committed records get nothing behind the first record of an open \
+    let risk = "This loses no record. Readers of committed records get nothing behind the first record of an open \
                 transaction, and retention and compaction stop there.";
     Finding {
         since: open.first().map(|open| open.since),

@@ -73,7 +73,7 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let ids: BTreeSet<_> = groups.iter().map(|group| group.group).collect();
     let summary = format!("{} may not survive the loss of a zone", named("raft group", &ids));
     let risk =
-        "No record is lost. The loss of one zone can stop these groups, and lose their newest records.";
+        "This loses no record. The loss of one zone can stop these groups, and lose their newest records.";
     let nodes: Vec<NodeId> = catalogue.nodes().filter(|one| one.zone.is_none()).map(|one| one.node).collect();
     let level =
         if groups.iter().all(|group| is_too_large(catalogue, group)) { NOTICE } else { Level::Degraded };

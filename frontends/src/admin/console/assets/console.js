@@ -5,6 +5,7 @@
 
 const SILENCE_MS = 5000;
 const RETRY_MS = 2000;
+const CONTINUE_MS = 300;
 const TAIL_ROWS_MAX = 500;
 
 const { body } = document;
@@ -137,6 +138,12 @@ const here = new URL(location);
 if (here.searchParams.has("done")) {
   here.searchParams.delete("done");
   history.replaceState(null, "", here);
+}
+// A search goes on until it finds something. The pause leaves time for "Stop", and for a change of the form.
+const next = document.querySelector("a[data-continues]");
+if (next) {
+  const going = setTimeout(() => location.replace(next.href), CONTINUE_MS);
+  for (const kind of ["click", "input"]) document.addEventListener(kind, () => clearTimeout(going));
 }
 if (body.dataset.source) {
   document.addEventListener("visibilitychange", connect);

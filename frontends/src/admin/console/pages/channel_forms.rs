@@ -6,15 +6,18 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use tidelog_broker::Setting;
+use tidelog_broker::{ChannelAppend, NewRecord};
+use tidelog_broker::{with_unit, without_unit};
 use tidelog_wire::ids::{Generation, Partition};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{ChannelInfo, SettingInfo};
 
 use super::channels::{above, description, setting_value};
+use super::clients;
 use crate::admin::console::text;
 use crate::admin::console::visit::{Outcome, Page, Visit, link};
 use crate::admin::console::widgets::{self, Button, Column, Field, Tone, hidden, known};
-use crate::admin::operations::{self, ChannelChange, ChannelDetail, ChannelDraft, NewRecord};
+use crate::admin::operations::{self, ChannelChange, ChannelDetail, ChannelDraft};
 use crate::admin::problem::Problem;
 
 /// A change of a setting with one of these words in its name can delete records.
@@ -46,13 +49,18 @@ fn assignments<'a>(visit: &'a Visit, field: &str) -> Result<Vec<(&'a str, &'a st
     lines.map(|(number, line)| line.split_once('=').ok_or_else(|| wrong(number))).collect()
 }
 
+/// What the operator has typed for a setting, without its unit.
+fn exact(name: &str, typed: &str) -> Result<String, Problem> {
+    without_unit(name, typed.trim()).map_err(Problem::malformed)
+}
+
 pub(super) async fn create_form(visit: &Visit) -> Result<Page, Problem> {
     visit.caller.acting()?;
     let replicas = [("", "default"), ("1", "1"), ("3", "3"), ("5", "5")];
     let settings = Field::new(
         "settings",
         "Settings",
-        "One `NAME=VALUE` in each line, as in Kafka. You can change them later.",
+        "One `NAME=VALUE` in each line, as in Kafka or with a unit. You can change them later.",
     );
     let fields = html! {
         (Field::new("name", "Name", "Up to 249 letters, digits, `.`, `_` and `-`.").required().text(visit))
@@ -60,7 +68,7 @@ pub(super) async fn create_form(visit: &Visit) -> Result<Page, Problem> {
             (Field::new("partitions", "Partitions", "You can add more later.").value("1").required().number(visit))
             (Field::new("replicas", "Replicas", "With 1, a lost disk loses the records.").choice(visit, &replicas))
         }
-        (settings.placeholder("retention.ms=604800000").lines(visit, 3))
+        (settings.placeholder("retention.ms=7 days").lines(visit, 3))
     };
     let button = Button::Primary("Create the channel");
     Ok(widgets::form_page(visit, &[("Channels", link("channels", &[]))], "Create a channel", &fields, button))
@@ -69,11 +77,12 @@ pub(super) async fn create_form(visit: &Visit) -> Result<Page, Problem> {
 pub(super) async fn create(visit: &Visit) -> Result<Outcome, Problem> {
     let (fields, name) = (&visit.fields, visit.fields.text("name").trim());
     let settings = assignments(visit, "settings")?.into_iter();
+    let settings = settings.map(|(name, value)| Ok((name.trim().to_owned(), exact(name.trim(), value)?)));
     let draft = ChannelDraft {
         name: name.to_owned(),
         partitions: fields.number("partitions")?,
         replicas: fields.optional("replicas")?,
-        settings: settings.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect(),
+        settings: settings.collect::<Result<_, Problem>>()?,
     };
     operations::create_channel(&visit.caller, draft).await?;
     Ok(Outcome::Go(link("channel", &[("name", name), ("done", "created")])))
@@ -88,14 +97,20 @@ fn edited(visit: &Visit, field: Field<'_>) -> Markup {
 
 pub(super) async fn configure_form(visit: &Visit) -> Result<Page, Problem> {
     let ChannelDetail { info, settings, .. } = channel(visit).await?;
+    let mut settings = settings.unwrap_or_default();
+    settings.sort_by_key(|setting| !setting.is_set);
     let count = info.partitions.len().to_string();
     let partitions = Field::new("partitions", "Partitions", "You can add partitions, but never remove them.");
     let fields = html! {
-        p { "An empty field has its default. You see all changes before they take effect." }
+        p {
+            "An empty field has its default. You can write " code { "7 days" } ", " code { "1 GiB" } " or " code { "no limit" } ". "
+            "You see all changes before they take effect."
+        }
         div.columns.wide {
             (edited(visit, partitions.value(&count).required()))
-            @for SettingInfo { name, value, is_set, .. } in settings.iter().flatten().filter(|setting| setting.can_change) {
+            @for SettingInfo { name, value, is_set, .. } in settings.iter().filter(|setting| setting.can_change) {
                 @let field = Field::new(name, name, description(name));
+                @let value = &with_unit(name, value);
                 (edited(visit, if *is_set { field.value(value).placeholder("default") } else { field.placeholder(value) }))
             }
         }
@@ -116,6 +131,9 @@ pub(super) async fn configure(visit: &Visit) -> Result<Outcome, Problem> {
     if edits.is_empty() {
         return Err(Problem::malformed("no field of the form has changed"));
     }
+    for (name, _, new) in edits.iter().filter(|(.., new)| !new.is_empty()) {
+        exact(name, new)?;
+    }
     if visit.fields.text("confirmed").is_empty() {
         return Ok(Outcome::Confirm(review(visit, &channel(visit).await?.info, &edits)));
     }
@@ -125,7 +143,8 @@ pub(super) async fn configure(visit: &Visit) -> Result<Outcome, Problem> {
         if field == "partitions" {
             change.partitions = Some(visit.fields.number(field)?);
         } else {
-            change.settings.insert(field.to_owned(), (!new.is_empty()).then(|| new.to_owned()));
+            let value = (!new.is_empty()).then(|| exact(field, new)).transpose()?;
+            change.settings.insert(field.to_owned(), value);
         }
     }
     operations::configure_channel(&visit.caller, name, change).await?;
@@ -133,7 +152,10 @@ pub(super) async fn configure(visit: &Visit) -> Result<Outcome, Problem> {
 }
 
 fn review(visit: &Visit, info: &ChannelInfo, edits: &[(&str, &str, &str)]) -> Page {
-    let value = |name: &str, value: &str| html! { @if value.is_empty() { span.faint { "default" } } @else { (setting_value(name, value)) } };
+    let value = |name: &str, typed: &str| match typed {
+        "" => html! { span.faint { "default" } },
+        _ => setting_value(name, exact(name, typed).as_deref().unwrap_or(typed)),
+    };
     let rows = html! {
         @for (name, old, new) in edits { tr { th scope="row" { code { (name) } } td { (value(name, old)) } td { (value(name, new)) } } }
     };
@@ -154,15 +176,18 @@ fn review(visit: &Visit, info: &ChannelInfo, edits: &[(&str, &str, &str)]) -> Pa
 
 pub(super) async fn delete_form(visit: &Visit) -> Result<Page, Problem> {
     let ChannelDetail { info, usage, .. } = channel(visit).await?;
+    let readers = clients::summary(visit).await;
     let fields = html! {
         (Tone::Bad.notice(&format!("This deletes `{}` with all its records, on every node. Nobody can undo it.", info.name)))
         (widgets::facts(&[
+            ("Cluster", known(operations::cluster_label(&visit.caller), String::from)),
             ("Partitions", html! { (text::count(wide(info.partitions.len()))) }),
             ("Records", known(usage.records, text::count)),
             ("Size", known(usage.bytes, text::bytes)),
             ("In", known(usage.bytes_in_per_second, text::byte_rate)),
             ("Out", known(usage.bytes_out_per_second, text::byte_rate)),
         ]))
+        (readers)
         (Field::new("confirmation", "Type the name of the channel", "").required().text(visit))
     };
     Ok(form_page(visit, &info, "Delete the channel", &fields, Button::Danger("Delete the channel")))
@@ -202,16 +227,21 @@ pub(super) async fn produce(visit: &Visit) -> Result<Outcome, Problem> {
         return Err(Problem::malformed("the form has a value, and also “No value” is ticked"));
     }
     let headers = assignments(visit, "headers")?.into_iter();
-    let record = NewRecord {
-        generation: Generation(fields.number("generation")?),
+    let records = &[NewRecord {
         partition: fields.optional("partition")?.map(Partition),
-        key: Some(fields.text("key")).filter(|key| !key.is_empty()).map(Vec::from),
+        time: None,
+        key: Some(fields.text("key")).filter(|key| !key.is_empty()).map(|key| key.as_bytes().into()),
         // Browsers send each line break as CR LF.
-        value: (!is_tombstone).then(|| fields.text("value").replace("\r\n", "\n").into_bytes()),
-        headers: headers.map(|(name, value)| (name.into(), Some(value.into()))).collect(),
-    };
-    let appended = operations::produce(&visit.caller, name, record).await?;
-    let (partition, offset) = (appended.partition.to_string(), appended.offset.to_string());
+        value: (!is_tombstone).then(|| fields.text("value").replace("\r\n", "\n").into_bytes().into()),
+        headers: headers
+            .map(|(name, value)| (Vec::from(name).into(), Some(Vec::from(value).into())))
+            .collect(),
+    }];
+    let generation = Some(Generation(fields.number("generation")?));
+    let append = ChannelAppend { channel: name, generation, idempotency_key: None, records };
+    let (partition, offset) =
+        operations::append(&visit.caller, append).await?.places.pop().ok_or_else(Problem::unexpected)?;
+    let (partition, offset) = (partition.to_string(), offset.to_string());
     let place = [("generation", fields.text("generation")), ("partition", &partition), ("offset", &offset)];
     Ok(Outcome::Go(link("record", &[&[("name", name)], &place[..], &[("done", "produced")]].concat())))
 }

@@ -4,11 +4,13 @@ use std::cmp::Reverse;
 
 use maud::{Markup, html};
 use tidelog_broker::Setting;
+use tidelog_broker::with_unit;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{
     ChannelInfo, ChannelState, GroupState, Health, HeldStart, LogStarts, PartitionInfo, SettingInfo,
 };
 
+use super::clients;
 use crate::admin::console::text;
 use crate::admin::console::visit::{Page, Visit, link};
 use crate::admin::console::widgets::Column::{Number, Sorted, Text};
@@ -94,8 +96,11 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
 
 pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     let name = visit.fields.text("name");
-    let (channel, health) =
-        tokio::join!(operations::channel(&visit.caller, name), operations::verdict(&visit.caller));
+    let (channel, health, [readers, fetching]) = tokio::join!(
+        operations::channel(&visit.caller, name),
+        operations::verdict(&visit.caller),
+        Box::pin(clients::readers(visit)),
+    );
     let (ChannelDetail { info, usage, settings, starts }, health) = (channel?, health.ok());
     let pager = Pager::new(visit, "page", info.partitions.len(), PARTITION_ROWS);
     let [first, count] =
@@ -124,6 +129,8 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     let partitions = partitions(&info, &pager, health.as_deref(), &compared);
     Ok(widgets::page(&[("Channels", link("channels", &[]))], name, &actions)
         .live("facts", facts)
+        .live("readers", readers)
+        .live("fetching", fetching)
         .live("partitions", partitions)
         .live("starts", starts_table(pager.of(&info.partitions), &starts))
         .live("settings", html! { (section("Settings", "")) (settings_table(settings.as_deref())) }))
@@ -223,17 +230,9 @@ fn settings_table(settings: Option<&[SettingInfo]>) -> Markup {
     table("Settings", &["Name", "Value", "Source", "Meaning"].map(Text), &rows, blank)
 }
 
-/// The value of a setting. A large duration or size also comes in a unit that people can read.
+/// The value of a setting with its unit.
 pub(super) fn setting_value(name: &str, value: &str) -> Markup {
-    let in_unit = match value.parse::<u64>() {
-        Ok(number) if number >= i64::MAX.unsigned_abs() => Some("no limit".to_owned()),
-        Ok(number @ 1000..) if name.ends_with(".ms") && name != Setting::LastUsedMs.name() => {
-            Some(text::seconds(number / 1000))
-        }
-        Ok(number @ 1024..) if name.ends_with(".bytes") => Some(text::bytes(number)),
-        Ok(_) | Err(_) => None,
-    };
-    html! { code { (prose(value)) } @if let Some(in_unit) = in_unit { span.faint { " (" (in_unit) ")" } } }
+    html! { code { (prose(&with_unit(name, value))) } }
 }
 
 /// What a setting does.

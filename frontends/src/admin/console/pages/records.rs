@@ -1,39 +1,34 @@
 //! The records of a channel: a page, a search, a live tail, and one record in full.
 //!
-//! 1. Read a bounded page from each chosen partition.
-//! 2. Merge the pages by time, and keep the order within each partition.
-//! 3. Remember the first offset of each partition that is not shown. The next page or the tail continues there.
-//!
-//! A partition that does not answer keeps its offset, and the page names it. A tail that cannot keep up skips
-//! offsets, and says how many.
+//! Each page is one page of a search in the broker, and its links have the position. While a search finds nothing, the
+//! script follows these links. A tail that cannot keep up skips offsets, and says how many.
 
-use std::collections::VecDeque;
-
-use futures_util::future::join_all;
+use axum::http::StatusCode;
 use maud::{Markup, html};
-use tidelog_broker::Isolation;
 use tidelog_operations::reset_offsets::ResetTo;
-use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{Generation, Offset, Partition};
-use tidelog_wire::lengths::{narrow, wide};
-use tidelog_wire::protocol::{BrowseFrom, Browsed, BrowsedRecord};
+use tidelog_wire::ids::{Generation, Offset, Partition, TimestampMs};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::protocol::{
+    Decoded, Excerpt, FoundRecord, RecordFilter, Search, SearchPage, SearchPosition, SearchStart,
+    UnavailablePartitions,
+};
 
 use super::channels::above;
-use super::positions::{Cursor, POSITIONS, position};
-use crate::admin::console::contents::{Format, excerpt};
+use super::positions::{POSITIONS, position};
+use crate::admin::console::contents::{self, Format, excerpt};
 use crate::admin::console::text;
-use crate::admin::console::visit::{Page, Visit, link, within};
+use crate::admin::console::visit::{Page, Visit, link};
 use crate::admin::console::widgets::{self, Field, Tone, heading, hidden, prose};
-use crate::admin::operations::{self, RecordQuery};
+use crate::admin::operations;
 use crate::admin::problem::Problem;
 
 /// Records on one page.
 const PAGE: u32 = 50;
-/// Most partitions that one page reads. In a larger channel the operator chooses one.
-const PARTITIONS_MAX: u32 = 16;
-/// Longest wait for one partition.
-const PARTITION_SECONDS_MAX: u64 = 4;
-/// A tail that is further behind in a partition skips to its end.
+/// A list decodes no larger record.
+const LISTED_BYTES_MAX: u32 = 64 << 10;
+/// Most gaps and partitions that a page names.
+const NAMED_MAX: usize = 10;
+/// A tail that is further behind skips to the end.
 const BEHIND_MAX: u64 = 200;
 const FORMATS: [(&str, &str); 3] = [("", "text"), ("json", "JSON"), ("bytes", "bytes")];
 const ISOLATIONS: [(&str, &str); 2] = [("", "committed only"), ("uncommitted", "also open and aborted")];
@@ -50,172 +45,123 @@ struct Detail {
 const IN_LIST: Detail = Detail { value_bytes: 2048, other_bytes: 256, headers: 8 };
 const IN_FULL: Detail = Detail { value_bytes: 1 << 20, other_bytes: 1 << 16, headers: 256 };
 
-/// What an operator wants to read.
-struct Reading<'a> {
-    visit: &'a Visit,
-    channel: &'a str,
-    partitions: Vec<Partition>,
-    partition_count: u32,
-    /// Where a partition without an offset in `cursor` begins.
-    start: BrowseFrom,
-    cursor: Cursor,
+fn given<'a>(visit: &'a Visit, name: &str) -> Option<&'a str> {
+    Some(visit.fields.text(name)).filter(|text| !text.is_empty())
 }
 
-/// The pages of the partitions that have answered, and the first error of the others.
-struct Read {
-    pages: Vec<(Partition, Browsed)>,
-    problem: Option<Problem>,
-}
-
-impl<'a> Reading<'a> {
-    async fn new(visit: &'a Visit) -> Result<Self, Problem> {
-        let (fields, channel, broker) = (&visit.fields, visit.fields.text("name"), visit.caller.acting()?);
-        broker.check(Operation::Read, ResourceKind::Channel, channel)?;
-        let info = operations::find_channel(&broker, channel, None).await?;
-        let partition_count = u32::try_from(info.partitions.len()).unwrap_or(u32::MAX);
-        let partitions = match fields.optional("partition")? {
-            Some(partition) => vec![Partition(partition)],
-            None if partition_count > PARTITIONS_MAX => vec![Partition(0)],
-            None => (0..partition_count).map(Partition).collect(),
-        };
-        let start = match fields.text("from").trim() {
-            _ if !fields.text("follow").is_empty() => ResetTo::Latest,
-            "" if fields.text("search").is_empty() => ResetTo::Latest,
-            "" => ResetTo::Earliest,
-            typed => position(typed, text::now())?,
-        };
-        let start = match start {
-            ResetTo::Latest => BrowseFrom::Newest,
-            ResetTo::Earliest => BrowseFrom::Offset(Offset::ZERO),
-            ResetTo::Offset(offset) => BrowseFrom::Offset(offset),
-            ResetTo::Time(time) => BrowseFrom::Time(time),
-        };
-        let cursor = match fields.text("at") {
-            "" => Cursor { generation: info.generation, ..Cursor::default() },
-            text => Cursor::parse("at", text)?,
-        };
-        Ok(Self { visit, channel, partitions, partition_count, start, cursor })
-    }
-
-    /// Reads `count` records of each partition, and moves the cursor behind them.
-    async fn read(&mut self, count: u32) -> Read {
-        let search = Some(self.visit.fields.text("search")).filter(|search| !search.is_empty());
-        let mut asked = Vec::new();
-        for &partition in &self.partitions {
-            let from =
-                self.cursor.offsets.get(&partition).map_or(self.start, |offset| BrowseFrom::Offset(*offset));
-            let (generation, search) = (Some(self.cursor.generation), search.map(Vec::from));
-            let query =
-                RecordQuery { generation, partition, from, count, search, isolation: isolation(self.visit) };
-            asked.push(within(
-                PARTITION_SECONDS_MAX,
-                operations::browse(&self.visit.caller, self.channel, query),
-            ));
+/// The search that the fields ask for, without its channel and its position. For a tail, that of its first page.
+fn asked(visit: &Visit) -> Result<Search, Problem> {
+    let is_tail = given(visit, "follow").is_some();
+    let typed =
+        |name| given(visit, name).filter(|_| !is_tail).map(|typed| position(typed, text::now())).transpose();
+    let until = match typed("until")? {
+        Some(ResetTo::Time(time)) => Some(time),
+        None | Some(ResetTo::Latest) => None,
+        Some(ResetTo::Earliest | ResetTo::Offset(_)) => {
+            return Err(Problem::malformed("`until` must be an age or a time"));
         }
-        let (mut pages, mut missing, mut problem) = (Vec::new(), Vec::new(), None);
-        for (&partition, answer) in self.partitions.iter().zip(join_all(asked).await) {
-            match answer {
-                Ok((_, page)) => {
-                    self.cursor.offsets.insert(partition, page.next);
-                    pages.push((partition, page));
-                }
-                Err(failed) => {
-                    missing.push(partition);
-                    problem.get_or_insert(failed);
-                }
-            }
-        }
-        if let Some(problem) = problem.as_mut().filter(|_| !pages.is_empty()) {
-            problem.message = format!(
-                "The records of partition {} are missing. {}",
-                text::listed(missing),
-                problem.message
-            );
-        }
-        Read { pages, problem }
-    }
-
-    fn rows<'b>(&self, records: impl Iterator<Item = &'b (Partition, &'b BrowsedRecord)>) -> Markup {
-        html! { @for (partition, record) in records { (row(self.visit, self.cursor.generation, *partition, record, IN_LIST)) } }
-    }
-}
-
-fn isolation(visit: &Visit) -> Isolation {
-    if visit.fields.text("isolation") == "uncommitted" {
-        Isolation::Uncommitted
-    } else {
-        Isolation::Committed
-    }
-}
-
-/// All records of the pages by time. Those of one partition stay in their order, whatever their times are.
-fn merged(pages: &[(Partition, Browsed)]) -> Vec<(Partition, &BrowsedRecord)> {
-    let mut queues: Vec<(Partition, VecDeque<_>)> =
-        pages.iter().map(|(id, page)| (*id, page.records.iter().collect())).collect();
-    let next = || {
-        let heads = queues.iter_mut().filter(|(_, queue)| !queue.is_empty());
-        let (partition, queue) = heads.min_by_key(|(_, queue)| queue.front().map(|record| record.time))?;
-        Some((*partition, queue.pop_front()?))
     };
-    std::iter::from_fn(next).collect()
+    let filter = RecordFilter {
+        since: None,
+        until,
+        key: given(visit, "key").map(Vec::from),
+        headers: given(visit, "header").map(RecordFilter::header).into_iter().collect(),
+        text: given(visit, "search").map(Vec::from),
+        uncommitted: visit.fields.text("isolation") == "uncommitted",
+        raw: visit.fields.text("format") == "bytes",
+    };
+    let usual = if filter.tests_contents() && !is_tail { ResetTo::Earliest } else { ResetTo::Latest };
+    let partition = visit.fields.optional("partition")?.map(Partition);
+    let mut search = Search {
+        partition,
+        filter,
+        count: PAGE,
+        record_bytes_max: LISTED_BYTES_MAX,
+        ..Search::of(Generation::ZERO)
+    };
+    match typed("from")?.unwrap_or(usual) {
+        ResetTo::Earliest => {}
+        ResetTo::Latest => search.backward = true,
+        ResetTo::Offset(offset) => search.start = SearchStart::Offset(offset),
+        ResetTo::Time(time) => search.filter.since = Some(time),
+    }
+    Ok(search)
+}
+
+/// The search for the records that arrive after the first page of a tail.
+fn following(first: Search) -> Search {
+    Search { backward: false, follows: true, start: SearchStart::Latest, ..first }
+}
+
+fn unavailable(page: &SearchPage) -> Option<Problem> {
+    let UnavailablePartitions { partitions, reason } = page.unavailable.as_ref()?;
+    let more = partitions.len().checked_sub(NAMED_MAX + 1).map(|more| format!(" and {} more", more + 1));
+    let named = text::listed(partitions.iter().take(NAMED_MAX)) + &more.unwrap_or_default();
+    let message = if partitions.is_empty() {
+        format!("{reason}.")
+    } else {
+        format!("{reason}. The records of partition {named} are missing.")
+    };
+    Some(Problem { status: StatusCode::SERVICE_UNAVAILABLE, message, login_helps: false })
 }
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
-    let mut reading = Reading::new(visit).await?;
-    let Read { pages, problem } = reading.read(PAGE).await;
-    if let Some(problem) = problem.as_ref().filter(|_| pages.is_empty()) {
-        return Err(problem.clone());
+    let (channel, is_tail) = (visit.fields.text("name"), given(visit, "follow").is_some());
+    let token = given(visit, "at").filter(|_| !is_tail);
+    let mut search = operations::begin_search(&visit.caller, channel, asked(visit)?, token).await?;
+    if given(visit, "stopped").is_some() {
+        search.count = 0;
     }
-    let (records, is_tail) = (merged(&pages), !visit.fields.text("follow").is_empty());
-    let is_newest = reading.start == BrowseFrom::Newest;
-    let rows = if is_newest {
-        reading.rows(records.iter().rev().take(narrow(PAGE.into())))
-    } else {
-        for (partition, record) in records.iter().skip(narrow(PAGE.into())).rev() {
-            reading.cursor.offsets.insert(*partition, record.offset);
-        }
-        reading.rows(records.iter().take(narrow(PAGE.into())))
+    let page = operations::search(&visit.caller, &search).await?;
+    let blank = match (page.is_complete(), token) {
+        _ if is_tail => "Waiting for records.",
+        (false, _) => "No record in the searched part matches. Other records were not searched.",
+        (true, Some(_)) => "The search is complete. No further record matches.",
+        (true, None) if search.filter.tests_contents() => "No record matches.",
+        (true, None) => "There are no records here.",
     };
-    let blank = match (is_tail, visit.fields.text("search")) {
-        (true, _) => "Waiting for records.",
-        (false, "") => "There are no records here.",
-        (false, _) => "No record in the searched part matches.",
-    };
+    let cursor =
+        is_tail.then(|| following(search.clone()).token(&SearchPosition::at(page.ends.iter().copied())));
     let list = html! {
         div {
-            @if let Some(problem) = problem.filter(|_| !is_tail) { (Tone::Warn.notice(&problem.message)) }
-            (paging(&reading, &pages, is_tail))
+            @if let Some(problem) = unavailable(&page).filter(|_| !is_tail) { (Tone::Warn.notice(&problem.message)) }
+            @for gap in page.gaps.iter().take(NAMED_MAX) { (Tone::Warn.notice(&gap.to_string())) }
+            @if is_tail { div.pager { p { "New records appear at the top." } } } @else { (paging(visit, &search, &page)) }
             div.card {
-                ol.records id=[is_tail.then_some("tail")] data-cursor=(reading.cursor) { (rows) }
-                p.blank { (blank) }
+                ol.records id=[is_tail.then_some("tail")] data-cursor=[cursor] {
+                    @for found in &page.records { (row(visit, search.generation, found, IN_LIST)) }
+                }
+                @if page.records.is_empty() { p.blank { (blank) } }
             }
         }
     };
+    let anew =
+        |follow, from| visit.link_with(&[("follow", follow), ("from", from), ("at", ""), ("stopped", "")]);
     let actions = html! {
-        @if is_tail { a.button href=(visit.link_with(&[("follow", ""), ("from", "latest"), ("at", "")])) { "Stop the live tail" } }
-        @else { a.button href=(visit.link_with(&[("follow", "on"), ("from", ""), ("at", "")])) { "Live tail" } }
-        a.button href=(link("produce", &[("name", reading.channel)])) { "Produce" }
+        @if is_tail { a.button href=(anew("", "latest")) { "Stop the live tail" } }
+        @else { a.button href=(anew("on", "")) { "Live tail" } }
+        a.button href=(link("produce", &[("name", channel)])) { "Produce" }
     };
-    Ok(Page::new(format!("Records: {}", reading.channel))
-        .fixed(heading(&above(reading.channel), "Records", &actions))
-        .fixed(choices(&reading, is_tail))
+    Ok(Page::new(format!("Records: {channel}"))
+        .fixed(heading(&above(channel), "Records", &actions))
+        .fixed(choices(visit, is_tail))
         .fixed(list))
 }
 
-/// The form that chooses partition, start, search and format.
-fn choices(reading: &Reading<'_>, is_tail: bool) -> Markup {
-    let (visit, count) = (reading.visit, reading.partition_count);
-    let range = format!("Partition, 0 to {}", count.saturating_sub(1));
+/// The form that chooses partition, range, conditions and format.
+fn choices(visit: &Visit, is_tail: bool) -> Markup {
     let field = |name, label| Field::new(name, label, "").value(visit.fields.text(name));
-    let numbers = (0..count.min(PARTITIONS_MAX)).map(|number| (number.to_string(), number.to_string()));
-    let partitions: Vec<_> = [(String::new(), "all".to_owned())].into_iter().chain(numbers).collect();
     html! {
         form.filters action=(link("records", &[])) role="search" {
-            (hidden("name", reading.channel))
-            @if count <= PARTITIONS_MAX { (field("partition", "Partition").choice(visit, &partitions)) }
-            @else { (field("partition", &range).placeholder("0").number(visit)) }
-            @if is_tail { (hidden("follow", "on")) } @else { (field("from", "From").placeholder("offset, age or time").text(visit)) }
+            (hidden("name", visit.fields.text("name")))
+            (field("key", "Key is").text(visit))
             (field("search", "Key or value contains").text(visit))
+            (field("header", "Header").placeholder("name=value, or name").text(visit))
+            (field("partition", "Partition").placeholder("all").number(visit))
+            @if is_tail { (hidden("follow", "on")) } @else {
+                (field("from", "From").placeholder("offset, age or time").text(visit))
+                (field("until", "Until").placeholder("age or time").text(visit))
+            }
             (field("format", "Format").choice(visit, &FORMATS))
             (field("isolation", "Transactions").choice(visit, &ISOLATIONS))
             button.primary { "Show" }
@@ -224,46 +170,69 @@ fn choices(reading: &Reading<'_>, is_tail: bool) -> Markup {
     }
 }
 
-/// Says what the page has, and links to its neighbours.
-fn paging(reading: &Reading<'_>, pages: &[(Partition, Browsed)], is_tail: bool) -> Markup {
-    let (visit, is_search) = (reading.visit, !reading.visit.fields.text("search").is_empty());
-    let is_newest = reading.start == BrowseFrom::Newest;
-    let (mut examined, mut left) = (0_u64, 0_u64);
-    for (partition, page) in pages {
-        let next = reading.cursor.offsets.get(partition).unwrap_or(&page.next).get();
-        examined = examined.saturating_add(next.saturating_sub(page.from.get()));
-        left = left.saturating_add(page.high_watermark.get().saturating_sub(next));
-    }
-    let only = if let [(partition, page)] = pages { Some((partition, page)) } else { None };
-    let earlier = only.filter(|(_, page)| page.from > page.log_start && !is_search && !is_tail);
+/// Says how far the search is, and links to its next page.
+fn paging(visit: &Visit, search: &Search, page: &SearchPage) -> Markup {
+    let (SearchPosition { examined, unread, .. }, filter) = (&page.position, &search.filter);
+    // An age would mean another time on the next page.
+    let fixed = |name, time: Option<TimestampMs>| {
+        time.map_or_else(
+            || visit.fields.text(name).to_owned(),
+            |time| text::formatted(time, "%Y-%m-%d %H:%M:%S%.3f"),
+        )
+    };
+    let (from, until, at) =
+        (fixed("from", filter.since), fixed("until", filter.until), search.token(&page.position));
+    let next = |stopped: &str| {
+        visit.link_with(&[("from", &from), ("until", &until), ("at", &at), ("stopped", stopped)])
+    };
+    let is_search = filter.tests_contents() || filter.until.is_some();
+    let runs = page.left > 0 && search.count > 0 && page.records.is_empty() && page.gaps.is_empty();
+    let is_plain = !is_search && !search.backward && search.partition.is_some();
+    let first =
+        page.records.first().map(|found| found.record.offset.get()).filter(|first| is_plain && *first > 0);
     html! {
         div.pager {
             p {
-                @if is_tail { "New records appear at the top. " } @else if is_newest { "The newest first. " } @else { "The oldest first. " }
-                @if is_search && !is_tail { "Searched " (text::counted(examined, "offset")) ". " }
-                @if left > 0 && !is_tail { (text::counted(left, "more offset")) " up to the end. " }
-                @if let Some((partition, page)) = only.filter(|_| !is_tail) {
-                    "Partition " (partition) " starts at " (page.log_start) " and ends before " (page.high_watermark) "."
+                @if is_search && page.left > 0 {
+                    progress value=(examined) max=(examined.saturating_add(page.left)) aria-label="Searched offsets" {}
                 }
+                @if search.backward { "The newest first. " } @else { "The oldest first. " }
+                @if is_search { "Searched " (text::counted(examined.saturating_sub(*unread), "offset")) ". " }
+                @if page.left > 0 { (text::counted(page.left, "offset")) " left. " }
+                @if *unread > 0 { (text::counted(*unread, "offset")) " could not be searched. " }
+                @if page.held > 0 { "Open transactions hide " (text::counted(page.held, "offset")) "." }
             }
-            @if let Some((_, page)) = earlier {
-                @let from = page.from.get().saturating_sub(PAGE.into()).to_string();
+            @if let Some(first) = first {
+                @let from = first.saturating_sub(PAGE.into()).to_string();
                 a.button href=(visit.link_with(&[("from", &from), ("at", "")])) { "Earlier" }
             }
-            @if left > 0 && !is_tail {
-                a.button href=(visit.link_with(&[("at", &reading.cursor.to_string())])) { @if is_search { "Search on" } @else { "Later" } }
+            @if runs { a.button href=(next("on")) { "Stop" } }
+            @if page.left > 0 || page.unavailable.is_some() {
+                a.button data-continues[runs] href=(next("")) {
+                    @if is_search { "Search on" } @else if search.backward { "Earlier" } @else { "Later" }
+                }
             }
         }
     }
 }
 
-fn row(
-    visit: &Visit,
-    generation: Generation,
-    partition: Partition,
-    record: &BrowsedRecord,
-    detail: Detail,
-) -> Markup {
+/// A key or a value: as JSON if its schema decodes it, and otherwise as it is stored.
+fn part(raw: Option<&Excerpt>, decoded: Option<&Decoded>, format: Format, bytes_max: usize) -> Markup {
+    let note = |text: &str| html! { div.faint { (prose(text)) } };
+    match decoded {
+        Some(Decoded::Json { schema, json }) => {
+            let json = Excerpt { bytes: json.as_bytes().to_vec(), length: wide(json.len()) };
+            html! { (excerpt(Some(&json), format, bytes_max)) (note(schema)) }
+        }
+        Some(Decoded::Failed { message }) => {
+            html! { (excerpt(raw, Format::Bytes, bytes_max)) (note(message)) }
+        }
+        None => excerpt(raw, format, bytes_max),
+    }
+}
+
+fn row(visit: &Visit, generation: Generation, found: &FoundRecord, detail: Detail) -> Markup {
+    let FoundRecord { partition, record, key, value } = found;
     let format = match visit.fields.text("format") {
         "json" => Format::Json,
         "bytes" => Format::Bytes,
@@ -285,8 +254,8 @@ fn row(
                 time { (text::formatted(record.time, "%Y-%m-%d %H:%M:%S%.3f UTC")) }
             }
             dl {
-                @if record.key.is_some() { dt { "key" } dd { (excerpt(record.key.as_ref(), format, detail.other_bytes)) } }
-                dt { "value" } dd { (excerpt(record.value.as_ref(), format, detail.value_bytes)) }
+                @if record.key.is_some() { dt { "key" } dd { (part(record.key.as_ref(), key.as_ref(), format, detail.other_bytes)) } }
+                dt { "value" } dd { (part(record.value.as_ref(), value.as_ref(), format, detail.value_bytes)) }
                 @for (name, value) in record.headers.iter().take(detail.headers) {
                     dt { "header" }
                     dd.pair {
@@ -304,18 +273,24 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     let (fields, name) = (&visit.fields, visit.fields.text("name"));
     let (partition, offset) = (Partition(fields.number("partition")?), Offset(fields.number("offset")?));
     let generation = fields.optional("generation")?.map(Generation);
-    let query = RecordQuery {
-        generation,
-        partition,
-        from: BrowseFrom::Offset(offset),
+    let broker = visit.caller.acting()?;
+    let generation = operations::find_channel(&broker, name, generation).await?.generation;
+    let RecordFilter { uncommitted, raw, .. } = asked(visit)?.filter;
+    let search = Search {
+        partition: Some(partition),
+        filter: RecordFilter { uncommitted, raw, ..RecordFilter::default() },
+        start: SearchStart::Offset(offset),
+        // So damage is an error, and not a missing record.
+        follows: true,
         count: 1,
-        search: None,
-        isolation: isolation(visit),
+        record_bytes_max: 4 << 20,
+        ..Search::of(generation)
     };
-    let (log, page) = operations::browse(&visit.caller, name, query).await?;
-    let record = page.records.first().filter(|record| record.offset == offset);
-    let record = record
-        .ok_or_else(|| Problem::missing(format!("record at offset {offset} of partition {partition}")))?;
+    let page = operations::search(&visit.caller, &search).await?;
+    let record = page.records.first().filter(|found| found.record.offset == offset);
+    let missing = || Problem::missing(format!("record at offset {offset} of partition {partition}"));
+    let may_exist = page.ends.iter().flatten().all(|end| offset < *end);
+    let record = record.ok_or_else(|| unavailable(&page).filter(|_| may_exist).unwrap_or_else(missing))?;
     let [channels, channel] = above(name);
     let [partition_text, from, isolation] =
         ["partition", "offset", "isolation"].map(|name| fields.text(name));
@@ -327,14 +302,14 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     };
     let title = format!("Offset {offset} of partition {partition}");
     Ok(widgets::page(&[channels, channel, ("Records", link("records", &around))], &title, &actions)
-        .fixed(html! { ol.card.records { (row(visit, log.generation, partition, record, IN_FULL)) } }))
+        .fixed(html! { ol.card.records { (row(visit, generation, record, IN_FULL)) } }))
 }
 
 /// The state of a live tail.
 pub(in crate::admin::console) struct Tail<'a> {
     visit: &'a Visit,
     /// `None` until the channel is found.
-    reading: Option<Reading<'a>>,
+    search: Option<Search>,
 }
 
 /// What a tail has found.
@@ -346,37 +321,41 @@ pub(in crate::admin::console) struct Step {
 
 impl<'a> Tail<'a> {
     pub(in crate::admin::console) const fn new(visit: &'a Visit) -> Self {
-        Self { visit, reading: None }
+        Self { visit, search: None }
     }
 
     /// Reads what has arrived since the last step.
     pub(in crate::admin::console) async fn step(&mut self) -> Step {
-        let reading = match &mut self.reading {
-            Some(reading) => reading,
-            empty => match Reading::new(self.visit).await {
-                Ok(reading) => empty.insert(reading),
-                Err(problem) => return Step { news: None, problem: Some(problem) },
-            },
-        };
-        let before = reading.cursor.clone();
-        let Read { pages, problem } =
-            reading.read(if reading.partitions.len() > 2 { PAGE / 2 } else { PAGE }).await;
-        let mut skipped = 0_u64;
-        for (partition, page) in &pages {
-            // Retention or a trim may have removed records.
-            let removed =
-                page.from.get().saturating_sub(before.offsets.get(partition).unwrap_or(&page.from).get());
-            let behind = Some(page.high_watermark.get().saturating_sub(page.next.get()))
-                .filter(|behind| *behind > BEHIND_MAX);
-            if behind.is_some() {
-                reading.cursor.offsets.insert(*partition, page.high_watermark);
+        self.read().await.unwrap_or_else(|problem| Step { news: None, problem: Some(problem) })
+    }
+
+    async fn read(&mut self) -> Result<Step, Problem> {
+        let visit = self.visit;
+        let search = match &mut self.search {
+            Some(search) => search,
+            empty => {
+                let (channel, search) = (visit.fields.text("name"), following(asked(visit)?));
+                empty.insert(
+                    operations::begin_search(&visit.caller, channel, search, given(visit, "at")).await?,
+                )
             }
-            skipped = skipped.saturating_add(removed).saturating_add(behind.unwrap_or(0));
+        };
+        let mut page = operations::search(&visit.caller, search).await?;
+        let skipped = if page.left > BEHIND_MAX { page.left } else { 0 };
+        for (number, end) in (0..).zip(&page.ends) {
+            if let Some(end) = end.filter(|_| skipped > 0) {
+                page.position.advance(Partition(number), end);
+            }
         }
         let rows = html! {
-            @if skipped > 0 { li.gap { "Skipped " (text::counted(skipped, "offset")) " that arrived too fast, or that are deleted already." } }
-            (reading.rows(merged(&pages).iter().rev()))
+            @if skipped > 0 { li.gap { "Skipped " (text::counted(skipped, "offset")) " that arrived too fast." } }
+            @for found in page.records.iter().rev() { (row(visit, search.generation, found, IN_LIST)) }
+            @for gap in page.gaps.iter().take(NAMED_MAX) { li.gap { (contents::name(&gap.to_string())) } }
         };
-        Step { news: (reading.cursor != before).then(|| (rows, reading.cursor.to_string())), problem }
+        let news =
+            (search.position.as_ref() != Some(&page.position)).then(|| (rows, search.token(&page.position)));
+        let problem = unavailable(&page);
+        search.position = Some(page.position);
+        Ok(Step { news, problem })
     }
 }

@@ -102,13 +102,13 @@ fn channels(visit: &Visit, all: &[SubscriptionUsage]) -> Markup {
             tr data-key=(one.channel) {
                 th.name scope="row" { (channel_link(&one.channel)) }
                 (sums(one))
-                (counts(one.totals.as_ref().map(|all| [all.dead_letters, all.given_up, all.removed])))
+                (counts(one.totals.as_ref().map(|all| [all.dead_letters, all.given_up, all.removed, all.skipped])))
             }
         }
     };
     let columns = columns(
         &[Text("Channel")],
-        &[Text("State"), Number("Dead letters"), Number("Given up"), Number("Removed")],
+        &[Text("State"), Number("Dead letters"), Number("Given up"), Number("Removed"), Number("Skipped")],
     );
     html! {
         (section("Channels", "Dead records wait until their letters are written. Then they count as dead letters, and as given up."))
@@ -126,7 +126,12 @@ fn troubles(
         let more = if stuck.partitions.len() > NAMED_MAX { ", …" } else { "" };
         format!("Stuck in `{channel}` ({partitions}{more}): {}.", stuck.reason)
     });
-    stuck.chain(totals.iter().filter(|all| all.removed > 0).map(move |all| {
+    let unclaimed = totals.as_ref().and_then(|all| all.unclaimed).map(|(partition, offset)| {
+        format!(
+            "No group takes offset {offset} of `{channel}` ({partition}), so `retention.finished` keeps it."
+        )
+    });
+    stuck.chain(unclaimed).chain(totals.iter().filter(|all| all.removed > 0).map(move |all| {
         let records = text::counted(all.removed, "unfinished record");
         format!("Retention, a trim or compaction has removed {records} of `{channel}`.")
     }))

@@ -131,6 +131,7 @@ impl Backups {
                 Command::Append { log, batch, .. }
                 | Command::Resume { log, batch, .. }
                 | Command::AppendAs { log, batch, .. }
+                | Command::AppendOnce { log, batch, .. }
                 | Command::AppendInTransaction { log, batch, .. },
                 Outcome::Appended { base_offset, duplicate: false, .. },
             ) => {

@@ -2,6 +2,7 @@
 
 pub(crate) mod committed_offsets;
 pub(crate) mod delivery;
+pub(crate) mod idempotency;
 pub(crate) mod membership;
 pub(crate) mod permissions;
 pub(crate) mod register;

@@ -1,7 +1,7 @@
 //! **No job vanishes**: each offset that a queue has reached is unfinished, delayed, a dead letter, or in one of its counts.
 //!
-//! The ledger knows which records are jobs, and why each one has ended. That bounds the counts `accepted`, `discarded` and
-//! `skipped`. The sum then leaves one place for a job that the log has lost: `removed`.
+//! The ledger knows which records are jobs, and why each one has ended. That bounds the counts `accepted`, `discarded`,
+//! `filtered` and `skipped`. The sum then leaves one place for a job that the log has lost: `removed`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,6 +21,7 @@ pub(super) struct Counts {
     pub(super) jobs: u64,
     pub(super) accepted: Bounds,
     pub(super) discarded: Bounds,
+    pub(super) filtered: Bounds,
     /// The offsets before its first one that the log still has.
     pub(super) unseen: Range<Offset>,
     /// So many of those `retention.finished` has removed since the last change of a setting.
@@ -74,13 +75,16 @@ impl Counts {
             };
         }
         let progress = *self.progress.insert(change.progress);
-        let Progress { next, accepted, discarded, removed, skipped, .. } = progress;
+        let Progress { next, accepted, discarded, removed, skipped, filtered, .. } = progress;
         let delayed: u64 = self.spans.values().map(|span| span.count).sum();
-        let (expected, jobs) = ((self.accepted, self.discarded), self.jobs);
-        let problem = if kept + delayed + accepted + discarded + removed + skipped != next.get() {
+        let (expected, jobs) = ((self.accepted, self.discarded, self.filtered), self.jobs);
+        let problem = if kept + delayed + accepted + discarded + removed + skipped + filtered != next.get() {
             format!("{kept} kept and {delayed} delayed records do not complete the sum")
-        } else if !self.accepted.admits(accepted) || !self.discarded.admits(discarded) {
-            format!("the accepted and discarded records are {expected:?}")
+        } else if !self.accepted.admits(accepted)
+            || !self.discarded.admits(discarded)
+            || !self.filtered.admits(filtered)
+        {
+            format!("the accepted, discarded and filtered records are {expected:?}")
         } else if skipped + jobs > next.get() {
             format!("it has reached {jobs} jobs, so it counts one as skipped")
         } else if removed > intact_from.get() {

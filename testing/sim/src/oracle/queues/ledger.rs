@@ -34,6 +34,8 @@ pub(super) struct Ledger {
     pub(super) unfinished: BTreeMap<Offset, Unfinished>,
     /// The delayed records that it has passed and not taken.
     delayed: BTreeSet<Due>,
+    /// The records that it has reached, and that do not pass its filter.
+    pub(super) skipped: BTreeSet<Offset>,
     /// All records that it has taken.
     pub(super) histories: BTreeMap<Offset, RecordHistory>,
     pub(super) given_up: u64,
@@ -174,6 +176,12 @@ impl Ledger {
             entry.log.records(self.next..next).filter(|new| !self.histories.contains_key(&new.offset))
         {
             let (offset, time) = (record.offset, due(record));
+            if entry.group.skips(record) {
+                self.counts.filtered.add(is_visible(entry, offset), may_skip(entry.group, entry.log, offset));
+                self.skipped.insert(offset);
+                entry.seen.note(Seen::RecordFiltered);
+                continue;
+            }
             self.delayed.extend(time.map(|time| (time, offset)));
             let is_right = time.is_some() || may_skip(entry.group, entry.log, offset);
             entry.holds(NONE_LOST, is_right, offset, || {
@@ -251,6 +259,8 @@ impl Ledger {
     fn takes(&mut self, offset: Offset, entry: &mut Entry<'_>, seen: impl Fn() -> String) -> Result<()> {
         let (record, delayed) = (entry.log.record(offset), self.delayed.len());
         entry.holds(SAME_BYTES, record.is_some(), offset, || "the log has no such record".to_owned())?;
+        let is_skipped = record.is_some_and(|record| entry.group.skips(record));
+        entry.holds("a worker gets only records that pass its filter", !is_skipped, offset, &seen)?;
         let was_delayed = record.and_then(due).is_some_and(|time| self.delayed.remove(&(time, offset)));
         entry.seen.add(Seen::DelayedTaken, u64::from(was_delayed));
         entry.seen.add(Seen::DelayedSearched, u64::from(was_delayed && delayed > LIMITS.delayed_cached));

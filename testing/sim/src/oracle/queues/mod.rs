@@ -30,6 +30,7 @@ use tidelog_wire::ids::{
     ChannelUuid, Generation, LogId, NodeId, Offset, QueueId, RaftIndex, Term, TimestampMs,
 };
 use tidelog_wire::lengths::wide;
+use tidelog_wire::records::{Record, TransactionEnd};
 
 use self::ledger::{Entry, Ledger};
 use self::letters::Rights;
@@ -266,9 +267,33 @@ impl Queues {
         .collect()
     }
 
-    /// All queues of the log have finished the records below this offset. `None` if it has no queue.
+    /// All queues of the log have finished the records below this offset, and one has taken each that another has skipped.
+    /// `None` if it has no queue.
     pub(crate) fn first_unfinished(&self, log: LogId, others: Others<'_>) -> Option<Offset> {
-        self.firsts(log, others).into_iter().map(|(_, first)| first.unwrap_or(Offset(u64::MAX))).min()
+        let firsts = self.firsts(log, others).into_iter().map(|(_, first)| first.unwrap_or(Offset(u64::MAX)));
+        firsts.chain(self.first_unclaimed(log, others)).min()
+    }
+
+    /// The first record in the log that a filter has skipped, and that no queue has taken.
+    fn first_unclaimed(&self, id: LogId, Others { transactions, compaction }: Others<'_>) -> Option<Offset> {
+        let (log, all) =
+            (Log { id, written: self.logs.get(&id)?, transactions, compaction }, self.ledgers.get(&id)?);
+        let is_unclaimed = |offset: &Offset| {
+            !all.values().any(|ledger| ledger.histories.contains_key(offset))
+                && !log.may_lack(*offset)
+                && log.outcome(*offset) != Some(TransactionEnd::Aborted)
+        };
+        all.values().filter_map(|ledger| ledger.skipped.iter().copied().find(is_unclaimed)).min()
+    }
+
+    /// Whether the log start has passed an offset.
+    pub(crate) fn is_trimmed(&self, log: LogId, offset: Offset) -> bool {
+        self.logs.get(&log).is_some_and(|written| offset < written.start)
+    }
+
+    /// Whether the filter of a group skips a record.
+    pub(crate) fn skips(&self, group: &str, record: &Record) -> bool {
+        self.groups.get(group).is_some_and(|group| group.skips(record))
     }
 
     /// At the end of a run: a record that a group has not finished, or has not counted as removed.

@@ -58,6 +58,7 @@ impl Scene {
             backoff: Backoff::Fixed(300),
             letters: Letters::None,
             has_principal: false,
+            tags: &[],
         }]);
         scene.queues.numbered(KEY.queue, GROUP);
         scene.queues.activated(GROUP);
@@ -257,7 +258,8 @@ fn a_queue_must_count_the_unseen_records_that_the_retention_of_finished_ones_rem
     let mut scene = Scene::new(false, None);
     scene.queues.groups.values_mut().for_each(|group| group.starts_at_end = true);
     let starts = vec![(LOG, Opening { unseen: Offset(0)..Offset(3), goal_sum: 0 })];
-    let open = QueueCommand::Open { queue: KEY.queue, starts, replaces: false, time: TimestampMs(0) };
+    let open =
+        QueueCommand::Open { queue: KEY.queue, starts, replaces: false, time: TimestampMs(0), filter: None };
     assert_eq!(scene.apply(0, &open), None);
     scene.queues.trimmed(LOG, Offset(3), true);
     assert!(

@@ -1,0 +1,84 @@
+//! The connections of clients to all nodes.
+//!
+//! Each node filters its own list, so a filter also finds what an unfiltered answer has no space for.
+
+use tidelog_state::cluster::NodeState;
+use tidelog_state::machine::Catalogue;
+use tidelog_wire::ids::NodeId;
+use tidelog_wire::lengths::wide;
+use tidelog_wire::protocol::{
+    Answer, CLIENTS_LISTED_MAX, ClientConnection, ConnectionFilter, ConnectionList, Request, UsageAnswer,
+    UsageRequest,
+};
+
+use super::cache::ANSWER_WITHIN;
+use crate::error::{BrokerError, invalid_request, not_ready};
+use crate::monitoring::Monitoring;
+
+impl Monitoring<'_> {
+    /// Collects the connections from all nodes.
+    pub(super) async fn connections(self, filter: ConnectionFilter) -> Result<ConnectionList, BrokerError> {
+        let (catalogue, only) = (self.context.open()?.catalogue(), filter.node);
+        if let Some(node) = only.filter(|node| !members(&catalogue).any(|member| member == *node)) {
+            return Err(invalid_request!("node {node} is no member of the cluster: see `tidelog status`"));
+        }
+        let request = Request::Usage(UsageRequest::NodeConnections(filter));
+        let mut parts = Vec::new();
+        for (node, answer) in self.forwarder().call_all(request, ANSWER_WITHIN).await {
+            if let Answer::Usage(UsageAnswer::Connections(part)) = answer {
+                parts.push((node, part));
+            }
+        }
+        let mut all = merged(&catalogue, parts);
+        all.unanswered.retain(|node| only.is_none_or(|only| only == *node));
+        Ok(all)
+    }
+
+    /// The connections to this node.
+    pub(super) async fn connections_here(
+        self,
+        mut filter: ConnectionFilter,
+    ) -> Result<ConnectionList, BrokerError> {
+        let (node, open) = (self.context.node(), self.context.open_connections());
+        filter.text = filter.text.map(|text| text.to_lowercase());
+        // There may be 100,000 connections, which is too much work for a network thread.
+        let listing = async move {
+            listed(open.iter().map(|one| one.describe(node)).filter(|one| matches(&filter, one)))
+        };
+        self.context.effects().blocking(listing).await.map_err(|_| not_ready!("the list of connections"))
+    }
+}
+
+/// The text of `filter` is in lower case.
+fn matches(filter: &ConnectionFilter, one: &ClientConnection) -> bool {
+    let texts = [one.protocol.name(), &one.principal, &one.address, &one.client_id, &one.software];
+    filter.node.is_none_or(|node| node == one.node)
+        && filter.principal.as_ref().is_none_or(|principal| *principal == one.principal)
+        && filter
+            .text
+            .as_ref()
+            .is_none_or(|wanted| texts.iter().any(|text| text.to_lowercase().contains(wanted)))
+}
+
+fn members(catalogue: &Catalogue) -> impl Iterator<Item = NodeId> {
+    catalogue.members().filter(|(_, node)| node.state != NodeState::Removed).map(|(id, _)| id)
+}
+
+/// The first connections, and the number of all.
+pub(super) fn listed(mut all: impl Iterator<Item = ClientConnection>) -> ConnectionList {
+    let connections: Vec<_> = all.by_ref().take(CLIENTS_LISTED_MAX).collect();
+    ConnectionList { total: wide(connections.len() + all.count()), connections, unanswered: Vec::new() }
+}
+
+/// Joins the lists of nodes, and names the members without one.
+pub(super) fn merged(catalogue: &Catalogue, parts: Vec<(NodeId, ConnectionList)>) -> ConnectionList {
+    let mut all = ConnectionList { unanswered: members(catalogue).collect(), ..ConnectionList::default() };
+    for (node, part) in parts {
+        all.unanswered.retain(|other| *other != node);
+        all.total = all.total.saturating_add(part.total);
+        all.connections.extend(part.connections);
+    }
+    all.connections.sort_by_key(|one| one.since);
+    all.connections.truncate(CLIENTS_LISTED_MAX);
+    all
+}

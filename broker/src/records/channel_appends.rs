@@ -1,0 +1,330 @@
+//! Appends records to a channel through any node, for clients that know neither batches nor leaders.
+//!
+//! 1. The records become one batch for each of their partitions.
+//! 2. If the request has several steps, this node first checks all batches against the settings of the channel. So a
+//!    mistake in one record stores no other one, and binds no idempotency key.
+//! 3. Partition 0 reserves the idempotency key, because it is the only one that the channel has had at all times. It
+//!    refuses other records with this key. It answers with the number of partitions of the first attempt, so that all
+//!    attempts form the same batches. With one partition, the append itself does that.
+//! 4. The leaders append the batches. Each log takes one batch for a key, so a repetition adds exactly the missing ones.
+//!
+//! The catalogue of this node may be old. So it catches up and tries again, before it says that something does not exist.
+//!
+//! Not here: the way to the leaders (`super::relay`), and the table of keys (`tidelog_state::logs`).
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use tidelog_state::machine::Catalogue;
+use tidelog_tls::scram::ScramHash;
+use tidelog_wire::access::Operation;
+use tidelog_wire::batch::{Codec, HEADER_BYTES};
+use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORD_BYTES_MIN};
+use tidelog_wire::murmur2::partition_of;
+use tidelog_wire::protocol::{AppendedPart, ErrorCode, ErrorReply, IdempotencyKey, Retry};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::Records;
+use super::batches::validated;
+use super::relay::{Part, PartResult};
+use crate::error::{BrokerError, invalid_request, not_ready};
+use crate::place;
+
+/// Most records of one [`ChannelAppend`].
+pub const APPENDED_RECORDS_MAX: usize = 10_000;
+/// Most partitions that an error lists.
+const LISTED_MAX: usize = 64;
+
+/// The name and the value of a record's header.
+pub type NewHeader<'a> = (Cow<'a, [u8]>, Option<Cow<'a, [u8]>>);
+
+/// A record to append.
+#[derive(Clone, Debug, Default)]
+pub struct NewRecord<'a> {
+    /// `None`: by the key, as Kafka's clients choose it. The records of a request without a key share one partition.
+    pub partition: Option<Partition>,
+    /// `None`: the time of the cluster.
+    pub time: Option<TimestampMs>,
+    /// Its key.
+    pub key: Option<Cow<'a, [u8]>>,
+    /// `None` is a tombstone.
+    pub value: Option<Cow<'a, [u8]>>,
+    /// Its headers.
+    pub headers: Vec<NewHeader<'a>>,
+}
+
+/// Records for one channel.
+#[derive(Clone, Copy, Debug)]
+pub struct ChannelAppend<'a> {
+    /// The name of the channel.
+    pub channel: &'a str,
+    /// `None`: the current generation.
+    pub generation: Option<Generation>,
+    /// With it, a repetition within [`IDEMPOTENCY_WINDOW`](tidelog_state::logs::IDEMPOTENCY_WINDOW) stores no record twice.
+    pub idempotency_key: Option<&'a [u8]>,
+    /// 1 to [`APPENDED_RECORDS_MAX`] records.
+    pub records: &'a [NewRecord<'a>],
+}
+
+/// Where a majority has stored the records of a [`ChannelAppend`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AppendedRecords {
+    /// The generation of the channel.
+    pub generation: Generation,
+    /// The place of each record, in the order of the request.
+    pub places: Vec<(Partition, Offset)>,
+    /// Whether earlier attempts had stored all of them.
+    pub duplicate: bool,
+}
+
+/// The records of a request as batches.
+struct Batched {
+    /// Ascending by partition.
+    parts: Vec<Part>,
+    /// The partition of each record, and its number in that batch.
+    places: Vec<(Partition, u32)>,
+}
+
+impl NewRecord<'_> {
+    /// Key and value, then the name and the value of each header.
+    fn fields(&self) -> impl Iterator<Item = Option<&[u8]>> {
+        let headers = self.headers.iter().flat_map(|(name, value)| [Some(&**name), value.as_deref()]);
+        [self.key.as_deref(), self.value.as_deref()].into_iter().chain(headers)
+    }
+}
+
+impl ChannelAppend<'_> {
+    /// About the size of the records as one batch.
+    pub(crate) fn bytes(&self) -> usize {
+        let fields = self.records.iter().flat_map(NewRecord::fields);
+        let bytes: usize = fields.map(|field| 1 + field.map_or(0, <[u8]>::len)).sum();
+        HEADER_BYTES + self.records.len() * RECORD_BYTES_MIN + bytes
+    }
+
+    /// The hashes never change, because a node of another release may get the repetition.
+    fn key(&self, partitions: u32) -> Option<IdempotencyKey> {
+        let id = *ScramHash::Sha256.digest(self.idempotency_key?).first_chunk()?;
+        let mut content = Xxh3::new();
+        let mut add = |field: Option<&[u8]>| {
+            content.update(&field.map_or(u64::MAX, |bytes| wide(bytes.len())).to_le_bytes());
+            content.update(field.unwrap_or_default());
+        };
+        for record in self.records {
+            add(record.partition.map(|own| own.get().to_le_bytes()).as_ref().map(<[u8; 4]>::as_slice));
+            add(record.time.map(|own| own.get().to_le_bytes()).as_ref().map(<[u8; 8]>::as_slice));
+            add(Some(&wide(record.headers.len()).to_le_bytes()));
+            record.fields().for_each(&mut add);
+        }
+        Some(IdempotencyKey { id, content: content.digest(), partitions })
+    }
+
+    /// Distributes the records over so many `partitions`. `spare_key` decides for those without a key.
+    fn batched(&self, partitions: u32, spare_key: &[u8], now: TimestampMs) -> Result<Batched, BrokerError> {
+        let limits = BuilderLimits { batch_bytes_max: BATCH_BYTES_CAP, ..BuilderLimits::default() };
+        let (mut builders, mut places) = (BTreeMap::new(), Vec::with_capacity(self.records.len()));
+        let (spare, mut headers) = (partition_of(spare_key, partitions), Vec::new());
+        for (number, record) in self.records.iter().enumerate() {
+            let key = record.key.as_deref();
+            let partition =
+                record.partition.or_else(|| key.map(|key| partition_of(key, partitions))).unwrap_or(spare);
+            let builder = builders.entry(partition).or_insert_with(|| BatchBuilder::new(Codec::None, limits));
+            places.push((partition, builder.count()));
+            headers.clear();
+            headers.extend(record.headers.iter().map(|(name, value)| (&**name, value.as_deref())));
+            let pushed = builder.push(record.time.unwrap_or(now), key, record.value.as_deref(), &headers);
+            if pushed.map_err(|error| invalid_request!("record {number}: {error}"))? == Pushed::Full {
+                return Err(invalid_request!(
+                    "record {number} does not fit into the batch for partition {partition}"
+                ));
+            }
+        }
+        let part = |(partition, builder): (Partition, BatchBuilder)| {
+            Ok((partition, builder.build(None).map_err(|error| invalid_request!("{error}"))?.into_bytes()))
+        };
+        Ok(Batched { parts: builders.into_iter().map(part).collect::<Result<_, BrokerError>>()?, places })
+    }
+}
+
+impl Records<'_> {
+    /// As [`Broker::append_records`](crate::Broker::append_records), without a quota.
+    pub(crate) async fn append_to_channel(
+        self,
+        append: ChannelAppend<'_>,
+    ) -> Result<AppendedRecords, ErrorReply> {
+        match self.attempt_append(append).await {
+            Err(ErrorReply {
+                code: ErrorCode::UnknownChannel | ErrorCode::GenerationMismatch { .. },
+                ..
+            }) => {}
+            result => return result,
+        }
+        if !self.context.catch_up_catalogue().await {
+            return Err(not_ready!("the list of channels on node {}", self.context.node()).reply());
+        }
+        self.attempt_append(append).await
+    }
+
+    async fn attempt_append(self, append: ChannelAppend<'_>) -> Result<AppendedRecords, ErrorReply> {
+        let reply = |error: BrokerError| error.reply();
+        let catalogue = self.context.open().map_err(reply)?.catalogue();
+        let (generation, partitions) = self.check_append(&catalogue, append).map_err(reply)?;
+        let mut key = append.key(partitions);
+        // Without a random number, the records are only spread badly.
+        let random = || self.context.effects().random.number().unwrap_or_default().to_le_bytes();
+        let (spare_key, now) = (key.map_or_else(random, |key| key.id), self.context.time());
+        let mut batched = append.batched(partitions, &spare_key, now).map_err(reply)?;
+        let reserved = key.as_mut().filter(|_| partitions > 1);
+        if reserved.is_some() || batched.parts.len() > 1 {
+            self.check_parts(&catalogue, generation, &batched.parts).await.map_err(reply)?;
+        }
+        if let Some(key) = reserved {
+            key.partitions = self.reserve_key(generation, *key).await?;
+            if key.partitions != partitions {
+                batched = append.batched(key.partitions, &spare_key, now).map_err(reply)?;
+                self.check_parts(&catalogue, generation, &batched.parts).await.map_err(reply)?;
+            }
+        }
+        let results = self.relay(generation, key, &batched.parts).await;
+        summed_up(generation, &batched, results, key.is_some())
+    }
+
+    /// The generation of the channel and its number of partitions, if it can take the request.
+    fn check_append(
+        self,
+        catalogue: &Catalogue,
+        append: ChannelAppend<'_>,
+    ) -> Result<(Generation, u32), BrokerError> {
+        let ChannelAppend { channel: name, records, .. } = append;
+        self.context.check_channel(Operation::Write, name)?;
+        if !(1..=APPENDED_RECORDS_MAX).contains(&records.len()) {
+            return Err(invalid_request!(
+                "it has {} records; allowed are 1 to {APPENDED_RECORDS_MAX}",
+                records.len()
+            ));
+        }
+        let unknown = || BrokerError::UnknownChannel { name: name.to_owned() };
+        let channel = place::live(catalogue, name).ok_or_else(unknown)?;
+        let generation = channel.generation;
+        if let Some(asked) = append.generation.filter(|asked| *asked != generation) {
+            return Err(BrokerError::GenerationMismatch { asked, current: generation });
+        }
+        if let Some(partition) = records.iter().filter_map(|record| record.partition).max() {
+            place::group_of(catalogue, LogId { generation, partition })?;
+        }
+        if append.idempotency_key.is_some() && !self.all_nodes_relay() {
+            return Err(not_ready!(
+                "the use of idempotency keys, for which each node must have run release 0.2,"
+            ));
+        }
+        Ok((generation, channel.partitions()))
+    }
+
+    /// Makes the checks of the leaders in advance.
+    async fn check_parts(
+        self,
+        catalogue: &Catalogue,
+        generation: Generation,
+        parts: &[Part],
+    ) -> Result<(), BrokerError> {
+        let checked = self.check_batches(parts.iter().map(|(_, batch)| batch.clone()).collect()).await;
+        let settings =
+            catalogue.channel_of(generation).map(|channel| catalogue.settings(channel)).unwrap_or_default();
+        let (bytes_max, now) = (self.batch_bytes_max(&settings), self.context.time());
+        for (&(partition, _), batch) in parts.iter().zip(checked) {
+            place::group_of(catalogue, LogId { generation, partition })?;
+            validated(batch, bytes_max, &settings, now)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the number of partitions for all attempts with this key. Stores no record.
+    async fn reserve_key(self, generation: Generation, key: IdempotencyKey) -> Result<u32, ErrorReply> {
+        match self.relay(generation, Some(key), &[(Partition(0), Bytes::new())]).await.pop() {
+            Some((_, Ok(AppendedPart::Reserved { partitions }))) => Ok(partitions),
+            Some((_, Err(error))) if error.retry != Retry::MayHaveCommitted => Err(error),
+            Some(_) | None => Err(not_ready!("partition 0, which reserves the idempotency keys,").reply()),
+        }
+    }
+}
+
+/// The result of a request. An error says that nothing was done only if that holds for all partitions.
+fn summed_up(
+    generation: Generation,
+    Batched { parts, places }: &Batched,
+    results: Vec<(Partition, PartResult)>,
+    has_key: bool,
+) -> Result<AppendedRecords, ErrorReply> {
+    let (mut bases, mut errors, mut duplicate) = (BTreeMap::new(), Vec::new(), true);
+    for (partition, result) in results {
+        if let Ok(AppendedPart::Stored { base_offset, duplicate: is_old }) = result {
+            bases.insert(partition, base_offset);
+            duplicate &= is_old;
+        }
+        errors.extend(result.err());
+    }
+    let place = |&(partition, number): &(Partition, u32)| {
+        Some((partition, bases.get(&partition)?.plus(number.into())))
+    };
+    if let Some(places) = places.iter().map(place).collect() {
+        return Ok(AppendedRecords { generation, places, duplicate });
+    }
+    let missing = || BrokerError::Unexpected { outcome: "none for a partition".to_owned() }.reply();
+    let error =
+        errors.into_iter().max_by_key(|error| error.retry == Retry::MayHaveCommitted).unwrap_or_else(missing);
+    if bases.is_empty() && error.retry != Retry::MayHaveCommitted {
+        return Err(error);
+    }
+    let open = parts.iter().filter(|(partition, _)| !bases.contains_key(partition));
+    let mut open: Vec<_> = open.map(|(partition, _)| partition.to_string()).collect();
+    let further = open.split_off(open.len().min(LISTED_MAX)).len();
+    open.extend((further > 0).then(|| format!("and {further} more")));
+    let code = error.message.split(' ').next().unwrap_or_default();
+    let (open, cause) = (open.join(", "), format!("{} ({code})", error.code.reason()));
+    Err(BrokerError::PartlyAppended { open, cause, has_key }.reply())
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::protocol::NewChannel;
+
+    use super::*;
+    use crate::test_node::TestNode;
+
+    #[tokio::test]
+    async fn a_batch_that_fails_halfway_says_so_and_its_repetition_adds_the_rest() {
+        let (_node, broker) = TestNode::start_with_broker().await;
+        let new =
+            NewChannel { name: "orders".to_owned(), partitions: 2, replicas: None, segment_bytes: None };
+        broker.channels().create_channel(new).await.unwrap();
+        let generation = broker.cluster().metadata(None).unwrap().channels[0].generation;
+        let record = |number| NewRecord {
+            partition: Some(Partition(number)),
+            value: Some(b"x".into()),
+            ..NewRecord::default()
+        };
+        let records = &[0, 1].map(record);
+        let append =
+            ChannelAppend { channel: "orders", generation: None, idempotency_key: Some(b"1"), records };
+        let (key, batched) = (append.key(2), append.batched(2, &[], broker.time()).unwrap());
+        assert_eq!(
+            key.map(|key| (key.id[0], key.content)),
+            Some((107, 7_169_009_478_160_606_156)),
+            "the hashes never change"
+        );
+
+        let mut results = broker.records().relay(generation, key, &batched.parts[1..]).await;
+        results.push((Partition(0), Err(not_ready!("its leader").reply())));
+        let error = summed_up(generation, &batched, results, true).unwrap_err();
+        assert!(error.retry == Retry::MayHaveCommitted && error.message.contains("[0]"), "{error}");
+
+        let places = vec![(Partition(0), Offset(0)), (Partition(1), Offset(0))];
+        assert_eq!(
+            broker.append_records(append).await,
+            Ok(AppendedRecords { generation, places, duplicate: false })
+        );
+    }
+}

@@ -1,0 +1,207 @@
+//! Takes the batches of one request to their leaders.
+//!
+//! 1. Each leader gets all of its batches in one message, and proposes them as it does those of a Kafka producer.
+//! 2. A batch that was certainly not appended is sent again, to the leader that its error names.
+//!
+//! These messages have turns of their own for each node. So they do not delay the console, and a slow node does not delay
+//! the appends to the others. While a node may have release 0.1, each batch is a `Produce` instead.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tidelog_consensus::core::ProposeError;
+use tidelog_state::channels::Channel;
+use tidelog_state::command::Command;
+use tidelog_state::outcome::Outcome;
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{Generation, LogId, NodeId, Partition};
+use tidelog_wire::protocol::{
+    Answer, AppendRequest, AppendedPart, ErrorReply, IdempotencyKey, Request, Retry,
+};
+
+use super::Records;
+use super::budget::Progress;
+use super::pipeline::{PartitionBatch, Produced};
+use super::produce::Acknowledged;
+use crate::channels::lookup::ChannelRef;
+use crate::error::{BrokerError, not_ready};
+use crate::fairness::FairSemaphore;
+use crate::forwarding::{PAUSE, RETRIES_MAX, is_worth_repeating};
+use crate::mutex::Mutex;
+use crate::place;
+
+/// Most messages that are open to one node.
+const OPEN_MAX: usize = 8;
+
+/// The batch for a partition. An empty one reserves the idempotency key there.
+pub(super) type Part = (Partition, Bytes);
+pub(super) type PartResult = Result<AppendedPart, ErrorReply>;
+
+/// The turns for messages to each member.
+#[derive(Debug, Default)]
+pub(super) struct Turns(Mutex<BTreeMap<NodeId, Arc<FairSemaphore>>>);
+
+impl Turns {
+    fn to(&self, node: NodeId) -> Arc<FairSemaphore> {
+        Arc::clone(self.0.lock().entry(node).or_insert_with(|| Arc::new(FairSemaphore::new(OPEN_MAX))))
+    }
+}
+
+impl Records<'_> {
+    /// Whether all nodes know [`Request::Append`] and idempotency keys. Both came with the release of transactions.
+    pub(super) fn all_nodes_relay(self) -> bool {
+        self.transactions().are_supported()
+    }
+
+    /// Returns a result for each part, in any order. Repeats a part for 3 s while no node can take it.
+    pub(super) async fn relay(
+        self,
+        generation: Generation,
+        key: Option<IdempotencyKey>,
+        parts: &[Part],
+    ) -> Vec<(Partition, PartResult)> {
+        let effects = self.context.effects();
+        let (deadline, mut done) = (effects.after(RETRIES_MAX), Vec::with_capacity(parts.len()));
+        let mut open: Vec<(Option<NodeId>, Part)> = parts.iter().map(|part| (None, part.clone())).collect();
+        // It gets the parts without a known leader. The members take turns, because another one may know it.
+        let mut guess = self.context.node();
+        loop {
+            let mut by_node: BTreeMap<NodeId, Vec<Part>> = BTreeMap::new();
+            for (named, part) in std::mem::take(&mut open) {
+                let leader = named.or_else(|| self.likely_leader(LogId { generation, partition: part.0 }));
+                by_node.entry(leader.unwrap_or(guess)).or_default().push(part);
+            }
+            let mut sent = Vec::with_capacity(by_node.len());
+            for (node, parts) in &by_node {
+                sent.push(self.send_parts(*node, generation, key, parts));
+            }
+            let answers = join_all(sent).await;
+            let may_repeat = !effects.has_passed(deadline) && !self.context.is_stopping();
+            for (parts, answer) in by_node.into_values().zip(answers) {
+                let results = answer.unwrap_or_else(|error| vec![Err(error); parts.len()]);
+                for (part, result) in parts.into_iter().zip(results) {
+                    match result {
+                        Err(error) if may_repeat && passes_soon(&error) => open.push((error.leader(), part)),
+                        result => done.push((part.0, result)),
+                    }
+                }
+            }
+            if open.is_empty() {
+                return done;
+            }
+            effects.sleep(PAUSE).await;
+            let connected = self.context.connected();
+            guess = *connected.iter().find(|other| **other > guess).or(connected.first()).unwrap_or(&guess);
+        }
+    }
+
+    fn likely_leader(self, log: LogId) -> Option<NodeId> {
+        let handle = self.context.handle()?;
+        place::leader_to_ask(handle, place::current_group(handle, &handle.catalogue(), log).ok()?)
+    }
+
+    /// Returns a result for each part in order, or an error for all.
+    async fn send_parts(
+        self,
+        node: NodeId,
+        generation: Generation,
+        key: Option<IdempotencyKey>,
+        parts: &[Part],
+    ) -> Result<Vec<PartResult>, ErrorReply> {
+        if node == self.context.node() {
+            return Box::pin(self.append_parts(generation, key, parts)).await.map_err(|error| error.reply());
+        }
+        let (turns, deadline) = (self.shared.relaying.to(node), self.context.effects().after(RETRIES_MAX));
+        let turn = self.context.turn(&turns, deadline).await;
+        let _turn = turn.ok_or_else(|| not_ready!("the connection to node {node}").reply())?;
+        let other = || BrokerError::NoAnswer { node, what: "Append" }.reply();
+        if key.is_none() && !self.all_nodes_relay() {
+            let mut results = Vec::with_capacity(parts.len());
+            for (partition, batch) in parts {
+                let request = Request::Produce { log: LogId { generation, partition: *partition } };
+                results.push(self.forwarder().send(node, request, batch.clone()).await.and_then(|answer| {
+                    let Answer::Produced { base_offset, duplicate, .. } = answer else { return Err(other()) };
+                    Ok(AppendedPart::Stored { base_offset, duplicate })
+                }));
+            }
+            return Ok(results);
+        }
+        let batches = parts.iter().map(|(partition, batch)| (*partition, batch.to_vec())).collect();
+        let request = Request::Append(AppendRequest { generation, key, batches });
+        match self.forwarder().send(node, request, Bytes::new()).await? {
+            Answer::Appended(results) if results.len() == parts.len() => Ok(results),
+            _ => Err(other()),
+        }
+    }
+
+    /// Answers the message of another node.
+    pub(crate) async fn answer_append(self, request: AppendRequest) -> Result<Answer, BrokerError> {
+        let AppendRequest { generation, key, batches } = request;
+        let parts: Vec<Part> =
+            batches.into_iter().map(|(partition, batch)| (partition, batch.into())).collect();
+        let channel = self.context.open()?.catalogue().channel_of(generation).map(Channel::partitions);
+        // The sender has found the partitions in its catalogue.
+        if channel.is_some_and(|known| parts.iter().any(|(partition, _)| partition.get() >= known)) {
+            return Err(not_ready!("a partition that node {} does not know yet", self.context.node()));
+        }
+        self.append_parts(generation, key, &parts).await.map(Answer::Appended)
+    }
+
+    /// Appends the parts on this node.
+    async fn append_parts(
+        self,
+        generation: Generation,
+        key: Option<IdempotencyKey>,
+        parts: &[Part],
+    ) -> Result<Vec<PartResult>, BrokerError> {
+        let first = LogId { generation, partition: Partition(0) };
+        self.context.check_log(Operation::Write, first)?;
+        if let (Some(key), [(_, batch)]) = (key, parts)
+            && batch.is_empty()
+        {
+            return Ok(vec![Ok(self.propose_key(first, key).await?)]);
+        }
+        let catalogue = self.context.open()?.catalogue();
+        let channel = catalogue.channel_of(generation).ok_or_else(|| place::unknown(&catalogue, first))?;
+        let batch = |(partition, records): &Part| PartitionBatch {
+            channel: ChannelRef::Uuid(channel.uuid),
+            partition: partition.get().cast_signed(),
+            records: records.clone(),
+            refusal: None,
+        };
+        let batches = parts.iter().map(batch).collect();
+        let produced =
+            self.pipeline_with(key).produce(None, batches, self.context.limits().request).await.await;
+        let late = || Err(BrokerError::NoAnswer { node: self.context.node(), what: "Append" });
+        let result = |Produced { result, .. }| match result.unwrap_or_else(late) {
+            Ok(Acknowledged { base_offset, duplicate, .. }) => {
+                Ok(AppendedPart::Stored { base_offset, duplicate })
+            }
+            Err(error) => Err(error.reply()),
+        };
+        Ok(produced.into_iter().map(result).collect())
+    }
+
+    async fn propose_key(self, log: LogId, key: IdempotencyKey) -> Result<AppendedPart, BrokerError> {
+        let group = self.context.led_group(self.context.open()?, log)?;
+        let command = Command::ReserveKey { log, owner: self.context.owner, key };
+        let proposed =
+            self.propose(&mut Progress::single(), group, vec![command], size_of::<IdempotencyKey>())?;
+        let outcome = proposed.outcomes(self.context.limits().request).await.pop().flatten();
+        match outcome.unwrap_or(Err(ProposeError::MayHaveCommitted { group }))? {
+            Outcome::KeyReserved { partitions } => Ok(AppendedPart::Reserved { partitions }),
+            outcome => {
+                Err(BrokerError::of_outcome(log, &outcome)).inspect_err(|error| self.note_full_table(error))
+            }
+        }
+    }
+}
+
+/// Whether nothing was done, and the cause may be gone within the time for repetitions.
+fn passes_soon(error: &ErrorReply) -> bool {
+    let lasts = matches!(error.retry, Retry::Here { after_ms } if Duration::from_millis(after_ms.into()) >= RETRIES_MAX);
+    is_worth_repeating(error) && !lasts
+}

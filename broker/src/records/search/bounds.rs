@@ -1,0 +1,106 @@
+//! Finds out where the logs of a channel begin and end, and which node serves each.
+//!
+//! Each node answers for all logs that it leads, with one quorum round for each raft group. So the cost hardly depends
+//! on the number of partitions, and a search includes everything that was acknowledged before it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Partition};
+use tidelog_wire::lengths::narrow;
+use tidelog_wire::protocol::{Answer, LogBounds, Request, Search, SearchAnswer, SearchRequest};
+
+use crate::error::BrokerError;
+use crate::place;
+use crate::records::Records;
+
+/// Longest wait for one raft group, and for one node.
+const GROUP_WAIT_MAX: Duration = Duration::from_secs(2);
+const NODE_WAIT_MAX: Duration = Duration::from_secs(3);
+/// How long a step repeats its question while a leader is missing, and the pause before each repetition.
+const ELECTION_MAX: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(100);
+
+impl Records<'_> {
+    /// The leader and the bounds of each partition. `None` if no leader has answered, or the search leaves it out.
+    pub(super) async fn find_bounds(
+        self,
+        search: &Search,
+        partitions: usize,
+    ) -> Vec<Option<(NodeId, LogBounds)>> {
+        let (effects, &Search { generation, partition, .. }) = (self.context.effects(), search);
+        // A client that follows the logs asks often, and gets later what an old leader lacks.
+        let confirms = !search.follows || search.position.is_none();
+        let request = &Request::Search(SearchRequest::Bounds { generation, partition, confirms });
+        let has_waited = search.position.as_ref().is_some_and(|position| position.lacks_leader);
+        let (mut found, mut missing) = (vec![None; partitions], partition.map_or(partitions, |_| 1));
+        let deadline = effects.after(ELECTION_MAX);
+        loop {
+            let ask = |node| async move { (node, self.forwarder().call_node(node, request.clone()).await) };
+            let mut answers: FuturesUnordered<_> = self.context.connected().into_iter().map(ask).collect();
+            let until = effects.after(NODE_WAIT_MAX);
+            while let Some(Some((node, answer))) = effects.by(until, answers.next()).await {
+                let Ok(Answer::Search(SearchAnswer::Bounds(led))) = answer else { continue };
+                for bounds in led {
+                    if let Some(slot @ None) = found.get_mut(narrow(bounds.partition.get().into())) {
+                        *slot = Some((node, bounds));
+                        missing = missing.saturating_sub(1);
+                    }
+                }
+                if missing == 0 {
+                    return found;
+                }
+            }
+            if has_waited || effects.has_passed(deadline) || self.context.is_stopping() {
+                return found;
+            }
+            effects.sleep(PAUSE).await;
+        }
+    }
+
+    /// The bounds of the logs that this node can serve now.
+    pub(super) async fn led_bounds(
+        self,
+        generation: Generation,
+        only: Option<Partition>,
+        confirms: bool,
+    ) -> Result<Vec<LogBounds>, BrokerError> {
+        let first = only.unwrap_or_default();
+        let count = self.readable_partitions(LogId { generation, partition: first })?;
+        let (handle, any_replica) = (self.context.open()?, self.searches_any_replica());
+        let (catalogue, mut groups) = (handle.catalogue(), BTreeMap::<GroupId, Vec<LogId>>::new());
+        for partition in (first.get()..).take(only.map_or(count, |_| 1)).map(Partition) {
+            let log = LogId { generation, partition };
+            groups.entry(place::current_group(handle, &catalogue, log)?).or_default().push(log);
+        }
+        groups.retain(|group, _| any_replica || self.context.check_leads(handle, *group).is_ok());
+        // A reader that waits at the end of the logs scans nothing, but uses the channel.
+        handle.note_use(generation);
+        let deadline = self.context.effects().after(GROUP_WAIT_MAX);
+        let of_group = |(group, logs): (GroupId, Vec<LogId>)| {
+            self.context.effects().by(deadline, async move {
+                if confirms || any_replica {
+                    place::read_barrier(handle, group, GROUP_WAIT_MAX).await.ok()?;
+                }
+                let mut found = Vec::new();
+                for log in logs {
+                    let (reader, _) = self.context.reader(log, any_replica).await.ok()?;
+                    place::check_stays(handle, group, log).ok()?;
+                    let (start, stable) = (self.start_of(&reader).ok()?, reader.stable_end());
+                    found.push(LogBounds { partition: log.partition, start, stable, end: reader.end() });
+                }
+                Some(found)
+            })
+        };
+        Ok(join_all(groups.into_iter().map(of_group))
+            .await
+            .into_iter()
+            .flatten()
+            .flatten()
+            .flatten()
+            .collect())
+    }
+}

@@ -1,0 +1,83 @@
+//! Searches in a cluster where only some nodes have a schema registry, such as during the restarts that add it.
+//!
+//! A leader without one reports the records that it cannot decode, unless its scan is `raw`. A step makes the scans `raw`
+//! if no node has a registry. There, binary data that only begins like an id causes no false alarm.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+use tidelog_wire::ids::NodeId;
+use tidelog_wire::protocol::{
+    Answer, Decoded, RecordFilter, Request, Search, SearchAnswer, SearchPosition, SearchRequest,
+};
+
+use crate::records::Records;
+use crate::records::schemas::{Decoder, RecordPart};
+
+const ANSWER_WAIT_MAX: Duration = Duration::from_millis(500);
+
+impl Records<'_> {
+    /// The nodes whose scans are `raw`. A node that does not answer may have a registry, so it is not among them.
+    pub(super) async fn raw_nodes(self, search: &Search) -> BTreeSet<NodeId> {
+        if !depends_on_schemas(&search.filter) || self.shared.schemas.get().is_some() {
+            return BTreeSet::new();
+        }
+        // This step scans nothing, and waits for neither a quorum nor an election.
+        let request = &Request::Search(SearchRequest::Step(Box::new(Search {
+            partition: Some(search.partition.unwrap_or_default()),
+            follows: true,
+            count: 0,
+            position: Some(SearchPosition { lacks_leader: true, ..SearchPosition::default() }),
+            ..Search::of(search.generation)
+        })));
+        let ask = |node| async move {
+            let asked = Box::pin(self.forwarder().send(node, request.clone(), Bytes::new()));
+            (node, self.context.effects().timeout(ANSWER_WAIT_MAX, asked).await)
+        };
+        let (mut others, mut nodes) = (self.context.connected(), BTreeSet::from([self.context.node()]));
+        others.remove(&self.context.node());
+        for (node, answer) in join_all(others.into_iter().map(ask)).await {
+            let Ok(Ok(Answer::Search(SearchAnswer::Page(page)))) = answer else { continue };
+            if page.has_schemas {
+                return BTreeSet::new();
+            }
+            nodes.insert(node);
+        }
+        nodes
+    }
+
+    /// The decoder of a scan.
+    pub(super) fn decoder_for(self, filter: &RecordFilter) -> Option<Box<dyn Decoder>> {
+        match self.decoder() {
+            None if depends_on_schemas(filter) => Some(Box::new(NoRegistry(self.context.node()))),
+            decoder => decoder,
+        }
+    }
+}
+
+const fn depends_on_schemas(filter: &RecordFilter) -> bool {
+    !filter.raw && (filter.key.is_some() || filter.text.is_some())
+}
+
+/// Fails for all bytes that name a schema.
+struct NoRegistry(NodeId);
+
+impl Decoder for NoRegistry {
+    fn decode<'a>(
+        &'a mut self,
+        _: RecordPart,
+        bytes: &'a [u8],
+        header: Option<&'a [u8]>,
+    ) -> BoxFuture<'a, Option<Decoded>> {
+        let id = bytes.strip_prefix(&[0]).and_then(<[u8]>::first_chunk).map(|id| i32::from_be_bytes(*id));
+        let failed = (header.is_some() || id > Some(0)).then(|| Decoded::Failed {
+            message: format!(
+                "E2198 the record names a schema, but node {} has no registry: set `schemas.registry` on every node",
+                self.0
+            ),
+        });
+        Box::pin(std::future::ready(failed))
+    }
+}

@@ -1,0 +1,35 @@
+//! Searches: reads of a whole channel, in which the nodes filter and decode the records.
+
+use tidelog_wire::protocol::{Answer, Request, Search, SearchAnswer, SearchPage, SearchRequest};
+use tokio::time::Instant;
+
+use crate::admin::unexpected;
+use crate::client::{Call, Client, Target};
+use crate::error::ClientError;
+
+/// A page with a larger record and its JSON might not fit into a frame.
+const RECORD_BYTES_MAX: u32 = 1 << 20;
+
+impl Client {
+    /// Takes one step of a search, and moves its position behind the page. Repeat the call until
+    /// [`SearchPage::left`] is 0. Then [`SearchPage::is_complete`] says whether the nodes could read everything.
+    ///
+    /// A record above 1 MiB comes as excerpts. A [`Consumer`](crate::Consumer) reads all of it.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], for example after the deletion of the channel; [`ClientError::Timeout`]. The position
+    /// has not moved then, nor if the call is cancelled.
+    pub async fn search(&self, search: &mut Search) -> Result<SearchPage, ClientError> {
+        let record_bytes_max = search.record_bytes_max.min(RECORD_BYTES_MAX);
+        let request =
+            Request::Search(SearchRequest::Step(Box::new(Search { record_bytes_max, ..search.clone() })));
+        // The node itself waits for elections and for other nodes, before it reports a partition as unavailable.
+        let attempt = 2 * self.cluster.options.request_timeout;
+        let call =
+            Call { attempt, deadline: Instant::now() + 2 * attempt, ..self.call_of(Target::Any, &request) };
+        let (node, answer) = self.answer(call).await?;
+        let Answer::Search(SearchAnswer::Page(page)) = answer else { return Err(unexpected(node, &request)) };
+        search.position = Some(page.position.clone());
+        Ok(*page)
+    }
+}

@@ -1,0 +1,37 @@
+//! The name of the cluster, its connections, and the readers of a channel.
+
+use tidelog_wire::cluster_name::ClusterName;
+use tidelog_wire::protocol::{ChannelReaders, ConnectionFilter, ConnectionList, UsageAnswer, UsageRequest};
+
+use super::may_see_users;
+use crate::admin::caller::HttpCaller;
+use crate::admin::problem::Problem;
+
+/// What people call the cluster. It needs no login, so that they know where they enter a password. `None` while the
+/// node starts.
+pub(crate) fn cluster_label(caller: &HttpCaller) -> Option<String> {
+    let broker = &caller.state().broker;
+    Some(ClusterName::or_id(broker.cluster().name().ok()?, broker.identity()?.cluster))
+}
+
+/// The connections to all nodes. They name users, so viewing does not suffice without a login.
+pub(crate) async fn connections(
+    caller: &HttpCaller,
+    filter: ConnectionFilter,
+) -> Result<ConnectionList, Problem> {
+    let broker = if caller.name().is_some() { caller.viewing()? } else { caller.acting()? };
+    let answer = Box::pin(broker.monitoring().usage(UsageRequest::Connections(filter))).await?;
+    let UsageAnswer::Connections(list) = answer else { return Err(Problem::unexpected()) };
+    Ok(list)
+}
+
+/// Who reads a channel. The connections are only counted for a caller who may not list them.
+pub(crate) async fn channel_readers(caller: &HttpCaller, channel: &str) -> Result<ChannelReaders, Problem> {
+    let request = UsageRequest::Readers { channel: channel.to_owned() };
+    let answer = Box::pin(caller.viewing()?.monitoring().usage(request)).await?;
+    let UsageAnswer::Readers(mut found) = answer else { return Err(Problem::unexpected()) };
+    if !may_see_users(caller) {
+        found.clients.clear();
+    }
+    Ok(*found)
+}

@@ -1,0 +1,191 @@
+//! Idempotency keys: a log appends the batch of a repeated request only once.
+//!
+//! 1. The first entry with a key binds it to the hash of its request, and to a number of partitions.
+//! 2. The entry that appends the batch also notes its offsets. So no replica ever has one without the other.
+//! 3. A later entry with the key gets these offsets, or a refusal if its request differs.
+//! 4. Only [`Command::ExpireKeys`](crate::command::Command::ExpireKeys) removes keys of an open log. A principal at its
+//!    share of the table gets no further one.
+//!
+//! A key belongs to one principal and one log. It is deleted with that log, and a split moves it. Its age is the index
+//! of its last entry, which the child of a split continues.
+//!
+//! Not here: when keys expire ([`Expiries`](crate::logs::Expiries)), and requests for several logs (`tidelog-broker`).
+
+use std::collections::BTreeMap;
+
+use rpds::RedBlackTreeMapSync as PersistentMap;
+use tidelog_engine::replica::EntryId;
+use tidelog_wire::encode_struct;
+use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
+use tidelog_wire::ids::{Chain, LogId, Offset, RaftIndex, TimestampMs};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::protocol::IdempotencyKey;
+
+use super::appends::Append;
+use crate::command::Owner;
+use crate::machine::data::DataMachine;
+use crate::machine::error::ApplyError;
+use crate::machine::table_sizes::{TableSizes, share};
+use crate::outcome::{Outcome, Refusal};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Name {
+    log: LogId,
+    owner: Owner,
+    id: [u8; 16],
+}
+
+/// What a log knows of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Known {
+    content: u64,
+    partitions: u32,
+    /// The last entry of its request.
+    used: RaftIndex,
+    /// `None` while the key is only reserved.
+    stored: Option<Stored>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Stored {
+    base_offset: Offset,
+    last_offset: Offset,
+    chain: Chain,
+    append_time: TimestampMs,
+}
+
+encode_struct! {
+    Name { log, owner, id }
+    Known { content, partitions, used, stored }
+    Stored { base_offset, last_offset, chain, append_time }
+}
+
+/// The keys of all logs of a raft group. A clone copies none of them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct IdempotencyKeys {
+    all: PersistentMap<Name, Known>,
+    /// The number of keys of each owner that has any.
+    counts: BTreeMap<Owner, usize>,
+}
+
+impl IdempotencyKeys {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Removes the keys of all logs for which `kept` is false.
+    pub(crate) fn retain(&mut self, kept: impl Fn(LogId) -> bool) {
+        self.remove(&|name, _| !kept(name.log));
+    }
+
+    /// Removes the keys that no entry after `last` has used.
+    pub(crate) fn expire(&mut self, last: RaftIndex) {
+        self.remove(&|_, known| known.used <= last);
+    }
+
+    /// Removes the keys whose records are beyond the `ends` of their logs, so that a repetition stores them again.
+    pub(crate) fn continue_after_loss(&mut self, ends: &BTreeMap<LogId, Offset>) {
+        self.remove(&|name, known| {
+            known.stored.zip(ends.get(&name.log)).is_some_and(|(stored, end)| stored.last_offset >= *end)
+        });
+    }
+
+    fn remove(&mut self, is_removed: &dyn Fn(&Name, &Known) -> bool) {
+        let removed = self.all.iter().filter(|(name, known)| is_removed(name, known));
+        let names: Vec<Name> = removed.map(|(name, _)| *name).collect();
+        for name in names {
+            self.all.remove_mut(&name);
+            self.counts.entry(name.owner).and_modify(|count| *count -= 1);
+        }
+        self.counts.retain(|_, count| *count > 0);
+    }
+
+    /// What the table should know of `key` after the entry `used`. Changes nothing.
+    fn check(&self, name: &Name, key: IdempotencyKey, used: RaftIndex) -> Result<Known, Refusal> {
+        let own = self.counts.get(&name.owner).copied().unwrap_or(0);
+        match self.all.get(name) {
+            Some(known) if known.content == key.content => Ok(Known { used, ..*known }),
+            Some(_) => Err(Refusal::KeyReused),
+            None if own >= share(TableSizes::current().keys_max, self.all.size() - own) => {
+                Err(Refusal::TooManyKeys { kept: wide(own) })
+            }
+            None => Ok(Known { content: key.content, partitions: key.partitions, used, stored: None }),
+        }
+    }
+
+    fn insert(&mut self, name: Name, known: Known) {
+        let before = self.all.size();
+        self.all.insert_mut(name, known);
+        *self.counts.entry(name.owner).or_default() += self.all.size() - before;
+    }
+}
+
+impl Field for IdempotencyKeys {
+    fn write(&self, out: &mut FieldWriter) {
+        out.each(self.all.iter(), TableSizes::REAL.keys_max, |out, (name, known)| {
+            out.put(name).put(known);
+        });
+    }
+
+    fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        let mut keys = Self::default();
+        for (name, known) in from.map(field, TableSizes::REAL.keys_max)? {
+            keys.insert(name, known);
+        }
+        Ok(keys)
+    }
+}
+
+impl DataMachine {
+    pub(crate) fn reserve_key(
+        &mut self,
+        at: EntryId,
+        log: LogId,
+        owner: Owner,
+        key: IdempotencyKey,
+    ) -> Outcome {
+        if !self.is_open(log) {
+            return self.not_open(log);
+        }
+        let name = Name { log, owner, id: key.id };
+        self.keys.check(&name, key, at.index).map_or_else(Outcome::Refused, |known| {
+            self.keys.insert(name, known);
+            Outcome::KeyReserved { partitions: known.partitions }
+        })
+    }
+
+    /// Appends a batch, unless the log has one for this key.
+    ///
+    /// # Errors
+    /// This replica cannot write. The entry was not applied, and the key is as it was.
+    pub(crate) fn append_once(
+        &mut self,
+        log: LogId,
+        owner: Owner,
+        key: IdempotencyKey,
+        append: Append,
+    ) -> Result<Outcome, ApplyError> {
+        if !self.is_open(log) {
+            return Ok(self.not_open(log));
+        }
+        let name = Name { log, owner, id: key.id };
+        let known = match self.keys.check(&name, key, append.at.index) {
+            Ok(known) if known.partitions == key.partitions => known,
+            Ok(Known { partitions, .. }) => {
+                return Ok(Outcome::Refused(Refusal::OtherPartitions { partitions }));
+            }
+            Err(refusal) => return Ok(Outcome::Refused(refusal)),
+        };
+        let outcome = match known.stored {
+            Some(Stored { base_offset, last_offset, chain, append_time }) => {
+                Outcome::Appended { base_offset, last_offset, chain, append_time, duplicate: true }
+            }
+            None => self.append(log, None, append)?,
+        };
+        if let Outcome::Appended { base_offset, last_offset, chain, append_time, .. } = outcome {
+            let stored = Some(Stored { base_offset, last_offset, chain, append_time });
+            self.keys.insert(name, Known { stored, ..known });
+        }
+        Ok(outcome)
+    }
+}

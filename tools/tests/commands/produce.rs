@@ -1,0 +1,76 @@
+//! The formats of `produce`.
+
+use std::io::Write as _;
+
+use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
+
+/// All records of a channel, by partition and offset.
+fn records(cluster: &Cluster, channel: &str) -> Vec<Value> {
+    let lines = String::from_utf8(cluster.consume(&[channel, "--json"])).unwrap();
+    let mut all: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    all.sort_by_key(|record| record["partition"].as_u64());
+    all
+}
+
+#[test]
+fn the_json_of_consume_makes_an_exact_copy() {
+    let cluster = Cluster::shared();
+    let headers = json!([
+        { "key": "z", "value": null }, { "key": "", "value": "" }, { "key": "z", "value_base64": "/w==" },
+    ]);
+    let originals = [
+        json!({ "partition": 0, "offset": 0, "timestamp": "2026-12-14T10:00:00.123Z", "key": null, "value": "", "headers": [] }),
+        json!({ "partition": 0, "offset": 1, "timestamp": "1969-12-31T23:59:59.999Z", "key": "", "value": null, "headers": headers }),
+        json!({ "partition": 1, "offset": 0, "timestamp": "9000000000000000000 ms", "key": "", "value": "a\n\0ü", "headers": [] }),
+        json!({ "partition": 1, "offset": 1, "timestamp": "1970-01-01T00:00:00Z", "key_base64": "/gA=", "value_base64": "gAo=", "headers": [] }),
+    ];
+    let lines = originals.each_ref().map(Value::to_string).join("\n");
+    for channel in ["original", "copy"] {
+        cluster.create(channel, &["--partitions", "2"]);
+    }
+    cluster.send_with(&["original", "--format", "json"], lines.as_bytes());
+    cluster.send_with(&["copy", "--format", "json"], &cluster.consume(&["original", "--json"]));
+    assert_eq!(records(&cluster, "copy"), originals);
+
+    // This channel can keep neither the partitions nor the timestamps.
+    cluster.create("narrow", &["--set", "message.timestamp.type=LogAppendTime"]);
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    file.write_all(lines.as_bytes()).unwrap();
+    let refused = cluster
+        .refused(1, &["produce", "narrow", "--format", "json", "--file", file.path().to_str().unwrap()]);
+    assert!(refused.contains("line 3 is for partition 1") && refused.contains("new timestamps"), "{refused}");
+    assert_eq!(records(&cluster, "narrow").len(), 2);
+    cluster.send_with(&["narrow", "--format", "json", "--repartition"], lines.as_bytes());
+}
+
+#[test]
+fn a_whole_input_is_one_record_and_no_flag_is_ignored() {
+    let cluster = Cluster::shared();
+    cluster.create("whole", &[]);
+    cluster.send_with(&["whole", "--format", "whole", "--key", "k"], b"{\n}\n");
+    for flags in [
+        ["whole", "--key-column=1"],
+        ["json", "--key=k"],
+        ["json", "--tombstones"],
+        ["lines", "--delimiter=;"],
+    ] {
+        assert!(cluster.refused(2, &["produce", "whole", "--format", flags[0], flags[1]]).contains("E3480"));
+    }
+    let record = cluster.json(&["consume", "whole"]);
+    assert_eq!((&record["key"], &record["value"]), (&json!("k"), &json!("{\n}\n")));
+}
+
+/// Regression: a node refused a record, and a later line was invalid. The error named only that line, and advised to
+/// send the rest.
+#[test]
+fn an_invalid_line_does_not_hide_a_refused_record() {
+    let cluster = Cluster::shared();
+    cluster.create("keyed-only", &["--set", "cleanup.policy=compact"]);
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    file.write_all(b"{\"value\": \"no key\"}\n{\"val").unwrap();
+    let refused = cluster
+        .refused(1, &["produce", "keyed-only", "--format", "json", "--file", file.path().to_str().unwrap()]);
+    assert!(refused.contains("E2140"), "{refused}");
+}

@@ -1,0 +1,27 @@
+//! The messages that release 0.2 adds for appends over HTTP.
+
+use super::frames;
+use crate::ids::{Generation, Offset, Partition};
+use crate::protocol::{
+    Answer, AppendRequest, AppendedPart, ErrorCode, ErrorReply, IdempotencyKey, Request, Retry,
+};
+
+pub(super) fn requests() -> Vec<Request> {
+    let key = Some(IdempotencyKey { id: [7; 16], content: 9, partitions: 3 });
+    let batches = vec![(Partition(2), b"a batch".to_vec())];
+    vec![Request::Append(AppendRequest { generation: Generation(4), key, batches })]
+}
+
+pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
+    vec![Ok(Answer::Appended(vec![
+        Ok(AppendedPart::Stored { base_offset: Offset(5), duplicate: true }),
+        Ok(AppendedPart::Reserved { partitions: 3 }),
+        Err(ErrorReply { code: ErrorCode::KeyReused, message: "E2180".to_owned(), retry: Retry::Never }),
+    ]))]
+}
+
+#[test]
+fn version_1_bytes_of_forwarded_appends_never_change() {
+    let found = frames(&requests(), &answers());
+    assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-appends.bin").as_slice());
+}
