@@ -38,8 +38,6 @@ use merge::Merge;
 const STEP_MAX: Duration = Duration::from_millis(500);
 /// Longest wait for one scan, which may ask the archive or the schema registry.
 const SCAN_WAIT_MAX: Duration = Duration::from_secs(10);
-const UNCONFIRMED: &str = "E2177 the meta group has not confirmed that this node knows all partitions of the channel: \
-    see `tidelog health`, and then continue the search";
 
 impl Records<'_> {
     /// Answers a request of a search.
@@ -100,7 +98,7 @@ impl Records<'_> {
             page.position.lacks_leader = true;
             page.unavailable.get_or_insert_with(|| UnavailablePartitions {
                 partitions: Vec::new(),
-                reason: UNCONFIRMED.to_owned(),
+                reason: not_ready!("the meta group, which knows all partitions,").to_string(),
             });
         }
         let records_out = wide(page.records.len());

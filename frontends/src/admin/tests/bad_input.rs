@@ -165,7 +165,9 @@ async fn streams_that_nobody_reads_are_limited_and_delay_neither_a_health_check_
         assert_eq!(&status, b"HTTP/1.1 200");
         streams.push(stream);
     }
-    assert_eq!(client.get("/test/stream").await.refusal(), "429 E2260");
+    // A stream that is accepted never ends.
+    let refused = timeout(PROMPTLY, client.get("/test/stream")).await.unwrap();
+    assert_eq!(refused.refusal(), "429 E2260");
     is_alive(&served).await;
     timeout(PROMPTLY, served.front_end.stop(10 * PROMPTLY)).await.unwrap();
 }

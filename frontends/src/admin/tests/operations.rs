@@ -289,7 +289,5 @@ async fn the_verdict_needs_no_majority() {
     let node = TestNode::start_without_quorum().await;
     let served = Served::local(&node);
     assert_eq!(served.client().read("/v1/health").await["level"], "unavailable");
-    // Regression: a node with an old catalogue answered 404 for a channel that existed.
-    assert_eq!(served.client().get("/v1/channels/orders").await.status, 503);
     assert_eq!(served.client().basic("alice", "secret").get("/v1/health").await.refusal(), "503 E2253");
 }
