@@ -653,8 +653,7 @@ fn any_node_searches_the_archive_and_one_that_is_cut_off_does_not_report_an_empt
         let page = step(cluster.broker(2), &mut Search::of(log.generation)).await;
         assert!(page.unavailable.is_some_and(|missing| missing.partitions.contains(&log.partition)));
         // Regression: a node trusted its old catalogue, and so denied the records of a new partition.
-        let added =
-            Search { partition: Some(tidelog_wire::ids::Partition(99)), ..Search::of(log.generation) };
+        let added = Search { partition: Some(Partition(99)), ..Search::of(log.generation) };
         let answer = cluster.broker(2).records().answer_search(SearchRequest::Step(Box::new(added))).await;
         assert!(matches!(answer, Err(BrokerError::NotReady { .. })), "{answer:?}");
     });
