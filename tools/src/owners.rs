@@ -22,7 +22,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, fstat, open, openat, stat, statat};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, fstat, lstat, open, openat, stat, statat};
 use rustix::process::geteuid;
 use tidelog_engine::directory::raft_volume;
 use tidelog_engine::storage::os::OsStorage;
@@ -62,7 +62,11 @@ pub(crate) fn hand_over(path: &Path, target: &Path) -> io::Result<()> {
 /// Applies the rule to `path`, and to its entries if it is a folder.
 fn hand_over_with_entries(path: &Path) -> io::Result<()> {
     hand_over(path, path)?;
-    let entries = if geteuid().is_root() && path.is_dir() { OsStorage.list(path)? } else { Vec::new() };
+    // A link of the node's user must not lead root to the folder of somebody else.
+    let owners = lstat(path).ok().zip(stat(path).ok());
+    let is_own = owners.is_some_and(|(link, folder)| link.st_uid == 0 || link.st_uid == folder.st_uid);
+    let entries =
+        if geteuid().is_root() && is_own && path.is_dir() { OsStorage.list(path)? } else { Vec::new() };
     entries.iter().map(|entry| path.join(&entry.name)).try_for_each(|entry| hand_over(&entry, &entry))
 }
 

@@ -121,6 +121,27 @@ def test_ids_and_receipts_survive_their_node(nodes):
     until("the accept", lambda: call(nodes, other, "POST", f"{queue}/acknowledge", receipts) == {})
 
 
+def test_an_offline_partition_does_not_block_the_commit_of_the_others(cluster):
+    """Regression: a commit asked the leader of each partition for its end, also for an unchanged offset."""
+    offsets, unread = "groups/readers/offsets/single", "channels/single/records?group=readers"
+    cluster.start().settle().create("single", "--replicas", 1, partitions=3)
+    for partition in range(3):
+        append(cluster, "single", partition, partition)
+    assert call(cluster, 0, "PUT", offsets, {"position": call(cluster, 0, "GET", unread)["position"]}) == {}
+    lost, other, _ = cluster.leaders("single")
+    assert lost != other
+    append(cluster, "single", 1, 3)
+    page = call(cluster, other, "GET", unread)
+
+    cluster.kill(lost)
+
+    until("the commit", lambda: call(cluster, other, "PUT", offsets, {"position": page["position"]}) == {})
+    beyond = {"generation": page["generation"], "offsets": [{"partition": 0, "offset": 2}]}
+    assert "code" in call(cluster, other, "PUT", offsets, beyond), "a changed offset needs its leader"
+    stored = until("the offsets", lambda: call(cluster, other, "GET", offsets).get("offsets"))
+    assert [one["offset"] for one in stored] == [1, 2, 1]
+
+
 def test_schemathesis_finds_no_server_error(cluster, option):
     cluster.start(nodes=1).create("fuzzed", partitions=2)
     assert call(cluster, 0, "PUT", "share-groups/workers/channels/fuzzed") == {}

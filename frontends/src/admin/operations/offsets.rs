@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{Generation, Offset, Partition};
+use tidelog_wire::lengths::narrow;
 use tidelog_wire::protocol::{
     ConsumerRequest, OFFSETS_PER_REQUEST_MAX, OffsetSpec, Request, Search, SearchPosition, SearchStart,
 };
@@ -34,6 +35,7 @@ pub(crate) async fn committed(
     // The coordinator may know a later generation, or more partitions. Their offsets would read as "none".
     broker.catch_up_catalogue().await;
     let count = find_channel(&broker, channel, Some(generation)).await?.partitions.len();
+    let count = stored.keys().next_back().map_or(count, |last| count.max(narrow(last.get().into()) + 1));
     let offsets = (0..).take(count).map(|number| stored.get(&Partition(number)).copied().flatten());
     Ok((generation, offsets.collect()))
 }
