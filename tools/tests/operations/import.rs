@@ -356,7 +356,7 @@ fn a_channel_of_a_node_is_imported_with_all_that_belongs_to_it() {
     assert_eq!(number(&new.json(&["cursor", "get", "flights", "billing"]), "/offset"), 70);
     let settings = output(&mut new.command(&["channel", "describe", "flights"]));
     let settings = String::from_utf8_lossy(&settings.stdout).into_owned();
-    assert!(settings.contains("777600000"), "{settings}");
+    assert!(settings.contains("9 days"), "{settings}");
     // Another node had the second partition.
     std::fs::rename(data.join("logs"), data.join("other")).unwrap();
     let logs = data.join("other").read_dir().unwrap().next().unwrap().unwrap().path();
