@@ -349,6 +349,7 @@ mod tests {
         let expected = serde_json::json!({
             "health": { "level": "unknown", "error": "E3104" },
             "cluster_id": "00000000000000000000000000000001",
+            "cluster_name": null,
             "nodes": [{ "id": 0, "pid": 7, "ready": true, "native": "127.0.0.1:1", "kafka": null,
                         "admin": "127.0.0.1:2", "version": "0.1.0",
                         "disk": { "free_bytes": 1_073_741_824, "full_in_seconds": 200_000 } }],
