@@ -94,7 +94,7 @@ pub enum SearchStart {
     Earliest,
     /// The end of the log.
     Latest,
-    /// This offset, or the nearest end of the log.
+    /// This offset. Removed offsets become a gap, and a log that ends earlier is unavailable.
     Offset(Offset),
 }
 
