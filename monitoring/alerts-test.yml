@@ -33,7 +33,7 @@ tests:
     promql_expr_test:
       - expr: count by (alertstate) (ALERTS{kind!=""})
         eval_time: 75s
-        exp_samples: [{labels: '{alertstate="pending"}', value: 24}]
+        exp_samples: [{labels: '{alertstate="pending"}', value: 25}]
       - expr: ALERTS{kind!=""}
         eval_time: 90s
         exp_samples:
