@@ -28,12 +28,16 @@ tests:
       - {series: 'tidelog_health_findings{instance="a", kind="transaction_open", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="queue_stuck", level="healthy"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="jobs_removed", level="healthy"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="mirror_source_written", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="mirror_halted", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="mirror_unproven", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="mirror_behind", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="unclaimed_records", level="healthy"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="task_stalled", level="degraded"}', values: 0x3 1x3 0x3}
     promql_expr_test:
       - expr: count by (alertstate) (ALERTS{kind!=""})
         eval_time: 75s
-        exp_samples: [{labels: '{alertstate="pending"}', value: 25}]
+        exp_samples: [{labels: '{alertstate="pending"}', value: 29}]
       - expr: ALERTS{kind!=""}
         eval_time: 90s
         exp_samples:
@@ -60,6 +64,10 @@ tests:
           - {labels: 'ALERTS{alertname="TidelogTransactionOpen", alertstate="firing", kind="transaction_open", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogQueueStuck", alertstate="firing", kind="queue_stuck", level="healthy", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogJobsRemoved", alertstate="firing", kind="jobs_removed", level="healthy", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogMirrorSourceWritten", alertstate="firing", kind="mirror_source_written", level="degraded", severity="critical"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogMirrorHalted", alertstate="firing", kind="mirror_halted", level="degraded", severity="critical"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogMirrorUnproven", alertstate="firing", kind="mirror_unproven", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogMirrorBehind", alertstate="firing", kind="mirror_behind", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogUnclaimedRecords", alertstate="firing", kind="unclaimed_records", level="healthy", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogTaskStalled", alertstate="firing", kind="task_stalled", level="degraded", severity="warning"}', value: 1}
       - {expr: 'ALERTS{kind!=""}', eval_time: 45s, exp_samples: []}

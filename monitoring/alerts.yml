@@ -222,6 +222,42 @@ groups:
           summary: Every share group has skipped a record, and retention keeps it
           description: Run `tidelog doctor` for the evidence and the next command.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#unclaimed_records
+      - alert: TidelogMirrorSourceWritten
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="mirror_source_written"}) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: The source of a promoted mirror has records that this cluster lacks
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#mirror_source_written
+      - alert: TidelogMirrorHalted
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="mirror_halted"}) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: A mirror has halted partitions
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#mirror_halted
+      - alert: TidelogMirrorUnproven
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="mirror_unproven"}) > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: A mirror cannot prove its copy of a compacted topic
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#mirror_unproven
+      - alert: TidelogMirrorBehind
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="mirror_behind"}) > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: A mirror has not been complete for 5 minutes
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#mirror_behind
       - alert: TidelogMoveStuck
         expr: max by (cluster, kind, level) (tidelog_health_findings{kind="move_stuck"}) > 0
         for: 30s

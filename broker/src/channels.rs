@@ -155,6 +155,10 @@ impl Channels<'_> {
     /// its logs are open. Does not wait for an election.
     pub async fn ensure_channel(self, new: NewChannel) -> Result<(), BrokerError> {
         self.check_creation(&new.name)?;
+        if self.context.open()?.catalogue().reserved_by(&new.name).is_some() {
+            // The client asks again, and the mirror may have created the channel by then.
+            return Err(BrokerError::UnknownChannel { name: new.name });
+        }
         self.context.meta_leader().ok_or(ProposeError::NoLeader { group: GroupId::META })?;
         let deadline = self.context.deadline();
         match self.create_channel(new).await {
@@ -167,7 +171,7 @@ impl Channels<'_> {
     }
 
     /// The command for a channel that a client wants, with the defaults of this node.
-    pub(crate) fn new_channel(self, channel: NewChannel) -> Result<channels::NewChannel, BrokerError> {
+    pub fn new_channel(self, channel: NewChannel) -> Result<channels::NewChannel, BrokerError> {
         let NewChannel { name, partitions, replicas, segment_bytes } = channel;
         // A raft entry cannot hold a longer text. The exact rules for names are checked by apply.
         if name.len() > TEXT_BYTES_MAX {
@@ -259,10 +263,17 @@ impl Channels<'_> {
         }
         let catalogue = self.context.open()?.catalogue();
         let found = wanted.iter().map(|(name, generation)| self.deletable(&catalogue, name, *generation));
-        let found: Vec<_> = found.collect();
+        let mut found: Vec<_> = found.collect();
         let generations: Vec<Generation> = found.iter().flatten().copied().collect();
-        if !generations.is_empty() {
-            self.context.change_catalogue(MetaCommand::DeleteChannels(generations)).await?;
+        if !generations.is_empty()
+            && let Outcome::ChannelsDeleted(outcomes) =
+                self.context.change_catalogue(MetaCommand::DeleteChannels(generations)).await?
+        {
+            for (result, outcome) in found.iter_mut().filter(|result| result.is_ok()).zip(outcomes) {
+                if let Err(refusal @ Refusal::Mirror { .. }) = outcome {
+                    *result = Err((&refusal).into());
+                }
+            }
         }
         let mut results = Vec::with_capacity(found.len());
         for generation in found {
@@ -296,6 +307,9 @@ impl Channels<'_> {
         self.context.check_log(Operation::Delete, log)?;
         let handle = self.context.open()?;
         let group = self.context.led_group(handle, log)?;
+        if let Err(mirrored) = crate::place::check_not_mirrored(&handle.catalogue(), log.generation) {
+            return handle.log_start(log).filter(|start| to <= *start).ok_or(mirrored);
+        }
         handle.wait_for_trim(log, to).await;
         let before = handle.log_start(log).unwrap_or_default();
         let command = Command::Log { log, command: LogCommand::SetLogStart { start: to } };
@@ -354,7 +368,8 @@ fn not_created(name: String, refusal: &Refusal) -> BrokerError {
 
 /// The epoch base of a channel that is restored at `now`: the seconds since 2026. Nobody knows the last
 /// leader epoch of a lost cluster, but it has had less than one election a second.
-fn epoch_base_at(now: TimestampMs) -> i32 {
+#[must_use]
+pub fn epoch_base_at(now: TimestampMs) -> i32 {
     const YEAR_2026_MS: i64 = 1_767_225_600_000;
     /// Leaves space for 2^28 elections.
     const BASE_MAX: i32 = i32::MAX - (1 << 28);

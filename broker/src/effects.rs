@@ -53,7 +53,7 @@ pub(crate) struct Deadline(pub(crate) Duration);
 /// Blocking work has panicked, or the executor has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("its thread has ended without a result")]
-pub(crate) struct NoResult;
+pub struct NoResult;
 
 impl Effects {
     /// The effects of a server: the tokio runtime of the caller, and the operating system.
@@ -70,7 +70,9 @@ impl Effects {
         }
     }
 
-    pub(crate) fn now(&self) -> Duration {
+    /// The time of the monotonic clock.
+    #[must_use]
+    pub fn now(&self) -> Duration {
         self.clock.now()
     }
 
@@ -82,7 +84,9 @@ impl Effects {
         self.now() >= deadline.0
     }
 
-    pub(crate) fn sleep(&self, time: Duration) -> Job {
+    /// Completes after `time`.
+    #[must_use]
+    pub fn sleep(&self, time: Duration) -> Job {
         self.executor.sleep(time)
     }
 
@@ -91,11 +95,8 @@ impl Effects {
         self.sleep(deadline.0.saturating_sub(self.now())).await;
     }
 
-    pub(crate) async fn timeout<T>(
-        &self,
-        limit: Duration,
-        work: impl Future<Output = T>,
-    ) -> Result<T, TimedOut> {
+    /// The output of `work`, unless it takes longer than `limit`.
+    pub async fn timeout<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Result<T, TimedOut> {
         self.executor.timeout(limit, work).await
     }
 
@@ -125,7 +126,7 @@ impl Effects {
     }
 
     /// Runs `work` where it may block its thread. It continues if the caller stops waiting.
-    pub(crate) async fn blocking<T: Send + 'static>(
+    pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, NoResult> {

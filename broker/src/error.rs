@@ -8,6 +8,7 @@
 
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::log::ReadError;
+use tidelog_state::mirrors::MirrorRefusal;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::transactions::TransactionRefusal;
 use tidelog_wire::access::{Operation, Principal, ResourceKind};
@@ -158,6 +159,9 @@ pub enum BrokerError {
     /// Another node has not done its part of the request. The reply has its own code.
     #[error(transparent)]
     Forwarded(ErrorReply),
+    /// A mirror does not allow the request, or could not carry it out. The reply has its own code.
+    #[error(transparent)]
+    Mirror(ErrorReply),
     /// Something that the request needs is not ready yet, or is busy.
     #[error("E2114 {what} is not ready yet; nothing was done: retry shortly")]
     NotReady { what: String },
@@ -183,6 +187,16 @@ pub enum BrokerError {
         /// File and error of the operating system.
         said: String,
     },
+    #[error(
+        "E2580 channel `{channel}` is a copy of mirror `{mirror}`; nothing was changed: use the source, or wait for `tidelog \
+         mirror promote {mirror}`"
+    )]
+    Mirrored { channel: String, mirror: String },
+    #[error(
+        "E2581 channel `{channel}` is read-only; nothing was appended: write to the cluster that has taken it over. If there is \
+         none, run `tidelog channel configure {channel} --writable`"
+    )]
+    ReadOnly { channel: String },
     #[error("E2116 channel `{name}` exists already; nothing was done: use it, or delete it first")]
     ChannelExists { name: String },
     #[error(
@@ -317,6 +331,8 @@ impl BrokerError {
                 (ErrorCode::InvalidRequest, Retry::Never)
             }
             Self::KeyReused => (ErrorCode::KeyReused, Retry::Never),
+            // Only an operator ends this state. The request itself is valid, so HTTP clients get 503 and keep their records.
+            Self::Mirrored { .. } | Self::ReadOnly { .. } => (ErrorCode::NotReady, Retry::Never),
             Self::TooManyKeys { .. } => (ErrorCode::NotReady, Retry::Here { after_ms: KEYS_FULL_MS }),
             Self::LockLost { .. } => (ErrorCode::LockLost, Retry::Never),
             Self::NotSubscribed { .. } => (ErrorCode::NotSubscribed, Retry::Never),
@@ -329,7 +345,7 @@ impl BrokerError {
             | Self::Forwarded(ErrorReply { retry: Retry::Leader | Retry::Here { .. }, .. }) => {
                 (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS })
             }
-            Self::Forwarded(reply) => (reply.code.clone(), reply.retry),
+            Self::Forwarded(reply) | Self::Mirror(reply) => (reply.code.clone(), reply.retry),
             Self::DamagedRange { start, end, .. } | Self::UnreadableRange { start, end, .. } => {
                 (ErrorCode::DamagedRange { start: *start, end: *end }, Retry::Never)
             }
@@ -438,10 +454,29 @@ impl From<&Refusal> for BrokerError {
         if let Refusal::LogMoved { group, .. } = *refusal {
             return ProposeError::NoLeader { group }.into();
         }
+        if let Refusal::Mirror { reason } = refusal {
+            return MirrorRefusal::clone(reason).into();
+        }
         if let Refusal::Transaction { reason: refusal } = refusal {
             return Self::Transaction(*refusal);
         }
         Self::InvalidRequest { reason: refusal.to_string() }
+    }
+}
+
+impl From<MirrorRefusal> for BrokerError {
+    fn from(refusal: MirrorRefusal) -> Self {
+        let (code, retry) = match refusal {
+            MirrorRefusal::Stale { .. } => (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS }),
+            _ => (ErrorCode::InvalidRequest, Retry::Never),
+        };
+        Self::Mirror(ErrorReply { code, message: refusal.to_string(), retry })
+    }
+}
+
+impl From<BrokerError> for ErrorReply {
+    fn from(error: BrokerError) -> Self {
+        error.reply()
     }
 }
 

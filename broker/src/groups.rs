@@ -24,6 +24,7 @@
 //! |---|---|
 //! | `requests` | the entry for clients: permissions, and where a group is |
 //! | `members`, `heartbeats`, `offsets`, `administration`, `tools` | the requests |
+//! | `copies` | the offsets that a mirror copies |
 //! | `coordinator` | time, raft, requests that wait, and the share of each principal |
 //! | `shard` | the groups of one raft group, and when their changes are replicated |
 //! | `group` | one group: a state machine without clock, sockets and tasks |
@@ -39,6 +40,7 @@ mod administration;
 mod classic;
 mod consumer;
 pub(crate) mod coordinator;
+mod copies;
 mod group;
 mod heartbeats;
 mod member;

@@ -21,6 +21,7 @@
 //! |---|---|
 //! | `requests` | passes each request of the native protocol to its feature |
 //! | `monitoring` | the health verdict, usage, events, the page for Prometheus |
+//! | `mirrors` | passes requests to the service that copies other clusters |
 //! | `cluster` | nodes, distribution of replicas and leaders, readiness |
 //! | `queues` | work queues and share groups: locks, retries, dead letters, delays |
 //! | `groups` | consumer groups: members, assignments and offsets |
@@ -56,6 +57,7 @@ mod fairness;
 mod forwarding;
 mod groups;
 mod limits;
+mod mirrors;
 mod monitoring;
 mod mutex;
 mod place;
@@ -87,9 +89,9 @@ use tidelog_wire::ids::{CertificateId, NodeId};
 pub use access::Access;
 pub use access::authentication::{Hashing, LoginKeys, Users};
 pub use access::quotas::{Admitted, Meter};
-pub use channels::Channels;
 pub use channels::lookup::{ChannelRef, FoundChannel};
 pub use channels::settings::{DescribedSetting, NewSettings, SettingChange, SettingSource};
+pub use channels::{Channels, epoch_base_at};
 pub use cluster::ClusterAdmin;
 pub use cluster::leaders::Election;
 pub use cluster::readiness::{Readiness, Recovery, Stage};
@@ -97,13 +99,15 @@ pub use cluster::views::ClusterView;
 pub use context::Context;
 pub use context::connections::ListedConnection;
 pub use counts::FrontEndCounts;
-pub use effects::{Effects, Later, Random, SystemRandom};
+pub use effects::{Effects, Later, NoResult, Random, SystemRandom};
 pub use error::BrokerError;
 pub use fairness::{Budget, InUse, Share};
 pub use groups::{ClientInfo, ConsumerGroups, JoinOptions, compile_pattern};
 pub use limits::memory::MemoryLimit;
 pub use limits::{DELAYED_CACHED, GroupSettings, Limits};
+pub use mirrors::MirrorService;
 pub use monitoring::Monitoring;
+pub use place::{current_group, log_barrier, read_barrier};
 pub use queues::{
     AcquiredRecords, LockedJob, PendingAcknowledgements, QueueGateway, TakeLimits, TakenRecords, WorkQueues,
     Worker,
@@ -114,7 +118,7 @@ pub use records::channel_appends::{
     APPENDED_RECORDS_MAX, AppendedRecords, ChannelAppend, NewHeader, NewRecord,
 };
 pub use records::committed::Isolation;
-pub use records::fetch::{FetchLimits, Fetched, LogFetch, ResponseBudget};
+pub use records::fetch::{FetchLimits, Fetched, LogFetch, NoBudget, ResponseBudget};
 pub use records::offsets::{FoundOffset, OffsetQuery};
 pub use records::pipeline::{InTransaction, PartitionBatch, ProducePipeline, Produced};
 pub use records::produce::Acknowledged;
@@ -143,6 +147,7 @@ struct Features {
     records: Arc<records::Shared>,
     groups: Arc<groups::Shared>,
     queues: Arc<queues::Shared>,
+    mirrors: Arc<mirrors::Shared>,
     monitoring: Arc<monitoring::Shared>,
 }
 
@@ -173,6 +178,7 @@ impl Features {
             table,
             members,
         });
+        let mirrors = Arc::new(mirrors::Shared::default());
         let monitoring = Arc::new(monitoring::Shared {
             forwarding: Arc::clone(&forwarding),
             access: Arc::clone(&access),
@@ -184,7 +190,7 @@ impl Features {
             health: monitoring::Monitor::new(own.effects()),
             usage: monitoring::Usage::new(own.effects()),
         });
-        Self { own, forwarding, access, channels, transactions, records, groups, queues, monitoring }
+        Self { own, forwarding, access, channels, transactions, records, groups, queues, mirrors, monitoring }
     }
 }
 
@@ -232,6 +238,11 @@ impl Broker {
         self.features.queues.attach(&handle);
         handle.serve_brokers(requests::service(Arc::downgrade(&self.features)));
         self.set_handle(handle);
+    }
+
+    /// From now on, `service` answers the requests about mirrors. A second call changes nothing.
+    pub fn attach_mirrors(&self, service: Weak<dyn MirrorService>) {
+        self.features.mirrors.attach(service);
     }
 
     /// Returns the broker for one connection. It shares everything with this one, and allows each call

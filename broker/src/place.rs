@@ -17,7 +17,7 @@ use tidelog_node::placement;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::{Channel, ChannelState};
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::ids::{GroupId, LogId, NodeId};
+use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId};
 
 use crate::error::{BrokerError, not_ready};
 
@@ -43,12 +43,8 @@ pub(crate) fn group_of(catalogue: &Catalogue, log: LogId) -> Result<GroupId, Bro
     }
 }
 
-/// As [`group_of`], after the splits that only the replicas of this node know.
-pub(crate) fn current_group(
-    handle: &NodeHandle,
-    catalogue: &Catalogue,
-    log: LogId,
-) -> Result<GroupId, BrokerError> {
+/// The group that carries `log`, after the splits that only the replicas of this node know.
+pub fn current_group(handle: &NodeHandle, catalogue: &Catalogue, log: LogId) -> Result<GroupId, BrokerError> {
     Ok(handle.readers().after_splits(group_of(catalogue, log)?, log))
 }
 
@@ -88,6 +84,22 @@ pub(crate) fn live<'a>(catalogue: &'a Catalogue, name: &str) -> Option<&'a Chann
     catalogue.channel(name).filter(|channel| channel.is_live())
 }
 
+/// Fails while a mirror follows the channel. Apply has the final say, because this catalogue may be old.
+pub(crate) fn check_not_mirrored(catalogue: &Catalogue, generation: Generation) -> Result<(), BrokerError> {
+    let Some(mirror) = catalogue.mirrored_by(generation) else { return Ok(()) };
+    let channel = catalogue.name_of(generation).unwrap_or_default().to_owned();
+    Err(BrokerError::Mirrored { channel, mirror: mirror.to_owned() })
+}
+
+/// As [`check_not_mirrored`], and also fails for a read-only channel.
+pub(crate) fn check_writable(catalogue: &Catalogue, generation: Generation) -> Result<(), BrokerError> {
+    check_not_mirrored(catalogue, generation)?;
+    match catalogue.channel_of(generation).filter(|channel| channel.settings.is_read_only()) {
+        Some(channel) => Err(BrokerError::ReadOnly { channel: channel.name.clone() }),
+        None => Ok(()),
+    }
+}
+
 /// The error for a log whose channel the catalogue does not have.
 pub(crate) fn unknown(catalogue: &Catalogue, log: LogId) -> BrokerError {
     if log.generation.get() > 0 && !catalogue.was_minted(log.generation) {
@@ -103,11 +115,7 @@ pub(crate) fn unknown(catalogue: &Catalogue, log: LogId) -> BrokerError {
 }
 
 /// Completes once everything that `group` had acknowledged before the call is applied on this node.
-pub(crate) async fn read_barrier(
-    handle: &NodeHandle,
-    group: GroupId,
-    within: Duration,
-) -> Result<(), BrokerError> {
+pub async fn read_barrier(handle: &NodeHandle, group: GroupId, within: Duration) -> Result<(), BrokerError> {
     let applied = async {
         let index = handle.read_index(group, within).await?;
         handle.wait_applied(group, index, within).await
@@ -120,7 +128,7 @@ pub(crate) async fn read_barrier(
 }
 
 /// As [`read_barrier`], for everything that `log` had acknowledged. After a split, the barrier of the parent says nothing about that.
-pub(crate) async fn log_barrier(
+pub async fn log_barrier(
     handle: &NodeHandle,
     group: GroupId,
     log: LogId,
@@ -134,7 +142,7 @@ pub(crate) async fn log_barrier(
 mod tests {
     use tidelog_state::channels::{ClosedLogs, Ends, NewChannel};
     use tidelog_state::command::MetaCommand;
-    use tidelog_wire::ids::{ChannelUuid, Generation, LeaderEpoch, Partition};
+    use tidelog_wire::ids::{ChannelUuid, LeaderEpoch, Partition};
 
     use super::*;
 

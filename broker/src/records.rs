@@ -6,6 +6,7 @@
 //! | `produce`, `batches` | appends: one validation, then one proposal for a run of batches |
 //! | `pipeline`, `retries` | requests with many batches, and their order on a connection |
 //! | `channel_appends`, `relay` | records for a whole channel, through any node, with idempotency keys |
+//! | `copies` | what a mirror has fetched |
 //! | `budget` | a principal's share of the waiting appends |
 //! | `unanswered` | repeats the refused batches of a client that takes no answers |
 //! | `fetch` | reads from one or several logs, waiting for new records |
@@ -28,6 +29,7 @@ pub(crate) mod budget;
 pub(crate) mod channel_appends;
 mod checks;
 pub(crate) mod committed;
+mod copies;
 pub(crate) mod fetch;
 mod history;
 pub(crate) mod offsets;

@@ -15,8 +15,8 @@ use futures_util::future::BoxFuture;
 use tidelog_node::runtime::BrokerService;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{
-    Answer, ChannelOptions, ChannelStart, Cluster, ErrorReply, Forwarded, MetadataInfo, NewChannel,
-    PendingAnswer, Request, RequestError, SettingInfo,
+    Answer, ChannelOptions, ChannelStart, Cluster, ErrorReply, Forwarded, MetadataInfo, MirrorRequest,
+    NewChannel, PendingAnswer, Request, RequestError, SettingInfo,
 };
 
 use crate::error::invalid_request;
@@ -202,11 +202,10 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::Usage(request) => broker.monitoring().usage(request).await.map(Answer::Usage),
         Request::Search(request) => records.answer_search(request).await.map(Answer::Search),
         Request::Browse(page) => records.browse(page, Isolation::Uncommitted).await.map(Answer::Browsed),
-        Request::BrowseCommitted(request) => {
-            records.browse(request, Isolation::Committed).await.map(Answer::Browsed)
-        }
+        Request::BrowseCommitted(at) => records.browse(at, Isolation::Committed).await.map(Answer::Browsed),
         Request::Transactions(request) => broker.transactions().answer(request).await,
         Request::Queues(request) => broker.queues().answer(request, Bytes::new()).await,
+        Request::Mirror(request) => mirror(broker, *request).await,
         Request::Append(_) => Err(invalid_request!("only nodes send Append")),
         Request::Produce { .. }
         | Request::Copy { .. }
@@ -226,6 +225,10 @@ async fn metadata(broker: &Broker, wanted: Option<&[String]>) -> Result<Metadata
     }
     broker.catch_up_catalogue().await;
     broker.cluster().metadata(wanted)
+}
+
+async fn mirror(broker: &Broker, request: MirrorRequest) -> Result<Answer, BrokerError> {
+    Ok(Answer::Mirror(Box::new(broker.features.mirrors.answer(&broker.context, request).await?)))
 }
 
 async fn cluster_name(broker: &Broker, new: Option<String>) -> Result<Option<String>, BrokerError> {

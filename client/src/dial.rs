@@ -57,7 +57,7 @@ type Pending = Arc<tokio::sync::Mutex<Option<Lookup>>>;
 pub(crate) struct Dialer {
     /// The origin in the first welcome that had one. A cluster with another origin uses the same
     /// generations for other channels, so the client never talks to it.
-    origin: Arc<std::sync::OnceLock<Incarnation>>,
+    pub(crate) origin: Arc<std::sync::OnceLock<Incarnation>>,
     quic: quinn::ClientConfig,
     endpoint_v4: Arc<Mutex<Option<quinn::Endpoint>>>,
     endpoint_v6: Arc<Mutex<Option<quinn::Endpoint>>>,

@@ -51,6 +51,7 @@ mod consumer;
 mod dial;
 mod error;
 mod link;
+mod mirrors;
 mod monitoring;
 mod options;
 mod producer;

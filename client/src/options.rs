@@ -63,6 +63,8 @@ impl ClientOptions {
 pub struct ProducerOptions {
     /// Compression of batches.
     pub codec: Codec,
+    /// Whether a record that is too large for its channel is compressed with zstd. It is refused unless it fits then.
+    pub compresses_large: bool,
     /// Size at which a batch is full, in bytes before compression. A larger record gets its own
     /// batch, if the nodes accept it.
     pub batch_bytes: usize,
@@ -90,6 +92,7 @@ impl Default for ProducerOptions {
     fn default() -> Self {
         Self {
             codec: Codec::None,
+            compresses_large: false,
             batch_bytes: limits::BATCH_BYTES_DEFAULT / 2,
             batch_records: 10_000,
             linger: Duration::ZERO,

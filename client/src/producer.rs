@@ -17,10 +17,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{Generation, Offset, TimestampMs};
+use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::murmur2::partition_of;
 use tidelog_wire::protocol::ChannelInfo;
-use tidelog_wire::records::{BuildError, DELIVER_AT};
+use tidelog_wire::records::{BatchBuilder, BuildError, DELIVER_AT};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -214,6 +216,20 @@ struct Shared {
 }
 
 impl Shared {
+    /// The largest batch that the channel accepts.
+    fn accepted_bytes_max(&self) -> usize {
+        self.batch_bytes_max.unwrap_or_else(|| self.client.cluster.batch_bytes_max())
+    }
+
+    /// Whether the options allow zstd for this record, and the channel accepts the result.
+    fn fits_compressed(&self, record: &NewRecord) -> bool {
+        let mut builder = BatchBuilder::new(Codec::Zstd, self.options.batch_limits(BATCH_BYTES_CAP));
+        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        self.options.compresses_large
+            && builder.push(TimestampMs::ZERO, key, value, &record.headers()).is_ok()
+            && builder.build(None).is_ok_and(|batch| batch.into_bytes().len() <= self.accepted_bytes_max())
+    }
+
     fn summary(&self, index: usize, change: impl FnOnce(&mut PartitionSummary)) {
         if let Some(summary) = self.summaries.get(index) {
             change(&mut summary.lock().unwrap_or_else(PoisonError::into_inner));
@@ -340,9 +356,8 @@ impl Producer {
             limits.check(record.key.as_deref(), record.value.as_deref(), &headers)
         };
         match fits(0) {
-            Err(BuildError::RecordTooLarge { .. }) => {
-                fits(shared.batch_bytes_max.unwrap_or_else(|| shared.client.cluster.batch_bytes_max()))
-            }
+            Err(BuildError::RecordTooLarge { .. }) => fits(shared.accepted_bytes_max())
+                .or_else(|error| shared.fits_compressed(record).then_some(()).ok_or(error)),
             checked => checked,
         }
     }

@@ -1,5 +1,6 @@
 //! Searches: reads of a whole channel, in which the nodes filter and decode the records.
 
+use tidelog_wire::ids::Incarnation;
 use tidelog_wire::protocol::{Answer, Request, Search, SearchAnswer, SearchPage, SearchRequest};
 use tokio::time::Instant;
 
@@ -11,6 +12,12 @@ use crate::error::ClientError;
 const RECORD_BYTES_MAX: u32 = 1 << 20;
 
 impl Client {
+    /// The origin of the cluster, for [`Search::token`] and [`Search::resume`]. `None` until a member has answered a request.
+    #[must_use]
+    pub fn origin(&self) -> Option<Incarnation> {
+        self.cluster.dialer.origin.get().copied()
+    }
+
     /// Takes one step of a search, and moves its position behind the page. Repeat the call until
     /// [`SearchPage::left`] is 0. Then [`SearchPage::is_complete`] says whether the nodes could read everything.
     ///

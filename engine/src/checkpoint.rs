@@ -50,14 +50,14 @@ impl fmt::Display for EntryId {
     }
 }
 
-/// Configuration that is fixed when a log is created.
+/// The configuration of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogConfig {
     /// A segment is full if the next frame would make it longer than this. A single longer frame
     /// gets a segment of its own.
     pub segment_bytes: u64,
     /// Added to the raft term to get the leader epoch of the log. The result is above every epoch
-    /// of the previous generation of the channel name.
+    /// of the previous generation of the channel name. No copied batch has an epoch above the base.
     pub epoch_base: i32,
 }
 

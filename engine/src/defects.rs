@@ -10,7 +10,7 @@
 //! each branch, and removes it.
 //!
 //! The second part of the table has bugs that the project really had and that somebody found by
-//! reading. The third part is in the broker, and the fourth in transactions and work queues, and the last in backups.
+//! reading. The third part is in the broker, and the fourth in transactions and work queues. Backups and mirrors follow.
 //! `docs/testing/defects.md` says what triggers each one, and which checker should see it.
 
 use std::cell::Cell;
@@ -304,6 +304,23 @@ defects! {
     ReleaseBeforeEnds,
     /// A restore commits the transactions that are open in its backup.
     CommitOpenTransactions,
+
+    /// Apply takes a copy although its log is no longer mirrored.
+    MirrorLateCopy,
+    /// A mirror writes a control batch that misstates the transaction of the source.
+    MirrorWrongMarker,
+    /// A copy does not follow the log start of its source.
+    MirrorNoTrim,
+    /// The own leader epoch of a mirrored log is not above those of its copies.
+    MirrorLowEpoch,
+    /// A log does not learn the producers of its copies.
+    MirrorForgetsProducers,
+    /// A mirror continues without a proof that the source is the same log.
+    MirrorTrustsSource,
+    /// A mirror continues although the source may have removed tombstones and control batches that it has not read.
+    MirrorNoDeadline,
+    /// A mirror commits the offsets of groups before it has copied the records.
+    MirrorEarlyOffsets,
 }
 
 thread_local! {

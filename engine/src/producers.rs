@@ -200,6 +200,12 @@ impl ProducerTable {
         self.producers.contains_key(&id)
     }
 
+    /// The offset of the last record of a producer.
+    #[must_use]
+    pub fn last_offset(&self, id: ProducerId) -> Option<Offset> {
+        Some(self.producers.get(&id)?.last()?.last_offset)
+    }
+
     /// Each producer with its epoch and its last batch, by id.
     pub fn last_batches(&self) -> impl Iterator<Item = (ProducerId, i16, RecordedBatch)> {
         self.producers.iter().filter_map(|(id, producer)| Some((*id, producer.epoch, *producer.last()?)))

@@ -45,6 +45,8 @@ use sources::{Layer, Text};
 pub(crate) struct Configuration {
     pub(crate) settings: Settings,
     origins: BTreeMap<&'static str, Origin>,
+    /// The folder of the configuration file, if there is one.
+    folder: Option<PathBuf>,
 }
 
 /// What the command line asks for.
@@ -109,6 +111,7 @@ pub(crate) fn load(
     }
     let (variables, variable_file) = sources::environment(environment)?;
     let path = matches.get_one::<String>("config").map(PathBuf::from).or(variable_file);
+    let folder = path.as_deref().and_then(Path::parent).map(Path::to_owned);
     let from_file = match path {
         Some(path) => {
             let content =
@@ -118,6 +121,7 @@ pub(crate) fn load(
         None => Layer::new(),
     };
     let configuration = Configuration::from_layers(&[sources::flags(&matches), variables, from_file])?;
+    let configuration = Configuration { folder, ..configuration };
     if matches.get_flag("check-config") {
         return Ok(Invocation::Check(Box::new(configuration)));
     }
@@ -134,9 +138,15 @@ impl Configuration {
         };
         let settings = Settings::read(text)?;
         let origins = KEYS.iter().map(|key| (key.name, text(key.name).origin)).collect();
-        let configuration = Self { settings, origins };
+        let configuration = Self { settings, origins, folder: None };
         configuration.check()?;
         Ok(configuration)
+    }
+
+    /// The folder with the files of the sources of mirrors.
+    pub(crate) fn mirror_sources(&self) -> PathBuf {
+        let default = || self.folder.as_ref().unwrap_or(&self.settings.data_dir).join("sources");
+        self.settings.mirror_sources.clone().unwrap_or_else(default)
     }
 
     /// Where the value of the key `name` comes from.

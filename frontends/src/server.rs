@@ -17,6 +17,7 @@ mod renewal;
 mod run;
 mod schemas;
 mod signals;
+pub(crate) mod sources;
 mod systemd;
 #[cfg(feature = "otlp")]
 mod traces;

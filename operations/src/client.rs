@@ -12,8 +12,9 @@ use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, NodeId, Offset, Parti
 use tidelog_wire::protocol::{
     AccessRequest, Answer, ArchiveInfo, ArchivedAccess, BackupProgress, BackupStep, BarrierStep, ChannelInfo,
     ChannelOptions, Cluster, ClusterInfo, ConsumerGroupInfo, ConsumerRequest, CursorInfo, DeadLetterInfo,
-    MetadataInfo, NewChannel, OffsetSpec, QueueAnswer, QueueRequest, Request, RequestError, RequestErrorKind,
-    SettingInfo, ShareGroupInfo, ShareGroupSummary, unexpected_answer,
+    JobProgress, MetadataInfo, MirrorAnswer, MirrorJob, MirrorRequest, NewChannel, OffsetSpec, QueueAnswer,
+    QueueRequest, Request, RequestError, RequestErrorKind, RestoredCopy, SettingInfo, ShareGroupInfo,
+    ShareGroupSummary, unexpected_answer,
 };
 use tidelog_wire::quotas::{Entity, Rates};
 
@@ -100,6 +101,14 @@ impl AdminClient {
         })
     }
 
+    /// Sends a request about mirrors.
+    ///
+    /// # Errors
+    /// The error says whether the request may have taken effect.
+    pub async fn mirrors(&self, request: MirrorRequest) -> Result<MirrorAnswer> {
+        ask!(self, Target::Any, Request::Mirror(Box::new(request)), Answer::Mirror(answer) => *answer)
+    }
+
     /// Sends a request whose answer has no content.
     pub(crate) async fn change(&self, request: Request) -> Result<()> {
         ask!(self, Target::Any, request, Answer::Done => ())
@@ -164,6 +173,25 @@ impl AdminClient {
         batch: Bytes,
     ) -> Result<()> {
         ask!(self, Target::Leader(channel, log), request; batch, Answer::Produced { .. } => ())
+    }
+
+    pub(crate) async fn restore_copy(&self, channel: &str, copy: RestoredCopy) -> Result<()> {
+        let (log, request) = (copy.log, Request::Mirror(Box::new(MirrorRequest::RestoreCopy(copy))));
+        ask!(self, Target::Leader(channel, log), request, Answer::Mirror(_) => ())
+    }
+
+    /// Asks the `node` that runs the job, or else the leader of its `log`, or else any node.
+    pub(crate) async fn mirror_job(
+        &self,
+        name: &str,
+        job: MirrorJob,
+        log: Option<(&str, LogId)>,
+        node: Option<NodeId>,
+    ) -> Result<JobProgress> {
+        let first = log.map_or(Target::Any, |(channel, log)| Target::Leader(channel, log));
+        let request = Request::Mirror(Box::new(MirrorRequest::Job { name: name.to_owned(), job }));
+        let progress = |answer| if let MirrorAnswer::Job(progress) = answer { Some(progress) } else { None };
+        ask!(self, node.map_or(first, Target::Node), request, Answer::Mirror(answer) => progress(*answer)?)
     }
 
     /// Returns the log start.

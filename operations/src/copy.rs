@@ -46,6 +46,9 @@ pub(crate) use target::{Copied, Copies, Of, Target};
 
 /// Batches that are on their way at the same time.
 pub(crate) const WINDOW: usize = 32;
+/// Most offsets in one batch, and in one gap. Compaction joins the batches of a gap.
+const BATCH_OFFSETS_MAX: u64 = (1 << 31) - 1;
+const GAP_MAX: u64 = 1 << 48;
 /// Attempts without a copied batch, after which the copying gives up.
 const TRIES_MAX: u32 = 20;
 /// Pause before the next attempt.
@@ -89,12 +92,17 @@ impl History {
     ///
     /// # Errors
     /// No log has so many offsets without records, or they lie before the last batch.
-    pub(crate) fn gap(&mut self, end: Offset, chain: Option<Chain>) -> Result<Step, String> {
-        let count = end.get().saturating_sub(self.end.get());
-        if count == 0 || i32::try_from(count).is_err() {
+    pub(crate) fn gap(&mut self, end: Offset, chain: Option<Chain>) -> Result<Vec<Step>, String> {
+        let (mut count, mut steps) = (end.get().saturating_sub(self.end.get()), Vec::new());
+        if !(1..=GAP_MAX).contains(&count) {
             return Err(format!("{count} offsets without records at offset {}", self.end));
         }
-        Ok(self.batch(&AnyBatch::removed(count), chain))
+        while count > 0 {
+            let part = count.min(BATCH_OFFSETS_MAX);
+            count -= part;
+            steps.push(self.batch(&AnyBatch::removed(part), chain.filter(|_| count == 0)));
+        }
+        Ok(steps)
     }
 }
 

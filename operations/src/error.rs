@@ -101,6 +101,11 @@ pub enum OperationError {
          one with `tidelog certs issue --node`, copy it there, send SIGHUP, and repeat the restore"
     )]
     RevokedInBackup { nodes: String },
+    #[error(
+        "E2519 the promotion is decided, but channel `{channel}` and {others} more have not reported that they are writable: the \
+         nodes finish it once their partitions have leaders; check `tidelog health`, and repeat the command to see the result"
+    )]
+    PromotionUnfinished { channel: String, others: usize },
     #[error(transparent)]
     Request(#[from] RequestError),
     #[error(transparent)]

@@ -44,6 +44,8 @@ const WITHOUT_SETTINGS: &str = "the source has no settings of this channel, so n
      node that was killed, they may be only in its raft log: queues would then deliver delayed records at once";
 const WITH_LETTERS: &str = "unless the source was stopped cleanly, a queue and its dead-letter channel may be of different \
      moments: recent letters may be missing, and a recent `group retry` may be lost; see docs/applications/queues.md";
+const NOW_WRITABLE: &str = "the channel was read-only or mirrored, but its copy takes appends. Another cluster may have used \
+     its next offsets: stop appends with `tidelog channel configure --read-only`";
 
 /// What an import does with a source that is not whole or not certain.
 #[derive(Clone, Copy, Debug, Default)]
@@ -119,7 +121,8 @@ pub async fn run(
         source.refuse_unproven(&begins)?;
     }
     let catalogue = source.catalogue.as_ref();
-    let template = Template::new(channel.clone(), catalogue, generation).for_cluster(client).await?;
+    let template =
+        Template::new(channel.clone(), catalogue, generation).writable().for_cluster(client).await?;
     let at = begins.iter().map(|begin| (begin.offset, begin.chain)).collect();
     copy::create(client, &template, at).await?;
     let bytes =
@@ -158,8 +161,11 @@ pub async fn run(
         copy::set_positions(client, catalogue, &source.positions, &logs, &[], Scope::default()).await?;
     let Contents { skipped, aborted, .. } = all;
     let is_unknown = catalogue.is_none_or(|known| known.channel_of(generation).is_none());
-    let warnings =
-        [is_unknown.then_some(WITHOUT_SETTINGS), positions.queues.has_letters.then_some(WITH_LETTERS)];
+    let warnings = [
+        is_unknown.then_some(WITHOUT_SETTINGS),
+        positions.queues.has_letters.then_some(WITH_LETTERS),
+        catalogue.is_some_and(|known| !known.is_writable(generation)).then_some(NOW_WRITABLE),
+    ];
     let warnings = warnings.into_iter().flatten().map(str::to_owned).chain(source.warnings()).collect();
     Ok(ImportedChannel { channel, partitions, positions, skipped, aborted, warnings })
 }

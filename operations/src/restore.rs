@@ -7,6 +7,7 @@
 //!    So records keep their offsets, and each log has the chains of the source.
 //! 4. It ends the transactions that are still open (`transactions`), and compares the chain at the end with the replicas.
 //! 5. It sets cursors, offsets of consumer groups, and share groups with their queues.
+//! 6. It gives mirrored channels back to their mirrors, which are paused (`mirrors`).
 //!
 //! A lost object or a channel that is in the way costs only its own part. The command restores the rest, lists
 //! what is missing, and fails. If the store or the cluster does not answer, nothing is known to be lost, so the
@@ -16,6 +17,7 @@
 
 mod archived;
 mod defaults;
+mod mirrors;
 mod plan;
 mod reading;
 mod report;
@@ -148,13 +150,15 @@ pub async fn run(
     let (catalogue, positions) = (source.state.catalogue.as_ref(), &source.state.positions);
     let backed_up = source.backup.as_ref().map(|backup| backup.logs.as_slice()).unwrap_or_default();
     restored.set_positions(copy::set_positions(client, catalogue, positions, &logs, backed_up, scope).await?);
+    Box::pin(mirrors::restore(client, &source.state, scope, &proven, &mut restored)).await?;
     if let Some(quotas) = quotas {
         restored.set_quotas(copy::restore_quotas(client, undo_removals, quotas).await?);
     }
     let why_torn = until
         .map(|_| "--until ends each partition by itself, and the committed offsets are those of the checkpoints")
         .or(source.why_torn())
-        .or((!wanted.is_all()).then_some("only some channels are restored"));
+        .or((!wanted.is_all()).then_some("only some channels are restored"))
+        .or((!restored.paused_mirrors.is_empty()).then_some("each partition of a mirror ends at another time of its source"));
     restored.finish(source.has_transactions(), why_torn);
     Ok(restored)
 }

@@ -116,6 +116,11 @@ impl ArchivedState {
         });
         self.logs.extend(logs.iter().map(|log| (log.log, Extent::of(log.log, &log.state, Some(&positions)))));
         self.closed_ends.extend(&positions.closed_ends);
+        let copies = positions
+            .marks
+            .iter()
+            .filter(|(_, marks)| marks.mirror.is_copy && marks.mirror.cutover.is_none());
+        let copies: BTreeSet<LogId> = copies.map(|(log, _)| *log).collect();
         match self.groups.get(&group).and_then(|index| self.positions.get_mut(*index)) {
             Some(first) => first.advance_logs(positions),
             None => self.add_first(group, positions),
@@ -128,7 +133,13 @@ impl ArchivedState {
         }
         let term = i32::try_from(applied.term.get()).unwrap_or(i32::MAX);
         for LogCheckpoint { log, config, mut state, .. } in logs {
-            state.epochs.push((LeaderEpoch(config.epoch_base.saturating_add(term)), state.end));
+            // A mirror continues with the epochs of its source, which are below those of this group.
+            let next = if copies.contains(&log) {
+                state.epochs.last().map_or(LeaderEpoch::ZERO, |(last, _)| *last)
+            } else {
+                LeaderEpoch(config.epoch_base.saturating_add(term))
+            };
+            state.epochs.push((next, state.end));
             self.epochs.insert(log, state.epochs);
         }
         Ok(())

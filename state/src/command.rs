@@ -33,6 +33,7 @@ use tidelog_wire::{encode_enum, encode_newtype};
 
 use crate::groups::ConsumerCommand;
 use crate::logs::{LogCommand, OpenLog};
+use crate::mirrors::{Fetched, LogsCommand};
 use crate::queues::QueueCommand;
 use crate::splits::SplitPlan;
 use crate::transactions::{Permit, TransactionCommand};
@@ -53,7 +54,7 @@ const QUEUES: u8 = 13;
 /// The number of [`Command::AppendAs`].
 const APPEND_AS: u8 = 14;
 /// The numbers of the commands with a batch.
-const WITH_BATCH: [u8; 6] = [APPEND, 2, 3, APPEND_IN_TRANSACTION, APPEND_AS, 16];
+const WITH_BATCH: [u8; 7] = [APPEND, 2, 3, APPEND_IN_TRANSACTION, APPEND_AS, 16, 19];
 
 encode_enum! {
     /// A command that a group replicates and then applies.
@@ -140,6 +141,16 @@ encode_enum! {
         17 = ReserveKey { log: LogId, owner: Owner, key: IdempotencyKey } since 2,
         /// Removes the idempotency keys that no entry after `last` has used. Data groups only.
         18 = ExpireKeys { last: RaftIndex } since 2,
+        /// Continues a mirrored log with whole batches of its source, back to back and unchanged, and follows the log start there.
+        /// The proposer has checked their checksums. Data groups only.
+        19 = Mirror {
+            log: LogId,
+            append_time: TimestampMs,
+            copy: Box<Fetched>,
+            batches: Bytes as elsewhere InData,
+        } since 2,
+        /// Changes the modes of logs, or the facts about their copies. Data groups only.
+        20 = Mirrors(command: LogsCommand) since 2,
     }
 }
 
@@ -191,7 +202,7 @@ impl WriteElsewhere for FieldWriter {}
 impl ReadElsewhere for FieldReader<'_> {}
 
 impl Command {
-    /// The batch that this command appends, if any, and its log.
+    /// The batch that this command appends, if any, and its log. A mirror may have several.
     #[must_use]
     pub const fn batch(&self) -> Option<(LogId, &Bytes)> {
         if let Self::Append { log, batch, .. }
@@ -202,6 +213,11 @@ impl Command {
         | Self::AppendInTransaction { log, batch, .. } = self
         {
             return Some((*log, batch));
+        }
+        if let Self::Mirror { log, batches, .. } = self
+            && !batches.is_empty()
+        {
+            return Some((*log, batches));
         }
         None
     }
@@ -226,6 +242,7 @@ impl Command {
         | Self::AppendAs { batch, .. }
         | Self::AppendOnce { batch, .. }
         | Self::Copy { batch, .. }
+        | Self::Mirror { batches: batch, .. }
         | Self::AppendInTransaction { batch, .. } = self
         {
             return Some(batch);
@@ -248,7 +265,7 @@ fn is_transactional(batch: &[u8]) -> bool {
 /// |  2 |    1 | `kind`    | which command                                        |
 /// |  3 |    1 | reserved  | zero, enforced                                       |
 ///
-/// A command with a batch (kinds 1 to 3, 11, 14 and 16) has its other fields in the context, and its `data` is the batch.
+/// A command with a batch (kinds 1 to 3, 11, 14, 16 and 19) has its other fields in the context, and its `data` is the batch.
 /// These fields begin with:
 ///
 /// | at | size | field         | meaning                                          |
@@ -334,8 +351,9 @@ fn read_command<'a>(
     let Some(mut command) = Command::read_fields(number, fields)? else { return Ok(None) };
     head.end()?;
     body.end()?;
-    debug_assert_eq!(has_batch, command.batch().is_some(), "kind {number}");
-    if let Some(batch) = command.batch_mut() {
+    let batch = command.batch_mut();
+    debug_assert_eq!(has_batch, batch.is_some(), "kind {number}");
+    if let Some(batch) = batch {
         batch.clone_from(data);
     }
     Ok(Some(command))

@@ -20,6 +20,7 @@
 //! | [`groups`] | the raft group of each consumer group | offsets and members |
 //! | [`transactions`] | | transactional ids, parts of open transactions |
 //! | [`queues`] | share groups | work queues |
+//! | [`mirrors`] | mirrors, links to topics, promotions | the mode of each log, facts about its copy |
 //! | [`splits`] | planned splits, the parent of each group | the logs that it has given away |
 //!
 //! [`archived`] reads the same state from the checkpoints in an archive.
@@ -37,6 +38,7 @@ pub mod fuzzing;
 pub mod groups;
 pub mod logs;
 pub mod machine;
+pub mod mirrors;
 pub mod outcome;
 pub mod queues;
 pub mod shared;

@@ -32,7 +32,7 @@ mod producers;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use appends::{Append, Candidate, Judged, Source, judge};
+pub(crate) use appends::{Append, Candidate, Judged, Source, is_damage, judge};
 pub(crate) use closed::{CLOSED_MAX, ClosedGenerations};
 pub use command::{LogCommand, OpenLog};
 pub use expiry::EXPIRY_MS;

@@ -479,7 +479,9 @@ impl Machines {
             }
         }
         commands.extend(leading.iter().filter_map(|group| self.step_of_split(*group)));
-        commands.extend(channels::reconcile(&self.catalogue, self, leading));
+        let of_channels = channels::reconcile(&self.catalogue, self, leading).into_iter();
+        commands.extend(of_channels.map(|(group, command)| (group, self.catalogue.with_modes(command))));
+        commands.extend(self.steps_of_modes(leading));
         commands
     }
 

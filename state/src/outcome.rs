@@ -19,6 +19,8 @@ use tidelog_wire::zones::{ZONE_NAME_RULE, ZONES_MAX, instead_of};
 
 use crate::channels::NameProblem;
 use crate::cluster::NodeState;
+use crate::mirrors::MirrorRefusal;
+use crate::mirrors::ModeRefusal;
 use crate::queues::QueueRefusal;
 use crate::transactions::TransactionRefusal;
 
@@ -89,6 +91,8 @@ encode_enum! {
         26 = KeyReserved { partitions: u32 },
         /// The idempotency keys were removed.
         27 = KeysExpired,
+        /// The mirrored log has the batches, and ends here. `trimmed`: the source starts above its previous start.
+        28 = Mirrored { end: Offset, chain: Chain, trimmed: bool },
     }
 }
 
@@ -118,6 +122,7 @@ impl Outcome {
             | Self::ProducersExpired
             | Self::KeyReserved { .. }
             | Self::KeysExpired
+            | Self::Mirrored { .. }
             | Self::ProducerMinted(_)
             | Self::Recorded
             | Self::Transactional { .. }
@@ -360,5 +365,11 @@ encode_enum! {
         /// An earlier attempt of the request has distributed its records differently.
         #[error("the first request with this idempotency key has found {partitions} partitions")]
         66 = OtherPartitions { partitions: u32 },
+        /// The log is read-only or mirrored, or cannot take a copy.
+        #[error("log {log}: {reason}")]
+        67 = Mode { log: LogId, reason: ModeRefusal },
+        /// The mirrors of the cluster do not allow the command.
+        #[error("{reason}")]
+        68 = Mirror { reason: Box<MirrorRefusal> },
     }
 }

@@ -41,6 +41,9 @@ pub const QUOTAS_VERSION: u16 = 2;
 /// The apply version that introduced splits, and the balance by load.
 pub const BALANCE_VERSION: u16 = 2;
 
+/// The apply version that introduced mirrors and read-only channels.
+pub const MIRRORS_VERSION: u16 = 2;
+
 /// From this apply version on, a log knows the owners of its producers.
 pub const OWNERS_VERSION: u16 = 2;
 

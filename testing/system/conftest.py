@@ -33,16 +33,16 @@ OPTIONS = {
     "--ids": (int, "transaction-ids: how many"),
     "--nodes": (int, "transaction-ids: the size of the cluster"),
     "--appends": (int, "http-retries: how many"),
-    "--mebibytes": (int, "search-speed: the size of the channel"),
+    "--mebibytes": (int, "search-speed, mirror-speed: the size of the channel"),
     "--jobs": (int, "queue-jobs: how many"),
     "--load": (path, "queue-speed, queue-delays: the program of queues/load, if it is built already"),
     "--backlog": (int, "queue-speed: the records in each system"),
     "--idle": (float, "queue-speed: the share of a core below which a system is idle"),
     "--records": (int, "queue-delays: how many"),
-    "--rate": (int, "queue-delays: the records that become due each second"),
+    "--rate": (int, "queue-delays, mirror-speed: the records that become due each second"),
     "--lead-seconds": (int, "queue-delays: the time until the first record is due"),
-    "--partitions": (int, "monitoring-cost: how many"),
-    "--channels": (int, "monitoring-cost: how many"),
+    "--partitions": (int, "monitoring-cost, mirror-speed: how many"),
+    "--channels": (int, "monitoring-cost, mirror-speed: how many"),
     "--groups": (int, "monitoring-cost: how many consumer groups"),
 }
 
@@ -52,7 +52,7 @@ def pytest_addoption(parser):
     group.addoption("--programs", type=path, default=TARGET / "debug", help="the folder with the programs or packages")
     for name, (kind, about) in OPTIONS.items():
         group.addoption(name, type=kind, help=about)
-    group.addoption("--quick", action="store_true", help="kafka-clients: only the clients and scenarios of the gate")
+    group.addoption("--quick", action="store_true", help="kafka-clients, mirror: only the tests of the gate")
     group.addoption("--ascending", action="store_true", help="queue-delays: delivery times rise with the offsets")
 
 

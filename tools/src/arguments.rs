@@ -20,6 +20,7 @@ use crate::commands::group::Group;
 use crate::commands::group::work::Work;
 use crate::commands::health::HealthFlags;
 use crate::commands::import::Import;
+use crate::commands::mirror::arguments::Mirror;
 use crate::commands::produce::Produce;
 use crate::commands::restore::Restore;
 use crate::commands::segment::arguments::Segment;
@@ -194,6 +195,12 @@ pub(crate) enum Command {
     /// groups, users and permissions. If something is missing, it restores the rest, lists the gaps,
     /// and exits with 1. You can interrupt and repeat it.
     Restore(Restore),
+    /// Copies the topics of a Kafka or of another tidelog with the same offsets, and takes them over.
+    ///
+    /// Run these commands on the cluster that gets the copies. A move takes `create`, `verify` and `promote`. A
+    /// standby takes over with `failover`. See docs/reference/mirror.md.
+    #[command(subcommand)]
+    Mirror(Mirror),
     /// Inspects, verifies and repairs segment files without a server.
     ///
     /// Works on the data directory of a running or stopped node, on parts of it, and on copies.
@@ -386,6 +393,13 @@ pub(crate) enum Channel {
         /// Returns a setting to its default. Can be repeated.
         #[arg(long, value_name = "NAME")]
         reset: Vec<String>,
+        /// Refuses all appends, for example before another cluster's mirror is promoted. The command
+        /// returns once every partition refuses them.
+        #[arg(long)]
+        read_only: bool,
+        /// Takes appends again after --read-only.
+        #[arg(long, conflicts_with = "read_only")]
+        writable: bool,
         /// New number of partitions. A channel never has fewer than before.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
         partitions: Option<u32>,

@@ -23,6 +23,7 @@ pub(crate) mod group;
 pub(crate) mod health;
 pub(crate) mod import;
 pub(crate) mod local;
+pub(crate) mod mirror;
 pub(crate) mod produce;
 pub(crate) mod restore;
 pub(crate) mod segment;

@@ -458,6 +458,35 @@ pub enum CliError {
          they end (`tidelog channel describe {channel}` shows them), and repeat the command"
     )]
     PurgeHeld { channel: String, kept: u64 },
+    #[error(
+        "E3501 the plan forbids mirror `{name}`; nothing was changed: remove each blocker, and repeat the command"
+    )]
+    MirrorBlocked { name: String },
+    #[error(
+        "E3502 mirror `{name}` is not known to have all that its source has: see the lags and problems in the result, and \
+         `tidelog health`"
+    )]
+    MirrorIncomplete { name: String },
+    #[error(
+        "E3503 mirror `{name}` could leave something behind, so no channel became writable: remove each obstacle, and \
+         repeat the command"
+    )]
+    NotPromoted { name: String },
+    #[error(
+        "E3504 mirror `{name}`: nothing is wrong so far, but a part is not copied yet, as listed: repeat the command once \
+         the writers have stopped"
+    )]
+    MirrorJobBehind { name: String },
+    #[error(
+        "E3505 mirror `{name}`: errors have ended a part of the work, as listed: remove their causes, and repeat the \
+         command"
+    )]
+    MirrorJobFailed { name: String },
+    #[error(
+        "E3506 mirror `{name}`: the two sides differ, as listed: find out which one is right before you promote, recopy \
+         or delete anything"
+    )]
+    MirrorDiffers { name: String },
     #[error(transparent)]
     Operation(OperationError),
     #[error(transparent)]
@@ -529,9 +558,10 @@ impl CliError {
                 | Self::SearchStopped { .. }
                 | Self::SearchIncomplete { .. }
                 | Self::RecordsHeld { .. }
+                | Self::MirrorJobBehind { .. }
         ) {
             ExitCode::from(3)
-        } else if matches!(self, Self::NotBalanced { .. }) {
+        } else if matches!(self, Self::NotBalanced { .. } | Self::MirrorIncomplete { .. }) {
             ExitCode::from(4)
         } else {
             ExitCode::FAILURE

@@ -38,6 +38,14 @@ pub fn create_folder(path: &Path) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed(path, "create the folder"))
 }
 
+/// Makes `path` a symbolic link to `target`, unless something has that name.
+pub(crate) fn link_unless_taken(path: &Path, target: &Path) -> Result<()> {
+    match std::os::unix::fs::symlink(target, path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        linked => linked.map_err(failed(path, "create the link")),
+    }
+}
+
 /// The absolute path of an existing file or folder.
 pub(crate) fn absolute(path: &Path) -> Result<PathBuf> {
     fs::canonicalize(path).map_err(failed(path, "find it"))

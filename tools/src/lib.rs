@@ -38,7 +38,7 @@ use arguments::{Arguments, Command};
 use commands::access::{acl, quota, user};
 use commands::{
     backup, bench, certs, channel, cluster, consume, cursor, demo, events, explain, group, health, import,
-    produce, restore, segment, status, transaction,
+    mirror, produce, restore, segment, status, transaction,
 };
 use error::CliError;
 use online::Timeouts;
@@ -106,6 +106,9 @@ async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Resu
         Command::Backup(backup) => Box::pin(backup::run(backup, profile, names_profile, output)).await,
         Command::Restore(restore) => {
             Box::pin(restore::run(restore, &online::reach(profile, Timeouts::Copy).await?, output)).await
+        }
+        Command::Mirror(command) => {
+            Box::pin(mirror::run(command, &online::reach(profile, Timeouts::Copy).await?, output)).await
         }
         Command::Segment(segment) => segment::run(segment, output),
         Command::Explain { code } => explain::run(code, output),

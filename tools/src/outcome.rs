@@ -26,6 +26,7 @@ impl Command {
         match self {
             Self::Produce(_) | Self::Work(_) | Self::Import(_) | Self::Restore(_) => true,
             Self::Certs(certs) => certs.has_side_effects(),
+            Self::Mirror(mirror) => mirror.has_side_effects(),
             Self::Backup(backup) => backup.has_side_effects(),
             Self::Channel(channel) => {
                 !matches!(channel, Channel::List | Channel::Describe { .. } | Channel::Readers { .. })
@@ -98,6 +99,9 @@ impl CliError {
             | Self::PartlyImported { .. }
             | Self::Incomplete { .. }
             | Self::PurgeHeld { .. }
+            | Self::MirrorJobBehind { .. }
+            | Self::MirrorJobFailed { .. }
+            | Self::MirrorDiffers { .. }
             | Self::RecordsMissing { .. }
             | Self::RoundsFailed { .. }
             | Self::TopicRemains { .. }
@@ -187,6 +191,9 @@ impl CliError {
             | Self::UnknownCode { .. }
             | Self::FlagsConflict { .. }
             | Self::PurgeNotBegun { .. }
+            | Self::MirrorBlocked { .. }
+            | Self::MirrorIncomplete { .. }
+            | Self::NotPromoted { .. }
             | Self::BadArchive { .. }
             | Self::Checkpoint(_)
             | Self::WhichCluster { .. }
@@ -202,6 +209,7 @@ fn outcome_of(error: &OperationError) -> Outcome {
         Error::Request(error) if error.may_have_committed() => Outcome::Unknown,
         // The records were appended, and some replicas are behind.
         Error::NotCaughtUp { .. } => Outcome::Committed,
+        Error::PromotionUnfinished { .. } => Outcome::Committed,
         // The name is taken or invalid. A node sends only a text, but the code in a message never changes.
         Error::NotBackedUp { why } if why.split(' ').next() == Some("E1255") => Outcome::NotCommitted,
         Error::NotRemoved { .. }

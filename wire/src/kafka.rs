@@ -16,6 +16,7 @@
 //! Record batches are slices of the frame. [`Batch`](crate::batch::Batch) checks their content.
 
 mod api;
+pub mod bindings;
 mod error;
 mod error_code;
 mod field;

@@ -35,6 +35,8 @@ mod failure;
 mod frame;
 mod health;
 mod hello;
+mod mirror_jobs;
+mod mirrors;
 mod queues;
 mod request;
 mod search;
@@ -80,6 +82,15 @@ pub use health::{
     NextStep, NodeHealth, NodeReport, Presence, ReplicaReport, Transfer,
 };
 pub use hello::{Hello, HelloAnswer, HelloRefusal, ServerLimits, Welcome};
+pub use mirror_jobs::{
+    JobOutcome, JobProgress, LogResult, MirrorCheck, MirrorJob, MirrorWork, TailDestination,
+};
+pub use mirrors::{
+    CopyInfo, CopyState, FAILOVER_GAP, MIRROR_PATTERNS_MAX, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorConcern,
+    MirrorConcernKind, MirrorCreation, MirrorLag, MirrorPlan, MirrorProblem, MirrorRequest, MirrorSpec,
+    MirrorState, MirrorStatus, MirroredChannelStatus, NodeCopies, PlannedTopic, PromotedLog, Promotion,
+    PromotionKind, RestoredCopy, SyncInfo, TailInfo, matches_pattern,
+};
 pub use queues::{
     AcknowledgeType, Acknowledgement, Acknowledgements, Acquired, DEAD_LETTERS_PER_REQUEST_MAX,
     DeadLetterAction, DeadLetterInfo, FAILURE_MESSAGE_BYTES_MAX, FAILURE_OUTPUT_BYTES_MAX, FailureReport,

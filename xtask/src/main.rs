@@ -47,6 +47,7 @@ const TASKS: &[(&str, &str)] = &[
     ("docs", "build the documentation of every crate; a broken link is an error"),
     ("book", "render docs/ with a search, to TARGET/book/index.html"),
     ("simulation [--seeds A..B]", "simulate a cluster with injected faults, once for each seed"),
+    ("mirror-simulation [ARGS]", "simulate two clusters with a mirror, promotion and failover"),
     (
         "crash-states [--quick] [ARGS]",
         "recover from the disk states that a crash can leave; see docs/testing/crash-states.md",
@@ -124,6 +125,7 @@ fn run(workspace: &Workspace, name: &str, mut options: pico_args::Arguments) -> 
         "interleavings" => steps::interleavings(workspace, &options.finish()),
         "soak-engine" => steps::soak_engine(workspace, &options.finish()),
         "catch-up" | "after-kill" => steps::measure_restart(workspace, name, &options.finish()),
+        "mirror-simulation" => steps::mirror_simulation(workspace, &options.finish()),
         "crash-states" => steps::crash_states(workspace, &options.finish()),
         "chaos" => steps::chaos(workspace, &options.finish()),
         "disaster" => steps::disaster(workspace, &options.finish()),

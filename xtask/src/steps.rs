@@ -191,6 +191,11 @@ pub(crate) fn simulation(workspace: &Workspace, seeds: &str) -> Result<()> {
     workspace.run(&built(workspace, "tidelog-sim")?.arguments(["--seeds", seeds]))
 }
 
+/// Simulates two clusters with a mirror.
+pub(crate) fn mirror_simulation(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
+    workspace.run(&built(workspace, "tidelog-sim-mirror")?.arguments(arguments))
+}
+
 /// Recovers from the disk states that a crash can leave.
 pub(crate) fn crash_states(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
     workspace.run(&built(workspace, "tidelog-crash-states")?.arguments(arguments))
@@ -198,7 +203,8 @@ pub(crate) fn crash_states(workspace: &Workspace, arguments: &[OsString]) -> Res
 
 /// Switches on one seeded defect at a time, until the simulation detects it. Tests catch the others.
 pub(crate) fn defects(workspace: &Workspace) -> Result<()> {
-    workspace.run(&built(workspace, "tidelog-sim")?.arguments(["--defects"]))
+    let of_one_cluster = workspace.run(&built(workspace, "tidelog-sim")?.arguments(["--defects"]));
+    of_one_cluster.and(mirror_simulation(workspace, &["--defects".into()]))
 }
 
 /// Runs the engine's soak test on files below the target directory.

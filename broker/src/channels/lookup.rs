@@ -7,6 +7,7 @@ use tidelog_engine::seeded;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::{self, ChannelState};
 use tidelog_state::machine::Catalogue;
+use tidelog_state::mirrors::LogMode;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{
     ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition, Term,
@@ -198,6 +199,12 @@ impl Channels<'_> {
     pub fn log_start(self, log: LogId) -> Option<Offset> {
         self.context.check_log(Operation::Describe, log).ok()?;
         self.context.attached().ok()?.log_start(log)
+    }
+
+    /// Whether this node's replica of `log` takes the copies of a mirror.
+    #[must_use]
+    pub fn is_mirrored(self, log: LogId) -> bool {
+        self.context.attached().is_ok_and(|handle| handle.readers().mode(log) == Some(LogMode::Mirrored))
     }
 
     /// Returns the current leader epoch of `log`. `None` if this node has no replica of the log.

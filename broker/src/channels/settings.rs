@@ -120,7 +120,16 @@ impl Channels<'_> {
     pub fn settings(self, name: &str) -> Result<Vec<DescribedSetting>, BrokerError> {
         self.check_settings(Operation::DescribeConfigs, name)?;
         let catalogue = self.context.open()?.catalogue();
-        Ok(self.describe(&catalogue, &self.subject(&catalogue, name)?))
+        let mut described = self.describe(&catalogue, &self.subject(&catalogue, name)?);
+        // The mirror of another cluster takes `true` as the proof that no record can follow.
+        if catalogue
+            .channel(name)
+            .is_some_and(|channel| !catalogue.is_read_only_everywhere(channel.generation))
+        {
+            let fence = described.iter_mut().filter(|one| one.setting == Setting::ReadOnly);
+            fence.for_each(|one| one.value = false.to_string());
+        }
+        Ok(described)
     }
 
     /// Returns the settings that the new channel `name` gets.
@@ -135,7 +144,8 @@ impl Channels<'_> {
         Ok(self.describe(&self.context.open()?.catalogue(), &subject))
     }
 
-    /// Changes settings of a channel or a prefix, from any node. With `only_check`, nothing is changed.
+    /// Changes settings of a channel or a prefix, from any node. With `only_check`, nothing is changed. If it makes a channel
+    /// read-only, all logs refuse appends on return.
     ///
     /// # Errors
     /// [`BrokerError::InvalidRequest`] with the name of the first setting that is refused. Except for
@@ -180,10 +190,15 @@ impl Channels<'_> {
             let allowed = "only the value with which a channel was created";
             return Err(refused(Setting::DeliveryDelay, &after.delays().to_string(), allowed));
         }
+        if subject.replicas.is_none() && after.is_read_only() {
+            return Err(refused(Setting::ReadOnly, "true", "`true` only for single channels"));
+        }
         // A node of release 0.1 cannot read the newer settings, and tools reset all that they know.
         reset.retain(|setting| *setting < Setting::DeliveryDelay || subject.own.get(*setting).is_some());
-        // Tools that keep topics equal send the same values again and again.
-        if only_check || (is_current && after == *subject.own) {
+        if only_check {
+            if let Some(channel) = catalogue.channel(name) {
+                catalogue.check_client_change(channel.generation, &ChannelChange::Settings { set, reset })?;
+            }
             return Ok(());
         }
         let command = match name.strip_suffix(ANY) {
@@ -193,7 +208,14 @@ impl Channels<'_> {
                 MetaCommand::ChangeChannel { generation, change: ChannelChange::Settings { set, reset } }
             }
         };
-        self.context.change_catalogue(command).await.map(drop)
+        let deadline = self.context.deadline();
+        // Tools that keep topics equal send the same values again and again.
+        if !is_current || after != *subject.own {
+            self.context.change_catalogue(command).await?;
+        }
+        let fenced = |_: &&Channel| after.is_read_only() && changes.contains_key(Setting::ReadOnly.name());
+        let Some(&Channel { generation, .. }) = catalogue.channel(name).filter(fenced) else { return Ok(()) };
+        self.context.until(deadline, |now| now.is_read_only_everywhere(generation)).await
     }
 
     /// The settings of a prefix need a permission for the cluster.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tidelog_consensus::core::ProposeError;
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::machine::Catalogue;
+use tidelog_state::mirrors::MirrorChange;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::GroupId;
@@ -54,6 +55,22 @@ impl Context {
             Outcome::Refused(refusal) => Err((&refusal).into()),
             outcome => Ok(outcome),
         }
+    }
+
+    /// Changes the mirror with this name and id, from any node. A refusal of the whole change is an error.
+    pub async fn change_mirror(
+        &self,
+        name: &str,
+        id: u64,
+        change: MirrorChange,
+    ) -> Result<Outcome, BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        self.change_catalogue(MetaCommand::ChangeMirror {
+            name: name.to_owned(),
+            id,
+            change: Box::new(change),
+        })
+        .await
     }
 
     /// How long a change waits for the meta group. The client waits as long as a request may take, and should get
@@ -105,7 +122,7 @@ impl Context {
     }
 
     /// Notes an event that the client has caused.
-    pub(crate) fn note_event(&self, kind: EventKind, text: String) {
+    pub fn note_event(&self, kind: EventKind, text: String) {
         if let Ok(handle) = self.attached() {
             handle.note_event(kind, self.actor(), text);
         }

@@ -99,7 +99,7 @@ impl Context {
     }
 
     /// Whether a permission exists. For lists, which leave out what the client may not see.
-    pub(crate) fn may(&self, operation: Operation, kind: ResourceKind, name: &str) -> bool {
+    pub fn may(&self, operation: Operation, kind: ResourceKind, name: &str) -> bool {
         self.allows(operation, kind, Some(name)).unwrap_or(false)
     }
 

@@ -300,7 +300,12 @@ impl Coordinator {
     }
 
     /// Proposes to count one more hour, which deletes groups that were not in use for too long.
-    fn count_hour(&self, group: GroupId, term: Term, repeated: BTreeSet<String>) -> Result<(), ErrorCode> {
+    fn count_hour(
+        &self,
+        group: GroupId,
+        term: Term,
+        mut repeated: BTreeSet<String>,
+    ) -> Result<(), ErrorCode> {
         let (hour, is_empty) =
             self.read_applied(group, |state| (state.hour(), state.groups().next().is_none()))?;
         let claims_expired = self.node.catalogue().claims_of(group).map(|(_, number)| number).max();
@@ -308,6 +313,11 @@ impl Coordinator {
         if is_empty && claims_expired.is_none() || self.node.confirmation() == Confirmation::Missing {
             return Ok(());
         }
+        let catalogue = self.node.catalogue();
+        self.read_applied(group, |state| {
+            let copied = state.groups().filter(|(_, stored)| super::copies::is_mirrored(&catalogue, stored));
+            repeated.extend(copied.map(|(name, _)| name.to_owned()));
+        })?;
         // One more hour, because a group may have been active at any time of its last one.
         let hours = self.settings.offsets_kept.as_secs().div_ceil(HOUR.as_secs()).saturating_add(1);
         let command = ConsumerCommand::Age {

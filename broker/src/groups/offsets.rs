@@ -279,7 +279,7 @@ fn check_offset(
         return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
     }
     let offset = CommittedOffset(partition.committed_offset);
-    let leader_epoch = LeaderEpoch(partition.committed_leader_epoch);
+    let leader_epoch = LeaderEpoch(partition.committed_leader_epoch.max(-1));
     Ok((log, ConsumerOffset { offset, leader_epoch, metadata }))
 }
 
@@ -326,7 +326,7 @@ fn answer<'a>(
         match find(partition_index) {
             Ok(Some(found)) => OffsetFetchResponsePartition {
                 committed_offset: found.offset.0,
-                committed_leader_epoch: found.leader_epoch.get(),
+                committed_leader_epoch: found.leader_epoch.get().max(-1),
                 metadata: Some(found.metadata.clone()),
                 ..none
             },

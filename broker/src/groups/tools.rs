@@ -16,7 +16,7 @@ use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, Offset};
 use tidelog_wire::kafka::{DescribedGroupMember, ErrorCode, ListedGroup};
 use tidelog_wire::protocol::{
     Answer, Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo, ConsumerPartitionInfo,
-    ConsumerRequest, DELETIONS_PER_REQUEST_MAX, EventKind, OFFSETS_PER_REQUEST_MAX,
+    ConsumerRequest, DELETIONS_PER_REQUEST_MAX, EventKind, MirrorAnswer, OFFSETS_PER_REQUEST_MAX,
 };
 
 use super::administration::members;
@@ -58,6 +58,15 @@ impl ConsumerGroups<'_> {
             ConsumerRequest::DeleteEmpty { names, .. } => return self.delete_empty(group, names).await,
             ConsumerRequest::AddCommits { commits, .. } => {
                 self.add_commits(&name, commits).await.map(|()| Answer::Done)
+            }
+            ConsumerRequest::CopyCommits { commits, remove, .. } => {
+                self.copy_commits(&name, commits, remove).await.map(|()| Answer::Done)
+            }
+            ConsumerRequest::YieldCommits { logs, .. } => {
+                self.yield_commits(&name, logs).await.map(|()| Answer::Done)
+            }
+            ConsumerRequest::Commits { .. } => {
+                self.stored_commits(&name).await.map(|commits| Answer::Mirror(Box::new(commits)))
             }
             ConsumerRequest::Delete { .. } => match self.delete(&name).await {
                 Ok(()) | Err(ErrorCode::GROUP_ID_NOT_FOUND) => Ok(Answer::Done),
@@ -127,7 +136,7 @@ impl ConsumerGroups<'_> {
             | ConsumerRequest::CommitOffsets { name, offsets } => {
                 (Operation::Read, name, offsets.iter().map(|(log, _)| *log).collect())
             }
-            ConsumerRequest::AddCommits { commits, .. }
+            ConsumerRequest::AddCommits { commits, .. } | ConsumerRequest::CopyCommits { commits, .. }
                 if commits.iter().any(|commit| commit.metadata.len() > METADATA_BYTES_MAX) =>
             {
                 let reason = format!("the metadata of a commit has more than {METADATA_BYTES_MAX} bytes");
@@ -135,6 +144,22 @@ impl ConsumerGroups<'_> {
             }
             ConsumerRequest::AddCommits { name, commits } => {
                 (Operation::Read, name, commits.iter().map(|commit| commit.log).collect())
+            }
+            ConsumerRequest::CopyCommits { name, commits, remove } => {
+                self.context.check_cluster(Operation::Alter)?;
+                (
+                    Operation::Read,
+                    name,
+                    commits.iter().map(|commit| &commit.log).chain(remove).copied().collect(),
+                )
+            }
+            ConsumerRequest::Commits { name } => {
+                self.context.check_cluster(Operation::Alter)?;
+                (Operation::Describe, name, Vec::new())
+            }
+            ConsumerRequest::YieldCommits { name, logs } => {
+                self.context.check_cluster(Operation::Alter)?;
+                (Operation::Read, name, logs.clone())
             }
         };
         self.context.check(operation, ResourceKind::ConsumerGroup, name)?;
@@ -181,6 +206,18 @@ impl ConsumerGroups<'_> {
             members: members.into_iter().map(info).collect(),
             partitions: partitions.into_values().collect(),
         }))
+    }
+
+    async fn stored_commits(self, name: &str) -> Result<MirrorAnswer, ErrorCode> {
+        let located = self.locate(Operation::Describe, name, Missing::Leave).await?;
+        let stored = located.read(|stored| stored.map(ConsumerGroup::without_members)).await?;
+        let catalogue = located.with_current_topics().await?.catalogue();
+        let current = stored.map(|stored| positions::current(&catalogue, &stored)).unwrap_or_default();
+        let commit = |(log, stored): (LogId, ConsumerOffset)| {
+            let is_copied = stored.is_copied();
+            (Commit { log, offset: stored.offset.0, metadata: stored.metadata }, is_copied)
+        };
+        Ok(MirrorAnswer::Commits(current.into_iter().map(commit).collect()))
     }
 
     /// Sets offsets, and notes the event of a reset.

@@ -90,6 +90,12 @@ impl MemoryLimit {
         self.scaled(8 * MIB, MIB)
     }
 
+    /// Most bytes that all mirrors have fetched and not stored yet. It is below one principal's share of the appends.
+    #[must_use]
+    pub fn mirror_bytes(self) -> usize {
+        self.scaled(32 * MIB, 8 * MIB)
+    }
+
     /// Most partitions in the fetch sessions of the node.
     #[must_use]
     pub fn session_partitions(self) -> usize {

@@ -16,6 +16,7 @@
 mod balance;
 mod findings;
 mod limit_kinds;
+mod mirrors;
 mod report;
 mod survey;
 #[cfg(test)]
@@ -41,6 +42,7 @@ use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::monitoring::usage::queues::{self, NodeQueues};
 use crate::mutex::Mutex;
 use balance::{GroupAges, MoveWatch};
+use mirrors::KnownMirrors;
 use survey::Survey;
 
 /// How long a node waits for the reports of the others.
@@ -65,12 +67,13 @@ pub(crate) struct Monitor {
     ages: Mutex<GroupAges>,
     /// Empty unless this node leads the meta group.
     concerns: Mutex<BalanceConcerns>,
+    mirrors: Mutex<KnownMirrors>,
 }
 
 impl Monitor {
     pub(crate) fn new(effects: &Effects) -> Self {
-        let (newest, ages, concerns) = Default::default();
-        Self { started: effects.now(), newest, ages, concerns }
+        let (newest, ages, concerns, mirrors) = Default::default();
+        Self { started: effects.now(), newest, ages, concerns, mirrors }
     }
 }
 
@@ -196,7 +199,8 @@ impl Monitoring<'_> {
             return Ok(Arc::clone(health));
         }
         let (begun, own) = (effects.now(), self.shared.own());
-        let (time, reports) = Box::pin(own.settled_reports(handle)).await;
+        let ((time, reports), mirrors) =
+            tokio::join!(Box::pin(own.settled_reports(handle)), Box::pin(own.survey_mirrors()));
         let leader = handle.leader(GroupId::META).filter(|leader| reports.contains_key(leader));
         let (held, queues, concerns) = tokio::join!(
             own.held_partitions(&reports),
@@ -209,7 +213,7 @@ impl Monitoring<'_> {
         let survey = Survey::new(&catalogue, self.context.node(), time, &reports);
         let (stamp, time_doubt) = (handle.append_time(), handle.time_doubt());
         let concerns = concerns.unwrap_or_default();
-        let mut survey = Survey { held, queues, concerns, directories, stamp, time_doubt, ..survey };
+        let mut survey = Survey { held, queues, mirrors, concerns, directories, stamp, time_doubt, ..survey };
         survey.excuse_starts(&self.new_children(handle, &catalogue));
         let (mut health, losses) = findings::judge(survey, is_confirmed);
         if handle.is_retired() {

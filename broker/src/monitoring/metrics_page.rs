@@ -10,10 +10,12 @@
 //! | `names` | channels and consumer groups, with a bounded number of series |
 //! | `queues` | work queues, by share group and channel |
 //! | `transactions` | open transactions, and how others have ended |
+//! | `mirrors` | the lag of each mirror |
 //! | `process` | processor time, memory and files |
 //! | `samples` | a family whose values are read for one page |
 
 mod balance;
+mod mirrors;
 mod names;
 mod process;
 mod queues;
@@ -75,6 +77,7 @@ impl Monitoring<'_> {
             effects.by(effects.after(PART_WITHIN), effects.blocking(async { process::read() })).await;
         let (metrics, mut page) = (self.context.metrics(), Registry::default());
         verdict::publish(&mut page, health.as_deref());
+        mirrors::publish(&mut page, &own.surveyed_mirrors().filter(|_| health.is_some()).unwrap_or_default());
         process.into_iter().flatten().flatten().for_each(|process| process.publish(&mut page));
         self.context.counts().register(&mut page);
         let help = "Log lines dropped because standard error was not read in time.";

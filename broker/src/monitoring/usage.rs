@@ -104,6 +104,9 @@ impl Monitoring<'_> {
             UsageRequest::NodeConnections(filter) => {
                 UsageAnswer::Connections(own.connections_here(filter).await?)
             }
+            UsageRequest::Unwritable => {
+                UsageAnswer::Unwritable(channels::unwritable(&handle.catalogue(), may_see))
+            }
             UsageRequest::History => UsageAnswer::History(own.history().await.to_vec()),
             UsageRequest::NodeChannels => {
                 let sizes = own.replica_sizes(handle).await.1.clone();
@@ -146,9 +149,10 @@ impl Monitoring<'_> {
 
     fn check_usage(self, request: &UsageRequest) -> Result<(), BrokerError> {
         match request {
-            UsageRequest::Channels | UsageRequest::Groups | UsageRequest::Queues => {
-                self.context.check_lists()
-            }
+            UsageRequest::Channels
+            | UsageRequest::Groups
+            | UsageRequest::Queues
+            | UsageRequest::Unwritable => self.context.check_lists(),
             UsageRequest::Group { name } => {
                 self.context.check(Operation::Describe, ResourceKind::ConsumerGroup, name)
             }

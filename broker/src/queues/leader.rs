@@ -239,6 +239,8 @@ impl Task {
         }
         let catalogue = handle.catalogue();
         place::group_of(&catalogue, key.log)?;
+        // The workers of the source have these jobs, and only the mirror moves the queue.
+        place::check_not_mirrored(&catalogue, key.log.generation)?;
         let found = catalogue.share_groups().owner(key.queue).zip(catalogue.channel_of(key.log.generation));
         let ((name, share_group), channel) = found.ok_or_else(|| self.not_ready())?;
         let settings = ShareSettings::of(&share_group.settings);

@@ -226,6 +226,11 @@ impl WorkQueues<'_> {
                 )));
             }
             QueueStep::Open(starts) => (starts, false),
+            // Nothing waits from here to the proposal. So it comes before the entry that lets workers take records.
+            QueueStep::Copy(starts) => {
+                let copied = starts.into_iter().filter(|(log, _)| catalogue.takes_copied_offsets(*log));
+                (copied.map(|(log, at)| (log, QueueStart::Offset(at))).collect(), true)
+            }
             QueueStep::Reset(starts) | QueueStep::CheckReset(starts) => {
                 (starts.into_iter().map(|(log, at)| (log, QueueStart::Offset(at))).collect(), true)
             }

@@ -490,7 +490,7 @@ impl Survey<'_> {
     /// `None` if this node has no replica of the log.
     fn look(&self, key: QueueKey, group: GroupId) -> Option<Look> {
         let reader = self.handle.reader(key.log)?.seeing(self.settings.isolation.visible());
-        let end = reader.end();
+        let (end, is_mirrored) = (reader.end(), self.catalogue.mirrored_by(key.log.generation).is_some());
         let look = |queue: &Queue, all: &Queues| {
             let (counts, progress) = (queue.counts(), queue.progress);
             let has_space = queue.records().len()
@@ -506,7 +506,8 @@ impl Survey<'_> {
             } else {
                 u64::MAX
             };
-            let work = if counts.locked < self.settings.locks_max { new.saturating_add(old) } else { 0 };
+            let may_deliver = counts.locked < self.settings.locks_max && !is_mirrored;
+            let work = if may_deliver { new.saturating_add(old) } else { 0 };
             let is_due_alone = |record: &Unfinished| {
                 record.batch_max == Some(1)
                     && matches!(record.state, RecordState::Waiting(due) if self.now.has_reached(due))

@@ -10,6 +10,7 @@
 //! | holds skipped records against `retention.finished` | has its task [check](super::leader::skipped) them, and counts its channel as used |
 //! | has unfinished records or dead letters | counts its channel and that of the letters as used, so `delete.unused.ms` spares them |
 //! | belongs to a group with a dead-letter channel | counts that channel as used, because the next job may fail |
+//! | is in a mirrored channel | leaves it to the mirror |
 //! | has lost its subscription | deletes it |
 //!
 //! It also renews the [reservations](super::workers::reservations) of this node.
@@ -72,7 +73,10 @@ fn look_after(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogue
     for (key, needs_timer) in all {
         if catalogue.has_deleted(key.queue) {
             keys.push(key);
-        } else if needs_timer && !queues.shared.table.running.lock().contains_key(&key) {
+        } else if needs_timer
+            && catalogue.mirrored_by(key.log.generation).is_none()
+            && !queues.shared.table.running.lock().contains_key(&key)
+        {
             queues.send_job(key, group, Job::Look { moves_on: false });
         }
     }
@@ -94,6 +98,10 @@ fn follow_logs(queues: WorkQueues<'_>, handle: &NodeHandle, catalogue: &Catalogu
     let mut used = BTreeSet::new();
     for (name, subscription, target, has_filter) in subscriptions.filter(|(_, one, ..)| one.is_active) {
         let Some(channel) = catalogue.channel(name) else { continue };
+        if catalogue.mirrored_by(channel.generation).is_some() {
+            used.extend(target.map(|target| target.generation));
+            continue;
+        }
         for (log, group) in channel.logs().filter(|(_, group)| led.contains(group)) {
             let (Some(reader), Some(start), Some(stored)) =
                 (handle.reader(log), handle.log_start(log), handle.readers().queues(group))

@@ -59,6 +59,19 @@ enum Rules {
 }
 
 impl Checked {
+    /// Lets errors name each record by `number_of` its place in the batch.
+    pub(super) fn renumbered(mut self, number_of: impl Fn(u32) -> u32) -> Self {
+        if let Ok(found) = &mut self.0 {
+            let Summary { keyless, malformed_delivery, .. } = &mut found.1;
+            // An error names only the first one.
+            keyless.truncate(1);
+            for number in keyless.iter_mut().chain(malformed_delivery) {
+                *number = number_of(*number);
+            }
+        }
+        self
+    }
+
     fn of(bytes: Bytes, rules: Rules) -> Self {
         let is_transactional = BatchHeader::parse(&bytes).is_ok_and(|header| header.is_transactional());
         let batch = match rules {

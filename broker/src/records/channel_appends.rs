@@ -179,13 +179,13 @@ impl Records<'_> {
         let mut batched = append.batched(partitions, &spare_key, now).map_err(reply)?;
         let reserved = key.as_mut().filter(|_| partitions > 1);
         if reserved.is_some() || batched.parts.len() > 1 {
-            self.check_parts(&catalogue, generation, &batched.parts).await.map_err(reply)?;
+            self.check_parts(&catalogue, generation, &batched).await.map_err(reply)?;
         }
         if let Some(key) = reserved {
             key.partitions = self.reserve_key(generation, *key).await?;
             if key.partitions != partitions {
                 batched = append.batched(key.partitions, &spare_key, now).map_err(reply)?;
-                self.check_parts(&catalogue, generation, &batched.parts).await.map_err(reply)?;
+                self.check_parts(&catalogue, generation, &batched).await.map_err(reply)?;
             }
         }
         let results = self.relay(generation, key, &batched.parts).await;
@@ -228,15 +228,20 @@ impl Records<'_> {
         self,
         catalogue: &Catalogue,
         generation: Generation,
-        parts: &[Part],
+        batched: &Batched,
     ) -> Result<(), BrokerError> {
+        let Batched { parts, places } = batched;
         let checked = self.check_batches(parts.iter().map(|(_, batch)| batch.clone()).collect()).await;
         let settings =
             catalogue.channel_of(generation).map(|channel| catalogue.settings(channel)).unwrap_or_default();
         let (bytes_max, now) = (self.batch_bytes_max(&settings), self.context.time());
         for (&(partition, _), batch) in parts.iter().zip(checked) {
             place::group_of(catalogue, LogId { generation, partition })?;
-            validated(batch, bytes_max, &settings, now)?;
+            let in_request = |own: u32| {
+                let found = (0..).zip(places).find(|(_, place)| **place == (partition, own));
+                found.map_or(own, |(number, _)| number)
+            };
+            validated(batch.renumbered(in_request), bytes_max, &settings, now)?;
         }
         Ok(())
     }
@@ -326,5 +331,24 @@ mod tests {
             broker.append_records(append).await,
             Ok(AppendedRecords { generation, places, duplicate: false })
         );
+    }
+
+    /// Regression: errors named a record by its number in the batch of its partition, which the client has never seen.
+    #[tokio::test]
+    async fn an_error_names_a_record_by_its_number_in_the_request() {
+        let (_node, broker) = TestNode::start_with_broker().await;
+        let new =
+            NewChannel { name: "orders".to_owned(), partitions: 2, replicas: None, segment_bytes: None };
+        broker.channels().create_channel(new).await.unwrap();
+        let compact = [("cleanup.policy".to_owned(), crate::SettingChange::Set("compact".to_owned()))];
+        broker.channels().configure_channel("orders", None, None, &compact.into()).await.unwrap();
+        let records = &[0, 0, 1].map(|number| NewRecord {
+            partition: Some(Partition(number)),
+            key: (number == 0).then(|| b"k".into()),
+            ..NewRecord::default()
+        });
+        let append = ChannelAppend { channel: "orders", generation: None, idempotency_key: None, records };
+        let error = broker.append_records(append).await.unwrap_err();
+        assert!(error.message.starts_with("E2140") && error.message.contains("number 2 first"), "{error}");
     }
 }

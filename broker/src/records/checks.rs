@@ -12,6 +12,8 @@
 //! | dead letters | hold, but not that of size if their principal could raise it | the queue checks those of its principal |
 //! | a restore | do not hold, because the source has acknowledged the records | `alter` on the cluster |
 //!
+//! A mirrored channel takes none of them, and a read-only one only a restore. So no producer gets between its batches.
+//!
 //! All protocols share the buckets of the quotas. A request that has arrived completely waits in
 //! [`Access::within_quota`](crate::Access::within_quota).
 //! Streams of batches and fetches ask a [`Meter`](crate::Meter) before they take memory.
@@ -30,11 +32,14 @@ use tidelog_wire::limits::BATCH_BYTES_CAP;
 use super::Records;
 use super::batches::{Checked, unchanged, validated};
 use crate::error::BrokerError;
+use crate::place;
 
 /// Where a batch comes from. A copy `has_gaps` if records are missing in it or before it.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum BatchSource {
     Producer,
+    /// A producer with an idempotency key. Only a read-only log itself knows whether it has the batch already.
+    Repeatable,
     Letters {
         exceeds_limit: bool,
     },
@@ -73,6 +78,14 @@ impl Records<'_> {
         batch: Checked,
         source: BatchSource,
     ) -> Result<(Bytes, u64), BrokerError> {
+        let is_administrator = || self.context.may(Operation::Alter, ResourceKind::Cluster, "");
+        match source {
+            BatchSource::Repeatable => place::check_not_mirrored(catalogue, log.generation)?,
+            BatchSource::Restore { .. } if is_administrator() => {
+                place::check_not_mirrored(catalogue, log.generation)?;
+            }
+            _ => place::check_writable(catalogue, log.generation)?,
+        }
         let channel = catalogue.channel_of(log.generation);
         let settings = channel.map(|channel| catalogue.settings(channel)).unwrap_or_default();
         let bytes_max = match source {
@@ -88,7 +101,7 @@ impl Records<'_> {
         if can_stop_readers || has_gaps {
             self.context.check_cluster(Operation::Alter)?;
         }
-        let is_administrator = self.context.may(Operation::Alter, ResourceKind::Cluster, "");
+        let is_administrator = is_administrator();
         if !is_administrator && settings.stamps_append_time() {
             self.context.check_log(Operation::AlterConfigs, log)?;
         }

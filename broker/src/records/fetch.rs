@@ -30,6 +30,7 @@ use tidelog_engine::seeded;
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::logs::SharedMarks;
 use tidelog_state::machine::Catalogue;
+use tidelog_state::mirrors::LogMode;
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
@@ -89,7 +90,8 @@ pub trait ResponseBudget: Send {
 }
 
 /// For a caller that bounds the memory of its reads itself.
-pub(crate) struct NoBudget;
+#[derive(Debug)]
+pub struct NoBudget;
 
 impl ResponseBudget for NoBudget {
     async fn grow(&mut self, _: usize) {}
@@ -229,6 +231,8 @@ impl Records<'_> {
             open.ok_or_else(|| not_ready!("log {log}"))
         };
         let (mut reader, mut marks) = open()?;
+        // The consumer may come from the source of a mirror, which is ahead.
+        let may_lag = may_lag || marks.read(|marks| marks.mirror.mode) == LogMode::Mirrored;
         if asked > reader.end() && !may_lag {
             // Another replica may have told the client of newer records.
             self.catch_up(log).await?;
@@ -500,7 +504,7 @@ pub(super) struct Part {
     visible: LogReader,
     isolation: Isolation,
     pub(super) marks: SharedMarks,
-    /// Whether the leader may have records beyond the end of this replica.
+    /// Whether the leader, or the source of a mirror, may have records beyond the end of this replica.
     may_lag: bool,
     /// The offset at which the fetch began.
     first: Offset,

@@ -11,6 +11,8 @@ use crate::error::{BrokerError, not_ready};
 const SEARCHES_MAX: usize = 4;
 /// The epoch of restored and imported records. No leader has it.
 const COPIED: LeaderEpoch = LeaderEpoch(0);
+/// The highest offset of Kafka's protocol.
+const NO_END: Offset = Offset(i64::MAX.unsigned_abs());
 
 impl Records<'_> {
     /// Returns offset and time of the first record at or after `time`, or `None` if every record is
@@ -70,13 +72,23 @@ impl Records<'_> {
     /// Returns the largest leader epoch up to `epoch` that has records, and the offset after its
     /// last record. If the log has no records of so old epochs, returns `epoch` and the log start.
     /// Only the leader answers. Without [`Records::catch_up`], it may lack records that another replica has served.
+    ///
+    /// The newest epoch of a mirror's copy has no end, because the source may have more of its records. A consumer from
+    /// there would take any end below its position for a truncation.
     pub async fn epoch_end(
         self,
         log: LogId,
         epoch: LeaderEpoch,
     ) -> Result<(LeaderEpoch, Offset), BrokerError> {
         self.context.check_log(Operation::Describe, log)?;
-        Ok(self.context.reader(log, false).await?.0.epoch_end(epoch))
+        let (reader, _) = self.context.reader(log, false).await?;
+        Ok(if self.may_continue(&reader, epoch) { (epoch, NO_END) } else { reader.epoch_end(epoch) })
+    }
+
+    /// Whether a mirror may still bring records of `epoch`.
+    fn may_continue(self, reader: &LogReader, epoch: LeaderEpoch) -> bool {
+        // The log end is read first, because it may rise meanwhile.
+        self.channels().is_mirrored(reader.log()) && reader.end() <= reader.epoch_end(epoch).1
     }
 
     /// Returns the [end of the epoch](Records::epoch_end) `last` if a consumer at `offset` has read records that this log does
@@ -118,6 +130,9 @@ impl Records<'_> {
 
     /// Whether the log has the history of a consumer that is at `offset`, after a batch of the epoch `last`.
     pub(super) fn has_history(self, reader: &LogReader, offset: Offset, last: LeaderEpoch) -> bool {
+        if offset > reader.end() && self.may_continue(reader, last) {
+            return true;
+        }
         let (log, (found, end)) = (reader.log(), reader.epoch_end(last));
         // If `last` has no records here, they are lost, with three exceptions. The current epoch cannot have lost any, and some
         // clients name it for all records. Copied records do not keep their epoch. And compaction removes records.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tidelog_consensus::core::{GroupStatus, ProposeError};
 use tidelog_node::runtime::{Admission, NodeHandle, Proposals};
 use tidelog_state::command::Command;
-use tidelog_state::outcome::Outcome;
+use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::transactions::Permit;
 use tidelog_state::versions::{OWNERS_VERSION, expects_owners};
 use tidelog_wire::access::{Operation, ResourceKind};
@@ -26,7 +26,8 @@ use super::budget::Progress;
 use super::checks::{BatchSource, Destination};
 use crate::context::Statuses;
 use crate::effects::{Deadline, Effects, Later};
-use crate::error::{BrokerError, invalid_request};
+use crate::error::{BrokerError, invalid_request, not_ready};
+use crate::place;
 
 /// Longest time for which a rejected batch waits for the name of the next leader.
 const NEXT_LEADER_WAIT: Duration = Duration::from_millis(100);
@@ -145,6 +146,10 @@ impl Records<'_> {
         outcome: Result<Outcome, ProposeError>,
         took: Duration,
     ) -> Result<Acknowledged, BrokerError> {
+        if matches!(outcome, Ok(Outcome::Refused(Refusal::Mode { .. }))) {
+            place::check_writable(&self.context.attached()?.catalogue(), log.generation)?;
+            return Err(not_ready!("log {log}, which is just becoming writable or read-only,"));
+        }
         let result = outcome.map_err(Into::into).and_then(|outcome| acknowledged(log, &outcome));
         #[cfg(feature = "traces")]
         self.trace_append(log, records, wide(bytes), took, &result);
@@ -208,7 +213,8 @@ impl Records<'_> {
             if group.is_some_and(|group| group != to.group) {
                 return Err(ProposeError::NoLeader { group: to.group }.into());
             }
-            let (batch, records) = self.permitted(to, batch, BatchSource::Producer)?;
+            let source = if key.is_some() { BatchSource::Repeatable } else { BatchSource::Producer };
+            let (batch, records) = self.permitted(to, batch, source)?;
             let (handle, append_time, owner) = (self.context.attached()?, to.append_time, self.context.owner);
             if let Some(key) = key {
                 return Ok((Command::AppendOnce { log, append_time, owner, key: *key, batch }, records));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tidelog_state::access::AccessChange;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
+use tidelog_state::mirrors::MirrorChange;
 use tidelog_state::outcome::Outcome;
 use tidelog_tls::scram::{self, ScramHash};
 use tidelog_wire::access::{Operation, ResourceKind};
@@ -21,6 +22,7 @@ use crate::test_node::{CLUSTER as CLUSTER_ID, acl, change_access};
 /// Methods for front-ends that need no permission.
 const FREE: &[(&str, &str)] = &[
     ("compacted_to", "says nothing about the records"),
+    ("is_mirrored", "says nothing about the records"),
     ("within_quota", "only waits: the answer has the check"),
     ("admit_partitions", "only counts: the creation has the check"),
     ("answer", "calls a method with a check"),
@@ -35,6 +37,9 @@ const FREE: &[(&str, &str)] = &[
     ("watch_health", "part of the start"),
     ("new", "creates the node's own broker"),
     ("attach", "part of the start"),
+    ("attach_mirrors", "part of the start"),
+    ("new_channel", "a rule"),
+    ("note_event", "follows a change that has the check"),
     ("attach_credentials", "part of the start"),
     ("begin_stop", "part of the stop"),
     ("serve_as", "creates a broker with fewer permissions"),
@@ -66,6 +71,7 @@ const FREE: &[(&str, &str)] = &[
     ("login_ended", "ends the connection"),
     ("salt_cluster", "a login shows it before a client has any permission"),
     ("scram_keys", "needed before a client has any permission; never sent to one"),
+    ("may", "is the check"),
     ("check", "is the check"),
     ("check_creation", "is the check"),
     ("add_expected_leaders", "completes what the client may see"),
@@ -281,6 +287,7 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
             DELETE,
             &channels.delete_channels(&[("orders", None)]).await.unwrap().remove(0),
         ),
+        denied("change_mirror", CHANGE_CLUSTER, &broker.change_mirror("east", 1, MirrorChange::Delete).await),
         denied("delete_channel", DELETE, &channels.delete_channel("orders", None).await),
     ]
 }

@@ -19,8 +19,8 @@ pub(super) fn first_step(log: LogId) -> SearchRequest {
 async fn step(broker: &Broker, search: &mut Search) -> SearchPage {
     let answer = broker.answer(Request::Search(SearchRequest::Step(Box::new(search.clone())))).await;
     let Ok(Answer::Search(SearchAnswer::Page(page))) = answer else { panic!("{answer:?}") };
-    let token = search.token(&page.position);
-    search.resume(&token).unwrap();
+    let token = search.token(broker.origin(), &page.position);
+    search.resume(broker.origin(), &token).unwrap();
     *page
 }
 
@@ -104,7 +104,9 @@ async fn the_pages_of_each_filter_have_each_match_once_in_the_order_of_time() {
 
     // A record of the range arrives late, and another one in a new partition.
     let mut search = Search { filter: range, ..Search::of(generation) };
-    search.resume(&search.token(&all(&broker, search.clone()).await.position)).unwrap();
+    search
+        .resume(broker.origin(), &search.token(broker.origin(), &all(&broker, search.clone()).await.position))
+        .unwrap();
     broker.channels().configure_channel("orders", None, Some(8), &[].into()).await.unwrap();
     append(&broker, log(2), [500, 3, 120], 0).await;
     append(&broker, log(7), [121], 0).await;

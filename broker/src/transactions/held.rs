@@ -1,7 +1,7 @@
 //! The open transactions of each log, as operators see them. The oldest one holds readers of committed records back.
 //!
 //! The log knows where a transaction begins, and its raft group knows the transactional id. A transaction without an id
-//! was copied by a restore. Apply changes both one after the other, so a new transaction may look copied for a moment.
+//! was copied by a restore or a mirror. Apply changes both one after the other, so a new transaction may look copied for a moment.
 //! That is harmless: apply refuses to end such a transaction as a copied one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,6 +93,7 @@ impl Transactions<'_> {
         self.context.check_cluster(Operation::Alter)?;
         let (node, within) = (self.context.open()?, self.context.limits().request);
         let group = self.context.led_group(node, log)?;
+        place::check_not_mirrored(&node.catalogue(), log.generation)?;
         log_barrier(node, group, log, within).await?;
         let (reader, _) = self.context.reader(log, false).await?;
         if !reader.transactions(|known| known.open().contains_key(&producer)) {

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_wire::batch::ProducerStamp;
+use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{LogId, ProducerId};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::protocol::{Answer, AnswerFrame, ErrorCode, ErrorReply, Request, Retry};
@@ -169,7 +169,11 @@ impl Task {
                     *self.producer.insert(minted)
                 }
             };
-            let Some(open) = self.open.take() else { return Ok(()) };
+            let Some(mut open) = self.open.take() else { return Ok(()) };
+            if self.shared.options.compresses_large && open.builder.bytes() > self.shared.accepted_bytes_max()
+            {
+                open.builder.set_codec(Codec::Zstd);
+            }
             let stamp = ProducerStamp { id, epoch, first_sequence: self.next_sequence };
             let count = open.builder.count();
             match open.builder.build(Some(stamp)) {

@@ -369,6 +369,7 @@ impl Node {
             | Request::Access(_)
             | Request::Usage(_)
             | Request::Search(_)
+            | Request::Mirror(_)
             | Request::Browse(_)
             | Request::BrowseCommitted(_)
             | Request::Transactions(_)

@@ -12,7 +12,7 @@
 
 use std::collections::VecDeque;
 
-use tidelog_wire::ids::LogId;
+use tidelog_wire::ids::{LogId, Offset};
 
 use super::error::LogError;
 use super::recovery::actions::{Recovered, Standing};
@@ -87,6 +87,7 @@ impl DataDirectory {
             replay: recovered.replay,
             ahead: VecDeque::new(),
             dir_made,
+            next_start: Offset::ZERO,
             planned: Vec::new(),
             done: Vec::new(),
         };

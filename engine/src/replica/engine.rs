@@ -531,6 +531,19 @@ impl Engine {
         known: &mut LogCheckpoint,
         applied: RaftIndex,
     ) -> Result<Option<(RaftIndex, LeaderEpoch)>, LogError> {
+        self.follow_frames_with(known, applied, &mut |_| {})
+    }
+
+    /// As [`Engine::follow_frames`], and calls `each` with the entry of each frame.
+    ///
+    /// # Errors
+    /// As [`Engine::follow_frames`].
+    pub fn follow_frames_with(
+        &self,
+        known: &mut LogCheckpoint,
+        applied: RaftIndex,
+        each: &mut dyn FnMut(RaftIndex),
+    ) -> Result<Option<(RaftIndex, LeaderEpoch)>, LogError> {
         let LogCheckpoint { log, state, producers, .. } = known;
         let (tag, mut newest) = (LogTag::of(self.core.identity.cluster, *log), None);
         let mut bases: Vec<Offset> = self.files_of(*log)?.into_iter().map(|(base, _)| base).collect();
@@ -553,6 +566,7 @@ impl Engine {
                     if let Some(stamp) = &producer_of(&frame) {
                         producers.record(stamp, batch.base_offset, state.chain, state.append_time);
                     }
+                    each(frame.header.raft_index);
                     newest = Some((frame.header.raft_index, batch.leader_epoch));
                 }
                 Ok(())
@@ -562,7 +576,7 @@ impl Engine {
     }
 
     /// Adds the batches in `offsets` to the transactions of `log`. If frames are missing or damaged, `known` no longer
-    /// proves the outcomes before them.
+    /// proves the outcomes before them. `gap` gets the ranges in which no frame has records.
     ///
     /// # Errors
     /// [`LogError::Io`]: a file cannot be read. `known` may have some of the batches.
@@ -571,20 +585,26 @@ impl Engine {
         log: LogId,
         offsets: Range<Offset>,
         known: &mut LogTransactions,
+        mut gap: impl FnMut(Range<Offset>),
     ) -> Result<(), LogError> {
         let mut next = offsets.start;
         self.frames_in(log, &offsets, |frame, batch| {
             if frame.begins() > next {
                 known.skip_to(frame.begins());
+                gap(next..frame.begins());
             }
             next = frame.ends();
             let header = BatchHeader::parse(batch).ok();
+            if frame.batch.is_none() || batch.len() <= HEADER_BYTES {
+                gap(frame.begins()..next);
+            }
             if let Some(step) = header.and_then(|header| TransactionStep::of(&header, batch)) {
                 known.note(frame.begins(), step);
             }
         })?;
         if next < offsets.end {
             known.skip_to(offsets.end);
+            gap(next..offsets.end);
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tidelog_broker::{Broker, Later, Principal, Share};
-use tidelog_wire::ids::Generation;
+use tidelog_wire::ids::{Generation, Incarnation};
 use tidelog_wire::protocol::ClientProtocol;
 
 use super::AdminState;
@@ -126,6 +126,17 @@ impl HttpCaller {
             (None, WithoutLogin::Anonymous) => Ok(self.state.broker.serve_as(Principal::Anonymous)),
             (None, WithoutLogin::View | WithoutLogin::Nothing) => Err(Refusal::LoginNeeded.into()),
         }
+    }
+
+    /// The origin of the cluster, to which the tokens of searches are bound.
+    pub(crate) fn origin(&self) -> Option<Incarnation> {
+        self.state.broker.origin()
+    }
+
+    /// The same for the check of a token. A node that has not joined yet must not call a good token wrong.
+    pub(crate) fn known_origin(&self) -> Result<Incarnation, Problem> {
+        let unknown = || tidelog_broker::BrokerError::NotReady { what: "the catalogue".to_owned() };
+        Ok(self.origin().ok_or_else(unknown)?)
     }
 
     /// Returns the token for one form. It stores nothing, so a page may have many forms.

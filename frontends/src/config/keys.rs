@@ -266,6 +266,8 @@ settings! {
     schemas_user: Option<String> = "schemas.user", "", Optional(USER);
     #[doc = "File whose first line is the password of that user. A new password needs no restart."]
     schemas_password_file: Option<PathBuf> = "schemas.password_file", "", Optional(FilePath);
+    #[doc = "Folder with a file `NAME.properties` for each source of a mirror: its addresses, TLS and login. Each node needs the files. A change needs no restart. Empty: `sources` beside the configuration file, or else in the data directory."]
+    mirror_sources: Option<PathBuf> = "mirror.sources", "", Optional(FilePath);
     #[doc = "Receiver for traces of sampled appends: the URL of OTLP over HTTP, such as `http://127.0.0.1:4318/v1/traces`. Needs a build with the feature `otlp`. Empty: no traces."]
     otlp_endpoint: Option<String> = "otlp.endpoint", "", Optional(HTTP_URL);
     #[doc = "Share of the appends that get a trace."]

@@ -76,6 +76,8 @@ pub(super) fn of_produce(error: &BrokerError) -> ErrorCode {
         BrokerError::Propose(error) => of_proposal(*error),
         // Nothing was appended, and the same node will accept the batch soon.
         BrokerError::NotReady { .. } => ErrorCode::NOT_ENOUGH_REPLICAS,
+        // Clients keep their records and their order, and continue after a promotion. Other codes lose one or the other.
+        BrokerError::Mirrored { .. } | BrokerError::ReadOnly { .. } => ErrorCode::NOT_ENOUGH_REPLICAS,
         // Apply did something else than to append.
         BrokerError::Unexpected { .. } => ErrorCode::REQUEST_TIMED_OUT,
         error => of_any(error),
@@ -145,6 +147,7 @@ pub(super) fn of_settings(error: &BrokerError) -> Refused {
 /// The code for one partition of a share consumer.
 pub(super) fn of_queue(error: &BrokerError) -> ErrorCode {
     match error {
+        BrokerError::Mirrored { .. } => ErrorCode::NOT_LEADER_OR_FOLLOWER,
         // The next heartbeat subscribes the group again.
         BrokerError::Propose(_) | BrokerError::NotReady { .. } | BrokerError::NotSubscribed { .. } => {
             ErrorCode::NOT_LEADER_OR_FOLLOWER
@@ -215,6 +218,9 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         | BrokerError::NotArchived { .. }
         | BrokerError::ReadFailed { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
         BrokerError::ChannelExists { .. } => ErrorCode::TOPIC_ALREADY_EXISTS,
+        BrokerError::Mirrored { .. } | BrokerError::ReadOnly { .. } | BrokerError::Mirror(_) => {
+            ErrorCode::POLICY_VIOLATION
+        }
         BrokerError::ReservedName { .. } => ErrorCode::INVALID_TOPIC_EXCEPTION,
         BrokerError::ConsumersActive { .. } | BrokerError::QueuesInUse { .. } => ErrorCode::NON_EMPTY_GROUP,
         BrokerError::Denied { kind, .. } => match kind {

@@ -9,7 +9,7 @@
 //!
 //! Stop, within `stop_seconds` or until a second signal:
 //! 1. Transfer leadership to other nodes.
-//! 2. Refuse new requests, and answer waiting fetches.
+//! 2. Refuse new requests, answer waiting fetches, and end the tasks of mirrors.
 //! 3. Sync all files and write the last checkpoints.
 //! 4. Answer the requests under way, and close the connections.
 //! 5. Stop admin HTTP.
@@ -46,6 +46,7 @@ use super::ports::{self, Claimed};
 use super::profile::ProfileWriter;
 use super::renewal::{Renewal, Renewed};
 use super::signals::{self, EndSignals};
+use super::sources::SourceFiles;
 use super::systemd::{Phase, Systemd};
 use super::{access, admin, limits, logs, notices};
 use crate::admin::AdminFrontEnd;
@@ -297,7 +298,7 @@ async fn start(
     broker.monitoring().start_sampling(tidelog_wire::lengths::narrow(settings.metrics_names_max));
     #[cfg(feature = "otlp")]
     let traces = super::traces::Traces::start(&broker, settings)?;
-    spawn_tasks(&broker, settings);
+    spawn_tasks(&broker, &handle, configuration);
     let [of_native, of_kafka] = limits::of_connections(settings, capacity);
     let requests = limits::request_budget(&broker, capacity);
     let native = NativeFrontEnd::start(
@@ -324,10 +325,12 @@ async fn start(
 }
 
 /// Starts the tasks that end by themselves when the node stops.
-fn spawn_tasks(broker: &Arc<Broker>, settings: &Settings) {
+fn spawn_tasks(broker: &Arc<Broker>, handle: &NodeHandle, configuration: &Configuration) {
+    let sources = Arc::new(SourceFiles::new(configuration.mirror_sources()));
+    drop(tidelog_mirror::start(Arc::clone(broker), handle.clone(), sources));
     let (watching, naming) = (Arc::clone(broker), Arc::clone(broker));
     tokio::spawn(async move { watching.monitoring().watch_health().await }.boxed());
-    if let Some(name) = settings.cluster_name.clone() {
+    if let Some(name) = configuration.settings.cluster_name.clone() {
         tokio::spawn(async move { drop(naming.cluster().give_first_name(name).await) }.boxed());
     }
 }

@@ -112,6 +112,13 @@ impl Limits {
         }
         let (local_age_ms, local_bytes) =
             (value(Setting::LocalRetentionMs), value(Setting::LocalRetentionBytes));
+        // A mirror follows the log start of its source.
+        if catalogue.mirrored_by(channel.generation).is_some() {
+            // Files are removed as a whole, so they still have to end.
+            let of_age = value(Setting::RetentionMs).map(|ms| ms / SEGMENTS_KEPT);
+            return Self { segment_ms, local_age_ms, local_bytes, ..Self::default() }
+                .with_segment_age(of_age);
+        }
         Self {
             age_ms: value(Setting::RetentionMs),
             bytes: value(Setting::RetentionBytes),
@@ -147,10 +154,11 @@ impl Limits {
             (|ms| before(ms).map(Limit::AppendedSince), holds.first(Holder::Archive).is_some());
         let (local_age_ms, local_bytes) =
             if has_archive { (self.local_age_ms, self.local_bytes) } else { (None, None) };
+        let offsets = self.records.map(|records| holds.gaps.offsets_with(records, reader.end()));
         let limits = [
             self.age_ms.map(|ms| (Setting::RetentionMs, since(ms))),
             self.bytes.map(|bytes| (Setting::RetentionBytes, Some(Limit::Bytes(bytes)))),
-            self.records.map(|records| (Setting::RetentionRecords, Some(Limit::Records(records)))),
+            offsets.map(|offsets| (Setting::RetentionRecords, Some(Limit::Records(offsets)))),
             local_age_ms.map(|ms| (Setting::LocalRetentionMs, since(ms))),
             local_bytes.map(|bytes| (Setting::LocalRetentionBytes, Some(Limit::Bytes(bytes)))),
         ];

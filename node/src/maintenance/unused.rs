@@ -188,9 +188,10 @@ impl UnusedChannels {
     }
 }
 
-/// After which time without a use the channel is deleted, if ever.
+/// After which time without a use the channel is deleted, if ever. The clients of a mirrored one use its source.
 fn limit_ms(catalogue: &Catalogue, channel: &Channel) -> Option<i64> {
-    Some(catalogue.settings(channel).number(Setting::DeleteUnusedMs)).filter(|limit| *limit >= 0)
+    let limit = catalogue.settings(channel).number(Setting::DeleteUnusedMs);
+    (limit >= 0 && catalogue.mirrored_by(channel.generation).is_none()).then_some(limit)
 }
 
 /// What these channels need, deletions last.

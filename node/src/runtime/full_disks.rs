@@ -247,6 +247,7 @@ pub(super) const fn has_client_state(command: &Command) -> bool {
         Command::Consumers {
             command: ConsumerCommand::Commit { .. }
                 | ConsumerCommand::Stage { .. }
+                | ConsumerCommand::Copy { .. }
                 | ConsumerCommand::SetMembers { .. },
             ..
         } | Command::Log { command: LogCommand::SetCursor { .. }, .. }

@@ -146,8 +146,9 @@ impl Remaining {
             (true, true) => theirs.index > own.index || theirs.term > own.term,
             (false, _) => {
                 let wins_tie = other.condition == Condition::Intact && self.gapless < own.index;
+                // The frame of a copy has term 0, and is committed.
                 (theirs.index > own.index || (theirs.index == own.index && wins_tie))
-                    && theirs.term >= own.term
+                    && (theirs.term >= own.term || theirs.term.get() == 0)
             }
         }
     }
@@ -279,6 +280,13 @@ mod tests {
         let there = Remaining { last: entry(4, 101), is_whole: false, ..left_of(vec![voters(4)]) };
         assert_eq!(there.judge(&[evidence_of(2, entry(5, 100))]).longer, None);
         assert!(there.judge(&[evidence_of(2, entry(5, 102))]).longer.is_some());
+    }
+
+    /// Regression: a mirror had written the last frame there. So that replica lost, with the newer records of all its logs.
+    #[test]
+    fn a_later_frame_of_a_copy_wins_without_a_term() {
+        let halted = ReplicaEvidence { condition: Condition::Lost, ..evidence_of(2, entry(0, 110)) };
+        assert_eq!(damaged_at_50().judge(&[halted]).longer, Some(halted));
     }
 
     /// Entry 50 is damaged here, and the segments have a frame of entry 100.

@@ -14,7 +14,7 @@
 //! **Transactions.** The open ones are found in the frames and aborted. Later entries of transactions need the lost state.
 //! Without it they would write other control batches, and so move acknowledged records to other offsets. If the raft log
 //! has such an entry, the checkpoint therefore takes all frames, and skips all entries. It does the same if the rebuilt
-//! producers would judge a later batch differently ([`DryRun`]).
+//! producers would judge a later batch differently ([`DryRun`]), or if a later batch is for a log that may not have been writable.
 //!
 //! The catalogue has the list of the group's logs, and the first offset of each. So an empty log that
 //! continues an earlier generation of its channel still does. It also has the splits. Without them, a repeated entry would split
@@ -33,6 +33,7 @@ use tidelog_state::cluster::GroupPlacement;
 use tidelog_state::command;
 use tidelog_state::logs::EXPIRY_MS;
 use tidelog_state::machine::Catalogue;
+use tidelog_state::mirrors::follow_modes;
 use tidelog_state::splits::{first_entry, split_checkpoint};
 use tidelog_state::versions::TRANSACTIONS_VERSION;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId, Term};
@@ -121,7 +122,10 @@ pub(super) fn skipped_to(
         let Some(found) = found else { break };
         let command = command::decode(group, &found).ok().flatten();
         needs_state |= command.is_some_and(|command| {
-            command.is_of_transactions() || !dry_run.matches(RaftIndex(index), &command)
+            let has_mode = command.batch().is_some_and(|(LogId { generation, .. }, _)| {
+                !catalogue.is_writable(generation) || !catalogue.is_mode_settled(generation)
+            });
+            has_mode || command.is_of_transactions() || !dry_run.matches(RaftIndex(index), &command)
         });
         has_voter |= lets_another_count(&found, replica);
         last = EntryId { index: RaftIndex(index), term: Term(found.term) };
@@ -156,6 +160,7 @@ pub(super) fn restore(
         if apply_version >= TRANSACTIONS_VERSION {
             let first = |(channel, log, _): (&Channel, LogId, _)| (log, channel.begin(log.partition).start);
             let firsts = channel_logs(catalogue, *group, newest.index).map(first).collect();
+            follow_modes(&mut known, catalogue)?;
             follow_producers::<RecoverError>(engine, &mut known, &firsts)?;
             follow_transactions::<RecoverError>(engine, &mut known, &firsts)?;
         }

@@ -24,6 +24,7 @@ use tidelog_engine::replica::{
 use tidelog_state::channels::ChannelState;
 use tidelog_state::checkpoint::{follow_producers, follow_transactions};
 use tidelog_state::machine::{Catalogue, Machines};
+use tidelog_state::mirrors::follow_modes;
 use tidelog_state::splits::splits_in;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId, Term};
 
@@ -75,7 +76,7 @@ impl Remains {
                 let newest = engine.log_as_of(log.log, log.config, RaftIndex(u64::MAX), 0)?;
                 log.state = LogState::starting_at(newest.state.active_base);
             }
-            let found = follow(engine, &mut log, applied.index)?;
+            let found = follow(engine, catalogue, &mut log, applied.index)?;
             last = later(last, found.filter(|found| !is_superseded(*found, gapless)));
         }
         Ok(Self { last, gapless: gapless.index, committed: committed.max(last.index) })
@@ -117,8 +118,9 @@ pub(super) fn salvage(
     for log in kept.logs.iter_mut().filter(|log| !log.closed) {
         // Opening cuts a torn tail, and syncs the frames before it.
         drop(engine.open_log(log.log, log.config, durable.get(&log.log))?);
-        kept.applied = later(kept.applied, follow(engine, log, applied)?);
+        kept.applied = later(kept.applied, follow(engine, catalogue, log, applied)?);
     }
+    follow_modes(&mut kept, catalogue)?;
     follow_producers::<RecoverError>(engine, &mut kept, &ends)?;
     follow_transactions::<RecoverError>(engine, &mut kept, &ends)?;
     Ok(kept)
@@ -182,9 +184,16 @@ fn logs(catalogue: &Catalogue, group: GroupId, checkpoint: Option<&Checkpoint>) 
     logs.into_values().collect()
 }
 
-/// Moves `log` behind its frames after entry `applied`. Returns the entry of the last one.
-fn follow(engine: &Engine, log: &mut LogCheckpoint, applied: RaftIndex) -> Result<Option<EntryId>, LogError> {
-    let epoch_base = log.config.epoch_base;
+/// Moves `log` behind its frames after entry `applied`. Returns the entry of the last one, with term 0 for a copy.
+fn follow(
+    engine: &Engine,
+    catalogue: &Catalogue,
+    log: &mut LogCheckpoint,
+    applied: RaftIndex,
+) -> Result<Option<EntryId>, LogError> {
+    // A mirror may have raised the base since the checkpoint.
+    let raised = catalogue.mode_change(log.log).map_or(0, |change| change.epoch_base);
+    let epoch_base = log.config.epoch_base.max(raised);
     Ok(engine.follow_frames(log, applied)?.map(|(index, epoch)| {
         let term = u64::try_from(epoch.0.saturating_sub(epoch_base)).unwrap_or(0);
         EntryId { index, term: Term(term) }

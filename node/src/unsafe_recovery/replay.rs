@@ -6,47 +6,90 @@
 //!
 //! So this module judges the appends without writing them, and compares the log ends with those of the frames.
 //!
+//! The checkpoint has no idempotency keys either. So up to the last frame of a log, an append with a key must be new exactly
+//! if it has a frame. After that frame, nothing tells a repetition of a lost key from a new append. A replay stores both.
+//!
 //! Not here: what a recovery does if they differ (`super::rebuild`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_engine::log::LogError;
 use tidelog_engine::replica::{Checkpoint, Engine, LogCheckpoint, ProducerStamp, SequenceCheck, StoredAt};
-use tidelog_state::command::Command;
+use tidelog_state::command::{Command, Owner};
+use tidelog_state::mirrors::LogsCommand;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Chain, LogId, Offset, ProducerId, RaftIndex, TimestampMs};
+use tidelog_wire::protocol::IdempotencyKey;
+
+/// What a replay knows of an idempotency key.
+struct KnownKey {
+    first: IdempotencyKey,
+    used: RaftIndex,
+    is_stored: bool,
+}
 
 /// A replay that writes nothing.
 pub(super) struct DryRun {
     /// Each log with frames after the checkpoint: its state in the replay, and the entry and the end of its last frame.
     logs: BTreeMap<LogId, (LogCheckpoint, RaftIndex, Offset)>,
+    /// The entries of these frames.
+    framed: BTreeSet<RaftIndex>,
+    keys: BTreeMap<(LogId, Owner, [u8; 16]), KnownKey>,
 }
 
 impl DryRun {
     pub(super) fn after(engine: &Engine, rebuilt: Checkpoint) -> Result<Self, LogError> {
-        let mut logs = BTreeMap::new();
+        let (mut logs, mut framed) = (BTreeMap::new(), BTreeSet::new());
         for known in rebuilt.logs.into_iter().filter(|known| !known.closed) {
             let mut stored = known.clone();
-            if let Some((last, _)) = engine.follow_frames(&mut stored, rebuilt.applied.index)? {
+            let mut note = |index: RaftIndex| _ = framed.insert(index);
+            if let Some((last, _)) =
+                engine.follow_frames_with(&mut stored, rebuilt.applied.index, &mut note)?
+            {
                 logs.insert(known.log, (known, last, stored.state.end));
             }
         }
-        Ok(Self { logs })
+        Ok(Self { logs, framed, keys: BTreeMap::new() })
+    }
+
+    /// Follows the idempotency keys as apply does. For an append with a key, returns whether it would store its batch.
+    fn follow_keys(&mut self, index: RaftIndex, command: &Command) -> Option<bool> {
+        if let Command::ExpireKeys { last } = command {
+            self.keys.retain(|_, known| known.used > *last);
+        }
+        let (Command::AppendOnce { log, owner, key, .. } | Command::ReserveKey { log, owner, key }) = command
+        else {
+            return None;
+        };
+        let appends = matches!(command, Command::AppendOnce { .. });
+        let new = KnownKey { first: *key, used: index, is_stored: false };
+        let known = self.keys.entry((*log, *owner, key.id)).or_insert(new);
+        let is_same =
+            known.first.content == key.content && (!appends || known.first.partitions == key.partitions);
+        let is_new = is_same && !known.is_stored;
+        if is_same {
+            known.used = index;
+            known.is_stored |= appends;
+        }
+        appends.then_some(is_new)
     }
 
     /// Replays the entry `index`. Returns `false` if it has written the last frame of a log, which would now end elsewhere,
-    /// or if its outcome is unknown.
+    /// or if it has an idempotency key and its outcome would contradict the frames.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "only transactions append otherwise, and are never replayed"
     )]
     pub(super) fn matches(&mut self, index: RaftIndex, command: &Command) -> bool {
+        let is_new_key = self.follow_keys(index, command);
         let (log, batch, resumes) = match command {
-            Command::Append { log, batch, .. } | Command::Copy { log, batch, .. } => (log, batch, false),
+            Command::Append { log, batch, .. }
+            | Command::AppendOnce { log, batch, .. }
+            | Command::Copy { log, batch, .. } => (log, batch, false),
             Command::AppendAs { log, batch, resumes, .. } => (log, batch, resumes.is_some()),
             Command::Resume { log, batch, .. } => (log, batch, true),
-            // Its outcome depends on idempotency keys, which no frame has.
-            Command::AppendOnce { .. } => return false,
+            // Their outcomes depend on the modes of logs, which no frame has.
+            Command::Mirror { .. } | Command::Mirrors(LogsCommand::SetModes { .. }) => return false,
             _ => return true,
         };
         let (Some((known, last, end)), Ok(header)) = (self.logs.get_mut(log), BatchHeader::parse(batch))
@@ -56,6 +99,11 @@ impl DryRun {
         let count = header.last_offset_delta.unsigned_abs() + 1;
         let is_new = if let Command::Copy { base, .. } = command {
             *base == known.state.end
+        } else if let Some(is_new) = is_new_key {
+            if index <= *last && is_new != self.framed.contains(&index) {
+                return false;
+            }
+            is_new
         } else if header.producer_id < 0 {
             true
         } else {

@@ -18,6 +18,8 @@ use crate::error::{OperationError, Result};
 /// The setting of a channel that waits for its share groups.
 pub(super) const HELD: (&str, &str) = (Setting::RetentionFinished.name(), "false");
 
+const READ_ONLY: &str = Setting::ReadOnly.name();
+
 /// The settings by which a channel removes records.
 const REMOVING: [Setting; 8] = [
     Setting::CleanupPolicy,
@@ -43,6 +45,8 @@ pub(crate) struct Template {
     has_delays: bool,
     /// Whether it has [`HELD`] until its share groups are back.
     holds_retention: bool,
+    /// Whether it is read-only until its mirror is back.
+    pub(crate) is_mirrored: bool,
 }
 
 impl Template {
@@ -65,7 +69,14 @@ impl Template {
             redundant: Vec::new(),
             has_delays: known.is_some_and(|(_, channel)| channel.settings.delays()),
             holds_retention: catalogue.is_some_and(|catalogue| holds_retention(catalogue, generation)),
+            is_mirrored: false,
         }
+    }
+
+    /// Leaves `read.only` out, because such a channel takes no import.
+    pub(crate) fn writable(mut self) -> Self {
+        self.settings.retain(|(name, _)| name != READ_ONLY);
+        self
     }
 
     /// Leaves the inherited values to the defaults of this cluster where these are equal. A client that may not read the
@@ -130,6 +141,7 @@ impl Template {
         let wanted = if is_copy { self.settings(corrects || is_held) } else { self.settings.clone() };
         let set: Vec<_> =
             wanted.iter().filter(|(setting, value)| own.get(setting) != Some(value)).cloned().collect();
+        own.retain(|setting, _| !self.is_mirrored || setting != READ_ONLY);
         own.retain(|setting, value| corrects || !self.is_redundant(setting, value));
         let reset: Vec<_> =
             own.into_keys().filter(|own| !wanted.iter().any(|(setting, _)| setting == own)).collect();
@@ -219,10 +231,9 @@ pub(crate) async fn create(
             error.may_have_committed()
                 || error.refusal().is_some_and(|reply| reply.code == ErrorCode::ChannelExists)
         };
-        let options = ChannelOptions {
-            start: ChannelStart::Restored(begins.clone()),
-            settings: template.settings(true),
-        };
+        let mut settings = template.settings(true);
+        settings.extend(template.is_mirrored.then(|| (READ_ONLY.to_owned(), true.to_string())));
+        let options = ChannelOptions { start: ChannelStart::Restored(begins.clone()), settings };
         match client.create_channel(new, options).await {
             Ok(generation) => return Ok(Created { generation, is_new: true }),
             Err(error) if tries < TRIES_MAX && may_exist(&error) => {

@@ -130,7 +130,8 @@ pub(super) async fn set_queues(
     let is_unknown = |queue| {
         catalogue.is_none_or(|known| !known.has_deleted(queue) && known.share_groups().owner(queue).is_none())
     };
-    let unknown = saved.keys().filter(|key| is_unknown(key.queue)).filter_map(|key| copies.get(&key.log));
+    let of_groups = saved.keys().filter(|key| ***key != QueueKey::of_forgotten(key.log));
+    let unknown = of_groups.filter(|key| is_unknown(key.queue)).filter_map(|key| copies.get(&key.log));
     let mut waiting: BTreeSet<String> = unknown.map(|copy| copy.channel.clone()).collect();
     failures.extend(waiting.iter().map(|name| {
         format!("a share group of channel `{name}` that the saved list of share groups does not have")
@@ -227,7 +228,9 @@ fn plan(
             let subscription = source.channels.values().find(|found| found.queue == queue);
             group.tenants.extend(subscription.map(|found| (copy.channel.clone(), found.tenant)));
             let mut fitted = Fitted::new(saved.get(&key(queue)).copied(), &copy.offsets, letters, now);
-            for (_, deleted) in stored.clone().filter(|(key, _)| catalogue.has_deleted(key.queue)) {
+            let is_former =
+                |key: QueueKey| catalogue.has_deleted(key.queue) || key == QueueKey::of_forgotten(log);
+            for (_, deleted) in stored.clone().filter(|(key, _)| is_former(***key)) {
                 if !fitted.queue.hold_skipped(&deleted.filters, deleted.progress.next) {
                     group.unheld.insert(copy.channel.clone());
                 }

@@ -166,7 +166,7 @@ impl Reading<'_> {
         }
         if !batch.is_transactional() {
             let chain = self.known(chain);
-            return self.send(|history| Ok(history.batch(batch, chain)));
+            return self.send(|history| Ok(vec![history.batch(batch, chain)]));
         }
         if self.aborted.is_none() {
             self.aborted = Some(Aborted::find_in(self.storage, self.stretches, start, takes_unproven)?);
@@ -176,7 +176,7 @@ impl Reading<'_> {
             return self.leave_out(last.plus(1), chain);
         }
         let chain = self.known(chain);
-        self.send(|history| Ok(history.batch(&batch.without_transaction(), chain)))
+        self.send(|history| Ok(vec![history.batch(&batch.without_transaction(), chain)]))
     }
 
     /// The chain in the source, if it can continue the copied one.
@@ -215,9 +215,13 @@ impl Reading<'_> {
         self.send(|history| history.gap(end, chain))
     }
 
-    fn send(&mut self, step: impl FnOnce(&mut History) -> Result<Step, String>) -> Result<ControlFlow<()>> {
-        let step = step(&mut self.history).map_err(|why| self.refused(why))?;
-        Ok(if self.steps.send(step) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    fn send(
+        &mut self,
+        steps: impl FnOnce(&mut History) -> Result<Vec<Step>, String>,
+    ) -> Result<ControlFlow<()>> {
+        let steps = steps(&mut self.history).map_err(|why| self.refused(why))?;
+        let is_sent = steps.into_iter().all(|step| self.steps.send(step));
+        Ok(if is_sent { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     }
 }
 

@@ -236,11 +236,15 @@ impl Source {
         let Some((last, dir)) = lasts.max_by_key(|(last, _)| (last.term, last.index)) else {
             return Ok(None);
         };
+        let last_copied = self.uncovered.iter().filter_map(|(_, found)| found.last_copied.get(&log)).max();
         let mut is_reached = false;
         for Stretch { files, .. } in &begin.stretches {
             let mut take = |dumped: Dumped<'_>| {
                 if let Dumped::Batch { raft_index, bytes, .. } = dumped
                     && let Ok(header) = BatchHeader::parse(&bytes)
+                    && let Ok(to) =
+                        u64::try_from(header.base_offset.saturating_add(header.last_offset_delta.into()))
+                    && Some(&Offset(to)) >= last_copied
                 {
                     is_reached |=
                         reaches(raft_index, header.leader_epoch, covered.map(|(_, base)| *base), last);
@@ -447,9 +451,9 @@ fn newest_of_each_group(mut all: Vec<Checkpoint>) -> Result<Vec<Checkpoint>, App
 }
 
 /// Whether a frame is that of the entry `last` or of a later one. A replaced leader may have written frames ahead for
-/// higher indexes. Only a log in a checkpoint, which has its `epoch_base`, can have those. Copies have epoch 0.
+/// higher indexes. Only a log in a checkpoint, which has its `epoch_base`, can have those. Copies have no epoch above it.
 fn reaches(index: RaftIndex, leader_epoch: i32, epoch_base: Option<i32>, last: EntryId) -> bool {
-    let term = epoch_base.filter(|_| leader_epoch > 0).and_then(|base| leader_epoch.checked_sub(base));
+    let term = epoch_base.filter(|base| leader_epoch > *base).and_then(|base| leader_epoch.checked_sub(base));
     index >= last.index
         && term.is_none_or(|term| u64::try_from(term).is_ok_and(|term| term >= last.term.get()))
 }

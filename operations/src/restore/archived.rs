@@ -40,6 +40,7 @@ pub(super) struct Partition {
     /// Its start and its end before this command.
     found_start: Offset,
     resumed_at: Offset,
+    is_mirrored: bool,
 }
 
 /// One pass over the segments of a log.
@@ -111,6 +112,7 @@ impl Copier {
                 saved,
                 found_start: found.start,
                 resumed_at: found.end,
+                is_mirrored: template.is_mirrored,
             });
         }
         let is_empty = !partitions.iter().any(Partition::has_records);
@@ -122,7 +124,7 @@ impl Copier {
 
     /// Copies the archived records after those that the partition has already. Also returns what is missing.
     pub(super) async fn copy(&self, partition: &Partition) -> Result<(RestoredLog, Vec<String>)> {
-        let Partition { target, info, saved, found_start, resumed_at } = partition;
+        let Partition { target, info, saved, found_start, resumed_at, .. } = partition;
         let pass = match Box::pin(self.pass(partition, true)).await {
             // Behind a lost object, the partition has other chains than the archive.
             Err(OperationError::SourceMismatch { .. }) => Box::pin(self.pass(partition, false)).await?,
@@ -223,8 +225,8 @@ impl Copier {
             return Ok(pass);
         }
         pass.copied_end = pass.reading.history.end;
-        // The transactions of the original log have their coordinators.
-        if !(self.is_own && saved.log == target.log) {
+        // The transactions of the original log have their coordinators, and those of a mirror its source.
+        if !(partition.is_mirrored || self.is_own && saved.log == target.log) {
             let ends = pass.reading.end_transactions(Offset(u64::MAX));
             for window in ends.chunks(WINDOW) {
                 target.copy_window(window, *resumed_at).await?;

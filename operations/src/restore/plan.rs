@@ -141,7 +141,8 @@ impl Source {
             if self.backup.is_none() && !has_end {
                 restored.missing.push(format!("channel `{name}`: the archive does not know where it ended"));
             }
-            let template = Template::new(name.clone(), self.state.catalogue.as_ref(), *generation);
+            let mut template = Template::new(name.clone(), self.state.catalogue.as_ref(), *generation);
+            template.is_mirrored = super::mirrors::link(&self.state, *generation, name).is_some();
             channels.push(SavedChannel { template, logs });
         }
         Ok(channels)

@@ -240,18 +240,18 @@ impl Reading {
             self.aborted_at_gaps = self.transactions.ended.aborted;
         }
         while self.history.end < offsets.start {
-            due.push(self.history.gap(offsets.start.min(self.history.end.plus(GAP_MAX)), None)?);
+            due.extend(self.history.gap(offsets.start.min(self.history.end.plus(GAP_MAX)), None)?);
         }
         self.is_other_history |= self.known.is_some_and(|known| known.0 == offsets.end && known.1 != chain);
         if !(has_gap && self.transactions.has_open()) {
             let chain = Some(chain).filter(|_| !self.is_broken);
-            due.push(match batch {
+            match batch {
                 Some(batch) => {
                     self.transactions.note(offsets.start, batch);
-                    self.history.batch(batch, chain)
+                    due.push(self.history.batch(batch, chain));
                 }
-                None => self.history.gap(offsets.end, chain)?,
-            });
+                None => due.extend(self.history.gap(offsets.end, chain)?),
+            }
             self.note_present(offsets);
         }
         let is_sent = due.into_iter().all(|step| steps.send(step));

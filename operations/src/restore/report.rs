@@ -23,6 +23,8 @@ pub struct Restored {
     pub missing: Vec<String>,
     /// Archived records that do not belong to the restored state.
     pub left_out: Vec<String>,
+    /// The restored mirrors. Their channels are not writable, and their transactions are still open.
+    pub paused_mirrors: Vec<String>,
     /// `None` if the archive shows no transaction.
     pub transactions: Option<Transactions>,
     /// Why a record may be finished in its queue, and yet have no letter in the dead-letter channel.

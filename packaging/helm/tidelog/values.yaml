@@ -67,6 +67,10 @@ archive:
   # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID.
   credentialsSecret: ""
 
+mirror:
+  # A Secret with a key `NAME.properties` for each source of a mirror, and the PEM files that these name.
+  sourcesSecret: ""
+
 # Shows and searches records of Avro, Protobuf and JSON Schema as JSON.
 schemas:
   # Such as http://karapace:8081. Empty: no registry.

@@ -147,6 +147,17 @@ impl Catalogue {
         Ok(())
     }
 
+    pub(crate) fn allow(&mut self, acl: Acl) -> Result<(), Refusal> {
+        check_acl(&acl)?;
+        let Acl { principal, resource, operations } = acl;
+        let rule = (principal, resource);
+        if count(self.acls.len()) >= ACLS_MAX && !self.acls.contains_key(&rule) {
+            return Err(Refusal::TooMuchAccess { what: "rules".to_owned(), max: ACLS_MAX });
+        }
+        Arc::make_mut(&mut self.acls).entry(rule).or_default().extend(operations);
+        Ok(())
+    }
+
     pub(crate) fn change_access(&mut self, change: AccessChange) -> Result<Outcome, Refusal> {
         let removed = self.tombstones_of(&change);
         match change {
@@ -178,14 +189,10 @@ impl Catalogue {
                 }
             }
             AccessChange::Allow(acl) => {
-                check_acl(&acl)?;
-                let Acl { principal, resource, operations } = acl;
-                let rule = (principal, resource);
-                if count(self.acls.len()) >= ACLS_MAX && !self.acls.contains_key(&rule) {
-                    return Err(Refusal::TooMuchAccess { what: "rules".to_owned(), max: ACLS_MAX });
-                }
-                Arc::make_mut(&mut self.acls).entry(rule).or_default().extend(operations);
+                self.allow(acl.clone())?;
+                self.take_over_rule(acl);
             }
+            AccessChange::Copy { mirror, rule } => self.copy_rule(&mirror, rule)?,
             AccessChange::Withdraw(Acl { principal, resource, operations }) => {
                 let rule = (principal, resource);
                 if self.acls.contains_key(&rule) {

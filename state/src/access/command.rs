@@ -31,6 +31,8 @@ encode_enum! {
         8 = ChangeQuota(change: QuotaChange) since 2,
         /// Adds what is missing of an item, unless somebody has removed that since the first restore.
         9 = Restore(item: ArchivedAccess) since 2,
+        /// Sets the operations that a mirror allows a principal on a resource. They may be none.
+        10 = Copy { mirror: String, rule: Acl } since 2,
     }
 }
 

@@ -127,8 +127,11 @@ impl Catalogue {
             );
             return Err(Refusal::InvalidAccess { problem });
         }
-        if let Some(change) = self.change_to_restore(item) {
-            self.change_access(change)?;
+        match self.change_to_restore(item) {
+            // A rule that a mirror has copied remains that mirror's.
+            Some(AccessChange::Allow(rule)) => self.allow(rule)?,
+            Some(change) => self.change_access(change).map(drop)?,
+            None => {}
         }
         self.tombstones.get_or_insert_default();
         Ok(())
@@ -155,6 +158,7 @@ impl Catalogue {
             AccessChange::SetUser { .. }
             | AccessChange::Allow(_)
             | AccessChange::Revoke { .. }
+            | AccessChange::Copy { .. }
             | AccessChange::Restore(_) => Vec::new(),
         }
     }

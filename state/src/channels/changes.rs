@@ -42,10 +42,14 @@ impl Catalogue {
             ChannelChange::Settings { set, reset } => {
                 check_settings(&set)?;
                 let limits = self.unused_limits(std::iter::once(channel));
+                let mode = self.mode_of(generation);
                 if let Some(channel) = self.channels.get_mut(&generation) {
                     channel.settings.change(set, &reset);
                 }
                 self.forget_uses(limits);
+                if self.mode_of(generation) != mode {
+                    self.revise_mode(generation, 0);
+                }
             }
             ChannelChange::Partitions { count: partitions } => {
                 let added = self.place_more(channel, partitions)?;

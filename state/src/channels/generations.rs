@@ -187,6 +187,24 @@ impl Catalogue {
         (!channel.chains.contains_key(&log.partition)).then(|| channel.first_offset(log.partition))
     }
 
+    /// Creates the channels of a client.
+    pub(crate) fn create_channels(
+        &mut self,
+        channels: Vec<NewChannel>,
+        start: &ChannelStart,
+        settings: &Settings,
+    ) -> Outcome {
+        let create = |new: NewChannel| {
+            self.check_not_reserved(&new.name, start)?;
+            let generation = self.create_channel(new, start, settings.clone())?;
+            if settings.is_read_only() {
+                self.revise_mode(generation, 0);
+            }
+            Ok(generation)
+        };
+        Outcome::ChannelsCreated(channels.into_iter().map(create).collect())
+    }
+
     pub(crate) fn create_channel(
         &mut self,
         new: NewChannel,
@@ -372,12 +390,22 @@ impl Catalogue {
         self.channels.insert_mut(channel.generation, channel);
     }
 
+    /// Deletes channels for a client.
+    pub(crate) fn delete_channels(&mut self, generations: Vec<Generation>) -> Outcome {
+        let delete = |generation| {
+            self.check_client_deletion(generation)?;
+            self.delete_channel(generation)
+        };
+        Outcome::ChannelsDeleted(generations.into_iter().map(delete).collect())
+    }
+
     pub(crate) fn delete_channel(&mut self, generation: Generation) -> Result<(), Refusal> {
         let channel = self.channels.get_mut(&generation).ok_or(Refusal::UnknownGeneration { generation })?;
         let before = channel.state;
         channel.state =
             before.after(ChannelEvent::DeletionAsked).ok_or(Refusal::UnknownGeneration { generation })?;
         if before != channel.state {
+            self.mirrors.forget(generation);
             channel.pending_reports = channel.groups.iter().copied().collect();
             for group in &channel.pending_reports {
                 self.pending_reports.entry(*group).or_default().insert(generation);

@@ -111,6 +111,12 @@ impl Settings {
     pub fn delays(&self) -> bool {
         self.get(Setting::DeliveryDelay) == Some(&Value::Number(1))
     }
+
+    /// Whether somebody has stopped the appends. No prefix can have this setting.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.get(Setting::ReadOnly) == Some(&Value::Number(1))
+    }
 }
 
 /// The settings that count for a channel: its own, and the defaults of its prefixes. Only the catalogue makes them,

@@ -28,6 +28,7 @@ use crate::cluster::{
 use crate::command::items;
 use crate::groups::CLAIMS_MAX;
 use crate::machine::catalogue::Catalogue;
+use crate::mirrors::Mirrors;
 use crate::splits::Lineage;
 
 /// Format version of a machine's state in a checkpoint.
@@ -46,6 +47,8 @@ const WITH_SPLITS: u16 = 6;
 const WITH_BALANCE: u16 = 7;
 /// The version of the catalogue of a cluster with a name.
 const WITH_NAME: u16 = 8;
+/// The version of a catalogue that has had a mirror, or has a channel that was not always writable.
+const WITH_MIRRORS: u16 = 9;
 /// Maximum number of replicas of one group in a checkpoint, including those that are to leave.
 const REPLICAS_MAX: usize = 4 * MEMBERS_MAX;
 
@@ -91,7 +94,7 @@ impl Catalogue {
     ///
     /// | field             | size | meaning                                                       |
     /// |-------------------|-----:|---------------------------------------------------------------|
-    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, 7 with a balance, or 8 with a name; a reader refuses every value it does not know |
+    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, 7 with a balance, 8 with a name, or 9 with mirrors or read-only channels; a reader refuses every value it does not know |
     /// | `kind`            |    1 | 1, a catalogue                                                |
     /// | reserved          |    1 | zero, enforced                                                |
     /// | `next_generation` |    8 | never decreases                                               |
@@ -126,6 +129,11 @@ impl Catalogue {
     /// | `parents`         | list | from version 6 on: child (8), parent (8), index (8) and term (8) of the split, next replica id at its report (8); ascending by child |
     /// | `balance`         | list | from version 7 on: paused (1), optional limit of copies (8), optional time until a rebuild (8), list of nodes without leaders (8); optional list of: group (8), leader (8); list of: group (8), moving replica (8); list of: generation (8), replicas (4); all ascending |
     /// | `name`            | text | from version 8 on, optional: the name of the cluster |
+    /// | `last_mirror`     |    8 | from version 9 on, as all later fields: id of the newest mirror |
+    /// | `mirrors`         | list | text name, id (8), specification as in entries, text cluster id, state (1), lists of text: promoted names, topics left behind; list of its rules, as `acls`; ascending by name |
+    /// | `links`           | list | generation (8), text mirror, topic id (16), first revision (8), halted (1), optional promotion as in entries; ascending by generation |
+    /// | `revisions`       | list | generation (8), revision of its mode (8); ascending |
+    /// | `unsettled`       | list | generation (8), list of partitions (4) that have not reported this revision; ascending |
     ///
     /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
     /// setting (1), value (8). Both are ascending.
@@ -170,12 +178,17 @@ impl Catalogue {
         if self.state_version() >= WITH_NAME {
             out.put(&self.name);
         }
+        if self.state_version() >= WITH_MIRRORS {
+            out.put(&self.mirrors);
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this catalogue.
     fn state_version(&self) -> u16 {
-        if self.name.is_some() {
+        if self.mirrors != Mirrors::default() {
+            WITH_MIRRORS
+        } else if self.name.is_some() {
             WITH_NAME
         } else if self.balance != BalanceState::default() {
             WITH_BALANCE
@@ -201,7 +214,7 @@ impl Catalogue {
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(bytes);
         let version: u16 = from.get("version")?;
-        if !(STATE_VERSION..=WITH_NAME).contains(&version) {
+        if !(STATE_VERSION..=WITH_MIRRORS).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_CATALOGUE, 0])?;
@@ -258,6 +271,9 @@ impl Catalogue {
         }
         if version >= WITH_NAME {
             catalogue.name = from.get("name")?;
+        }
+        if version >= WITH_MIRRORS {
+            catalogue.mirrors = from.get("mirrors")?;
         }
         if version != catalogue.state_version() {
             return Err(MalformedField { field: "version", problem: "newer than the state needs" });

@@ -11,6 +11,7 @@ use crate::channels::RecentEnds;
 use crate::command::items;
 use crate::groups::{ConsumerState, offsets_max};
 use crate::logs::{ClosedGenerations, IdempotencyKeys, Marks, OwnedProducers};
+use crate::mirrors::MirrorMarks;
 use crate::queues::{Queue, QueueKey, Queues};
 use crate::splits::Splits;
 use crate::transactions::{Participant, TransactionState};
@@ -30,6 +31,8 @@ const WITH_OWNERS: u16 = 4;
 const WITH_SPLITS: u16 = 5;
 /// The version of a state with idempotency keys.
 const WITH_KEYS: u16 = 6;
+/// The version of a state with logs that are or were mirrored or read-only, or have copied gaps.
+const WITH_MIRRORS: u16 = 7;
 
 /// The named positions in a checkpoint of a data group, for a restore from the archive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -132,7 +135,7 @@ impl DataState {
     ///
     /// | field             | size | meaning                                                    |
     /// |-------------------|-----:|------------------------------------------------------------|
-    /// | `version`         |    2 | 1 to 6; a reader refuses every value it does not know      |
+    /// | `version`         |    2 | 1 to 7; a reader refuses every value it does not know      |
     /// | `kind`            |    1 | 2, a data machine                                          |
     /// | reserved          |    1 | zero, enforced                                             |
     /// | `forgotten_to`    |    8 | all generations up to this one are closed, unless their logs are open |
@@ -147,6 +150,7 @@ impl DataState {
     /// Version 2 continues with the fields of [`TransactionState`], with those of [`LogTransactions`] by log, and with the
     /// staged offsets of each consumer group that has any. Version 3 then has the [`Queues`], and version 4 the
     /// [`OwnedProducers`] by log. Version 5 adds the [`Splits`], and version 6 the [`IdempotencyKeys`].
+    /// Version 7 ends with optional [`MirrorMarks`] for each item of `marks`.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let staged: Vec<_> = self.consumers.groups().filter(|(_, group)| !group.staged.is_empty()).collect();
         let version = self.version();
@@ -171,11 +175,19 @@ impl DataState {
         if version >= WITH_KEYS {
             out.put(&self.keys);
         }
+        if version >= WITH_MIRRORS {
+            for Marks { mirror, .. } in self.marks.values() {
+                out.put(&(*mirror != MirrorMarks::default()).then(|| mirror.clone()));
+            }
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this state.
     fn version(&self) -> u16 {
+        if self.marks.values().any(|marks| marks.mirror != MirrorMarks::default()) {
+            return WITH_MIRRORS;
+        }
         if !self.keys.is_empty() {
             return WITH_KEYS;
         }
@@ -199,7 +211,7 @@ impl DataState {
     pub(crate) fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(state);
         let (version, logs_max) = (from.get::<u16>("version")?, items(LOGS_PER_GROUP_MAX));
-        if !(STATE_VERSION..=WITH_KEYS).contains(&version) {
+        if !(STATE_VERSION..=WITH_MIRRORS).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_DATA, 0])?;
@@ -233,6 +245,13 @@ impl DataState {
         if version >= WITH_KEYS {
             state.keys = from.get("keys")?;
         }
+        for marks in state.marks.values_mut().filter(|_| version >= WITH_MIRRORS) {
+            let mirror: Option<MirrorMarks> = from.get("mirror")?;
+            if mirror == Some(MirrorMarks::default()) {
+                return Err(MalformedField { field: "mirror", problem: "present, but empty" });
+            }
+            marks.mirror = mirror.unwrap_or_default();
+        }
         if version != state.version() {
             return Err(MalformedField { field: "version", problem: "newer than the state needs" });
         }
@@ -258,6 +277,7 @@ mod tests {
             archived_from: Some(Offset(30)),
             before_gap: Some(Offset(10)),
             goal: CompactionGoal { keys: Offset(77), tombstones: Offset(70) },
+            mirror: MirrorMarks::default(),
         };
         [(LOG, marks)].into()
     }

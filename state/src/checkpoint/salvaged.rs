@@ -2,7 +2,8 @@
 //!
 //! **Frames** name the producer of a transaction, but neither its id nor its coordinator. So nobody can decide a transaction
 //! that only they show. It gets a part whose coordinator is the meta group and whose timeout is 0, and the group's next
-//! leader aborts it. A transaction that the checkpoint knows keeps its part, and its coordinator decides.
+//! leader aborts it. A transaction that the checkpoint knows keeps its part, and its coordinator decides. One in a mirrored log
+//! stays open, because the source decides.
 //!
 //! **A coordinator** may have lost epochs that logs of other groups have seen. So each of its ids is fenced, and
 //! continues with a new producer id. Its open transactions can then only be aborted. Decisions stay.
@@ -21,10 +22,12 @@ use tidelog_wire::ids::{GroupId, LogId, Offset, ProducerEpoch, ProducerId};
 
 use super::data::DataState;
 use crate::machine::error::ApplyError;
+use crate::mirrors::{Gaps, LogMode};
 use crate::transactions::Transaction;
-use crate::versions::OWNERS_VERSION;
+use crate::versions::{MIRRORS_VERSION, OWNERS_VERSION};
 
-/// Adds the transactions in the frames of each log, from its offset in `from` to its end in the checkpoint.
+/// Adds the transactions in the frames of each log, from its offset in `from` to its end in the checkpoint. Adds its gaps
+/// too. Offsets without frames count as one, because the archive may have a gap there.
 ///
 /// # Errors
 /// A file cannot be read, or the state is not valid. The checkpoint is unchanged.
@@ -34,12 +37,16 @@ pub fn follow_transactions<E: From<ApplyError> + From<LogError>>(
     from: &BTreeMap<LogId, Offset>,
 ) -> Result<(), E> {
     let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
-    let mut unknown = BTreeMap::new();
+    let (mut unknown, mut gaps) = (BTreeMap::new(), Vec::new());
+    let is_own =
+        |log: &LogId| state.marks.get(log).is_none_or(|marks| marks.mirror.mode != LogMode::Mirrored);
     for log in checkpoint.logs.iter().filter(|log| !log.closed) {
         let Some(&from) = from.get(&log.log).filter(|from| **from < log.state.end) else { continue };
         let known = state.in_logs.entry(log.log).or_default();
-        engine.follow_transactions(log.log, from..log.state.end, known)?;
-        for (&id, open) in known.open().iter().filter(|(_, open)| open.first >= from) {
+        let mut found = Gaps::default();
+        engine.follow_transactions(log.log, from..log.state.end, known, |gap| found.add(gap, from))?;
+        gaps.extend(found.ranges.into_iter().map(|gap| (log.log, gap)));
+        for (&id, open) in known.open().iter().filter(|(_, open)| open.first >= from && is_own(&log.log)) {
             let (producer, opened) = (ProducerEpoch { id, epoch: open.epoch }, log.state.append_time);
             let coordinator = GroupId::META;
             unknown.insert(
@@ -50,13 +57,16 @@ pub fn follow_transactions<E: From<ApplyError> + From<LogError>>(
     }
     state.in_logs.retain(|_, known| *known != LogTransactions::default());
     let mut logs_of: BTreeMap<ProducerId, BTreeSet<LogId>> = BTreeMap::new();
-    for (log, known) in &state.in_logs {
+    for (log, known) in state.in_logs.iter().filter(|(log, _)| is_own(log)) {
         for producer in known.open().keys() {
             logs_of.entry(*producer).or_default().insert(*log);
         }
     }
     for (producer, transaction) in unknown {
         state.transactions.participant.replace(transaction, logs_of.remove(&producer).unwrap_or_default());
+    }
+    for (log, gap) in gaps.into_iter().filter(|_| checkpoint.apply_version >= MIRRORS_VERSION) {
+        state.marks.entry(log).or_default().mirror.gaps.add(gap, Offset::ZERO);
     }
     checkpoint.state = state.encode().into();
     Ok(())

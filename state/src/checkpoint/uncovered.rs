@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_engine::replica::EntryId;
+use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::fields::MalformedField;
-use tidelog_wire::ids::{LogId, ProducerId};
+use tidelog_wire::ids::{LogId, Offset, ProducerId};
 use tidelog_wire::records::TransactionEnd::Committed;
 
 use super::data::DataState;
@@ -21,6 +22,8 @@ use crate::transactions::TransactionCommand;
 pub struct Uncovered {
     /// For each log, the last entry that appends records to it or commits them.
     pub last_frames: BTreeMap<LogId, EntryId>,
+    /// For each mirrored log, the last offset of these entries. One of them has many frames.
+    pub last_copied: BTreeMap<LogId, Offset>,
     /// Whether an entry moves a cursor, a consumer group or a queue.
     pub moves_readers: bool,
     /// Why entries are unknown, if any are.
@@ -63,6 +66,14 @@ impl Uncovered {
                 moved.extend(&plan.logs);
             }
             self.moves_readers |= moves_readers(&command) || has_staged && command.is_of_transactions();
+            if let Command::Mirror { log, batches, .. } = &command {
+                let mut rest = batches.clone();
+                let batches =
+                    std::iter::from_fn(|| AnyBatch::take_first(&mut rest, BatchLimits::CAP).ok()?);
+                let last = batches.last().and_then(|last| last.last_offset());
+                let last = last.max(self.last_copied.get(log).copied()).filter(|_| !moved.contains(log));
+                self.last_copied.extend(last.map(|last| (*log, last)));
+            }
             let appended = command.batch().map(|(log, _)| log);
             let logs = appended.into_iter().chain(committed_logs(&mut open, &command));
             self.last_frames.extend(logs.filter(|log| !moved.contains(log)).map(|log| (log, at)));
@@ -74,8 +85,12 @@ impl Uncovered {
 const fn moves_readers(command: &Command) -> bool {
     matches!(
         command,
-        Command::Consumers { command: ConsumerCommand::Commit { .. } | ConsumerCommand::Stage { .. }, .. }
-            | Command::Log { command: LogCommand::SetCursor { .. }, .. }
+        Command::Consumers {
+            command: ConsumerCommand::Commit { .. }
+                | ConsumerCommand::Stage { .. }
+                | ConsumerCommand::Copy { .. },
+            ..
+        } | Command::Log { command: LogCommand::SetCursor { .. }, .. }
             | Command::Queues(_)
     )
 }

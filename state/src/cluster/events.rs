@@ -12,6 +12,7 @@ mod command;
 mod drills;
 mod list;
 mod losses;
+mod mirrors;
 mod notes;
 #[cfg(test)]
 mod tests;

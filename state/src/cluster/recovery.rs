@@ -84,6 +84,7 @@ impl Catalogue {
             }
         }
         self.next_replica = ReplicaId(next);
+        self.recover_mirrors();
         replicas
     }
 

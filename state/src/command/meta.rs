@@ -17,6 +17,7 @@ use crate::channels::settings::{Setting, Settings};
 use crate::channels::{ChannelChange, ChannelStart, ClosedLogs, NewChannel};
 use crate::cluster::events::{Cause, NOTES_PER_ENTRY_MAX, Note, Sender};
 use crate::cluster::{BalanceChange, MEMBERS_MAX, NodeRecord, Replication, Want};
+use crate::mirrors::{MirrorChange, ModeReport};
 use crate::queues::ShareChange;
 use crate::splits::{Split, SplitPlan};
 use Proposer::{Leader, Member, Subject};
@@ -152,6 +153,10 @@ encode_enum! {
         } since 2 => Leader,
         /// Names the cluster. With `only_first`, a cluster that has a name keeps it.
         33 = NameCluster { name: ClusterName, only_first: bool } since 2 => Member,
+        /// Changes the mirror with this name and id, or creates it.
+        34 = ChangeMirror { name: String, id: u64, change: Box<MirrorChange> } since 2 => Member,
+        /// Logs that have the mode of their channel, as their leader has applied it. At most [`LOGS_PER_ENTRY_MAX`].
+        35 = ReportModes(reports: Vec<ModeReport>) since 2 => Member,
     }
 }
 
@@ -187,7 +192,7 @@ impl MetaCommand {
 }
 
 /// The numbers of the commands that can have a cause.
-const AUDITED: [u8; 13] = [3, 4, 5, 12, 13, 14, 16, 17, 21, 23, 24, 29, 33];
+const AUDITED: [u8; 14] = [3, 4, 5, 12, 13, 14, 16, 17, 21, 23, 24, 29, 33, 34];
 
 /// A command with its cause. [`MetaCommand::caused_by`] makes it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -73,12 +73,21 @@ macro_rules! case {
 type Golden = (&'static str, &'static [u8], Command);
 
 mod events;
+mod mirrored_logs;
+mod mirrors;
 mod queues;
 mod transactions;
 mod versions;
 
 fn golden() -> Vec<Golden> {
-    [golden_of_first_release(), transactions::golden(), queues::golden()].concat()
+    [
+        golden_of_first_release(),
+        transactions::golden(),
+        queues::golden(),
+        mirrored_logs::golden(),
+        mirrors::golden(),
+    ]
+    .concat()
 }
 
 fn golden_of_first_release() -> Vec<Golden> {

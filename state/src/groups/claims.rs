@@ -65,7 +65,7 @@ pub enum CommittedLog {
     Continued(LogId),
     /// Its channel was deleted. It may be created again.
     Deleted,
-    /// Its channel was deleted so long ago that the catalogue does not know its name any more.
+    /// Its channel was deleted so long ago that the catalogue does not know its name any more, or a copy has the name.
     Forgotten,
 }
 
@@ -160,6 +160,12 @@ impl Catalogue {
         Outcome::Noted
     }
 
+    /// Whether a mirror sets the offsets of groups in this log.
+    #[must_use]
+    pub fn takes_copied_offsets(&self, log: LogId) -> bool {
+        self.mirrored_by(log.generation).is_some()
+    }
+
     /// What became of a log for which a consumer group has committed an offset.
     #[must_use]
     pub fn committed_log(&self, log: LogId) -> CommittedLog {
@@ -170,6 +176,10 @@ impl Catalogue {
         }
         let Some(ended) = self.ended.get(&generation) else { return CommittedLog::Forgotten };
         let current = self.names.get(&ended.name);
+        // A copy continues no earlier log of this cluster.
+        if current.is_some_and(|current| self.mirrors.was_linked(*current)) {
+            return CommittedLog::Forgotten;
+        }
         current.map_or(CommittedLog::Deleted, |current| {
             CommittedLog::Continued(LogId { generation: *current, partition })
         })

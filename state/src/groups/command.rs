@@ -39,6 +39,8 @@ encode_enum! {
         /// Stores offsets of one consumer group that count only if their transaction commits, at most
         /// [`LOGS_PER_ENTRY_MAX`].
         5 = Stage { name: String, claim: u64, permit: Box<Permit>, set: Vec<(LogId, ConsumerOffset)> } since 2,
+        /// As `Commit`, for a mirror. Leaves out each log in which a client has committed or staged an offset.
+        6 = Copy { name: String, claim: u64, set: Vec<(LogId, ConsumerOffset)>, remove: Vec<LogId> } since 2,
     }
 }
 
@@ -95,10 +97,21 @@ impl From<Offset> for CommittedOffset {
 pub struct ConsumerOffset {
     /// The next offset that the consumer group reads.
     pub offset: CommittedOffset,
-    /// The leader epoch of the last consumed record; -1 if the client did not send one.
+    /// The leader epoch of the last consumed record; -1 if the client did not send one. Or [`ConsumerOffset::COPIED`].
     pub leader_epoch: LeaderEpoch,
     /// Text of the client, at most [`METADATA_BYTES_MAX`] bytes.
     pub metadata: String,
+}
+
+impl ConsumerOffset {
+    /// In place of a leader epoch: a mirror has copied the offset, and may replace it. Clients read -1.
+    pub const COPIED: LeaderEpoch = LeaderEpoch(i32::MIN);
+
+    /// Whether a mirror may replace it.
+    #[must_use]
+    pub fn is_copied(&self) -> bool {
+        self.leader_epoch == Self::COPIED
+    }
 }
 
 encode_newtype!(CommittedOffset);

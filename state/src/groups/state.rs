@@ -243,7 +243,8 @@ impl ConsumerState {
             let staged = staged.iter_mut().map(|((log, _), (_, commit))| (log, commit));
             for (log, commit) in offsets.iter_mut().chain(staged) {
                 if let Some(end) = ends.get(log).filter(|end| commit.offset.position() > Some(**end)) {
-                    (commit.offset, commit.leader_epoch) = ((*end).into(), LeaderEpoch(-1));
+                    let epoch = if commit.is_copied() { ConsumerOffset::COPIED } else { LeaderEpoch(-1) };
+                    (commit.offset, commit.leader_epoch) = ((*end).into(), epoch);
                     has_changed = true;
                 }
             }
@@ -254,6 +255,13 @@ impl ConsumerState {
     fn apply(&mut self, command: ConsumerCommand) -> Result<(), Refusal> {
         match command {
             ConsumerCommand::Commit { name, claim, set, remove } => self.commit(&name, claim, set, &remove),
+            ConsumerCommand::Copy { name, claim, mut set, mut remove } => {
+                if let Some(group) = self.groups.get(&name) {
+                    set.retain(|(log, _)| group.takes_copy(*log));
+                    remove.retain(|log| group.takes_copy(*log));
+                }
+                self.commit(&name, claim, set, &remove)
+            }
             ConsumerCommand::SetMembers { name, claim, change } => self.set_members(&name, claim, change),
             ConsumerCommand::Delete { names } => {
                 for name in names {
@@ -402,6 +410,12 @@ impl ConsumerGroup {
     #[must_use]
     pub fn is_staged(&self, log: LogId) -> bool {
         self.staged.range(of_log(log)).next().is_some()
+    }
+
+    /// Whether a mirror may set the offset of `log`, because no client has done so.
+    #[must_use]
+    pub fn takes_copy(&self, log: LogId) -> bool {
+        self.offsets.get(&log).is_none_or(ConsumerOffset::is_copied) && !self.is_staged(log)
     }
 
     /// Drops the offsets of `log` that were staged before the entry `at`, because a later one counts. Returns their size.

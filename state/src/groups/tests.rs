@@ -53,6 +53,23 @@ pub(crate) fn offsets(world: &World, name: &str) -> Option<Vec<(u64, u64)>> {
     groups.read(|state| state.group(name).map(of))
 }
 
+#[test]
+fn a_mirror_replaces_and_removes_only_copied_offsets() {
+    let copy = |set: &[(u64, u64)], remove: &[u64]| {
+        let copied = |at| ConsumerOffset { leader_epoch: ConsumerOffset::COPIED, ..offset(at, "") };
+        let set = set.iter().map(|(generation, at)| (log(*generation), copied(*at))).collect();
+        let remove = remove.iter().map(|generation| log(*generation)).collect();
+        ConsumerCommand::Copy { name: "billing".to_owned(), claim: 1, set, remove }
+    };
+    let groups = super::ConsumerGroups::default();
+    groups.apply(copy(&[(1, 5), (2, 5), (3, 5), (4, 5)], &[]));
+    groups.apply(commit("billing", 1, &[(1, 5), (2, 6)]));
+    groups.apply(copy(&[(1, 9), (3, 2)], &[2, 4]));
+    let stored = groups.all().group("billing").unwrap().offsets.clone();
+    let stored: Vec<_> = stored.iter().map(|(log, commit)| (log.generation.get(), commit.offset.0)).collect();
+    assert_eq!(stored, [(1, 5), (2, 6), (3, 2)]);
+}
+
 /// The offsets of a consumer group may be of logs that this raft group does not have.
 #[test]
 fn a_commit_survives_crashes_and_checkpoints() {

@@ -26,6 +26,7 @@ use crate::command::{self, Command};
 use crate::groups::ConsumerCommand;
 use crate::machine::data::{DataMachine, OpenedLog, leader_epoch};
 use crate::machine::error::ApplyError;
+use crate::mirrors::{LogMode, LogsCommand};
 use crate::transactions::{Participant, Permit, Transaction};
 
 /// What a raft group has applied, and its next entries without a gap.
@@ -65,7 +66,8 @@ impl DataMachine {
     /// The entry `at` is the first one of a leader. Cuts the frames of entries that it has replaced.
     pub(crate) fn begin_term(&mut self, at: EntryId) -> Result<(), ApplyError> {
         let (group, index) = (self.group, at.index);
-        for (log, opened) in &mut self.logs {
+        // No other log writes ahead. Its frames of an earlier run may be copies, whose epochs name no leader of this group.
+        for (log, opened) in self.logs.iter_mut().filter(|(_, opened)| opened.mode() == LogMode::Writable) {
             if let Some(epoch) = leader_epoch(opened.writer.config(), at) {
                 let cut = opened.writer.begin_epoch(epoch);
                 cut.map_err(|source| ApplyError::CannotWrite { group, log: *log, index, source })?;
@@ -177,9 +179,13 @@ fn may_change(command: &Command, log: LogId) -> bool {
         | Command::Transactions(_)
         | Command::RaiseApplyVersion { .. }
         | Command::Meta(_) => true,
+        Command::Mirrors(LogsCommand::SetModes { changes, .. }) => {
+            changes.iter().any(|change| change.log == log)
+        }
         Command::Log { command: LogCommand::SetCursor { .. } | LogCommand::DeleteCursor { .. }, .. }
         | Command::Consumers { .. }
         | Command::Queues(_)
+        | Command::Mirrors(LogsCommand::Note { .. })
         | Command::OpenLogs { .. }
         | Command::ReserveKey { .. }
         | Command::ExpireKeys { .. }
@@ -190,6 +196,7 @@ fn may_change(command: &Command, log: LogId) -> bool {
         | Command::AppendInTransaction { log: changed, .. }
         | Command::Resume { log: changed, .. }
         | Command::Copy { log: changed, .. }
+        | Command::Mirror { log: changed, .. }
         | Command::Log { log: changed, .. } => *changed == log,
     }
 }

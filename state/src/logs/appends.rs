@@ -30,8 +30,10 @@ use super::group_producers::GroupProducers;
 use crate::command::{Command, Owner};
 use crate::machine::data::{DataMachine, OpenedLog, leader_epoch};
 use crate::machine::error::ApplyError;
+use crate::mirrors::LogMode;
 use crate::outcome::{Outcome, Refusal};
 use crate::transactions::TransactionRefusal;
+use crate::versions::MIRRORS_VERSION;
 
 /// Most batches in one write.
 const TOGETHER_MAX: usize = 128;
@@ -202,6 +204,9 @@ impl DataMachine {
     ) -> Result<Outcome, ApplyError> {
         let (group, not_open) = (self.group, self.not_open(log));
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
+        if let Some(refusal) = opened.refuse_if_mirrored(log) {
+            return Ok(refusal);
+        }
         let next = match judge(append, group, log, opened.writer.config(), Source::Copy(after))? {
             Judged::Valid(next) => {
                 let stamp = AppendStamp { leader_epoch: LeaderEpoch::ZERO, ..next.stamp };
@@ -210,14 +215,19 @@ impl DataMachine {
             Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
         let state = opened.writer.state();
+        let last_delta = next.batch.header().last_offset_delta;
+        let end = base.plus(u64::from(last_delta.unsigned_abs())).plus(1);
         if (state.end, state.chain) == (base, before) {
             if let Some(refusal) = opened.refuse_copied_transaction(&next.batch, &state) {
                 return Ok(refusal.into());
             }
-            return self.append_one(log, next);
+            let is_gap = next.batch.count() == 0 && self.readers.apply_version(group) >= MIRRORS_VERSION;
+            let outcome = self.append_one(log, next)?;
+            if let Some(opened) = self.logs.get(&log).filter(|_| is_gap) {
+                opened.note_gap(base..end);
+            }
+            return Ok(outcome);
         }
-        let last_delta = next.batch.header().last_offset_delta;
-        let end = base.plus(u64::from(last_delta.unsigned_abs())).plus(1);
         let chain = after.unwrap_or_else(|| chain_after(before, base, &[next.batch.chain_input()]));
         if (state.end, state.chain) != (end, chain) {
             let (end, chain) = (state.end, state.chain);
@@ -261,26 +271,32 @@ pub(crate) fn judge(
     };
     let batch = match parsed {
         Ok(batch) => batch,
-        Err(
-            error @ (BatchError::Codec { .. }
-            | BatchError::Attributes { .. }
-            | BatchError::Count { .. }
-            | BatchError::Producer { .. }),
-        ) => return Ok(Judged::Refused(Refusal::InvalidBatch { reason: error.to_string() })),
-        Err(
-            source @ (BatchError::Truncated { .. }
-            | BatchError::Trailing { .. }
-            | BatchError::Length { .. }
-            | BatchError::TooLarge { .. }
-            | BatchError::Magic { .. }
-            | BatchError::Crc { .. }),
-        ) => return Err(ApplyError::DamagedBatch { group, log, index: at.index, source }),
+        Err(source) if is_damage(&source) => {
+            return Err(ApplyError::DamagedBatch { group, log, index: at.index, source });
+        }
+        Err(error) => return Ok(Judged::Refused(Refusal::InvalidBatch { reason: error.to_string() })),
     };
     let Some(leader_epoch) = leader_epoch(config, at) else {
         return Ok(Judged::Refused(Refusal::EpochExhausted { log }));
     };
     let stamp = AppendStamp { raft_index: at.index, append_time, leader_epoch, chain: after };
     Ok(Judged::Valid(Candidate { owner, producer: ProducerStamp::of(&batch), batch, stamp, resumes: false }))
+}
+
+/// Whether the bytes of a batch may differ from those of other replicas, because no checksum has confirmed them.
+pub(crate) const fn is_damage(error: &BatchError) -> bool {
+    match error {
+        BatchError::Codec { .. }
+        | BatchError::Attributes { .. }
+        | BatchError::Count { .. }
+        | BatchError::Producer { .. } => false,
+        BatchError::Truncated { .. }
+        | BatchError::Trailing { .. }
+        | BatchError::Length { .. }
+        | BatchError::TooLarge { .. }
+        | BatchError::Magic { .. }
+        | BatchError::Crc { .. } => true,
+    }
 }
 
 impl OpenedLog {
@@ -294,6 +310,9 @@ impl OpenedLog {
         pending: usize,
     ) -> bool {
         let together = earlier.len();
+        if together == 0 && self.mode() != LogMode::Writable {
+            return false;
+        }
         let Some(producer) = next.producer else { return together < TOGETHER_MAX };
         if seeded!(AppendUnchecked) {
             return true;
@@ -333,10 +352,10 @@ impl OpenedLog {
     fn inside_transaction(&self, next: &Candidate) -> Option<Outcome> {
         let producer = next.producer.filter(|_| !next.batch.header().is_transactional())?;
         let is_open = self.writer.transactions(|known| known.open().contains_key(&producer.id));
-        is_open.then(|| TransactionRefusal::InsideTransaction.into())
+        (is_open && self.mode() == LogMode::Writable).then(|| TransactionRefusal::InsideTransaction.into())
     }
 
-    /// A copied batch must not end or prolong a transaction of this cluster. Only copies have leader epoch 0.
+    /// A copied batch must not end or prolong a transaction of this cluster. Its batches never have leader epoch 0.
     fn refuse_copied_transaction(&self, batch: &Batch, state: &LogState) -> Option<TransactionRefusal> {
         let step = TransactionStep::of(batch.header(), batch.bytes())?;
         if state.epochs.last().is_some_and(|(epoch, _)| *epoch > LeaderEpoch::ZERO) {
@@ -350,8 +369,23 @@ impl OpenedLog {
     }
 
     /// The outcome for a batch that must not be appended: a duplicate, or a refusal. `resumes` is as in
-    /// [`Command::AppendAs`].
+    /// [`Command::AppendAs`]. A log that is not writable still confirms a duplicate, because a refusal says that it lacks the batch.
     pub(crate) fn known(
+        &self,
+        log: LogId,
+        in_group: &GroupProducers,
+        next: &Candidate,
+        resumes: Option<bool>,
+    ) -> Option<Outcome> {
+        let known = self.known_of_producer(log, in_group, next, resumes);
+        if matches!(known, Some(Outcome::Appended { .. })) {
+            known
+        } else {
+            self.refuse_client(log).or(known)
+        }
+    }
+
+    fn known_of_producer(
         &self,
         log: LogId,
         in_group: &GroupProducers,

@@ -36,6 +36,9 @@ impl DataMachine {
         if let Some(refusal) = opened.refuse_beyond_end(log, &command) {
             return Ok(Outcome::Refused(refusal));
         }
+        if let (LogCommand::SetLogStart { .. }, Some(refusal)) = (&command, opened.refuse_if_mirrored(log)) {
+            return Ok(refusal);
+        }
         let group = self.group;
         let cannot = |action| move |source| ApplyError::CannotChange { group, log, action, source };
         let not_trimmed = cannot("set the log's start");
@@ -114,7 +117,7 @@ impl OpenedLog {
     }
 
     /// Raises the log start. All records below it are removed.
-    fn set_log_start(&mut self, start: Offset) -> Result<Outcome, LogError> {
+    pub(crate) fn set_log_start(&mut self, start: Offset) -> Result<Outcome, LogError> {
         let (first, local) = self.starts();
         self.marks.change(|marks| {
             marks.before_gap = marks.before_gap.filter(|_| start < first).map(|from| from.max(start));

@@ -19,10 +19,11 @@ use std::collections::BTreeMap;
 
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
-use tidelog_wire::encode_struct;
+use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::Offset;
 
 use crate::command::items;
+use crate::mirrors::MirrorMarks;
 use crate::shared::Shared;
 
 /// Maximum number of cursors in one log.
@@ -41,9 +42,27 @@ pub struct Marks {
     pub before_gap: Option<Offset>,
     /// Up to where the replicas compact the log.
     pub goal: CompactionGoal,
+    /// Who may append, and the state of a copy.
+    pub mirror: MirrorMarks,
 }
 
-encode_struct!(Marks { cursors: map items(CURSORS_PER_LOG_MAX), archived_from, before_gap, goal });
+/// The fields of release 0.1. A checkpoint has [`Marks::mirror`] in a list of its own.
+impl Field for Marks {
+    fn write(&self, out: &mut FieldWriter) {
+        out.map(&self.cursors, items(CURSORS_PER_LOG_MAX));
+        out.put(&self.archived_from).put(&self.before_gap).put(&self.goal);
+    }
+
+    fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
+        Ok(Self {
+            cursors: from.map("cursors", items(CURSORS_PER_LOG_MAX))?,
+            archived_from: from.get("archived_from")?,
+            before_gap: from.get("before_gap")?,
+            goal: from.get("goal")?,
+            mirror: MirrorMarks::default(),
+        })
+    }
+}
 
 /// The marks of an open log.
 pub type SharedMarks = Shared<Marks>;

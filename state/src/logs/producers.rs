@@ -8,6 +8,9 @@
 //! principal that continues one gets a copy. The original stays, because the true owner may come later. A batch from a frame
 //! may be that of another principal. So only a batch with the same records counts as its retry.
 //!
+//! **A mirror copies producers in the same way, but only to recognise a retry.** The source may have taken later batches. So after a
+//! gap in its sequence, such a producer counts as forgotten, and may resume.
+//!
 //! **An append evicts no producer that may retry.**
 //! 1. A log with more than [`TableSizes::producers_kept`] producers is crowded. Its leader notes the log end, waits, and
 //!    then has producers evicted that have not appended since. No wall clock is involved.
@@ -33,6 +36,7 @@ use tidelog_wire::ids::{Offset, ProducerId, TimestampMs};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::group_producers::GroupProducers;
+use crate::cluster::JUMP;
 use crate::command::Owner;
 use crate::machine::table_sizes::{OWNED_PRODUCERS_MAX, TableSizes, share};
 use crate::shared::Shared;
@@ -65,7 +69,8 @@ pub(crate) struct OwnedProducers {
     owners: BTreeMap<Owner, OfOwner>,
     /// The sum over all owners.
     count: usize,
-    /// For each producer, its last batches that a recovery has found in frames: the hash of the records, by base offset.
+    /// For each producer, its last batches that a recovery has found in frames, or a mirror has copied: the hash of the
+    /// records or the [`fingerprint`], by base offset.
     salvaged: Arc<BTreeMap<ProducerId, BTreeMap<Offset, u64>>>,
 }
 
@@ -76,8 +81,12 @@ impl OwnedProducers {
 
     /// Notes the `records` of a batch that a recovery has found in a frame.
     pub(crate) fn note_salvaged(&mut self, id: ProducerId, base: Offset, records: &[u8]) {
+        self.note_hash(id, base, xxh3_64(records));
+    }
+
+    fn note_hash(&mut self, id: ProducerId, base: Offset, hash: u64) {
         let hashes = Arc::make_mut(&mut self.salvaged).entry(id).or_default();
-        hashes.insert(base, xxh3_64(records));
+        hashes.insert(base, hash);
         if hashes.len() > BATCHES_KEPT {
             hashes.pop_first();
         }
@@ -102,6 +111,8 @@ pub struct Producers {
     /// Those without a known owner. It also has the highest id that any table has forgotten.
     pub(crate) unowned: ProducerTable,
     pub(crate) owned: OwnedProducers,
+    /// A producer without a batch from this offset on may have continued at the source of a mirror. The marks of the log store it.
+    pub(crate) copied_to: Offset,
 }
 
 impl Producers {
@@ -109,7 +120,44 @@ impl Producers {
     #[must_use]
     pub fn check(&self, owner: Option<Owner>, stamp: &ProducerStamp) -> SequenceCheck {
         let own = owner.and_then(|owner| self.owned.owners.get(&owner)?.table_of(stamp.id));
-        own.unwrap_or(&self.unowned).check(stamp)
+        let table = own.unwrap_or(&self.unowned);
+        let verdict = table.check(stamp);
+        let SequenceCheck::OutOfOrder { expected } = verdict else { return verdict };
+        // Sequences wrap at 2^31, so half of them count as later ones.
+        let is_later = stamp.first_sequence.wrapping_sub(expected) & (1 << 30) == 0;
+        let is_copied = table.last_offset(stamp.id).is_some_and(|last| last < self.copied_to);
+        if is_later && is_copied { SequenceCheck::Unknown } else { verdict }
+    }
+
+    /// Records a copy that has records. A new producer replaces the oldest ones, so that the log has at most `kept`.
+    pub(crate) fn record_copy(&mut self, batch: &Batch, stored: StoredAt, kept: usize) {
+        let header = batch.header();
+        let (id, epoch, first_sequence) =
+            (ProducerId(header.producer_id), header.producer_epoch, header.base_sequence);
+        // No transaction continues on another cluster.
+        if id < ProducerId::ZERO || epoch < 0 || first_sequence < 0 || header.is_transactional() {
+            return;
+        }
+        // On the way back, the log has older batches of the same producer, which would hide this one.
+        while let Some(owner) =
+            self.owned.owners.iter().find_map(|(owner, own)| own.table_of(id).map(|_| *owner))
+        {
+            self.forget(Some(owner), id);
+        }
+        while self.unowned.len() >= kept
+            && !self.unowned.contains(id)
+            && let Some(oldest) = self.unowned.most_silent(|_| false)
+        {
+            self.forget(None, oldest);
+        }
+        let count = header.last_offset_delta.unsigned_abs() + 1;
+        self.unowned.add(&ProducerStamp { id, epoch, first_sequence, count }, stored);
+        let hash = match is_of_kafka(id) {
+            _ if batch.count() < count => hash_after_compaction(id, batch),
+            true => fingerprint(batch),
+            false => xxh3_64(&batch.body()),
+        };
+        self.owned.note_hash(id, stored.base_offset, hash);
     }
 
     /// Each producer id with the epoch of its last batch and that batch, by id.
@@ -134,10 +182,10 @@ impl Producers {
         self.owned.owners.get(&owner).is_some_and(|own| own.transactional.contains(id))
     }
 
-    /// Whether a producer that is unknown for its owner may have written here: the log has forgotten it, or its client
-    /// has had other credentials.
+    /// Whether a producer that is unknown for its owner may have written here: the log has forgotten it or has only
+    /// copies of it, or its client has had other credentials.
     pub(super) fn may_have_written(&self, id: ProducerId) -> bool {
-        self.unowned.may_have_forgotten(id) || self.has_owner(id)
+        self.unowned.may_have_forgotten(id) || self.unowned.contains(id) || self.has_owner(id)
     }
 
     pub(super) fn count_of(&self, owner: Owner) -> usize {
@@ -149,10 +197,13 @@ impl Producers {
         self.owned.owners.iter().map(|(owner, own)| (*owner, own.count()))
     }
 
-    /// Whether a recovery has found the batch at `base` in a frame, with other records than those of `batch`.
+    /// Whether the batch at `base` is a copy or comes from a recovery, and has other records than those of `batch`.
     pub(super) fn has_salvaged_other(&self, id: ProducerId, base: Offset, batch: &Batch) -> bool {
         let hash = self.owned.salvaged.get(&id).and_then(|hashes| hashes.get(&base));
-        hash.is_some_and(|hash| *hash != xxh3_64(&batch.body()))
+        hash.is_some_and(|hash| {
+            ![xxh3_64(&batch.body()), hash_after_compaction(id, batch)].contains(hash)
+                && !(is_of_kafka(id) && is_retry(*hash, fingerprint(batch)))
+        })
     }
 
     /// `None` if `owner` has or can get this producer, also after `pending` other batches of any principal. Otherwise the
@@ -268,6 +319,34 @@ impl Producers {
             Arc::make_mut(&mut self.owned.salvaged).remove(&id);
         }
     }
+}
+
+/// Kafka counts its ids from 0. No tidelog mints one so low.
+fn is_of_kafka(id: ProducerId) -> bool {
+    id.get() < i64::from(JUMP)
+}
+
+/// The bits of a [`fingerprint`] with the codec, and those with the time of the first record. The others are a hash of the records.
+const CODEC_BITS: u64 = 0b111;
+const TIME_BITS: u64 = 0xffff_fff8;
+
+/// Identifies a batch that a Kafka broker may have compressed anew.
+fn fingerprint(batch: &Batch) -> u64 {
+    let time = (batch.header().base_timestamp.cast_unsigned() << 3) & TIME_BITS;
+    (xxh3_64(&batch.body()) << 32) | time | u64::from(batch.codec().number())
+}
+
+/// Identifies a batch of which the source's compaction has removed some records. tidelog keeps the time of its first
+/// record. Kafka does not, so only the sequence numbers count, as they do there.
+fn hash_after_compaction(id: ProducerId, batch: &Batch) -> u64 {
+    let time = if is_of_kafka(id) { 0 } else { batch.header().base_timestamp };
+    !xxh3_64(&time.to_le_bytes())
+}
+
+/// Whether two fingerprints have the same records, or the same time in different codecs.
+const fn is_retry(stored: u64, sent: u64) -> bool {
+    let differing = stored ^ sent;
+    differing >> 32 == 0 || differing & CODEC_BITS != 0 && differing & TIME_BITS == 0
 }
 
 /// A producer with its epoch and its last batch.

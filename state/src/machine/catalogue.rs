@@ -37,6 +37,7 @@ use crate::cluster::events::{self, FailedDrill};
 use crate::cluster::{BalanceState, GroupPlacement, Node, NodeState, Replica, Replication, UNBOUND, Want};
 use crate::command::{Audited, MetaCommand};
 use crate::groups::Claim;
+use crate::mirrors::Mirrors;
 use crate::outcome::{Outcome, Refusal};
 use crate::queues::ShareGroups;
 use crate::splits::Lineage;
@@ -97,6 +98,7 @@ pub struct Catalogue {
     pub(crate) lineage: Lineage,
     pub(crate) balance: BalanceState,
     pub(crate) name: Option<ClusterName>,
+    pub(crate) mirrors: Mirrors,
 }
 
 impl Catalogue {
@@ -154,6 +156,7 @@ impl Catalogue {
             lineage: Lineage::default(),
             balance: BalanceState::default(),
             name: None,
+            mirrors: Mirrors::default(),
         }
     }
 
@@ -194,15 +197,17 @@ impl Catalogue {
             }
             MetaCommand::ReportLogs { group, opened, closed } => self.report_logs(group, &opened, closed),
             MetaCommand::CreateChannels { channels, settings, start } => {
-                let create = |channel| self.create_channel(channel, &start, settings.clone());
-                Ok(Outcome::ChannelsCreated(channels.into_iter().map(create).collect()))
+                Ok(self.create_channels(channels, &start, &settings))
             }
-            MetaCommand::ChangeChannel { generation, change } => self.change_channel(generation, change),
+            MetaCommand::ChangeChannel { generation, change } => {
+                self.check_client_change(generation, &change)?;
+                self.change_channel(generation, change)
+            }
+            MetaCommand::ChangeMirror { name, id, change } => self.change_mirror(&name, id, *change),
+            MetaCommand::ReportModes(reports) => Ok(self.report_modes(reports)),
             MetaCommand::ChangeDefaults { prefix, set, reset } => self.change_defaults(prefix, set, &reset),
             MetaCommand::ChangeAccess(change) => self.change_access(change),
-            MetaCommand::DeleteChannels(generations) => Ok(Outcome::ChannelsDeleted(
-                generations.into_iter().map(|generation| self.delete_channel(generation)).collect(),
-            )),
+            MetaCommand::DeleteChannels(generations) => Ok(self.delete_channels(generations)),
             MetaCommand::MintProducer => self.mint_producer(),
             MetaCommand::ClaimConsumerGroups { group, above, names } => {
                 self.claim_consumer_groups(group, above, names)

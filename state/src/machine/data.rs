@@ -15,7 +15,7 @@
 //! frames in the files, compares them, and writes only the missing ones: same entries, same bytes.
 //!
 //! This file opens and closes logs, and passes every other command to its feature: [`crate::logs`],
-//! [`crate::groups`], [`crate::transactions`] or [`crate::queues`].
+//! [`crate::groups`], [`crate::transactions`], [`crate::mirrors`] or [`crate::queues`].
 //!
 //! Not here: deleting the files of closed logs ([`crate::machine::Machines::checkpoint_done`]).
 
@@ -172,8 +172,8 @@ impl DataMachine {
             }
             writer.restore_transactions(in_logs.remove(&log.log).unwrap_or_default());
             let marks = marks.remove(&log.log).unwrap_or_default();
-            let known =
-                Producers { unowned: log.producers, owned: producers.remove(&log.log).unwrap_or_default() };
+            let owned = producers.remove(&log.log).unwrap_or_default();
+            let known = Producers { unowned: log.producers, owned, copied_to: marks.mirror.copied_to };
             let known = if seeded!(DropProducerState) { Producers::default() } else { known };
             machine.admit(log.log, writer, known, log.state.append_time, marks);
         }
@@ -278,6 +278,10 @@ impl DataMachine {
             Command::Copy { log, append_time, base, chain, after, batch } => {
                 self.copy(log, base, chain, after, Append { at, append_time, owner: None, batch })
             }
+            Command::Mirror { log, append_time, copy, batches } => {
+                self.mirror(log, &copy, Append { at, append_time, owner: None, batch: batches })
+            }
+            Command::Mirrors(command) => self.apply_to_mirrors(at, command),
             Command::CloseLogs { generations } => self.close_logs(at, &generations),
             Command::Log { log, command } => self.apply_to_log(at, log, command),
             Command::Checkpoint => Ok(Outcome::CheckpointDue),
@@ -435,7 +439,7 @@ impl Drop for DataMachine {
 // the names of its cursors (`LogEnd`). The catalogue passes them to the name's next generation,
 // whose log may be on another group.
 impl DataMachine {
-    fn open_logs(&mut self, logs: &[OpenLog]) -> Result<Outcome, ApplyError> {
+    pub(crate) fn open_logs(&mut self, logs: &[OpenLog]) -> Result<Outcome, ApplyError> {
         // A generation with open logs is not closed, however old it is. So it can get more partitions.
         let is_new = |open: &&OpenLog| {
             !self.is_open(open.log)

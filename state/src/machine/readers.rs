@@ -14,6 +14,7 @@ use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use crate::groups::ConsumerGroups;
 use crate::logs::{Producers, SharedMarks, SharedProducers};
+use crate::mirrors::{LogMode, MirrorMarks};
 use crate::queues::{Queues, SharedQueues};
 use crate::shared::Shared;
 use crate::splits::Splits;
@@ -74,6 +75,18 @@ impl LogReaders {
     #[must_use]
     pub fn compaction_goal(&self, log: LogId) -> Option<CompactionGoal> {
         self.open(log).map(|open| open.marks.goal())
+    }
+
+    /// Who may append to a log. `None` if the log is not open here.
+    #[must_use]
+    pub fn mode(&self, log: LogId) -> Option<LogMode> {
+        self.by_log.view().get(&log).map(|open| open.marks.read(|marks| marks.mirror.mode))
+    }
+
+    /// The mode of a log and the state of its copy. `None` if the log is not open here.
+    #[must_use]
+    pub fn mirror_marks(&self, log: LogId) -> Option<MirrorMarks> {
+        self.by_log.view().get(&log).map(|open| open.marks.read(|marks| marks.mirror.clone()))
     }
 
     /// The positions of all cursors of a log, each at least its log start. `None` if the log is not

@@ -9,6 +9,7 @@
 //! 4. In a full history, two entries become one that passes only what both have passed. That keeps more records, never fewer.
 //! 5. A reset applies the filter to the records that it jumps over. A deleted queue leaves its history to one that has begun
 //!    behind these records. Otherwise nothing would hold them.
+//! 6. The log remembers the histories that deletions and resets drop. A queue that leaves such records out later holds them.
 //!
 //! A span has only the delayed records that the history passes. So steps 3 and 4 leave the offsets of spans alone.
 //!

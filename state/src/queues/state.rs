@@ -38,6 +38,15 @@ pub struct Queues {
     tenants: BTreeMap<Owner, Weight>,
 }
 
+impl QueueKey {
+    /// The queue of no group. It only remembers which records of `log` the deleted and the reset queues had skipped.
+    /// It holds none itself: a queue either reaches such a record, or holds it from the moment that it leaves it out.
+    #[must_use]
+    pub const fn of_forgotten(log: LogId) -> Self {
+        Self { log, queue: QueueId(u64::MAX) }
+    }
+}
+
 impl Queues {
     fn of(all: BTreeMap<QueueKey, Queue>) -> Self {
         let mut queues = Self::default();
@@ -51,9 +60,9 @@ impl Queues {
         &self.all
     }
 
-    /// The queues of one log, also those whose subscriptions were just deleted.
+    /// The queues of one log, also those whose subscriptions were just deleted, without [`QueueKey::of_forgotten`].
     pub fn of_log(&self, log: LogId) -> impl Iterator<Item = (&QueueKey, &Queue)> {
-        self.all.range(QueueKey { log, queue: QueueId::ZERO }..=QueueKey { log, queue: QueueId(u64::MAX) })
+        self.all.range(QueueKey { log, queue: QueueId::ZERO }..QueueKey::of_forgotten(log))
     }
 
     /// The sum of their weights.
@@ -124,7 +133,11 @@ impl Queues {
             (new.revision, new.progress.is_used) = (at, replaces);
             (new.progress.unseen, new.progress.goal_sum) = ((unseen.start, unseen.end), goal_sum);
             let reached = self.all.get(&key).map_or(Offset::ZERO, |old| old.progress.next);
+            let finished = self.all.get(&key).map_or(Offset::ZERO, Queue::start);
             if let Some(old) = self.take(key) {
+                if unseen.end < reached {
+                    self.remember_skipped(log, &old);
+                }
                 // A reset that leaves no record out still shows which ones the queue has finished.
                 if unseen.end <= old.start() {
                     let first = old.progress.unseen.1.min(unseen.end);
@@ -139,23 +152,46 @@ impl Queues {
                 // It has no delayed record, so its history has space.
                 new.hold_skipped(&FilterHistory { applied: [(reached, filter.cloned())].into() }, unseen.end);
             }
+            if let Some(mut forgotten) = self.all.get(&QueueKey::of_forgotten(log)).cloned() {
+                forgotten.release_skipped(finished);
+                new.hold_skipped(&forgotten.filters, forgotten.progress.next);
+            }
             self.put(key, Some(new));
         }
         Ok(())
     }
 
+    /// Adds what `old` has skipped to [`QueueKey::of_forgotten`].
+    fn remember_skipped(&mut self, log: LogId, old: &Queue) {
+        if old.filters.start().is_none() {
+            return;
+        }
+        let key = QueueKey::of_forgotten(log);
+        let earlier = self.take(key);
+        let end = earlier.as_ref().map_or(Offset::ZERO, |queue| queue.progress.next).max(old.progress.next);
+        let mut all = Queue::at(end, TimestampMs::ZERO);
+        for queue in earlier.iter().chain([old]) {
+            // It has no delayed record, so its history has space.
+            all.hold_skipped(&queue.filters, queue.progress.next);
+        }
+        self.put(key, Some(all));
+    }
+
     /// Deletes a queue. The one that has begun last holds the skipped records before its start. All queues see the later ones.
     fn delete(&mut self, at: RaftIndex, key: QueueKey) {
         let Some(old) = self.take(key) else { return };
-        let Some(first) = old.filters.start() else { return };
+        self.remember_skipped(key.log, &old);
+        let Some(forgotten) = self.all.get(&QueueKey::of_forgotten(key.log)).cloned() else { return };
+        let Some(first) = forgotten.filters.start() else { return };
         let last = self.of_log(key.log).map(|(key, queue)| (queue.progress.unseen.1, *key)).max();
         let Some((_, heir_key)) = last.filter(|(start, _)| first < *start) else { return };
         let Some(mut heir) = self.take(heir_key) else { return };
-        if heir.hold_skipped(&old.filters, old.progress.next) {
+        if heir.hold_skipped(&forgotten.filters, forgotten.progress.next) {
             // Neither a decision for its earlier state nor a restore may undo that.
             (heir.revision, heir.progress.is_used) = (at, true);
         } else {
-            self.put(key, Some(old));
+            // It holds them until the deletion is repeated.
+            self.put(key, Some(forgotten));
         }
         self.put(heir_key, Some(heir));
     }
@@ -400,6 +436,39 @@ mod tests {
         let mut queues = Queues::of([(KEY, queue)].into());
         apply(&mut queues, 1, open(10, true));
         assert!(queues.all[&KEY].dead_letters.keys().eq([&Offset(3)]) && queues.all[&KEY].is_balanced());
+    }
+
+    /// Regression: a deletion or a reset forgot skipped records that no other queue had passed yet. `retention.finished`
+    /// removed them once a queue began behind them, or was reset there.
+    #[test]
+    fn a_queue_that_leaves_out_a_record_holds_it_if_a_deleted_queue_had_skipped_it() {
+        let other = QueueKey { queue: QueueId(7), ..KEY };
+        let open_other = |start, replaces| QueueCommand::Open {
+            queue: other.queue,
+            starts: vec![(KEY.log, at(start))],
+            replaces,
+            time: TIME,
+            filter: None,
+        };
+        let delete = || QueueCommand::Delete { keys: vec![KEY] };
+        for (commands, held) in [
+            (vec![delete(), open_other(20, false)], Some(Offset(5))),
+            (vec![open_other(0, false), delete(), open_other(20, true)], Some(Offset(5))),
+            (vec![open_other(20, false), open(0, true), delete()], Some(Offset(5))),
+            (vec![delete(), open_other(5, false)], None),
+        ] {
+            let mut queue = Queue::at(Offset(10), TIME);
+            queue.filters.applied.insert(Offset(5), Filter::parse("type=a"));
+            let mut queues = Queues::of([(KEY, queue)].into());
+            for (index, command) in (1..).zip(commands) {
+                apply(&mut queues, index, command);
+                queues =
+                    DataState::decode(&DataState { queues, ..DataState::default() }.encode()).unwrap().queues;
+            }
+            let holds: Vec<_> =
+                queues.of_log(KEY.log).map(|(key, queue)| (*key, queue.filters.start())).collect();
+            assert_eq!(holds, [(other, held)]);
+        }
     }
 
     fn with_dead_records() -> Queues {

@@ -138,8 +138,9 @@ impl DataMachine {
         end: TransactionEnd,
         time: TimestampMs,
     ) -> Result<Outcome, ApplyError> {
-        if !self.is_open(log) {
-            return Ok(self.not_open(log));
+        let Some(opened) = self.logs.get(&log) else { return Ok(self.not_open(log)) };
+        if let Some(refusal) = opened.refuse_if_mirrored(log) {
+            return Ok(refusal);
         }
         if self.first_checksum(log, producer).is_some() {
             return Ok(TransactionRefusal::NotCopied.into());
@@ -148,11 +149,12 @@ impl DataMachine {
     }
 
     /// The entry of `log` in the part of `producer`. `None` if no part has the log.
-    fn first_checksum(&self, log: LogId, producer: ProducerId) -> Option<Option<u32>> {
+    pub(crate) fn first_checksum(&self, log: LogId, producer: ProducerId) -> Option<Option<u32>> {
         self.transactions.read(|state| state.participant.parts().get(&producer)?.logs.get(&log).copied())
     }
 
-    /// Appends the control batch that ends the transaction of `producer` in `log`, if that is open and has one.
+    /// Appends the control batch that ends the transaction of `producer` in `log`, if that is open and has one. The next
+    /// offset of a running copy belongs to its source.
     fn write_control(
         &mut self,
         at: EntryId,
@@ -161,7 +163,9 @@ impl DataMachine {
         end: TransactionEnd,
         time: TimestampMs,
     ) -> Result<(), ApplyError> {
-        let Some(opened) = self.logs.get_mut(&log) else { return Ok(()) };
+        let Some(opened) = self.logs.get_mut(&log).filter(|opened| !opened.awaits_copies()) else {
+            return Ok(());
+        };
         let offset = opened.writer.reader().end();
         let Some(record) = opened.writer.transactions(|known| known.ending(producer, end, offset)) else {
             return Ok(());
@@ -211,6 +215,12 @@ impl DataMachine {
         let producer = transaction.producer;
         if next.producer.is_none_or(|own| (own.id, own.epoch) != (producer.id, producer.epoch)) {
             return Ok(TransactionRefusal::UnknownProducer.into());
+        }
+        // With a part in this log, the batch may be a duplicate.
+        if let Some(refusal) =
+            opened.refuse_client(log).filter(|_| self.first_checksum(log, producer.id).is_none())
+        {
+            return Ok(refusal);
         }
         if let Some(refusal) = self.admit_permit(at, permit)? {
             return Ok(refusal.into());

@@ -2,7 +2,7 @@
 //!
 //! A checker that never reports a violation may be unable to. So the simulation runs with a bug of
 //! [`Defect`], seed after seed, until a checker reports it. If random runs reach a bug too rarely, a
-//! test runs with it instead. A new defect does not compile until [`catcher`] has chosen one of the two.
+//! test runs with it instead. A new defect does not compile until [`catcher`] has chosen one of these.
 
 use serde::Serialize;
 use tidelog_engine::defects::Defect;
@@ -18,6 +18,8 @@ pub const SEEDS_MAX: usize = 500;
 pub enum Catcher {
     /// `cargo xtask defects` simulates the seeds with this focus, or all seeds.
     Search(Option<Focus>),
+    /// `cargo xtask defects` simulates two clusters with a mirror, in `testing/sim-mirror`.
+    TwoClusters,
     /// A test in this file activates the defect, and expects its effect. The gate runs it.
     Test(&'static str),
 }
@@ -26,7 +28,7 @@ pub enum Catcher {
 #[must_use]
 #[rustfmt::skip]
 pub const fn catcher(defect: Defect) -> Catcher {
-    use Catcher::{Search, Test};
+    use Catcher::{Search, Test, TwoClusters};
     use Defect::*;
     match defect {
         AckBeforeQuorum | SkipSync | SkipRecoveredTailSync | SkipVoteWrite | ApplyTwice | IgnoreGeneration
@@ -63,6 +65,8 @@ pub const fn catcher(defect: Defect) -> Catcher {
         | ReleaseUnclaimed => Search(Some(Focus::Queues)),
 
         ReleaseBeforeEnds | CommitOpenTransactions => Search(Some(Focus::Backups)),
+        MirrorLateCopy | MirrorWrongMarker | MirrorNoTrim | MirrorLowEpoch | MirrorForgetsProducers
+        | MirrorTrustsSource | MirrorNoDeadline | MirrorEarlyOffsets => TwoClusters,
         SkipKeptDataSync => Test("engine/tests/scenarios/recovery_under_consensus.rs"),
         ParentBeforeChild => Test("testing/crash/src/workloads/tests.rs"),
         ReportMembersEarly => Test("consensus/src/core/tests/members.rs"),
@@ -86,6 +90,16 @@ pub const fn catcher(defect: Defect) -> Catcher {
 #[must_use]
 pub fn name(defect: Defect) -> String {
     format!("{defect:?}")
+}
+
+/// The defect with this name.
+///
+/// # Errors
+/// A message with all names.
+pub fn parse(text: &str) -> Result<Defect, String> {
+    let known = || Defect::ALL.iter().copied().map(name).collect::<Vec<_>>().join(", ");
+    let found = Defect::ALL.iter().copied().find(|defect| name(*defect) == text);
+    found.ok_or_else(|| format!("`{text}` is not a defect: choose one of {}", known()))
 }
 
 /// How a defect was found.

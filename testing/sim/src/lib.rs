@@ -25,3 +25,5 @@ pub mod schedule;
 pub mod settings;
 mod trace;
 mod world;
+
+pub use clients::serve::Unlimited;

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use tidelog_engine::defects::Defect;
 use tidelog_sim::defects::{self, Catcher, SEEDS_MAX};
-use tidelog_sim::run::{Summary, has_focus, play, play_chosen};
+use tidelog_sim::run::{Summary, has_focus, parse_seeds, play, play_chosen};
 use tidelog_sim::settings::{Focus, Settings};
 
 /// In a run with this many seeds or more, every counted event must occur.
@@ -23,7 +23,7 @@ const COMMANDS_MAX: usize = 5;
 struct Arguments {
     /// Seeds to simulate: `A..B`, both included. From 2000 seeds on, every counted event must
     /// occur.
-    #[arg(long, value_parser = seeds, default_value = "1..500", conflicts_with_all = ["seed", "defects"])]
+    #[arg(long, value_parser = parse_seeds, default_value = "1..500", conflicts_with_all = ["seed", "defects"])]
     seeds: RangeInclusive<u64>,
     /// Simulate only this seed.
     #[arg(long)]
@@ -53,7 +53,7 @@ struct Arguments {
     #[arg(long, default_value_t = 2)]
     threads: usize,
     /// Simulate with this seeded defect.
-    #[arg(long, value_parser = defect)]
+    #[arg(long, value_parser = defects::parse)]
     defect: Option<Defect>,
 }
 
@@ -62,19 +62,6 @@ enum End {
     Held,
     Broken,
     NotCovered,
-}
-
-fn seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
-    let wrong = || format!("`{text}` is not a range of seeds: write A..B, both included, such as 1..500");
-    let (first, last) = text.split_once("..").ok_or_else(wrong)?;
-    let (first, last) = (first.parse().map_err(|_| wrong())?, last.parse().map_err(|_| wrong())?);
-    if first <= last { Ok(first..=last) } else { Err(wrong()) }
-}
-
-fn defect(text: &str) -> Result<Defect, String> {
-    let known = || Defect::ALL.iter().copied().map(defects::name).collect::<Vec<_>>().join(", ");
-    let found = Defect::ALL.iter().copied().find(|defect| defects::name(*defect) == text);
-    found.ok_or_else(|| format!("`{text}` is not a defect: choose one of {}", known()))
 }
 
 fn focus(text: &str) -> Result<Focus, String> {

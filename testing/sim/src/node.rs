@@ -55,7 +55,7 @@ pub(crate) const SESSION_MICROS: u64 = 2_500_000;
 /// The same time, as members send it.
 pub(crate) const SESSION_MS: i32 = 2_500;
 /// The free space of a disk that is not full.
-pub(crate) const FREE_BYTES: u64 = 1 << 40;
+pub const FREE_BYTES: u64 = 1 << 40;
 
 /// The limits of the broker. Times are short, so that runs reach them.
 pub(crate) const LIMITS: Limits = Limits {
@@ -146,11 +146,24 @@ pub enum Report {
     IsReady(Readiness),
 }
 
+/// [`Processes::run`] for other crates. They would otherwise compile this loop again, without optimization.
+#[must_use]
+#[inline(never)]
+pub fn run_nodes(processes: &Processes<Report>, until: crate::schedule::Micros) -> Vec<(u64, Report)> {
+    processes.run(until)
+}
+
 /// A node, running or down.
 #[derive(Debug)]
 pub struct SimNode {
     /// The node id.
     pub id: NodeId,
+    /// The id of its cluster.
+    pub cluster: ClusterId,
+    /// The limits of its broker.
+    pub limits: Limits,
+    /// Whether its processes report each step of their raft groups.
+    pub is_observed: bool,
     /// The disk. It survives a crash.
     pub disk: SimDisk,
     /// Number of processes of the node so far.
@@ -229,6 +242,9 @@ impl SimNode {
     pub fn new(id: NodeId, disk: SimDisk, start: Start) -> Self {
         Self {
             id,
+            cluster: CLUSTER,
+            limits: LIMITS,
+            is_observed: true,
             disk,
             sessions: 0,
             running: None,
@@ -272,8 +288,8 @@ impl SimNode {
             processors: 1,
         };
         let admins = BTreeSet::from([Principal::User(METERED.to_owned())]);
-        let unfinished_records = settings.queues.unfinished_max.unwrap_or(LIMITS.unfinished_records);
-        let limits = Limits { unfinished_records, ..LIMITS };
+        let unfinished_records = settings.queues.unfinished_max.unwrap_or(self.limits.unfinished_records);
+        let limits = Limits { unfinished_records, ..self.limits };
         let broker = Arc::new(Broker::new(self.id, limits, admins, Arc::clone(&metrics), effects));
         let (starting, attaching) = (process.clone(), Arc::clone(&broker));
         process.spawn(Box::pin(async move {
@@ -319,7 +335,7 @@ impl SimNode {
             data_dir: PathBuf::from(DATA),
             raft_dir: None,
             storage: self.disk.storage(),
-            cluster: CLUSTER,
+            cluster: self.cluster,
             node,
             start: self.start.clone(),
             incarnation: Incarnation(u128::from(node.get().saturating_add(1)) << 64 | u128::from(session)),
@@ -344,7 +360,7 @@ impl SimNode {
                 Ok::<_, RaftLogError>(Arc::new(SimLog::open(storage, dir, options)?))
             },
             connector: Some(Arc::new(link)),
-            observer: Some(Arc::new(Steps::of(process.clone()))),
+            observer: if self.is_observed { Some(Arc::new(Steps::of(process.clone()))) } else { None },
             metrics: Arc::clone(metrics),
             archive: None,
             fatal: Fatal::new(move |message| dying.report(Report::Fatal(message.to_owned()))),

@@ -47,7 +47,20 @@ pub fn play(seed: u64, defect: Option<Defect>, lines: bool) -> SeedReport {
     SeedReport { seed, trace_hash: trace.hash(), counts, violation, lines: trace.into_lines() }
 }
 
-fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
+/// Parses a range of seeds, `A..B`.
+///
+/// # Errors
+/// A message with an example.
+pub fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
+    let wrong = || format!("`{text}` is not a range of seeds: write A..B, both included, such as 1..500");
+    let (first, last) = text.split_once("..").ok_or_else(wrong)?;
+    let (first, last) = (first.parse().map_err(|_| wrong())?, last.parse().map_err(|_| wrong())?);
+    if first <= last { Ok(first..=last) } else { Err(wrong()) }
+}
+
+/// The text of a caught panic.
+#[must_use]
+pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message").to_owned()
 }

@@ -120,6 +120,7 @@ public final class ApacheClient {
             case "check" -> admin.listTopics(CHECK).names().get();
             case "stream" -> stream(request);
             case "delivered" -> stream.delivered.size();
+            case "offsets" -> stream.offsets;
             case "finish" -> stream.finish();
             case "transactional" -> transactional(request);
             case "begin" -> run(transactional::beginTransaction);
@@ -169,6 +170,7 @@ public final class ApacheClient {
         private final JsonNode request;
         private final BlockingQueue<String> delivered = new LinkedBlockingQueue<>();
         private final BlockingQueue<String> errors = new LinkedBlockingQueue<>();
+        private final Map<String, Long> offsets = Collections.synchronizedMap(new HashMap<>());
         private final List<Thread> closing = new ArrayList<>();
         private volatile boolean isOver;
 
@@ -204,6 +206,7 @@ public final class ApacheClient {
                 producer.send(new ProducerRecord<>(topic, step.get(0).asInt(), null, value), (place, error) -> {
                     if (error == null) {
                         delivered.add(value);
+                        offsets.put(value, place.offset());
                     } else {
                         errors.add(value + ": " + error);
                     }

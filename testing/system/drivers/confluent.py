@@ -31,13 +31,14 @@ class Stream(threading.Thread):
         super().__init__(daemon=True)
         self.settings, self.topic, self.plan, self.pause = settings, topic, plan, pause_ms / 1_000
         self.is_over = threading.Event()
-        self.producers, self.delivered, self.errors = [], [], []
+        self.producers, self.delivered, self.errors, self.offsets = [], [], [], {}
 
     def report(self, error, record):
         if error:
             self.errors.append(f"{decode(record.value())}: {error}")
         else:
             self.delivered.append(decode(record.value()))
+            self.offsets[decode(record.value())] = record.offset()
 
     def run(self):
         try:
@@ -108,6 +109,9 @@ class Client:
 
     def finish(self):
         return self.streaming.finish()
+
+    def offsets(self):
+        return self.streaming.offsets
 
     def read(self, topic, partition):
         consumer = Consumer(self.servers | {"group.id": "unused", "enable.auto.commit": False})

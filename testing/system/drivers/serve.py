@@ -37,13 +37,14 @@ The drivers of share consumers have only these commands, for `test_queues.py` an
 | `settle` | worker, types | commits `accept`, `release`, `reject` or `renew` for each of those records. Returns the error or null of each partition |
 | `stop` | worker | closes its sessions, and leaves the group |
 
-The drivers for confluent-kafka and Java have three more commands, for `test_leader_changes.py`:
+The drivers for confluent-kafka and Java have four more commands, for `test_leader_changes.py` and `mirror/`:
 
 | command | arguments | result |
 |---|---|---|
 | `stream` | topic, plan, pause_ms | starts to send. `plan` lists partitions and values. After its last record, a new producer repeats it. Each value gets the number of its producer and a space before it |
 | `delivered` | | the number of records that were reported as delivered |
 | `finish` | | ends the stream and waits for all reports. Returns the delivered values, and the errors |
+| `offsets` | | after `finish`: the acknowledged offset of each delivered value |
 
 The drivers for confluent-kafka and kafka-python have the command `rebalances`, for `test_rolling_restart.py`. It
 returns how often the client has told the member that it gets or loses partitions.

@@ -141,6 +141,13 @@ class Cluster(Sandbox):
         self.up()
         self.run("cluster", "rebalance", "--resume")
 
+    def mirror(self, name, source, topics="*"):
+        """Creates a mirror of another cluster, and waits for its first copy."""
+        (self.dir / "sources").mkdir(exist_ok=True)
+        (self.dir / f"sources/{name}.properties").write_text(f"bootstrap.servers={source.servers}\n")
+        self.run("mirror", "create", name, "--topics", topics)
+        self.run("mirror", "status", name, "--wait", SECONDS_MAX)
+
     def shares(self, channel):
         """Waits for the balance. Returns how many partitions each node leads, and how many it stores."""
         self.run("cluster", "rebalance", "--wait", "--change-seconds", 2 * SECONDS_MAX)

@@ -51,6 +51,12 @@ class Relay:
         while self.sockets:
             shut(self.sockets.pop(0))
 
+    def switch(self, target):
+        """Also ends the connections to the former target."""
+        self.target = target
+        while len(self.sockets) > 1:
+            shut(self.sockets.pop())
+
     def accept(self, listener):
         while True:
             background(self.serve, listener.accept()[0])
@@ -62,14 +68,18 @@ class Relay:
                     server.settimeout(None)
                     self.sockets += [client, server]
                     requests = background(self.copy, client, server)
-                    self.copy(server, client)
+                    self.copy(server, client, self.answer)
                     requests.result()
 
+    def answer(self, data):
+        """What the client gets for these bytes of the target."""
+        return data
+
     @staticmethod
-    def copy(source, sink):
+    def copy(source, sink, change=bytes):
         with contextlib.suppress(OSError):
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(1 << 16):
-                sink.sendall(data)
+                sink.sendall(change(data))
         with contextlib.suppress(OSError):
             sink.shutdown(socket.SHUT_RDWR)

@@ -20,13 +20,15 @@ VARIABLES = {"$cluster": "local", "$channel": ".*", "$__rate_interval": "1m"}
 
 @pytest.fixture(scope="module")
 def site(new_cluster):
-    with new_cluster() as cluster:
+    with new_cluster() as source, new_cluster() as cluster:
         # Without an archive, its lag has no series.
         (archive := cluster.folder / "archive").mkdir()
         prometheus = Prometheus(cluster.start("--archive", archive.as_uri()))
         cluster.create("orders", partitions=4)
         cluster.create("single", "--replicas", 1)
         cluster.create("jobs", partitions=3)
+        source.start(nodes=1).create("copied")
+        cluster.mirror("east", source, "copied")
         appended = time.time()
         for channel in "single", "jobs":
             cluster.run("produce", channel, given="waiting\n" * WAITING)

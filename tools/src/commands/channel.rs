@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 
 use indicatif::HumanBytes;
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use tidelog_client::{
     BalanceRequest, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, Client, ClientError, LogStarts,
     NewChannel, Outcome, ReplicaProgress, SettingInfo, channel_portions,
 };
 use tidelog_state::channels::settings::{Setting, with_unit};
 use tidelog_wire::ids::Offset;
+use tidelog_wire::protocol::ErrorReply;
 use tokio::time::{Duration, Instant};
 
 use crate::arguments::Channel;
@@ -60,7 +61,6 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
             let new = |name| NewChannel { name, partitions, replicas, segment_bytes: None };
             match (names.as_slice(), count) {
                 ([name], None) => {
-                    let name = name.clone();
                     let (generation, uuid) = client.create_channel_with(new(name.clone()), options).await?;
                     let text =
                         format!("created channel {name}: generation {generation}, partitions {partitions}");
@@ -79,7 +79,19 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
                 }
             }
         }
-        Channel::Configure { name, retention, set, reset, partitions, replicas, waiting } => {
+        Channel::Configure {
+            name,
+            retention,
+            mut set,
+            mut reset,
+            read_only,
+            writable,
+            partitions,
+            replicas,
+            waiting,
+        } => {
+            set.extend(read_only.then(|| (Setting::ReadOnly.name().to_owned(), true.to_string())));
+            reset.extend(writable.then(|| Setting::ReadOnly.name().to_owned()));
             let change = Change { partitions, set: retention.with(set), reset };
             match replicas {
                 Some(count) => {
@@ -214,12 +226,47 @@ fn replication(ReplicaProgress { replicas, partitions, partitions_done }: Replic
     format!("replicas: {replicas}, complete for {partitions_done} of {partitions} partitions")
 }
 
+/// The channels that take no records of clients, each with its mirror. `None` if they are unknown.
+struct Unwritable(Option<BTreeMap<String, Option<String>>>);
+
+impl Unwritable {
+    async fn ask(client: &Client) -> Self {
+        Self(match tokio::time::timeout(STARTS_WITHIN, client.unwritable_channels()).await {
+            Ok(Ok(all)) => Some(all.into_iter().collect()),
+            // A cluster with a node of release 0.1 has none.
+            Ok(Err(error)) => error.reply().is_some_and(ErrorReply::is_undecodable).then(BTreeMap::new),
+            Err(_) => None,
+        })
+    }
+
+    /// The mode of a channel, and its mirror.
+    fn of(&self, channel: &str) -> (&'static str, Option<&str>) {
+        match self.0.as_ref().map(|all| all.get(channel)) {
+            None => ("unknown", None),
+            Some(None) => ("writable", None),
+            Some(Some(None)) => ("read-only", None),
+            Some(Some(Some(mirror))) => ("mirrored", Some(mirror.as_str())),
+        }
+    }
+
+    fn text(&self, channel: &str) -> String {
+        let (mode, mirror) = self.of(channel);
+        mirror.map_or_else(|| mode.to_owned(), |mirror| format!("{mode} from {mirror}"))
+    }
+
+    fn add_to(&self, json: Value, channel: &str) -> Value {
+        let (mode, mirror) = self.of(channel);
+        with(with(json, "mode", mode), "mirror", mirror)
+    }
+}
+
 /// Shows a channel, or the default settings of all channels with a prefix.
 async fn describe(client: &Client, name: &str, output: &Output) -> Result<()> {
     let (partitions, json, warning) = if name.ends_with('*') {
         (String::new(), json!({ "name": name }), None)
     } else {
-        let (replicas, channel, held, starts) = tokio::join!(
+        let (unwritable, replicas, channel, held, starts) = tokio::join!(
+            Box::pin(Unwritable::ask(client)),
             Box::pin(tokio::time::timeout(STARTS_WITHIN, client.replica_progress(name))),
             Box::pin(status::channel(client, name)),
             Box::pin(transaction::held(client, name)),
@@ -229,8 +276,13 @@ async fn describe(client: &Client, name: &str, output: &Output) -> Result<()> {
         let partitions = partition_table(std::slice::from_ref(&channel), true);
         let replicas = replicas.ok().and_then(|answer| answer.ok());
         let line = replicas.map(|found| format!("\n{}", replication(found))).unwrap_or_default();
+        let line = format!("{line}\nmode: {}", unwritable.text(name));
         let text = format!("\n\n{partitions}{line}\n\n{}", starts_table(channel.partitions.len(), &starts));
-        let json = with(with(json!(channel), "starts", json!(starts)), "replication", json!(replicas));
+        let json = with(
+            with(unwritable.add_to(json!(channel), name), "starts", json!(starts)),
+            "replication",
+            json!(replicas),
+        );
         match held {
             Ok((held, views)) => (format!("{text}{held}"), with(json, "held", views), None),
             Err(cause) => (text, json, Some(format!("open transactions are unknown: {cause}"))),
@@ -317,7 +369,11 @@ async fn create_many(
 
 /// Lists the channels. If no node reports their usage, it is unknown, and the list is still printed.
 async fn list(client: &Client, output: &Output) -> Result<()> {
-    let (metadata, usage) = tokio::join!(Box::pin(client.metadata(None)), Box::pin(client.channel_usage()));
+    let (metadata, usage, unwritable) = tokio::join!(
+        Box::pin(client.metadata(None)),
+        Box::pin(client.channel_usage()),
+        Box::pin(Unwritable::ask(client))
+    );
     let warning = usage.as_ref().err().map(|error| format!("sizes and rates are unknown: {error}"));
     let mut usage: BTreeMap<String, ChannelUsage> =
         usage.into_iter().flatten().map(|usage| (usage.name.clone(), usage)).collect();
@@ -340,14 +396,16 @@ async fn list(client: &Client, output: &Output) -> Result<()> {
             &records,
             &written,
             &read,
+            &unwritable.text(&name),
         ]));
-        channels.push(json!({
+        let json = json!({
             "name": name, "generation": generation, "uuid": uuid, "state": state,
             "partitions": partitions, "replicas": replicas, "segment_bytes": segment_bytes,
             "bytes": used.bytes, "records": used.records,
             "records_in_per_second": used.records_in_per_second, "bytes_in_per_second": used.bytes_in_per_second,
             "records_out_per_second": used.records_out_per_second, "bytes_out_per_second": used.bytes_out_per_second
-        }));
+        });
+        channels.push(unwritable.add_to(json, &name));
     }
     let head = [
         "channel",
@@ -359,6 +417,7 @@ async fn list(client: &Client, output: &Output) -> Result<()> {
         "records",
         "in per second",
         "out per second",
+        "mode",
     ];
     output.show_with_warning(&table(&head, rows), json!({ "channels": channels }), warning.as_deref());
     Ok(())

@@ -73,6 +73,9 @@ pub(crate) struct Shape {
     /// once. The channel must have been created with `--set delivery.delay.enable=true`.
     #[arg(long, value_name = "D", value_parser = positive_duration)]
     pub(crate) delay: Option<Duration>,
+    /// The source of a copy may have records that fit only because they are compressed.
+    #[arg(skip)]
+    pub(crate) is_copy: bool,
 }
 
 pub(crate) struct Sent {
@@ -100,7 +103,7 @@ pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Outpu
         }
         let chunks = read_ahead(lines, produce.shape.batch_records)?;
         let counted = |records| bar.set_position(records);
-        send(client, &produce.channel, produce.shape.clone(), chunks, counted).await
+        send(client, &produce.channel, Shape { is_copy, ..produce.shape.clone() }, chunks, counted).await
     };
     let Sent { mut summary, failure } = Box::pin(sent).await.unwrap_or_else(|failure| Sent {
         summary: Summary { seconds: started.elapsed().as_secs_f64(), ..Summary::default() },
@@ -150,7 +153,11 @@ pub(crate) async fn send(
     chunks: Chunks,
     acknowledged: impl FnMut(u64),
 ) -> Result<Sent> {
-    let options = ProducerOptions { batch_records: shape.batch_records, ..ProducerOptions::default() };
+    let options = ProducerOptions {
+        batch_records: shape.batch_records,
+        compresses_large: shape.is_copy,
+        ..ProducerOptions::default()
+    };
     let producer = client.producer(channel, options).await?;
     let started = Instant::now();
     let (pending, deliveries) = mpsc::channel(PENDING_MAX);

@@ -87,6 +87,9 @@ impl Answer for Restored {
         let point =
             self.backup.as_ref().map_or("the newest state".to_owned(), |name| format!("backup {name}"));
         let mut lines = vec![format!("{point} of cluster {}", self.cluster), table(&head, rows)];
+        lines.extend(self.paused_mirrors.iter().map(|name| {
+            format!("mirror {name} is paused: give the nodes {name}.properties, and run `tidelog mirror resume {name}`")
+        }));
         lines.extend(self.left_out.iter().map(|what| format!("left out: {what}")));
         lines.extend(self.access.removed_access.iter().map(|what| {
             let what = printable(what);

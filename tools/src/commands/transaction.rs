@@ -1,7 +1,7 @@
 //! `tidelog transaction`: transactions of Kafka clients.
 //!
 //! The state of a transactional id comes from its coordinator, and that of a partition from its leader. A transaction that a
-//! restore has copied has no id, so the commands name it by channel, partition and producer.
+//! restore or a mirror has copied has no id, so the commands name it by channel, partition and producer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -106,8 +106,8 @@ async fn list(client: &Client, all: bool, output: &Output) -> Result<()> {
             .iter()
             .map(|(name, open)| row(&[name, &open.log.partition, &open.producer.id, &open.first]));
         text = format!(
-            "{text}\n\nA restore has not ended these transactions yet. Let it complete, or repeat it. Otherwise discard \
-             each with\n`tidelog transaction abort --channel CHANNEL --partition P --producer ID`.\n{}",
+            "{text}\n\nThese transactions are copies. Those of a mirror end at its source.\nLet a restore complete, or \
+             repeat it. Otherwise discard each with\n`tidelog transaction abort --channel CHANNEL --partition P --producer ID`.\n{}",
             table(&["channel", "partition", "producer", "first offset"], rows)
         );
     }
@@ -217,7 +217,7 @@ pub(super) async fn held(client: &Client, channel: &str) -> Result<(String, Vec<
         let holder = match &open.owner {
             Owner::Producer { id: Some(id), .. } => id.clone(),
             Owner::Producer { id: None, .. } => format!("producer {}", open.producer.id),
-            Owner::Copied => format!("producer {}, copied by a restore", open.producer.id),
+            Owner::Copied => format!("producer {}, copied by a mirror or a restore", open.producer.id),
         };
         row(&[&open.log.partition, &open.last_stable_offset, &open.high_watermark, &age(open.since), &holder])
     });

@@ -83,7 +83,8 @@ fn every_daily_command_has_examples_and_they_work() {
     run(&cluster, home.path(), GIVEN);
     abandon(&cluster, "billing-0");
 
-    for example in examples {
-        run(&cluster, home.path(), &example);
+    // Those of `mirror` need a second cluster, so `testing/system/mirror/test_pages.py` runs them.
+    for example in examples.iter().filter(|line| !line.starts_with("tidelog mirror")) {
+        run(&cluster, home.path(), example);
     }
 }

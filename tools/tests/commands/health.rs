@@ -82,6 +82,7 @@ pub(super) fn single_replicas() -> (Cluster, u64) {
 }
 
 /// Regression: one partition had no leader. `consume` printed nothing of the others, and named no partition.
+/// With `--last`, it ended instead of following them.
 #[test]
 fn consume_prints_the_other_partitions_if_one_is_down() {
     let (cluster, node) = single_replicas();
@@ -101,7 +102,10 @@ fn consume_prints_the_other_partitions_if_one_is_down() {
     let mut followed = [follower.line(), follower.line()];
     followed.sort();
     assert_eq!(followed, ["0", "2"]);
+    let tail = cluster.follow(&["consume", "single", "--last", "2", "--follow"]);
+    assert_eq!([tail.line(), tail.line()], ["0", "2"]);
     cluster.up();
+    assert_eq!(tail.line(), "1", "it is newer than the oldest of the last records");
     assert_eq!(follower.line(), "1", "the follower reads the partition when it is back");
     assert_eq!(follower.terminate(), Some(0));
 }

@@ -74,3 +74,19 @@ fn an_invalid_line_does_not_hide_a_refused_record() {
         .refused(1, &["produce", "keyed-only", "--format", "json", "--file", file.path().to_str().unwrap()]);
     assert!(refused.contains("E2140"), "{refused}");
 }
+
+/// Regression: a channel had a record above its limit, because that was compressed. A copy to an equal channel refused it.
+#[test]
+fn a_copy_compresses_a_record_that_does_not_fit_otherwise() {
+    let cluster = Cluster::shared();
+    cluster.create("compressed", &[]);
+    let values = ["a".to_owned(), "x".repeat(3_000_000), "b".to_owned()];
+    let lines = values.each_ref().map(|value| json!({ "value": value }).to_string()).join("\n");
+    cluster.send_with(&["compressed", "--format", "json"], lines.as_bytes());
+    assert!(
+        String::from_utf8(cluster.consume(&["compressed"]))
+            .unwrap()
+            .lines()
+            .eq(values.iter().map(String::as_str))
+    );
+}

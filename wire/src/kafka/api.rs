@@ -177,6 +177,32 @@ apis! {
     92 DeleteShareGroupOffsets DeleteShareGroupOffsetsRequest DeleteShareGroupOffsetsResponse 0..=0 0;
 }
 
+impl ApiKey {
+    /// The versions in which our own clients send requests.
+    #[must_use]
+    pub fn client_versions(self) -> RangeInclusive<i16> {
+        let (first, last) = self.versions().into_inner();
+        // An older `Metadata` may create the topic that it asks for. A newer `Produce` needs the topic's id.
+        // After an older `SaslHandshake`, the messages of the login have no Kafka frames. An older
+        // `OffsetFetch` cannot ask for all topics.
+        let narrowed = [
+            (Self::Metadata, 4..=last),
+            (Self::Produce, first..=12),
+            (Self::SaslHandshake, 1..=last),
+            (Self::OffsetFetch, 2..=last),
+        ];
+        narrowed.into_iter().find(|(api, _)| *api == self).map_or(first..=last, |(_, versions)| versions)
+    }
+
+    /// The highest of [`Self::client_versions`] that a broker has `offered`.
+    #[must_use]
+    pub fn client_version(self, offered: &[ApiVersion]) -> Option<i16> {
+        let (first, last) = self.client_versions().into_inner();
+        let offered = offered.iter().find(|offered| offered.api_key == self.number())?;
+        (offered.min_version <= last && first <= offered.max_version).then(|| offered.max_version.min(last))
+    }
+}
+
 /// The APIs to advertise, ordered by number.
 ///
 /// Produce is advertised from version 0 on, although the node decodes only 3 and later. librdkafka

@@ -123,6 +123,35 @@ error_codes! {
     133 SHARE_SESSION_LIMIT_REACHED "The node has no space for the share session."
 }
 
+impl ErrorCode {
+    /// Whether a client should ask again: the cluster elects leaders, spreads the news of a topic, or is busy.
+    #[must_use]
+    pub const fn is_transient(self) -> bool {
+        matches!(
+            self,
+            Self::UNKNOWN_TOPIC_OR_PARTITION
+                | Self::LEADER_NOT_AVAILABLE
+                | Self::NOT_LEADER_OR_FOLLOWER
+                | Self::REQUEST_TIMED_OUT
+                | Self::BROKER_NOT_AVAILABLE
+                | Self::REPLICA_NOT_AVAILABLE
+                | Self::COORDINATOR_LOAD_IN_PROGRESS
+                | Self::COORDINATOR_NOT_AVAILABLE
+                | Self::NOT_COORDINATOR
+                | Self::NOT_ENOUGH_REPLICAS
+                | Self::NOT_ENOUGH_REPLICAS_AFTER_APPEND
+                | Self::NOT_CONTROLLER
+                | Self::CONCURRENT_TRANSACTIONS
+                | Self::KAFKA_STORAGE_ERROR
+                | Self::FENCED_LEADER_EPOCH
+                | Self::UNKNOWN_LEADER_EPOCH
+                | Self::OFFSET_NOT_AVAILABLE
+                | Self::UNSTABLE_OFFSET_COMMIT
+                | Self::THROTTLING_QUOTA_EXCEEDED
+        )
+    }
+}
+
 impl fmt::Display for ErrorCode {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{} ({})", self.name().unwrap_or("unknown error"), self.0)

@@ -103,7 +103,8 @@ impl Field for Bytes {
 
 impl Field for Batches {
     fn read(from: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let all = Bytes::read(from, version)?;
+        // The protocol allows null here.
+        let all = Option::<Bytes>::read(from, version)?.unwrap_or_default();
         Ok(Self(if all.is_empty() { Vec::new() } else { vec![all] }))
     }
 

@@ -12,6 +12,7 @@ use super::consumers::{ConsumerGroupInfo, ConsumerGroupSummary};
 use super::events::EventPage;
 use super::failure::ErrorReply;
 use super::health::{Health, NodeReport};
+use super::mirrors::MirrorAnswer;
 use super::queues::QueueAnswer;
 use super::search::SearchAnswer;
 use super::transactions::TransactionAnswer;
@@ -144,6 +145,8 @@ pub enum Answer {
     Appended(Vec<Result<AppendedPart, ErrorReply>>),
     /// To `Search`.
     Search(SearchAnswer),
+    /// To `Mirror`.
+    Mirror(Box<MirrorAnswer>),
 }
 
 impl Answer {

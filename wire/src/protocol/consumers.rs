@@ -34,6 +34,15 @@ enum_table! {
         /// Deletes those of at most [`DELETIONS_PER_REQUEST_MAX`] consumer groups of one raft group that have no
         /// members. Its leader answers with a list of those that no longer exist.
         DeleteEmpty { stored_by: GroupId, names: Vec<String> } => "DeleteEmptyConsumerGroups",
+        /// Sets and removes at most [`OFFSETS_PER_REQUEST_MAX`] commits for a mirror. Leaves out the logs that no mirror
+        /// follows, and those in which a client has committed. Needs `alter` on the cluster.
+        CopyCommits { name: String, commits: Vec<Commit>, remove: Vec<LogId> } => "CopyCommits",
+        /// Lets a mirror replace the commits in at most [`OFFSETS_PER_REQUEST_MAX`] logs, until a client commits there
+        /// again. Needs `alter` on the cluster.
+        YieldCommits { name: String, logs: Vec<LogId> } => "YieldCommits",
+        /// Returns the commits of one consumer group with their metadata, for the commands of a mirror. Needs `alter` on
+        /// the cluster.
+        Commits { name: String } => "ReadCommits",
     }
 
     /// Name of the request in errors and logs.
@@ -136,11 +145,13 @@ impl ConsumerRequest {
     #[must_use]
     pub const fn has_side_effects(&self) -> bool {
         match self {
-            Self::List { .. } | Self::Describe { .. } => false,
+            Self::List { .. } | Self::Describe { .. } | Self::Commits { .. } => false,
             Self::SetOffsets { .. }
             | Self::Delete { .. }
             | Self::AddCommits { .. }
             | Self::CommitOffsets { .. }
+            | Self::CopyCommits { .. }
+            | Self::YieldCommits { .. }
             | Self::DeleteEmpty { .. } => true,
         }
     }

@@ -210,6 +210,14 @@ enum_table! {
         NodeDrained => "node_drained",
         /// `retention.finished` keeps a record that every share group has skipped.
         UnclaimedRecords => "unclaimed_records",
+        /// The source of a mirror has records behind the promotion point.
+        MirrorSourceWritten => "mirror_source_written",
+        /// A mirror cannot continue some partitions.
+        MirrorHalted => "mirror_halted",
+        /// The source of a mirror may have compacted away something that the copy needs.
+        MirrorUnproven => "mirror_unproven",
+        /// A mirror has not been complete for 5 minutes.
+        MirrorBehind => "mirror_behind",
     }
 
     /// The stable name in JSON, in the labels of metrics, and in `docs/operations/health.md`.

@@ -198,6 +198,8 @@ pub enum QueueStep {
     Describe(Vec<LogId>),
     /// Fails if `Reset` would drop a job, and changes nothing.
     CheckReset(Vec<(LogId, Offset)>),
+    /// As `Reset`, for a mirror. Leaves out the logs that no mirror follows.
+    Copy(Vec<(LogId, Offset)>),
 }
 
 /// Where a new queue begins.

@@ -10,6 +10,7 @@ use super::browse::BrowseRequest;
 use super::consumers::ConsumerRequest;
 use super::events::EventsRequest;
 use super::health::HealthRequest;
+use super::mirrors::MirrorRequest;
 use super::queues::QueueRequest;
 use super::search::SearchRequest;
 use super::transactions::TransactionRequest;
@@ -136,6 +137,8 @@ pub enum Request {
     Append(AppendRequest),
     /// Reads the records of a channel that match a filter.
     Search(SearchRequest),
+    /// Reads or changes mirrors.
+    Mirror(Box<MirrorRequest>),
 }
 
 /// Most channels in one request.
@@ -254,6 +257,7 @@ impl Request {
             Self::Events(_) => "Events",
             Self::Usage(_) => "Usage",
             Self::Search(_) => "Search",
+            Self::Mirror(_) => "Mirror",
             Self::Browse(_) | Self::BrowseCommitted(_) => "Browse",
             Self::Transactions(request) => request.name(),
             Self::Queues(request) => request.name(),
@@ -296,6 +300,7 @@ impl Request {
             Self::Access(request) => request.has_side_effects(),
             Self::Transactions(request) => request.has_side_effects(),
             Self::Queues(request) => request.has_side_effects(),
+            Self::Mirror(request) => request.has_side_effects(),
             // A producer id that no producer uses changes nothing.
             Self::InitProducer
             | Self::Metadata { .. }
@@ -321,6 +326,9 @@ impl Request {
     /// Whether a client may send the request again if its outcome is unknown.
     #[must_use]
     pub const fn is_repeatable(&self) -> bool {
+        if let Self::Mirror(request) = self {
+            return request.is_repeatable();
+        }
         let changes_channel = matches!(
             self,
             Self::CreateChannels { .. } | Self::DeleteChannel { .. } | Self::ConfigureChannel { .. }

@@ -6,6 +6,7 @@ mod barrier;
 mod certificates;
 mod clients;
 mod copies;
+mod mirrors;
 mod monitoring;
 mod queues;
 mod quotas;
@@ -43,6 +44,7 @@ fn requests() -> Vec<Request> {
         clients::requests(),
         copies::requests(),
         search::requests(),
+        mirrors::requests(),
         appends::requests(),
         balance::requests(),
         barrier::requests(),
@@ -62,6 +64,7 @@ fn answers() -> Vec<Result<Answer, ErrorReply>> {
         clients::answers(),
         copies::answers(),
         search::answers(),
+        mirrors::answers(),
         appends::answers(),
         balance::answers(),
         barrier::answers(),

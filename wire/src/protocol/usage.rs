@@ -58,6 +58,8 @@ pub enum UsageRequest {
     Connections(ConnectionFilter),
     /// Those to the node.
     NodeConnections(ConnectionFilter),
+    /// The channels that take no records of clients.
+    Unwritable,
 }
 
 /// Where a log starts, and why the cluster removes no more of it.
@@ -159,6 +161,8 @@ pub enum UsageAnswer {
     NodeReaders(Box<NodeReaders>),
     /// Also to `NodeConnections`.
     Connections(ConnectionList),
+    /// To `Unwritable`: each channel, with its mirror if it has one.
+    Unwritable(Vec<(String, Option<String>)>),
 }
 
 /// Size and rates of a channel. A rate is the mean of the last 15 s or so, rounded up.

@@ -83,6 +83,11 @@ impl BatchBuilder {
         Self { codec, limits, bytes: BytesMut::new(), count: 0, base_timestamp: 0, max_timestamp: 0 }
     }
 
+    /// Changes the codec with which [`BatchBuilder::build`] compresses.
+    pub const fn set_codec(&mut self, codec: Codec) {
+        self.codec = codec;
+    }
+
     /// Appends a record if it fits.
     ///
     /// # Errors

@@ -14,7 +14,7 @@ use crate::tree::Tree;
 
 const SOURCE: &str = "broker/src/";
 /// The modules below `lib.rs`, from the lowest to the highest.
-const ORDER: [&str; 17] = [
+const ORDER: [&str; 18] = [
     "mutex",
     "effects",
     "error",
@@ -31,6 +31,7 @@ const ORDER: [&str; 17] = [
     "groups",
     "queues",
     "cluster",
+    "mirrors",
     "monitoring",
 ];
 /// These may use every module, and add methods to `Broker`.

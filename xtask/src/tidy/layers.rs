@@ -5,7 +5,7 @@ use super::{Report, numbered};
 use crate::tree::Tree;
 
 /// The folder of each crate, and the folders of our crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 19] = [
+const LAYERS: [(&str, &[&str]); 22] = [
     ("wire", &[]),
     ("tls", &["wire"]),
     ("engine", &["wire"]),
@@ -15,6 +15,7 @@ const LAYERS: [(&str, &[&str]); 19] = [
     ("state", &["archive", "consensus", "engine", "tls", "wire"]),
     ("node", &["archive", "consensus", "engine", "state", "tls", "wire"]),
     ("broker", &["archive", "consensus", "engine", "node", "state", "tls", "wire"]),
+    ("mirror", &["broker", "engine", "node", "state", "wire"]),
     ("operations", &["archive", "engine", "node", "state", "wire"]),
     (
         "frontends",
@@ -23,6 +24,8 @@ const LAYERS: [(&str, &[&str]); 19] = [
             "broker",
             "consensus",
             "engine",
+            "kafka-client",
+            "mirror",
             "node",
             "operations",
             "schemas",
@@ -31,12 +34,14 @@ const LAYERS: [(&str, &[&str]); 19] = [
             "wire",
         ],
     ),
+    ("kafka-client", &["tls", "wire"]),
     ("client", &["tls", "wire"]),
-    ("tools", &["archive", "client", "engine", "node", "operations", "state", "tls", "wire"]),
+    ("tools", &["archive", "client", "engine", "kafka-client", "node", "operations", "state", "tls", "wire"]),
     (
         "testing/sim",
         &["archive", "broker", "consensus", "engine", "node", "operations", "pairs", "state", "tls", "wire"],
     ),
+    ("testing/sim-mirror", &["broker", "engine", "mirror", "node", "operations", "sim", "state", "wire"]),
     ("testing/crash", &["archive", "consensus", "engine", "state", "wire"]),
     ("testing/chaos", &["client", "engine", "pairs", "tls", "tools", "wire"]),
     ("testing/pairs", &[]),
@@ -105,7 +110,7 @@ fn check_manifests(tree: &Tree, report: &mut Report) {
 /// The folder of our crate that a manifest line names as a dependency.
 fn dependency(line: &str) -> Option<&str> {
     let name = line.strip_prefix("tidelog-")?;
-    let end = name.find(|letter: char| !letter.is_alphanumeric())?;
+    let end = name.find(|letter: char| !letter.is_alphanumeric() && letter != '-')?;
     let (name, rest) = name.split_at(end);
     (rest.starts_with(['.', ' ', '='])).then_some(name)
 }

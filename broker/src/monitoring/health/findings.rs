@@ -10,6 +10,7 @@
 //! | `tasks` | threads and background tasks without progress |
 //! | `transactions` | open transactions that hold partitions back |
 //! | `queues` | work queues that cannot go on, have dead letters or have lost jobs |
+//! | `mirrors` | copies that are halted, unproven or behind; sources that were written after a promotion |
 //! | `zones` | groups that need one zone |
 //! | `balance` | stuck splits and moves, uneven load, drained nodes |
 //!
@@ -25,6 +26,7 @@ mod balance;
 mod directories;
 mod draft;
 mod losses;
+mod mirrors;
 mod nodes;
 mod queues;
 mod replicas;
@@ -52,6 +54,7 @@ pub(super) fn judge(survey: Survey<'_>, is_confirmed: bool) -> (Health, Vec<NewL
         tasks::find,
         transactions::find,
         queues::find,
+        mirrors::find,
         zones::find,
         balance::find,
     ] {

@@ -13,6 +13,7 @@ use tidelog_wire::protocol::{
     ReplicaReport,
 };
 
+use super::mirrors::KnownMirrors;
 use crate::cluster::views::member_node;
 use crate::monitoring::usage::queues::NodeQueues;
 
@@ -35,6 +36,7 @@ pub(super) struct Survey<'a> {
     pub(super) held: Vec<OpenRecords>,
     /// The work queues that are stuck, have dead letters or have lost records.
     pub(super) queues: NodeQueues,
+    pub(super) mirrors: KnownMirrors,
     /// The most replicas that a channel of each group has asked for, as far as the cluster has nodes for them.
     pub(super) promised: BTreeMap<GroupId, usize>,
     /// What the leader of the meta group knows about the balance.
@@ -62,6 +64,7 @@ impl<'a> Survey<'a> {
             groups,
             held,
             queues,
+            mirrors: KnownMirrors::default(),
             promised: promised_voters(catalogue),
             concerns: BalanceConcerns::default(),
             directories,

@@ -397,7 +397,11 @@ fn a_transaction_is_a_finding_if_it_is_old_overdue_or_left_by_a_restore() {
     for (owner, minutes, summary) in [
         (producer(60), 15, "transactions older than 15 minutes hold 1 partition back"),
         (producer(1), 2, "transactions beyond their timeout hold 1 partition back"),
-        (Owner::Copied, 1, "transactions that a restore has left open hold 1 partition back"),
+        (
+            Owner::Copied,
+            1,
+            "transactions that a restore or a deleted mirror has left open hold 1 partition back",
+        ),
     ] {
         assert_eq!(judge(owner.clone(), minutes), None);
         let found = judge(owner, minutes + 1).unwrap();
@@ -583,4 +587,42 @@ fn the_notice_of_a_drained_node_names_unused_groups_too() {
     let notice =
         world.judge().0.findings.into_iter().find(|one| one.kind == FindingKind::NodeDrained).unwrap();
     assert_eq!(notice.evidence, [format!("it leads raft group {group}")]);
+}
+
+#[test]
+fn a_mirror_that_is_behind_or_silent_is_degraded_unless_an_operator_has_asked_for_that() {
+    use tidelog_wire::protocol::{
+        Affected, CopyState, MirrorConcern, MirrorConcernKind, MirrorLag, MirrorSpec, MirrorState,
+        MirrorStatus,
+    };
+    let world = World::new(None);
+    let levels = |all: Vec<MirrorStatus>, silent: Option<u64>| {
+        let failures = silent.map(|seconds| (Duration::ZERO, Duration::from_secs(seconds)));
+        let mirrors = KnownMirrors { all: Arc::new(all), failures };
+        let survey = Survey { mirrors, ..Survey::new(&world.catalogue, NodeId(0), NOW, &world.reports) };
+        findings::judge(survey, true).0.findings.iter().map(|found| found.level).collect::<Vec<_>>()
+    };
+    let concern = MirrorConcern {
+        kind: MirrorConcernKind::Behind,
+        affected: Affected::default(),
+        problems: Vec::new(),
+    };
+    let behind = |state, copies| MirrorStatus {
+        name: "east".to_owned(),
+        spec: MirrorSpec::default(),
+        cluster_id: String::new(),
+        state,
+        time: NOW,
+        lag: MirrorLag { state: copies, offsets: None, complete_at: None, ms: None },
+        synced_at: Some(NOW),
+        watched_at: None,
+        channels: Vec::new(),
+        concerns: vec![concern.clone()],
+        problems: Vec::new(),
+    };
+    assert_eq!(levels(vec![behind(MirrorState::Paused, CopyState::Paused)], None), [Level::Healthy]);
+    assert_eq!(levels(vec![behind(MirrorState::Following, CopyState::CatchingUp)], None), [Level::Healthy]);
+    assert_eq!(levels(vec![behind(MirrorState::Following, CopyState::Unknown)], Some(1)), [Level::Degraded]);
+    assert!(levels(Vec::new(), Some(299)).is_empty());
+    assert_eq!(levels(Vec::new(), Some(300)), [Level::Degraded]);
 }

@@ -34,6 +34,17 @@ pub(super) struct Sizes {
     of_cluster: Cache<OfChannels<ChannelUsage>>,
 }
 
+/// The visible channels that take no records of clients, each with its mirror.
+pub(super) fn unwritable(
+    catalogue: &Catalogue,
+    may_see: impl Fn(&str) -> bool,
+) -> Vec<(String, Option<String>)> {
+    let all = catalogue
+        .channels()
+        .filter(|one| one.is_live() && !catalogue.is_writable(one.generation) && may_see(&one.name));
+    all.map(|one| (one.name.clone(), catalogue.mirrored_by(one.generation).map(str::to_owned))).collect()
+}
+
 impl Monitoring<'_> {
     /// Size and rates of all channels, by name.
     pub(super) async fn channel_usage(self, handle: &NodeHandle) -> Arc<OfChannels<ChannelUsage>> {

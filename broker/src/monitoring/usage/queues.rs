@@ -290,8 +290,11 @@ impl Monitoring<'_> {
             all.extend(logs.filter(|(_, group)| led.contains(group)).filter_map(|(log, group)| {
                 let key = QueueKey { log, queue: subscription.queue };
                 let mut state = self.queues().queue_state(handle, &catalogue, key, group)?;
-                // A queue without workers has not stored the time of this removal yet.
-                if state.next < handle.log_start(log)? {
+                if catalogue.mirrored_by(log.generation).is_some() {
+                    // Its workers are at the source, and its position follows the log start only later.
+                    (state.info.delivered_at, state.info.removed) = (handle.append_time(), 0);
+                } else if state.next < handle.log_start(log)? {
+                    // A queue without workers has not stored the time of this removal yet.
                     state.info.removed_at = Some(handle.append_time());
                 }
                 Some(Measured { key, state, end: handle.reader(log)?.end(), oldest: None, first_ready: None })

@@ -11,7 +11,9 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Partition};
 use tidelog_wire::lengths::narrow;
-use tidelog_wire::protocol::{Answer, LogBounds, Request, Search, SearchAnswer, SearchRequest};
+use tidelog_wire::protocol::{
+    Answer, LogBounds, Request, Search, SearchAnswer, SearchPosition, SearchRequest,
+};
 
 use crate::error::BrokerError;
 use crate::place;
@@ -32,8 +34,9 @@ impl Records<'_> {
         partitions: usize,
     ) -> Vec<Option<(NodeId, LogBounds)>> {
         let (effects, &Search { generation, partition, .. }) = (self.context.effects(), search);
-        // A client that follows the logs asks often, and gets later what an old leader lacks.
-        let confirms = !search.follows || search.position.is_none();
+        // An old leader has old ends. Only the question for a registry (`registries`) makes no use of them.
+        let is_probe = |position: &SearchPosition| position.lacks_leader && position.partitions.is_empty();
+        let confirms = search.count > 0 || !search.position.as_ref().is_some_and(is_probe);
         let request = &Request::Search(SearchRequest::Bounds { generation, partition, confirms });
         let has_waited = search.position.as_ref().is_some_and(|position| position.lacks_leader);
         let (mut found, mut missing) = (vec![None; partitions], partition.map_or(partitions, |_| 1));

@@ -179,7 +179,7 @@ impl LogWriter {
             return self.cut_ahead(0);
         }
         let Some(active) = &self.active else { return Ok(()) };
-        if self.replay.is_outdated(active.segment.base, epoch) {
+        if self.replay.is_outdated(active.segment.base, self.config.epoch_base, epoch) {
             self.cut_replay(active.position)?;
         }
         Ok(())

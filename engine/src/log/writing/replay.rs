@@ -64,9 +64,12 @@ impl Replay {
         self.frames.back().map(|kept| kept.raft_index)
     }
 
-    /// Whether the next kept frame is in the segment `base`, and of a leader before the one with this `epoch`.
-    pub(crate) fn is_outdated(&self, base: Offset, epoch: LeaderEpoch) -> bool {
-        let is_earlier = |kept: &Kept| kept.leader_epoch.is_some_and(|written| written < epoch);
+    /// Whether the next kept frame is in the segment `base`, and of a leader before the one with this `epoch`. Epochs up to
+    /// `epoch_base` are those of copies.
+    pub(crate) fn is_outdated(&self, base: Offset, epoch_base: i32, epoch: LeaderEpoch) -> bool {
+        let is_earlier = |kept: &Kept| {
+            kept.leader_epoch.is_some_and(|written| written.get() > epoch_base && written < epoch)
+        };
         self.frames.front().is_some_and(|kept| kept.base == base && is_earlier(kept))
     }
 

@@ -68,6 +68,8 @@ pub struct LogWriter {
     pub(crate) ahead: VecDeque<FrameAhead>,
     /// The log's directory exists, durably.
     pub(crate) dir_made: bool,
+    /// See [`LogWriter::start_in_next_batch`].
+    pub(crate) next_start: Offset,
     /// Buffers that are reused, so that an append allocates nothing.
     pub(crate) planned: Vec<Planned>,
     pub(crate) done: Vec<Appended>,
@@ -144,6 +146,16 @@ impl LogWriter {
     pub fn set_segment_bytes(&mut self, bytes: u64) {
         self.config.segment_bytes = bytes.clamp(LogConfig::SEGMENT_BYTES_MIN, LogConfig::SEGMENT_BYTES_MAX);
         self.shared.view().segment_bytes = self.config.segment_bytes;
+    }
+
+    /// Raises [`LogConfig::epoch_base`]. No frame may be written ahead. Not durable by itself, as [`LogWriter::set_segment_bytes`].
+    pub fn raise_epoch_base(&mut self, base: i32) {
+        self.config.epoch_base = self.config.epoch_base.max(base);
+    }
+
+    /// If the log is empty and its next batch contains the offset `start`, the log starts there as soon as readers see that batch.
+    pub const fn start_in_next_batch(&mut self, start: Offset) {
+        self.next_start = start;
     }
 
     /// The configuration.
@@ -442,6 +454,11 @@ impl LogWriter {
         debug_assert!(self.append_time <= last.header.append_time, "the append time never falls");
         self.append_time = last.header.append_time;
         let mut view = self.shared.view();
+        if view.start == view.end
+            && planned.first().is_some_and(|first| (view.end..first.batch.end()).contains(&self.next_start))
+        {
+            (view.start, view.durable_end) = (self.next_start, view.durable_end.max(self.next_start));
+        }
         for frame in planned {
             view.appended_bytes += frame.end().get() - frame.position.get();
             if view.epochs.last().is_none_or(|(epoch, _)| *epoch < frame.batch.leader_epoch) {

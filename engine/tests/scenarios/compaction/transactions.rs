@@ -269,7 +269,7 @@ fn the_frames_show_the_transactions_and_damage_proves_no_commit() {
     let (engine, end) = (engine(&written.disk), written.state.end);
     let followed = || {
         let mut known = LogTransactions::default();
-        engine.follow_transactions(LOG, Offset::ZERO..end, &mut known).unwrap();
+        engine.follow_transactions(LOG, Offset::ZERO..end, &mut known, drop).unwrap();
         known
     };
     assert_eq!(followed(), written.known);

@@ -45,6 +45,12 @@ pub(super) struct History {
 }
 
 #[derive(Serialize, JsonSchema)]
+pub(super) struct Mirrors {
+    /// Ordered by name.
+    pub(super) mirrors: Vec<protocol::MirrorStatus>,
+}
+
+#[derive(Serialize, JsonSchema)]
 pub(super) struct Channels {
     /// Ordered by name.
     pub(super) channels: Vec<ChannelSummary>,

@@ -102,7 +102,7 @@ impl Stream {
         while let Some(found) = self.records.pop_front() {
             let id = (self.sent.partitions.len() <= PARTITIONS_WITH_IDS_MAX).then(|| {
                 self.sent.advance(found.partition, found.record.offset.plus(1));
-                self.search.token(&self.sent)
+                self.search.token(self.caller.origin(), &self.sent)
             });
             text += &event("record", id.as_deref(), &ChannelRecord::from(found));
             if text.len() >= CHUNK_BYTES {
@@ -112,7 +112,7 @@ impl Stream {
         let partitions = self.search.position.iter().flat_map(|position| &position.partitions);
         let reached = SearchPosition::at(partitions.map(|rest| rest.map(|rest| rest.start)));
         if reached != self.sent {
-            let id = self.search.token(&reached);
+            let id = self.search.token(self.caller.origin(), &reached);
             text += &event("position", Some(&id), &json!({ "generation": self.search.generation }));
             self.sent = reached;
         }

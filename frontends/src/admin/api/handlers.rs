@@ -191,6 +191,25 @@ pub(super) async fn set_replication(call: Call) -> Answered {
     .map(done)
 }
 
+pub(super) async fn list_mirrors(call: Call) -> Answered {
+    Ok(shown(answers::Mirrors { mirrors: operations::mirrors(&call.caller).await? }))
+}
+
+pub(super) async fn describe_mirror(call: Call) -> Answered {
+    let requests::MirrorPath { mirror } = call.parameters()?;
+    operations::mirror(&call.caller, &mirror, true).await.map(shown)
+}
+
+pub(super) async fn pause_mirror(call: Call) -> Answered {
+    let requests::MirrorPath { mirror } = call.parameters()?;
+    operations::pause_mirror(&call.caller, mirror, true).await.map(done)
+}
+
+pub(super) async fn resume_mirror(call: Call) -> Answered {
+    let requests::MirrorPath { mirror } = call.parameters()?;
+    operations::pause_mirror(&call.caller, mirror, false).await.map(done)
+}
+
 pub(super) async fn list_channels(call: Call) -> Answered {
     let listed = |ListedChannel { info, usage }| answers::ChannelSummary {
         name: info.name,

@@ -62,17 +62,18 @@ pub(super) async fn fetch_offsets(call: Call) -> Answered {
 
 pub(super) async fn commit_offsets(call: Call) -> Answered {
     let OffsetsPath { group, channel } = call.parameters()?;
-    let (generation, offsets) = offsets_of(call.body()?)?;
+    let (generation, offsets) = offsets_of(&call, call.body()?)?;
     operations::commit(&call.caller, &group, &channel, generation, offsets).await.map(done)
 }
 
-fn offsets_of(commit: Commit) -> Result<(Generation, BTreeMap<Partition, Offset>), Problem> {
+fn offsets_of(call: &Call, commit: Commit) -> Result<(Generation, BTreeMap<Partition, Offset>), Problem> {
     match commit {
         Commit { position: Some(token), generation: None, offsets: None } => {
-            let reason =
-                "`body.position` is incomplete, or is of a read with conditions, which must commit `offsets`";
+            let reason = "`body.position` is incomplete, of another cluster, or of a read with conditions, which must commit `offsets`";
             let mut search = Search::of(Generation::ZERO);
-            search.resume(&token).map_err(|_| Problem::malformed(reason))?;
+            search
+                .resume(Some(call.caller.known_origin()?), &token)
+                .map_err(|_| Problem::malformed(reason))?;
             Ok((search.generation, search.position.iter().flat_map(SearchPosition::offsets).collect()))
         }
         Commit { position: None, generation: Some(generation), offsets: Some(offsets) } => {

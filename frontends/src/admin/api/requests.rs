@@ -218,6 +218,12 @@ pub(super) enum ResetTarget {
 }
 
 #[derive(Deserialize, JsonSchema)]
+pub(super) struct MirrorPath {
+    /// Name of the mirror.
+    pub(super) mirror: String,
+}
+
+#[derive(Deserialize, JsonSchema)]
 pub(super) struct ShareGroupPath {
     /// Name of the share group.
     pub(super) group: String,

@@ -7,7 +7,8 @@ use schemars::JsonSchema;
 use serde_json::{Map, Value};
 use tidelog_broker::{Broker, ClusterView, Later};
 use tidelog_wire::protocol::{
-    BalancePlan, ChannelReaders, ConnectionList, EventPage, GroupLags, Health, QueueUsage, ReplicaProgress,
+    BalancePlan, ChannelReaders, ConnectionList, EventPage, GroupLags, Health, MirrorStatus, QueueUsage,
+    ReplicaProgress,
 };
 
 use super::schema::{Describe, of};
@@ -187,6 +188,18 @@ pub(crate) const ROUTES: &[Route] = routes! {
         parameters: of::<requests::ChannelPath>(),
         body: Some(of::<requests::Replication>()),
     }
+
+    /// All mirrors, with the lag of each channel and their problems.
+    GET "/v1/mirrors", Viewing => Call(list_mirrors) { answers: &[(200, json::<answers::Mirrors>())] }
+    /// A mirror with all its partitions.
+    GET "/v1/mirrors/{mirror}", Viewing => Call(describe_mirror) {
+        parameters: of::<requests::MirrorPath>(),
+        answers: &[(200, json::<MirrorStatus>())],
+    }
+    /// Pauses a mirror.
+    PUT "/v1/mirrors/{mirror}/pause", Acting => Call(pause_mirror) { parameters: of::<requests::MirrorPath>() }
+    /// Resumes a mirror.
+    DELETE "/v1/mirrors/{mirror}/pause", Acting => Call(resume_mirror) { parameters: of::<requests::MirrorPath>() }
 
     /// All channels, with size and rates.
     GET "/v1/channels", Viewing => Call(list_channels) { answers: &[(200, json::<answers::Channels>())] }

@@ -163,10 +163,10 @@ pub(super) struct Found {
 }
 
 impl Found {
-    pub(super) fn new(search: &Search, page: SearchPage, has_group: bool) -> Self {
+    pub(super) fn new(caller: &HttpCaller, search: &Search, page: SearchPage, has_group: bool) -> Self {
         Self {
             generation: search.generation,
-            position: search.token(&page.position),
+            position: search.token(caller.origin(), &page.position),
             offsets: has_group.then(|| NextOffset::all(&page.position, search.partition)),
             done: page.left == 0,
             complete: page.is_complete(),
@@ -227,5 +227,5 @@ pub(super) async fn search_records(call: Call) -> Result<Response, Problem> {
     } else {
         operations::search(&call.caller, &search).await?
     };
-    Ok(Json(Found::new(&search, page, query.group.is_some())).into_response())
+    Ok(Json(Found::new(&call.caller, &search, page, query.group.is_some())).into_response())
 }

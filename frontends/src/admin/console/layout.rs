@@ -10,7 +10,7 @@ use super::{contents, text};
 use crate::admin::operations;
 
 /// The value of `done` after a change, and what the next page says. A link cannot choose the words.
-const DONE: [(&str, &str); 16] = [
+const DONE: [(&str, &str); 18] = [
     ("created", "The channel is created."),
     ("configured", "The channel is changed."),
     ("deleted", "The channel is deleted."),
@@ -29,6 +29,8 @@ const DONE: [(&str, &str); 16] = [
     ("withdrawn", "The permission is withdrawn."),
     ("quota-set", "The quota is set."),
     ("quota-removed", "The quota is removed."),
+    ("mirror-paused", "The mirror is paused."),
+    ("mirror-resumed", "The mirror continues."),
     ("acknowledged", "The loss is acknowledged."),
 ];
 

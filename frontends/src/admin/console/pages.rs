@@ -10,6 +10,7 @@ mod group_forms;
 mod groups;
 mod login;
 mod maintenance;
+mod mirrors;
 mod positions;
 mod quotas;
 mod records;
@@ -30,7 +31,7 @@ const LIVE_SECONDS_MAX: u64 = 5;
 const STILL_SECONDS_MAX: u64 = 20;
 
 /// The pages in the navigation, with their titles.
-pub(super) const SECTIONS: [(&str, &str); 9] = [
+pub(super) const SECTIONS: [(&str, &str); 10] = [
     ("overview", "Overview"),
     ("channels", "Channels"),
     ("groups", "Groups"),
@@ -39,6 +40,7 @@ pub(super) const SECTIONS: [(&str, &str); 9] = [
     ("access", "Access"),
     ("repairs", "Repairs"),
     ("backups", "Backups"),
+    ("mirrors", "Mirrors"),
     ("events", "Events"),
 ];
 
@@ -112,6 +114,9 @@ pub(super) static ROUTES: &[Route] = routes! {
     "remove-quota" in "access": quotas::remove_form, Form(quotas::remove);
     "repairs" in "repairs": maintenance::repairs, Urgent;
     "backups" in "backups": maintenance::backups, Live;
+    "mirrors" in "mirrors": mirrors::list, Live;
+    "mirror" in "mirrors": mirrors::one, Live;
+    "pause-mirror" in "mirrors": mirrors::pause_form, Form(mirrors::pause);
     "login" in "": login::login_form, Form(login::log_in);
     "logout" in "": login::logout_form, Form(login::log_out);
 };

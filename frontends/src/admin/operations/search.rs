@@ -27,7 +27,9 @@ pub(crate) async fn begin_search(
     let broker = caller.acting()?;
     broker.check(Operation::Read, ResourceKind::Channel, channel)?;
     if let Some(token) = token {
-        search.resume(token).map_err(|error| Problem::malformed(error.to_string()))?;
+        search
+            .resume(Some(caller.known_origin()?), token)
+            .map_err(|error| Problem::malformed(error.to_string()))?;
     }
     let generation = find_channel(&broker, channel, token.map(|_| search.generation)).await?.generation;
     Ok(Search { generation, ..search })

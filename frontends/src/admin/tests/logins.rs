@@ -143,6 +143,7 @@ async fn a_missing_permission_is_named_and_changes_nothing() {
         "users",
         "cluster",
         "backups",
+        "mirrors",
     ] {
         assert_eq!(eve.get(&format!("/v1/{path}")).await.refusal(), "403 E2270", "{path}");
     }

@@ -6,8 +6,10 @@ use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::replace_file;
 use tidelog_wire::ids::{Chain, LogId, Offset, TimestampMs};
 use tidelog_wire::murmur2::partition_of;
+use tidelog_wire::protocol::{MirrorRequest, MirrorSpec, Request};
 
 use super::*;
+use crate::server::sources::SourceFiles;
 
 const NONE: Value = Value::Null;
 const ORDERS: &str = "/v1/channels/orders";
@@ -171,6 +173,23 @@ async fn losses(client: &Client, node: &TestNode) {
     assert!(node.handle().catalogue().losses().all(|loss| loss.acknowledged));
 }
 
+async fn mirrors(served: &Served, node: &TestNode, client: &Client) {
+    let sources = Arc::new(SourceFiles::new("no-sources".into()));
+    tidelog_mirror::start(Arc::clone(&served.broker), node.handle(), sources);
+    assert_eq!(client.get("/v1/mirrors/east").await.status, 404);
+    // Only a restore creates a mirror without its source.
+    let spec = MirrorSpec { topics: vec!["copied".to_owned()], ..MirrorSpec::default() };
+    let (name, cluster_id) = ("east".to_owned(), "other".to_owned());
+    let (channels, released, rules) = Default::default();
+    let restore = Box::new(MirrorRequest::Restore { name, spec, cluster_id, channels, released, rules });
+    Box::pin(served.broker.call(Request::Mirror(restore), bytes::Bytes::new())).await.unwrap();
+    client.ok("DELETE", "/v1/mirrors/east/pause", NONE).await;
+    client.ok("PUT", "/v1/mirrors/east/pause", NONE).await;
+    assert_eq!(client.read("/v1/mirrors/east").await["state"], "paused");
+    client.ok("DELETE", "/v1/mirrors/east/pause", NONE).await;
+    assert_eq!(client.read("/v1/mirrors").await["mirrors"][0]["state"], "following");
+}
+
 /// The client checks each answer against its schema. So a new route needs a step here.
 #[tokio::test]
 async fn every_route_does_what_it_says_and_answers_as_the_document_says() {
@@ -197,6 +216,7 @@ async fn every_route_does_what_it_says_and_answers_as_the_document_says() {
     users_and_permissions(&client).await;
     quotas(&client).await;
     appends::raw_and_batch(&client).await;
+    mirrors(&served, &node, &client).await;
     for path in
         ["/healthz", "/readyz", "/metrics", "/openapi.json", "/v1/cluster", "/v1/history", "/v1/backups"]
     {

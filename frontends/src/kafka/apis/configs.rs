@@ -198,8 +198,9 @@ pub(super) async fn replace(broker: &Broker, request: AlterConfigsRequest) -> Al
     let mut responses = Vec::with_capacity(request.resources.len());
     for AlterConfigsResource { resource_type, resource_name, configs } in request.resources {
         let others = Setting::ALL.iter().filter(|setting| resource_type == TOPIC && setting.can_change());
+        // A tool that knows only Kafka's settings must not end a fence.
         let others = others
-            .filter(|setting| **setting != Setting::DeliveryDelay)
+            .filter(|setting| !matches!(setting, Setting::DeliveryDelay | Setting::ReadOnly))
             .map(|setting| setting.name().to_owned());
         let of_group =
             (resource_type == GROUP).then(|| broker.queues().settings(&resource_name).ok()).flatten();

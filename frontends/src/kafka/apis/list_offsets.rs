@@ -82,7 +82,9 @@ fn response(
     found: FoundOffset,
 ) -> ListOffsetsPartitionResponse {
     let Some((at, time)) = found else { return ListOffsetsPartitionResponse::default() };
-    let epoch = broker.channels().leader_epoch(log).filter(|_| query == OffsetQuery::Latest);
+    // The next record of a mirror has the epoch of its source, which is lower.
+    let has_epoch = query == OffsetQuery::Latest && !broker.channels().is_mirrored(log);
+    let epoch = broker.channels().leader_epoch(log).filter(|_| has_epoch);
     ListOffsetsPartitionResponse {
         offset: offset(at.get()),
         timestamp: time.map_or(-1, TimestampMs::get),

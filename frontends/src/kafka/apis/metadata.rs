@@ -12,7 +12,7 @@ use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{ChannelUuid, NodeId};
 use tidelog_wire::kafka::{
     ErrorCode, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
-    MetadataResponsePartition, MetadataResponseTopic, NodeEndpoint,
+    MetadataResponsePartition, MetadataResponseTopic, NodeEndpoint, bindings,
 };
 use tidelog_wire::protocol::{ChannelInfo, ChannelState, MetadataInfo, NewChannel, PartitionInfo};
 
@@ -48,7 +48,7 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
     let connected = broker.connected();
     let failed: BTreeMap<String, ErrorCode> = failed.into_iter().collect();
     let channels: BTreeMap<&str, &ChannelInfo> = by_name(&found);
-    let topics = match asked {
+    let mut topics: Vec<MetadataResponseTopic> = match asked {
         None => listed(&found.channels).map(|channel| topic(broker, &brokers, &connected, channel)).collect(),
         Some(asked) => {
             let named = |name: String| match channels.get(name.as_str()) {
@@ -63,6 +63,11 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
             topics.map(|topic| if is_certain { topic } else { retried(topic) }).collect()
         }
     };
+    if request.include_topic_authorized_operations {
+        for topic in topics.iter_mut().filter(|topic| topic.error_code == ErrorCode::NONE) {
+            topic.topic_authorized_operations = authorized(broker, topic.name.as_deref().unwrap_or_default());
+        }
+    }
     MetadataResponse {
         cluster_id: Some(found.cluster.to_string()),
         controller_id: controller(broker, &brokers),
@@ -78,6 +83,13 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
         topics,
         ..MetadataResponse::default()
     }
+}
+
+/// One bit for each operation that the client may do with a topic.
+fn authorized(broker: &Broker, name: &str) -> i32 {
+    let allowed =
+        Operation::ALL.into_iter().filter(|operation| broker.may(*operation, ResourceKind::Channel, name));
+    allowed.fold(0, |bits, operation| bits | (1 << bindings::number(operation)))
 }
 
 /// Replaces the errors after which a client gives up, or forgets the topic.
@@ -166,6 +178,7 @@ async fn look(
                 Err(error @ (BrokerError::InvalidRequest { .. } | BrokerError::Denied { .. })) => {
                     errors::of_change(&error)
                 }
+                Err(BrokerError::UnknownChannel { .. }) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
                 // The client asks again.
                 Err(_) => ErrorCode::LEADER_NOT_AVAILABLE,
             }

@@ -67,7 +67,9 @@ impl Archiving {
         old.retain(|segment| segment.end > first);
         let on_nodes = self.scheduler.with_segments(log, |segments| segments.bytes_below(&reader, end));
         let finished = limits.finished.then_some((local, Setting::RetentionFinished));
-        let targets = [self.first_kept(&old, limits, on_nodes, end).await?, finished];
+        let (gaps, mut in_offsets) = (self.node.holds(&reader).gaps, limits);
+        in_offsets.records = limits.records.map(|records| gaps.offsets_with(records, end));
+        let targets = [self.first_kept(&old, in_offsets, on_nodes, end).await?, finished];
         let holds = self.node.holds(&reader);
         let allowed = |(wanted, setting): (Offset, Setting)| {
             let removable = holds.removable(remover(setting), first..wanted).end;

@@ -26,6 +26,7 @@ use std::time::Duration;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::LogTransactions;
+use tidelog_state::mirrors::Gaps;
 use tidelog_state::queues::{Queue, QueueKey};
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tidelog_wire::protocol::{HOLD_MAX, Holder};
@@ -81,6 +82,8 @@ pub(crate) struct Holds {
     all: Vec<Hold>,
     /// The log end before they were read. A later record may belong to a newer transaction.
     end: Offset,
+    /// Offsets without records. A limit of records keeps older ones in their place.
+    pub(crate) gaps: Gaps,
 }
 
 /// The answer to a remover.
@@ -95,7 +98,7 @@ pub(crate) struct Removable<'a> {
 impl Holds {
     /// The holds that the log itself shows. With an archive, that has the records below `archived`.
     pub(crate) fn of(reader: &LogReader, archived: Option<Offset>) -> Self {
-        let mut holds = Self { all: Vec::new(), end: reader.end() };
+        let mut holds = Self { all: Vec::new(), end: reader.end(), gaps: Gaps::default() };
         if let Some(oldest) = reader.transactions(LogTransactions::oldest) {
             holds.add(Holder::Transaction, None, oldest..ENDLESS);
         }
@@ -142,6 +145,7 @@ impl NodeHandle {
         let contents = self.shared.archive.as_ref().map(|archive| archive.contents.get());
         let archived = contents.map(|known| known.map_or(start, |known| known.safe_until(log, start)));
         let mut holds = Holds::of(reader, archived);
+        holds.gaps = self.readers().mirror_marks(log).unwrap_or_default().gaps;
         holds.all.extend(self.holds_of_queues(log).into_iter().flatten().flatten());
         let Some(group) = self.group_of(log) else { return holds };
         if self.is_in_barrier(group) {
@@ -168,7 +172,7 @@ impl NodeHandle {
 
     /// The holds on the archived segments of a log that this node leads, by the last listing of the backups.
     pub(crate) fn holds_in_archive(&self, log: LogId) -> Holds {
-        let mut holds = Holds { all: Vec::new(), end: ENDLESS };
+        let mut holds = Holds { all: Vec::new(), end: ENDLESS, gaps: Gaps::default() };
         let Some(archive) = &self.shared.archive else { return holds };
         let backups = archive.contents.get().and_then(|known| known.backups_of(log));
         if backups.is_none() {
@@ -246,7 +250,7 @@ mod tests {
 
     /// The answer in a log of 100 records.
     fn ask(all: &[(Holder, Range<u64>)], remover: Remover, wanted: Range<u64>) -> (u64, Option<Holder>) {
-        let mut holds = Holds { all: Vec::new(), end: Offset(100) };
+        let mut holds = Holds { all: Vec::new(), end: Offset(100), gaps: Gaps::default() };
         for (holder, offsets) in all {
             holds.add(*holder, None, Offset(offsets.start)..Offset(offsets.end));
         }

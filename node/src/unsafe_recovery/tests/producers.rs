@@ -6,6 +6,7 @@ use tidelog_state::command::Owner;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{Chain, ProducerId};
+use tidelog_wire::protocol::IdempotencyKey;
 
 use super::transactions::{LOG, apply, commit, damage_checkpoints, with_channel};
 use super::*;
@@ -100,5 +101,34 @@ fn a_rebuilt_checkpoint_takes_the_frames_only_if_a_replay_would_change_them() {
         accept_loss(&storage, &data, NOW).unwrap();
         let machines = Machines::open(open_engine(), &[GROUP]).unwrap();
         assert!(!is_skipped || machines.readers().reader(LOG).unwrap().end() == Offset(3));
+    }
+}
+
+/// Regression: one append with an idempotency key made a recovery skip all entries after a rebuilt checkpoint. That lost
+/// the acknowledged records that only the raft log had.
+#[test]
+fn appends_with_idempotency_keys_are_replayed_unless_that_contradicts_the_frames() {
+    let once = |id: u8| {
+        let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+        assert_eq!(builder.push(NOW, None, None, &[]), Ok(Pushed::Taken));
+        let key = IdempotencyKey { id: [id; 16], content: 9, partitions: 1 };
+        let batch = builder.build(None).unwrap().into_bytes();
+        Command::AppendOnce { log: LOG, append_time: NOW, owner: BOB, key, batch }
+    };
+    for (repeated, is_skipped) in [(2, false), (1, true)] {
+        let (_dir, data, storage) = formatted(&[GROUP]);
+        let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
+        let mut machines = with_channel(&engine);
+        let mut entries = apply(&mut machines, vec![once(1)]);
+        machines.checkpoint_job(GROUP, machines.applied(GROUP).unwrap()).unwrap().run().unwrap();
+        entries.extend(apply(&mut machines, vec![once(2), once(repeated), once(3)]));
+        // This entry has no frame.
+        let (last, (context, bytes)) = (entries.last().unwrap().clone(), command::encode(once(4)));
+        entries.push(Entry { index: last.index + 1, context: context.into(), data: bytes, ..last });
+        commit(&storage, &engine, entries);
+        drop((machines, engine));
+        damage_checkpoints(&storage, &data);
+
+        assert_eq!(open(&storage, &data, NOW).unwrap().1.skipped.contains_key(&GROUP), is_skipped);
     }
 }

@@ -45,6 +45,9 @@ schemas.password_file: /etc/tidelog/schemas-login/password
 {{- if (.Values.schemas).caSecret }}
 schemas.ca: /etc/tidelog/schemas-ca/ca.crt
 {{- end }}
+{{- if (.Values.mirror).sourcesSecret }}
+mirror.sources: /etc/tidelog/sources
+{{- end }}
 zones: {{ join "," .Values.zones | quote }}
 {{- end }}
 

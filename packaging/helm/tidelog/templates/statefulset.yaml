@@ -145,6 +145,9 @@ spec:
             {{- if (.Values.schemas).caSecret }}
             - { name: schemas-ca, mountPath: /etc/tidelog/schemas-ca, readOnly: true }
             {{- end }}
+            {{- if (.Values.mirror).sourcesSecret }}
+            - { name: sources, mountPath: /etc/tidelog/sources, readOnly: true }
+            {{- end }}
             - { name: temporary, mountPath: /tmp }
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
@@ -164,6 +167,11 @@ spec:
         {{- with (.Values.schemas).caSecret }}
         - name: schemas-ca
           secret: { secretName: {{ quote . }}, defaultMode: 288, items: [{ key: ca.crt, path: ca.crt }] }
+        {{- end }}
+        {{- with (.Values.mirror).sourcesSecret }}
+        - name: sources
+          # A node also starts after the migration, when the Secret is gone.
+          secret: { secretName: {{ quote . }}, defaultMode: 288, optional: true }
         {{- end }}
         - name: temporary
           emptyDir: {}

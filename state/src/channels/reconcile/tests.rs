@@ -32,6 +32,8 @@ impl Done {
                 | Command::AppendOnce { .. }
                 | Command::Resume { .. }
                 | Command::Copy { .. }
+                | Command::Mirror { .. }
+                | Command::Mirrors(_)
                 | Command::Log { .. }
                 | Command::AppendInTransaction { .. }
                 | Command::Transactions(_)

@@ -185,6 +185,9 @@ settings! {
     38 RetentionFinished "retention.finished" since 2: Boolean, Is("false"), Honoured;
     /// The permission to write to a channel decides whether it may get dead letters.
     39 DeadLetterGroups "errors.deadletterqueue.group.enable" since 2: Boolean, Is("false"), Stored;
+    /// Refuses appends; open transactions may still end. It shows as `true` only once every partition refuses them. No prefix
+    /// can have it. Kafka has no such setting.
+    40 ReadOnly "read.only" since 2: Boolean, Is("false"), Honoured;
 }
 
 impl Setting {

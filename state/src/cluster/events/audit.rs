@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_wire::access::Acl;
+use tidelog_wire::access::{Acl, Operation};
 use tidelog_wire::ids::{Generation, NodeId};
 use tidelog_wire::protocol::{Event, EventKind};
 use tidelog_wire::quotas::{Direction, Entity};
@@ -46,6 +46,9 @@ impl Catalogue {
             MetaCommand::AddZone { zone } => (EventKind::Member, change.zone(zone, "added")),
             MetaCommand::RemoveZone { zone } => (EventKind::Member, change.zone(zone, "removed")),
             MetaCommand::AcknowledgeLoss { number } => (EventKind::Loss, change.acknowledged(*number)),
+            MetaCommand::ChangeMirror { name, change, .. } => {
+                self.audit_mirror(before, name, change, cause.time)
+            }
             _ => return,
         };
         let (Some(text), Cause { node, time, actor, reason }) = (text, cause) else { return };
@@ -55,9 +58,9 @@ impl Catalogue {
 }
 
 /// Describes differences between two catalogues. Each method returns `None` if there is none.
-struct Change<'a> {
-    before: &'a Catalogue,
-    after: &'a Catalogue,
+pub(super) struct Change<'a> {
+    pub(super) before: &'a Catalogue,
+    pub(super) after: &'a Catalogue,
 }
 
 impl Change<'_> {
@@ -77,14 +80,14 @@ impl Change<'_> {
         Some(format!("{verb} {}{size}{settings}", channels(&created)?))
     }
 
-    fn deleted(&self, generations: &[Generation]) -> Option<String> {
+    pub(super) fn deleted(&self, generations: &[Generation]) -> Option<String> {
         let once: BTreeSet<Generation> = generations.iter().copied().collect();
         let known = once.into_iter().filter_map(|generation| self.before.channel_of(generation));
         let deleted: Vec<&Channel> = known.filter(|channel| channel.is_live()).collect();
         Some(format!("deleted {}", channels(&deleted)?))
     }
 
-    fn channel(&self, generation: Generation) -> Option<String> {
+    pub(super) fn channel(&self, generation: Generation) -> Option<String> {
         let (before, after) = (self.before.channel_of(generation)?, self.after.channel_of(generation)?);
         let (name, from, to) = (quoted(&after.name), before.partitions(), after.partitions());
         if from != to {
@@ -135,6 +138,18 @@ impl Change<'_> {
             }
             AccessChange::Allow(rule) => self.rule(rule, "granted", "to"),
             AccessChange::Withdraw(rule) => self.rule(rule, "withdrew", "from"),
+            AccessChange::Copy { mirror, rule } => {
+                let of = |catalogue: &Catalogue| {
+                    catalogue.acls.get(&(rule.principal.clone(), rule.resource.clone())).cloned()
+                };
+                let now =
+                    of(self.after).map_or_else(|| "nothing".to_owned(), |all| Operation::list_text(&all));
+                let (principal, resource) =
+                    (quoted(&rule.principal.to_string()), quoted(&rule.resource.to_string()));
+                (of(self.before) != of(self.after)).then(|| {
+                    format!("mirror {} set the rule for {principal} on {resource} to {now}", quoted(mirror))
+                })
+            }
             AccessChange::ChangeQuota(change) => self.quota(&change.entity),
             AccessChange::Restore(item) => self.access(&self.before.change_to_restore(item.clone())?),
         }
@@ -208,7 +223,7 @@ impl Change<'_> {
     }
 }
 
-fn channels(channels: &[&Channel]) -> Option<String> {
+pub(super) fn channels(channels: &[&Channel]) -> Option<String> {
     let names = listed(channels.iter().map(|channel| quoted(&channel.name)));
     match channels.len() {
         0 => None,

@@ -20,6 +20,8 @@ pub(super) fn golden() -> Vec<Golden> {
         leader_epoch: LeaderEpoch(-1),
         metadata: "note".to_owned(),
     };
+    let set = vec![(log(), ConsumerOffset { leader_epoch: ConsumerOffset::COPIED, ..offset.clone() })];
+    let copy = ConsumerCommand::Copy { name: "billing".to_owned(), claim: 7, set, remove: Vec::new() };
     let (name, set) = ("billing".to_owned(), vec![(log(), offset)]);
     let command = ConsumerCommand::Stage { name, claim: 7, permit: permit.clone(), set };
     let finish = TransactionCommand::Finish(permit.transaction.decision(Committed, TIME));
@@ -43,7 +45,10 @@ pub(super) fn golden() -> Vec<Golden> {
         resource: "transaction:billing-*".parse().unwrap(),
         operations: Operation::parse_list("write,describe").unwrap(),
     };
+    let rule = AccessChange::Copy { mirror: "old".to_owned(), rule: acl.clone() };
     let of_participants = vec![
+        case!("format-2", "copy-offsets", Command::Consumers { term: Term(3), command: copy }),
+        case!("format-2", "copy-rule", Command::Meta(MetaCommand::ChangeAccess(rule))),
         case!("format-2", "append-in-transaction", append),
         case!("format-2", "append-as", owned),
         case!("format-2", "evict-producers", evict),

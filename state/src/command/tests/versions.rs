@@ -8,7 +8,8 @@ use crate::test_transactions::{TIME, batch, run};
 
 #[test]
 fn each_sample_keeps_its_apply_version_also_with_a_cause() {
-    let second = [transactions::golden(), queues::golden()].concat();
+    let second =
+        [transactions::golden(), queues::golden(), mirrored_logs::golden(), mirrors::golden()].concat();
     for (version, samples) in [(1, golden_of_first_release()), (2, second)] {
         for (name, _, command) in samples {
             assert_eq!(command.since(), version, "{name}");

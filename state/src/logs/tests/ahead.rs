@@ -13,6 +13,7 @@ use crate::command::{Command, Owner};
 use crate::logs::command::LogCommand;
 use crate::machine::table_sizes::TableSizes;
 use crate::machine::tests::world::{DATA_GROUP, World, append, batch_bytes, log, open, plain};
+use crate::mirrors::{LogMode, LogsCommand, ModeChange};
 use crate::test_transactions::{self, finish, permit};
 use crate::versions::APPLY_VERSION;
 
@@ -290,4 +291,15 @@ proptest! {
             prop_assert!(world.state_bytes() == other.state_bytes());
         }
     }
+}
+
+#[test]
+fn a_log_that_becomes_read_only_writes_nothing_more_ahead() {
+    let (mode, source_end) = (LogMode::ReadOnly, Offset(0));
+    let changes = vec![ModeChange { log: log(1), revision: 1, mode, epoch_base: 100, gap: None, source_end }];
+    let read_only = Command::Mirrors(LogsCommand::SetModes { open: Vec::new(), changes });
+    expect_references("a change of the mode", read_only.clone(), &[0]);
+    let [mut world, _] = twins();
+    world.apply(read_only);
+    assert!(write_ahead(&mut world, &[plain(1, 1, 9)]).is_empty());
 }

@@ -189,7 +189,7 @@ impl World {
     }
 }
 
-fn engine(disk: &SimDisk) -> Arc<Engine> {
+pub(crate) fn engine(disk: &SimDisk) -> Arc<Engine> {
     let options = Options { reserve_bytes: 0, ..Options::new(TimestampMs(0)) };
     Engine::open(disk.storage(), Path::new("/data"), options).unwrap()
 }

@@ -193,7 +193,8 @@ async fn execute(
 }
 
 /// Responses are small here.
-pub(crate) struct Unlimited;
+#[derive(Debug)]
+pub struct Unlimited;
 
 impl ResponseBudget for Unlimited {
     async fn grow(&mut self, _: usize) {}

@@ -658,3 +658,25 @@ fn any_node_searches_the_archive_and_one_that_is_cut_off_does_not_report_an_empt
         assert!(matches!(answer, Err(BrokerError::NotReady { .. })), "{answer:?}");
     });
 }
+
+/// Regression: only the first step of a following search confirmed the ends of the logs. So a leader without a majority
+/// called later steps complete, although its successor might have acknowledged more records.
+#[test]
+fn a_leader_without_a_majority_does_not_call_a_continued_search_complete() {
+    use protocol::{Search, SearchAnswer, SearchRequest};
+    Cluster::new(1).play(async |cluster| {
+        cluster.begin_settled().await;
+        let broker = cluster.broker(1);
+        let log = broker.channels().find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
+        let mut search =
+            Search { partition: Some(log.partition), follows: true, ..Search::of(log.generation) };
+        for has_majority in [true, false] {
+            let answer = broker.records().answer_search(SearchRequest::Step(Box::new(search.clone()))).await;
+            let Ok(SearchAnswer::Page(page)) = answer else { panic!("{answer:?}") };
+            assert_eq!(page.is_complete(), has_majority, "{page:?}");
+            search.position = Some(page.position);
+            cluster.cut(0, 1);
+            cluster.cut(1, 2);
+        }
+    });
+}

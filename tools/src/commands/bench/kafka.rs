@@ -2,7 +2,7 @@
 //! clusters.
 //!
 //! 1. It connects to each broker of each cluster, so that a wrong address or password costs no time.
-//!    `security` has the settings for TLS and SASL.
+//!    `tidelog_kafka_client` has the connections, with TLS and SASL.
 //! 2. It runs each load on each cluster, in several rounds. The clusters follow each other directly, and
 //!    every second round reverses their order. So a change of the machine affects all of them.
 //! 3. Each round has a new topic, see `topic`. It counts only if the brokers have exactly the acknowledged
@@ -13,29 +13,29 @@
 
 mod arguments;
 mod chart;
-mod connection;
-mod login;
+mod fault;
 mod producer;
-mod properties;
 mod report;
 mod round;
-mod security;
 mod template;
 #[cfg(test)]
 mod tests;
 mod topic;
 
+use std::path::Path;
+
 use clap::error::ErrorKind;
 use futures_util::FutureExt as _;
+use tidelog_kafka_client::{Properties, Security};
 
 use super::picture;
 use crate::error::{CliError, Result};
+use crate::files;
 use crate::output::{Output, warn};
 use crate::progress::{self, interrupted_or};
 pub(crate) use arguments::Kafka;
 use report::Measured;
 use round::Round;
-use security::Security;
 use topic::{Cluster, Topic};
 
 /// Fails if a round has failed, or if a topic may remain.
@@ -80,10 +80,24 @@ async fn compare(asked: &Kafka, output: &Output) -> Result<()> {
     done.and(report::verdict(&rounds)).and(drawn)
 }
 
+/// Reads the file of `--command-config`, and the files that it names.
+fn security(path: &Path) -> Result<Security> {
+    let mut properties = Properties::parse(&files::read(path)?, Path::new(""));
+    let security = Security::of(&mut properties)
+        .map_err(|problem| CliError::ClientProperties { path: path.to_owned(), problem })?;
+    // As in Kafka's tools, the command line has the servers.
+    properties.remove("bootstrap.servers");
+    let ignored = properties.remaining();
+    if !ignored.is_empty() {
+        warn(&format!("{}: the benchmark ignores {}", path.display(), ignored.join(", ")));
+    }
+    Ok(security)
+}
+
 async fn reach(asked: &Kafka) -> Result<Vec<Cluster>> {
     let mut clusters = Vec::new();
     for servers in &asked.servers {
-        let security = asked.properties(&servers.name).map(Security::read).transpose()?.unwrap_or_default();
+        let security = asked.properties(&servers.name).map(security).transpose()?.unwrap_or_default();
         match Cluster::reach(servers, security, asked).await {
             Ok(cluster) => clusters.push(cluster),
             Err(fault) => {

@@ -60,7 +60,7 @@ fn time(text: &str) -> Result<TimestampMs, &'static str> {
     times::parse(text, times::now()).ok_or("expected an age such as 15m, or a time such as 2026-12-14T10:00")
 }
 
-fn search_of(consume: &Consume, generation: Generation) -> Result<Search> {
+fn search_of(consume: &Consume, generation: Generation, client: &Client) -> Result<Search> {
     let flags = &consume.search;
     let (start, since) = match consume.from {
         Start::Latest if flags.last.is_none() => (SearchStart::Latest, None),
@@ -81,7 +81,9 @@ fn search_of(consume: &Consume, generation: Generation) -> Result<Search> {
     let follows = consume.follow && !backward;
     let mut search = Search { partition, filter, start, backward, follows, ..Search::of(generation) };
     if let Some(token) = &flags.token {
-        search.resume(token).map_err(|error| CliError::WrongToken { why: error.to_string() })?;
+        search
+            .resume(client.origin(), token)
+            .map_err(|error| CliError::WrongToken { why: error.to_string() })?;
     }
     if search.generation != generation {
         let why = "the token belongs to another channel, or the channel was created again".to_owned();
@@ -100,8 +102,10 @@ struct Searching<'a> {
     found: u64,
     /// The lines of a backward search, the newest first.
     kept: Vec<Vec<u8>>,
-    /// The ends of the logs at the first step.
+    /// The ends of the logs at the first step that has reached each.
     ends: Option<Vec<Option<Offset>>>,
+    /// The start of the command, or the time of the oldest of the last records. `None` if there were too few of these.
+    late_since: Option<TimestampMs>,
     unavailable: Option<UnavailablePartitions>,
     held: u64,
     warnings: usize,
@@ -118,11 +122,12 @@ pub(super) async fn run(
         client,
         consume,
         output,
-        search: search_of(consume, generation)?,
+        search: search_of(consume, generation, client)?,
         wanted: consume.search.last.or(consume.max).unwrap_or(u64::MAX),
         found: 0,
         kept: Vec::new(),
         ends: None,
+        late_since: Some(times::now()),
         unavailable: None,
         held: 0,
         warnings: 0,
@@ -133,10 +138,12 @@ pub(super) async fn run(
     searching.kept.reverse();
     let lines = std::mem::take(&mut searching.kept).concat();
     interrupted_or(searching.write(&lines)).await?;
-    if consume.follow && searching.search.backward && ended.is_ok() && searching.unavailable.is_none() {
+    if consume.follow && searching.search.backward && ended.is_ok() {
         let (unread, ends) = (searching.unread(), searching.ends.take().unwrap_or_default());
         let position = Some(SearchPosition { unread, ..SearchPosition::at(ends) });
-        searching.search = Search { backward: false, follows: true, position, ..searching.search };
+        searching.late_since = searching.late_since.filter(|_| searching.wanted == 0);
+        let start = if searching.late_since.is_some() { SearchStart::Latest } else { searching.search.start };
+        searching.search = Search { backward: false, follows: true, start, position, ..searching.search };
         searching.wanted = u64::MAX;
         ended = interrupted_or(Box::pin(searching.steps())).await;
     }
@@ -150,8 +157,12 @@ impl Searching<'_> {
             let count = u32::try_from(self.wanted).unwrap_or(u32::MAX).min(FOUND_RECORDS_MAX);
             let mut next = Search { count, ..self.search.clone() };
             let mut page = Box::pin(self.client.search(&mut next)).await?;
+            Box::pin(self.rewind_late_partitions(&mut next)).await?;
             let mut lines = Vec::new();
             for found in std::mem::take(&mut page.records) {
+                if self.search.backward {
+                    self.late_since = self.late_since.min(Some(found.record.time));
+                }
                 lines.push(self.line(found).await?);
             }
             self.note(&page);
@@ -176,6 +187,34 @@ impl Searching<'_> {
         Ok(())
     }
 
+    /// A partition that was unavailable at the start has joined `next` at its present end, which would skip records. This
+    /// moves it back to `late_since`.
+    async fn rewind_late_partitions(&self, next: &mut Search) -> Result<()> {
+        let before =
+            self.search.position.as_ref().filter(|_| next.follows && next.start == SearchStart::Latest);
+        let Some((before, after)) = before.zip(next.position.as_mut()) else { return Ok(()) };
+        for ((partition, old), new) in (0..).map(Partition).zip(&before.partitions).zip(&mut after.partitions)
+        {
+            let (None, Some(joined)) = (*old, *new) else { continue };
+            let filter = RecordFilter { since: self.late_since, raw: true, ..RecordFilter::default() };
+            let mut lookup = Search {
+                partition: Some(partition),
+                filter,
+                follows: true,
+                count: 1,
+                ..Search::of(self.search.generation)
+            };
+            if let Start::Offset(offset) = self.consume.from {
+                lookup.start = SearchStart::Offset(offset);
+            }
+            let page = Box::pin(self.client.search(&mut lookup)).await?;
+            let reached = page.position.offsets().next().map(|(_, offset)| offset);
+            let first = page.records.first().map(|found| found.record.offset).or(reached);
+            *new = first.filter(|_| page.unavailable.is_none()).map(|first| first.min(joined.start).into());
+        }
+        Ok(())
+    }
+
     /// Warns of what the page lacks.
     fn note(&mut self, page: &SearchPage) {
         for gap in page.gaps.iter().take(WARNINGS_MAX - self.warnings) {
@@ -191,7 +230,9 @@ impl Searching<'_> {
             self.unavailable.clone_from(&page.unavailable);
         }
         self.held = self.held.max(page.held);
-        self.ends.get_or_insert_with(|| page.ends.clone());
+        for (first, end) in self.ends.get_or_insert_with(|| page.ends.clone()).iter_mut().zip(&page.ends) {
+            *first = first.or(*end);
+        }
     }
 
     async fn line(&self, FoundRecord { partition, record, key, value }: FoundRecord) -> Result<Vec<u8>> {
@@ -281,7 +322,7 @@ impl Searching<'_> {
         format!(
             " and add:{} --continue {}",
             flags.into_iter().flatten().collect::<String>(),
-            self.search.token(position)
+            self.search.token(self.client.origin(), position)
         )
     }
 }

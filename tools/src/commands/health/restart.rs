@@ -28,7 +28,15 @@ fn is_harmless(finding: &Finding, has_space: bool) -> bool {
     // Only an archive that fails has a `since`. No tenant causes that, but a new release may.
     let is_behind = finding.kind == FindingKind::ArchiveLagging && finding.since.is_none();
     let fills_slowly = finding.kind == FindingKind::DiskFilling && has_space;
-    finding.level == Level::Healthy || is_behind || fills_slowly
+    // Their cause is usually at the source, and another node continues a copy.
+    let is_of_mirror = matches!(
+        finding.kind,
+        FindingKind::MirrorSourceWritten
+            | FindingKind::MirrorHalted
+            | FindingKind::MirrorUnproven
+            | FindingKind::MirrorBehind
+    );
+    finding.level == Level::Healthy || is_behind || fills_slowly || is_of_mirror
 }
 
 #[cfg(test)]
@@ -50,6 +58,7 @@ mod tests {
             (FindingKind::DiskFilling, None, DiskReport { is_full: true, ..slow }, false),
             (FindingKind::ArchiveLagging, None, slow, true),
             (FindingKind::ArchiveLagging, Some(TimestampMs(1)), slow, false),
+            (FindingKind::MirrorBehind, None, slow, true),
             (FindingKind::UnderReplicated, None, slow, false),
         ] {
             let finding = Finding {

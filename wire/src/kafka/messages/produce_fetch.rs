@@ -221,7 +221,7 @@ messages! {
         log_start_offset: i64 [5..] = -1,
         aborted_transactions: Option<Vec<AbortedTransaction>>,
         preferred_read_replica: i32 [11..] = -1,
-        /// Never null on the wire, because librdkafka 2.0 rejects that.
+        /// Never encoded as null, because librdkafka 2.0 rejects that.
         records: Batches,
     }
     tagged {

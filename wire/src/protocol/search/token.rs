@@ -6,7 +6,7 @@
 //! |---|---|
 //! | 5 | version, generation, examined offsets, unread offsets, whether a leader was missing |
 //! | 2 to 5 for each run of equal partitions | its length; its kind; the start; backward, the number of offsets; the time |
-//! | 1 | a hash of these numbers, the filter, the partition and the direction |
+//! | 1 | a hash of these numbers, the origin of the cluster, the filter, the partition and the direction |
 //!
 //! Starts and times are differences to those of the run before. A forward token has no ends, so it also finds later records.
 //! The hash catches mistakes only. A forged token is harmless, because each step checks the permission and the offsets.
@@ -14,7 +14,7 @@
 use bytes::BytesMut;
 
 use super::{NextTime, Remainder, Search, SearchPosition};
-use crate::ids::{Generation, Offset, TimestampMs};
+use crate::ids::{Generation, Incarnation, Offset, TimestampMs};
 use crate::lengths::{narrow, wide};
 use crate::murmur2::murmur2;
 use crate::protocol::codec::put;
@@ -27,14 +27,14 @@ const PARTITIONS_MAX: usize = 1 << 16;
 /// The text is no token of this search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the token is incomplete, or belongs to a search with other conditions: repeat those of the first request"
+    "the token is incomplete, or belongs to another cluster or to a search with other conditions: repeat those of the first request"
 )]
 pub struct TokenError;
 
 impl Search {
-    /// A position of this search as text.
+    /// A position of this search as text, for the cluster with this `origin`. Other clusters have the same generations.
     #[must_use]
-    pub fn token(&self, position: &SearchPosition) -> String {
+    pub fn token(&self, origin: Option<Incarnation>, position: &SearchPosition) -> String {
         let SearchPosition { partitions, examined, unread, lacks_leader } = position;
         let mut numbers = vec![VERSION, self.generation.get(), *examined, *unread, (*lacks_leader).into()];
         let (mut start, mut time) = (0, 0);
@@ -57,7 +57,7 @@ impl Search {
                 .extend(self.backward.then(|| rest.end.map_or(u64::MAX, Offset::get).saturating_sub(start)));
             numbers.extend(near);
         }
-        numbers.push(self.hash(&numbers));
+        numbers.push(self.hash(origin, &numbers));
         let mut text = String::new();
         for number in numbers {
             for rest in std::iter::successors(Some(number), |rest| (*rest >= 32).then_some(rest >> 5)) {
@@ -72,13 +72,13 @@ impl Search {
     ///
     /// # Errors
     /// [`TokenError`]. The search is unchanged.
-    pub fn resume(&mut self, token: &str) -> Result<(), TokenError> {
-        let (generation, position) = self.parse(token).ok_or(TokenError)?;
+    pub fn resume(&mut self, origin: Option<Incarnation>, token: &str) -> Result<(), TokenError> {
+        let (generation, position) = self.parse(origin, token).ok_or(TokenError)?;
         (self.generation, self.position) = (generation, Some(position));
         Ok(())
     }
 
-    fn parse(&self, token: &str) -> Option<(Generation, SearchPosition)> {
+    fn parse(&self, origin: Option<Incarnation>, token: &str) -> Option<(Generation, SearchPosition)> {
         let (mut numbers, mut number, mut shift) = (Vec::new(), 0, 0);
         for letter in token.bytes() {
             let digit = wide(DIGITS.iter().position(|digit| *digit == letter)?);
@@ -89,7 +89,7 @@ impl Search {
                 (number, shift) = (0, 0);
             }
         }
-        numbers.pop().filter(|hash| shift == 0 && *hash == self.hash(&numbers))?;
+        numbers.pop().filter(|hash| shift == 0 && *hash == self.hash(origin, &numbers))?;
         let (&[VERSION, generation, examined, unread, lacks_leader], runs) =
             numbers.split_first_chunk::<5>()?
         else {
@@ -120,10 +120,10 @@ impl Search {
         ))
     }
 
-    fn hash(&self, numbers: &[u64]) -> u64 {
+    fn hash(&self, origin: Option<Incarnation>, numbers: &[u64]) -> u64 {
         let mut bytes = BytesMut::new();
         let written =
-            put("a token", None, &(numbers, &self.filter, self.partition, self.backward), &mut bytes);
+            put("a token", None, &(numbers, origin, &self.filter, self.partition, self.backward), &mut bytes);
         written.map_or(0, |()| murmur2(&bytes).into())
     }
 }

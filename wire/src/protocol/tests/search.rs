@@ -1,7 +1,7 @@
 //! The messages and tokens of searches, which release 0.2 adds.
 
 use super::{LOG, frames};
-use crate::ids::{Generation, Offset, Partition, TimestampMs};
+use crate::ids::{Generation, Incarnation, Offset, Partition, TimestampMs};
 use crate::protocol::*;
 
 fn position() -> SearchPosition {
@@ -84,17 +84,25 @@ fn version_1_bytes_of_searches_never_change() {
 
 #[test]
 fn a_token_continues_only_its_own_search() {
-    let token = search().token(&position());
+    let token = search().token(None, &position());
     let mut resumed = Search { generation: Generation(6), position: None, ..search() };
-    assert!((0..token.len()).all(|length| resumed.resume(token.get(..length).unwrap()).is_err()));
-    resumed.resume(&token).unwrap();
+    assert!((0..token.len()).all(|length| resumed.resume(None, token.get(..length).unwrap()).is_err()));
+    resumed.resume(None, &token).unwrap();
     assert_eq!(resumed, search());
     resumed.filter.key = None;
-    assert_eq!(resumed.resume(&token), Err(TokenError));
+    assert_eq!(resumed.resume(None, &token), Err(TokenError));
 
     let (mut forward, idle) =
         (Search::of(Generation(5)), SearchPosition::at(vec![Some(Offset(u64::MAX)); 50_000]));
-    let token = forward.token(&idle);
-    forward.resume(&token).unwrap();
+    let token = forward.token(None, &idle);
+    forward.resume(None, &token).unwrap();
     assert!(token.len() < 30 && forward.position == Some(idle), "{token}");
+}
+
+/// Regression: a token was valid in each cluster with a channel of the same generation, and skipped records there.
+#[test]
+fn a_token_is_valid_only_in_its_own_cluster() {
+    let token = search().token(Some(Incarnation(1)), &position());
+    assert_eq!(search().resume(Some(Incarnation(1)), &token), Ok(()));
+    assert_eq!(search().resume(Some(Incarnation(2)), &token), Err(TokenError));
 }

@@ -22,18 +22,21 @@ enum Problem {
     Overdue,
     Long,
     Copied,
+    Mirrored,
 }
 
 pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let mut by_problem: BTreeMap<Problem, Vec<&OpenRecords>> = BTreeMap::new();
     for open in survey.held.iter().filter(|open| survey.group_of(open.log).is_some()) {
         let age_ms = open.age_ms(survey.stamp);
+        let is_mirrored = survey.catalogue.mirrored_by(open.log.generation).is_some();
         let problem = match open.owner {
             Owner::Producer { timeout_ms, .. } if age_ms > u64::from(timeout_ms) + LATE_MS_MAX => {
                 Problem::Overdue
             }
             Owner::Producer { .. } if age_ms > OPEN_MS_MAX => Problem::Long,
-            Owner::Copied if age_ms > LATE_MS_MAX => Problem::Copied,
+            Owner::Copied if is_mirrored && age_ms > OPEN_MS_MAX => Problem::Mirrored,
+            Owner::Copied if !is_mirrored && age_ms > LATE_MS_MAX => Problem::Copied,
             Owner::Producer { .. } | Owner::Copied => continue,
         };
         by_problem.entry(problem).or_default().push(open);
@@ -57,16 +60,26 @@ fn describe(survey: &Survey<'_>, problem: Problem, mut open: Vec<&OpenRecords>) 
                  abort ID` discards the records of its transaction.",
             ),
         ),
+        Problem::Mirrored => (
+            "transactions that a mirror has copied without their end".to_owned(),
+            person(
+                "If `tidelog mirror status` shows no lag, end them at the source. If the source is lost, `tidelog mirror \
+                 failover` aborts them.",
+            ),
+        ),
         Problem::Copied => (
-            "transactions that a restore has left open".to_owned(),
+            "transactions that a restore or a deleted mirror has left open".to_owned(),
             person(
                 "Let the restore complete, or repeat it. Otherwise `tidelog transaction list` shows how to abort them, \
                  which discards their records.",
             ),
         ),
     };
-    let level =
-        if open.iter().all(|open| is_up_to_producer(survey, open)) { NOTICE } else { Level::Degraded };
+    let level = if problem == Problem::Mirrored || open.iter().all(|open| is_up_to_producer(survey, open)) {
+        NOTICE
+    } else {
+        Level::Degraded
+    };
     let affected = survey.affected(&open.iter().map(|open| open.log).collect::<Vec<_>>());
     let summary = format!("{what} hold {} back", counted(affected.partition_count, "partition"));
     let risk = "This loses no record. Readers of committed records get nothing behind the first record of an open \
@@ -88,7 +101,9 @@ fn is_up_to_producer(survey: &Survey<'_>, open: &OpenRecords) -> bool {
 
 fn evidence(survey: &Survey<'_>, open: &OpenRecords) -> String {
     let OpenRecords { log, last_stable_offset, high_watermark, .. } = open;
-    let holder = open.id().map_or_else(|| format!("producer {}", open.producer.id), quoted);
+    let mirror = survey.catalogue.mirrored_by(log.generation);
+    let source = mirror.map(|name| format!(" at the source of mirror {name}")).unwrap_or_default();
+    let holder = open.id().map_or_else(|| format!("producer {}{source}", open.producer.id), quoted);
     let (channel, partition) = (survey.catalogue.name_of(log.generation).unwrap_or_default(), log.partition);
     let age = duration(open.age_ms(survey.stamp) / 1000);
     format!(

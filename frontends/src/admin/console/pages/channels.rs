@@ -10,7 +10,7 @@ use tidelog_wire::protocol::{
     ChannelInfo, ChannelState, GroupState, Health, HeldStart, LogStarts, PartitionInfo, SettingInfo,
 };
 
-use super::clients;
+use super::{clients, mirrors};
 use crate::admin::console::text;
 use crate::admin::console::visit::{Page, Visit, link};
 use crate::admin::console::widgets::Column::{Number, Sorted, Text};
@@ -106,6 +106,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     let [first, count] =
         [pager.rows.start, pager.rows.len()].map(|number| u32::try_from(number).unwrap_or(u32::MAX));
     let compared = operations::compare_replicas(&visit.caller, name, first, count).await;
+    let mode = mirrors::channel_notice(visit, name).await;
     let rate = |bytes, records| {
         html! { (known(bytes, text::byte_rate)) @if let Some(records) = records { span.faint { " · " (text::count(records)) " records/s" } } }
     };
@@ -128,6 +129,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     };
     let partitions = partitions(&info, &pager, health.as_deref(), &compared);
     Ok(widgets::page(&[("Channels", link("channels", &[]))], name, &actions)
+        .live("mode", mode)
         .live("facts", facts)
         .live("readers", readers)
         .live("fetching", fetching)

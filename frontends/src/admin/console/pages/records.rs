@@ -120,8 +120,9 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         (true, None) if search.filter.tests_contents() => "No record matches.",
         (true, None) => "There are no records here.",
     };
-    let cursor =
-        is_tail.then(|| following(search.clone()).token(&SearchPosition::at(page.ends.iter().copied())));
+    let cursor = is_tail.then(|| {
+        following(search.clone()).token(visit.caller.origin(), &SearchPosition::at(page.ends.iter().copied()))
+    });
     let list = html! {
         div {
             @if let Some(problem) = unavailable(&page).filter(|_| !is_tail) { (Tone::Warn.notice(&problem.message)) }
@@ -180,8 +181,11 @@ fn paging(visit: &Visit, search: &Search, page: &SearchPage) -> Markup {
             |time| text::formatted(time, "%Y-%m-%d %H:%M:%S%.3f"),
         )
     };
-    let (from, until, at) =
-        (fixed("from", filter.since), fixed("until", filter.until), search.token(&page.position));
+    let (from, until, at) = (
+        fixed("from", filter.since),
+        fixed("until", filter.until),
+        search.token(visit.caller.origin(), &page.position),
+    );
     let next = |stopped: &str| {
         visit.link_with(&[("from", &from), ("until", &until), ("at", &at), ("stopped", stopped)])
     };
@@ -352,8 +356,8 @@ impl<'a> Tail<'a> {
             @for found in page.records.iter().rev() { (row(visit, search.generation, found, IN_LIST)) }
             @for gap in page.gaps.iter().take(NAMED_MAX) { li.gap { (contents::name(&gap.to_string())) } }
         };
-        let news =
-            (search.position.as_ref() != Some(&page.position)).then(|| (rows, search.token(&page.position)));
+        let news = (search.position.as_ref() != Some(&page.position))
+            .then(|| (rows, search.token(visit.caller.origin(), &page.position)));
         let problem = unavailable(&page);
         search.position = Some(page.position);
         Ok(Step { news, problem })

@@ -53,7 +53,7 @@ fn row(channel: &str, open: &OpenRecords) -> Markup {
             td.name {
                 @if let Some(id) = open.id() { a href=(link("transaction", &[("name", id)])) { (contents::name(id)) } }
                 @else { "producer " (open.producer.id) }
-                @if open.owner == Owner::Copied { span.faint { ", copied by a restore" } }
+                @if open.owner == Owner::Copied { span.faint { ", copied by a mirror or a restore" } }
             }
         }
     }

@@ -5,30 +5,14 @@
 //! A binding that no rule expresses is refused, because a similar rule could allow more. In particular, a `*` at the
 //! end of a name is an ordinary character for Kafka, and stands for any rest here.
 
-use tidelog_wire::access::{Acl, Operation, Operations, Principal, Resource, ResourceKind};
+use tidelog_wire::access::{Acl, Operation, Principal, Resource, ResourceKind};
+pub(super) use tidelog_wire::kafka::bindings::{
+    ALL, ALLOW, ANY, CLUSTER, GROUP, LITERAL, MATCH, PREFIXED, TOPIC, TRANSACTIONAL_ID, WILDCARD, operations,
+};
+use tidelog_wire::kafka::bindings::{ANONYMOUS, CLUSTER_NAME, number, principal, resource};
 use tidelog_wire::kafka::{AclCreation, DeleteAclsFilter, ErrorCode};
 
 use crate::kafka::errors::Refused;
-
-/// In a filter, matches every type of resource, type of pattern, operation or type of permission.
-pub(super) const ANY: i8 = 1;
-/// Types of resources.
-pub(super) const TOPIC: i8 = 2;
-pub(super) const GROUP: i8 = 3;
-pub(super) const CLUSTER: i8 = 4;
-pub(super) const TRANSACTIONAL_ID: i8 = 5;
-/// Types of patterns. A filter with `MATCH` selects all patterns that cover its name.
-pub(super) const MATCH: i8 = 2;
-pub(super) const LITERAL: i8 = 3;
-pub(super) const PREFIXED: i8 = 4;
-/// The only type of permission that rules have.
-pub(super) const ALLOW: i8 = 3;
-/// The operation that stands for all others.
-pub(super) const ALL: i8 = 2;
-/// As a host or a literal name, stands for all of them.
-pub(super) const WILDCARD: &str = "*";
-const CLUSTER_NAME: &str = "kafka-cluster";
-const ANONYMOUS: &str = "ANONYMOUS";
 
 /// The resource of a binding.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -139,63 +123,4 @@ pub(super) fn rule(binding: &AclCreation) -> Result<Acl, Refused> {
     rule().map_err(|problem| {
         (ErrorCode::INVALID_REQUEST, format!("E2230 the ACL was not added, because {problem}"))
     })
-}
-
-fn principal(text: &str) -> Result<Principal, &'static str> {
-    match text.strip_prefix("User:") {
-        Some(ANONYMOUS) => Ok(Principal::Anonymous),
-        Some(name) if name == WILDCARD || Principal::is_name(name) => Ok(Principal::User(name.to_owned())),
-        Some(_) | None => {
-            Err("its principal is not `User:*` or `User:NAME`: use a name of 1 to 128 visible ASCII \
-                               characters without `,` and `*`, and for a certificate only its common name")
-        }
-    }
-}
-
-fn resource(binding: &AclCreation) -> Result<Resource, &'static str> {
-    let (name, pattern_type) = (binding.resource_name.as_str(), binding.resource_pattern_type);
-    let kind = match binding.resource_type {
-        TOPIC => ResourceKind::Channel,
-        GROUP => ResourceKind::ConsumerGroup,
-        TRANSACTIONAL_ID => ResourceKind::Transaction,
-        CLUSTER if (name, pattern_type) == (CLUSTER_NAME, LITERAL) => return Ok(Resource::CLUSTER),
-        CLUSTER => return Err("the cluster has another name: use the literal name `kafka-cluster`"),
-        _ => {
-            return Err(
-                "its resource is not a topic, a group, a transactional id or the cluster: leave it out",
-            );
-        }
-    };
-    let is_empty = name.is_empty();
-    let name = match pattern_type {
-        LITERAL if name.ends_with('*') && name != WILDCARD => {
-            return Err(
-                "its literal name ends with `*`, which would stand for any rest: for that, use PREFIXED",
-            );
-        }
-        LITERAL => name.to_owned(),
-        PREFIXED => format!("{name}*"),
-        _ => return Err("its type of pattern is only for filters: use LITERAL or PREFIXED"),
-    };
-    let resource = Some(Resource { kind, name }).filter(|resource| !is_empty && resource.is_valid_in_rule());
-    resource.ok_or("its name is empty or too long: use 1 to 255 bytes, and at most 254 for a prefix")
-}
-
-/// The operations for which Kafka's number stands, if rules have them.
-pub(super) fn operations(wanted: i8) -> Option<Operations> {
-    let named = Operation::ALL.into_iter().filter(|operation| [ALL, number(*operation)].contains(&wanted));
-    Some(named.collect::<Operations>()).filter(|named| !named.is_empty())
-}
-
-const fn number(operation: Operation) -> i8 {
-    match operation {
-        Operation::Read => 3,
-        Operation::Write => 4,
-        Operation::Create => 5,
-        Operation::Delete => 6,
-        Operation::Alter => 7,
-        Operation::Describe => 8,
-        Operation::DescribeConfigs => 10,
-        Operation::AlterConfigs => 11,
-    }
 }

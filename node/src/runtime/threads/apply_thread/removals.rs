@@ -32,7 +32,13 @@ struct Removal {
 impl Removals {
     /// Records the outcome of an applied entry.
     pub(super) fn applied(&mut self, group: GroupId, outcome: &Outcome, now: Duration) {
-        if matches!(outcome, Outcome::LogStartSet { .. } | Outcome::LogsClosed | Outcome::GroupSplit { .. }) {
+        if matches!(
+            outcome,
+            Outcome::LogStartSet { .. }
+                | Outcome::Mirrored { trimmed: true, .. }
+                | Outcome::LogsClosed
+                | Outcome::GroupSplit { .. }
+        ) {
             self.0.insert(group, Removal { checkpoints_left: CHECKPOINTS, idle_since: now });
         }
         let Some(removal) = self.0.get_mut(&group) else { return };

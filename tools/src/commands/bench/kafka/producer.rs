@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
+use tidelog_kafka_client::{Connection, RESPONSE_TIMEOUT, Step};
 use tidelog_wire::ids::ProducerEpoch;
 use tidelog_wire::kafka::{ApiKey, Response};
 use tidelog_wire::lengths::wide;
@@ -16,9 +17,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::arguments::Load;
-use super::connection::{Connection, Fault, RESPONSE_TIMEOUT, Step};
+use super::fault::Fault;
 use super::template::Template;
-use super::topic::Topic;
+use super::topic::{CLIENT_ID, Topic};
 use crate::times;
 
 /// The longest throttle time that extends the wait for a response.
@@ -74,7 +75,7 @@ impl Producer {
         address: &str,
         partitions: Vec<i32>,
     ) -> Result<Self, Fault> {
-        let connection = Connection::open(address, &topic.cluster.security).await?;
+        let connection = Connection::open(address, CLIENT_ID, &topic.cluster.security).await?;
         let version = connection.version(ApiKey::Produce)?;
         let template = Template::new(version, &topic.name, &partitions, topic.load.records, id);
         Ok(Self {
@@ -126,7 +127,7 @@ impl Producer {
                     // Under a quota, the oldest request also waits for the throttle times of those before it.
                     let deadline = oldest.max(self.muted_until) + RESPONSE_TIMEOUT;
                     if Instant::now() >= deadline {
-                        return Err(self.connection.silent());
+                        return Err(self.connection.silent().into());
                     }
                     watchdog.as_mut().reset(deadline);
                 }
@@ -147,7 +148,10 @@ impl Producer {
         }
         let expected = self.partitions.len();
         if batches != expected {
-            return Err(self.connection.malformed(format!("{batches} results for {expected} batches")));
+            return Err(self
+                .connection
+                .malformed(format!("{batches} results for {expected} batches"))
+                .into());
         }
         self.acknowledged += self.load.records;
         tally.records += self.load.records * wide(batches);

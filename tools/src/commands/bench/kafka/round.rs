@@ -15,7 +15,7 @@ use tidelog_wire::ids::ProducerEpoch;
 use tokio::time::{Instant, sleep};
 
 use super::arguments::{Kafka, Load};
-use super::connection::{Fault, retried};
+use super::fault::{Fault, retried};
 use super::producer::{Producer, Tally, Until, send_all};
 use super::topic::{Leader, Topic, by_broker};
 use crate::measure::usage::cpu_time;

@@ -12,7 +12,7 @@ use tidelog_wire::kafka::{PartitionProduceData, ProduceRequest, Request, TopicPr
 use tidelog_wire::records::{BatchBuilder, BuildError, BuilderLimits};
 
 use super::arguments::RECORD_BYTES;
-use super::connection::{CLIENT_ID, TIMEOUT_MS};
+use super::topic::{CLIENT_ID, TIMEOUT_MS};
 
 /// Position in a frame: after the length, the API and its version.
 const CORRELATION_ID_AT: usize = 8;

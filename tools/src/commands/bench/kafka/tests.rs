@@ -7,20 +7,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Parser as _;
-use tidelog_tls::{HostAuthority, HostCredentials, PemFile};
 use tidelog_wire::batch::{Batch, BatchLimits};
 use tidelog_wire::ids::{ProducerEpoch, ProducerId, TimestampMs};
 use tidelog_wire::kafka::{self as wire, ErrorCode, Request, Response};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufWriter};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
 use super::arguments::Kafka;
-use super::connection::{Connection, Fault};
+use super::fault::Fault;
 use super::producer::Tally;
-use super::properties::Properties;
 use super::report::{Measured, verdict};
 use super::round::{Figures, Round};
-use super::security::Security;
 use super::template::Template;
 use super::{chart, reach, run_rounds};
 use crate::arguments::{Arguments, Command};
@@ -39,8 +36,6 @@ enum Defect {
     NewLeader,
     /// Needs several attempts for the first producer id, and for the leaders of a new topic.
     Starting,
-    /// Accepts each password, but cannot sign a login.
-    Impostor,
     Refusal,
     LostBatch,
     Election,
@@ -72,19 +67,6 @@ impl Broker {
                 let mut response = wire::api_versions_response(version);
                 response.api_keys.iter_mut().for_each(|api| api.max_version = api.max_version.min(7));
                 Response::ApiVersions(response)
-            }
-            Request::SaslHandshake(_) => Response::SaslHandshake(wire::SaslHandshakeResponse::default()),
-            Request::SaslAuthenticate(request) => {
-                assert_eq!(self.defect, Defect::Impostor);
-                let message = String::from_utf8_lossy(&request.auth_bytes.0);
-                let nonce = message.strip_prefix("n,,n=u,r=");
-                let answer =
-                    nonce.map_or_else(|| "v=AAAA".to_owned(), |nonce| format!("r={nonce}x,s=AAAA,i=4096"));
-                let auth_bytes = Bytes::from(answer);
-                Response::SaslAuthenticate(wire::SaslAuthenticateResponse {
-                    auth_bytes,
-                    ..Default::default()
-                })
             }
             Request::Metadata(request) => {
                 self.lookups += u64::from(request.topics.as_ref().is_some_and(|topics| !topics.is_empty()));
@@ -214,8 +196,8 @@ fn flags(line: &str) -> Kafka {
     asked
 }
 
-/// Starts a broker, and returns its address. With `tls`, it demands the certificate of a user.
-async fn listen(defect: Defect, tls: Option<HostCredentials>) -> (String, Arc<Mutex<Broker>>) {
+/// Starts a broker, and returns its address.
+async fn listen(defect: Defect) -> (String, Arc<Mutex<Broker>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let broker = Arc::new(Mutex::new(Broker { defect, port: address.port(), ..Broker::default() }));
@@ -223,31 +205,15 @@ async fn listen(defect: Defect, tls: Option<HostCredentials>) -> (String, Arc<Mu
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             stream.set_nodelay(true).unwrap();
-            let Some(tls) = &tls else {
-                tokio::spawn(serve(stream, Arc::clone(&shared)));
-                continue;
-            };
-            if let Ok((stream, _)) = Box::pin(tls.accept_user(stream, |_| false)).await {
-                tokio::spawn(serve(stream, Arc::clone(&shared)));
-            }
+            tokio::spawn(serve(stream, Arc::clone(&shared)));
         }
     });
     (address.to_string(), broker)
 }
 
-fn security(properties: &str) -> Result<Security, String> {
-    Security::of(&mut Properties::parse(properties))
-}
-
-/// Why a connection with these properties fails.
-async fn refusal(address: &str, properties: &str) -> Option<String> {
-    let security = security(properties).unwrap();
-    Box::pin(Connection::open(address, &security)).await.err().map(|fault| fault.to_string())
-}
-
 /// Runs rounds of 10 requests on each connection. In `line`, `BROKER` stands for the address.
 async fn bench(defect: Defect, line: &str) -> (Result<()>, Vec<Round>, Broker) {
-    let (address, broker) = listen(defect, None).await;
+    let (address, broker) = listen(defect).await;
     let line = line.replace("BROKER", &address);
     let asked = flags(&format!("--requests 10 --warm-up-seconds 0 --pause-seconds 0 {line}"));
     let clusters = Box::pin(reach(&asked)).await.unwrap();
@@ -292,80 +258,6 @@ async fn a_round_waits_for_producer_ids_and_for_the_leaders_of_its_topic() {
 
     done.and(verdict(&rounds)).unwrap();
     assert_eq!((broker.producers, broker.ends[&0]), (3, 11));
-}
-
-#[tokio::test]
-async fn tls_shows_the_client_certificate_and_checks_the_authority_and_the_host() {
-    fn file(text: &str) -> PemFile<'_> {
-        PemFile { path: Path::new("test.pem"), text }
-    }
-    let (authority, stranger) = (HostAuthority::create().unwrap(), HostAuthority::create().unwrap());
-    let server = authority.issue_server(&["localhost".parse().unwrap()]).unwrap();
-    let user = authority.issue_user("shop").unwrap();
-    let tls =
-        HostCredentials::parse(&file(&server.cert), &file(&server.key), Some(&file(authority.cert_pem())));
-    let (by_ip, _broker) = listen(Defect::Healthy, Some(tls.unwrap())).await;
-    let by_name = by_ip.replace("127.0.0.1", "localhost");
-    let set = |key: &str, pem: &str| format!("{key}={}\n", pem.trim().replace('\n', " \\\n  "));
-    let anonymous =
-        format!("security.protocol=ssl\n{}", set("ssl.truststore.certificates", authority.cert_pem()));
-    let (chain, key) =
-        (set("ssl.keystore.certificate.chain", &user.cert), set("ssl.keystore.key", &user.key));
-    let strict = format!("{anonymous}{chain}{key}");
-    let any_host = format!("{strict}ssl.endpoint.identification.algorithm=\n");
-    let foreign = format!("{any_host}{}", set("ssl.truststore.certificates", stranger.cert_pem()));
-
-    assert_eq!(refusal(&by_name, &strict).await, None);
-    assert_eq!(refusal(&by_ip, &any_host).await, None);
-    assert!(refusal(&by_name, &anonymous).await.is_some());
-    assert!(refusal(&by_ip, &strict).await.unwrap().contains("not valid for name"));
-    assert!(refusal(&by_ip, &foreign).await.unwrap().contains("invalid peer certificate"));
-}
-
-#[tokio::test]
-async fn a_request_reaches_the_broker_through_a_stream_that_keeps_bytes_as_tls_does() {
-    let (ours, theirs) = tokio::io::duplex(64);
-    tokio::spawn(serve(theirs, Arc::default()));
-    let (reader, writer) = tokio::io::split(ours);
-
-    let opened = Connection::over("broker", Box::new(reader), Box::new(BufWriter::new(writer))).await;
-
-    assert_eq!(opened.unwrap().version(wire::ApiKey::Produce).unwrap(), 7);
-}
-
-#[tokio::test]
-async fn a_broker_that_cannot_sign_the_login_is_refused() {
-    let (address, _broker) = listen(Defect::Impostor, None).await;
-    let properties =
-        "security.protocol=SASL_PLAINTEXT\nsasl.mechanisms=SCRAM-SHA-256\nsasl.username=u\nsasl.password=p";
-
-    let refused = refusal(&address, properties).await.unwrap();
-
-    assert!(refused.contains("sent no signature"), "{refused}");
-}
-
-#[test]
-fn a_setting_that_is_not_supported_is_refused_with_the_next_step() {
-    let authority = HostAuthority::create().unwrap();
-    let pem = authority.cert_pem().replace('\n', "\\n");
-    let key_alone = format!("SSL\nssl.ca.pem={pem}\nssl.key.pem=sesame");
-    let no_key = format!("{key_alone}\nssl.certificate.pem={pem}");
-    let misplaced = format!("SSL\nssl.ca.pem={pem}\nssl.key.location=-----BEGIN PRIVATE KEY-----\\nsesame");
-    for (properties, expected) in [
-        (misplaced.as_str(), "`ssl.key.location` names no file"),
-        ("TLS", "write PLAINTEXT, SSL"),
-        ("SSL\nssl.truststore.location=a.jks", "set `ssl.truststore.type=PEM`"),
-        ("SSL\nenable.ssl.certificate.verification=false", "always verifies"),
-        ("SSL\nssl.ca.pem=sesame", "`ssl.ca.pem` has no valid"),
-        (key_alone.as_str(), "`ssl.key.pem` is alone"),
-        (no_key.as_str(), "no unencrypted private key"),
-        ("SASL_PLAINTEXT", "GSSAPI, the default: use PLAIN"),
-        ("SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.password=sesame", "add `sasl.username`"),
-    ] {
-        let Err(problem) = security(&format!("security.protocol={properties}")) else { panic!("{expected}") };
-
-        assert!(problem.contains(expected) && !problem.contains("sesame"), "{problem}");
-    }
 }
 
 #[test]

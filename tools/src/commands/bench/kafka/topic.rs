@@ -6,6 +6,7 @@
 use std::cell::Cell;
 use std::fmt;
 
+use tidelog_kafka_client::{Connection, Security};
 use tidelog_wire::ids::{ProducerEpoch, ProducerId};
 use tidelog_wire::kafka::{
     ApiKey, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, DeleteTopicState, DeleteTopicsRequest,
@@ -14,13 +15,25 @@ use tidelog_wire::kafka::{
 };
 
 use super::arguments::{Kafka, Load, Servers};
-use super::connection::{CLIENT_ID, Connection, Fault, TIMEOUT_MS, ask, retried};
-use super::security::Security;
+use super::fault::{Fault, retried};
 use crate::error::{CliError, Result};
 use crate::output::printable;
 
+pub(super) const CLIENT_ID: &str = "tidelog-bench";
+/// The time that a request gives the broker.
+pub(super) const TIMEOUT_MS: i32 = 30_000;
 /// The time in `ListOffsets` that asks for the end offset.
 const LATEST: i64 = -1;
+
+/// The content of the response to a request. Returns from the function after a fault.
+macro_rules! ask {
+    ($connection:ident, $api:ident, $request:ident) => {{
+        let Response::$api(response) = $connection.ask(&Request::$api($request)).await? else {
+            unreachable!("the decoder gets the API of the request");
+        };
+        response
+    }};
+}
 
 /// A cluster, and how it gets its topics.
 pub(super) struct Cluster {
@@ -36,7 +49,7 @@ impl Cluster {
     pub(super) async fn reach(servers: &Servers, security: Security, asked: &Kafka) -> Result<Self, Fault> {
         let brokers = metadata(&mut any_of(&servers.addresses, &security).await?, None).await?.brokers;
         for broker in &brokers {
-            Connection::open(&address_of(broker), &security).await?.version(ApiKey::Produce)?;
+            Connection::open(&address_of(broker), CLIENT_ID, &security).await?.version(ApiKey::Produce)?;
         }
         Ok(Self {
             name: servers.name.clone(),
@@ -58,7 +71,7 @@ impl Cluster {
             connection.check(ApiKey::InitProducerId, given.error_code, None)?;
             let (id, epoch) = (given.producer_id, given.producer_epoch);
             if id < 0 || epoch < 0 {
-                return Err(connection.malformed(format!("the producer id {id} with epoch {epoch}")));
+                return Err(connection.malformed(format!("the producer id {id} with epoch {epoch}")).into());
             }
             ids.push(ProducerEpoch { id: ProducerId(id), epoch });
         }
@@ -70,7 +83,7 @@ impl Cluster {
         let mut connection = any_of(&self.servers, &self.security).await?;
         let found = metadata(&mut connection, None).await?;
         match found.brokers.iter().find(|broker| broker.node_id == found.controller_id) {
-            Some(broker) => Connection::open(&address_of(broker), &self.security).await,
+            Some(broker) => Ok(Connection::open(&address_of(broker), CLIENT_ID, &self.security).await?),
             None => Ok(connection),
         }
     }
@@ -78,13 +91,13 @@ impl Cluster {
 
 /// A connection to the first of `servers` that answers.
 async fn any_of(servers: &[String], security: &Security) -> Result<Connection, Fault> {
-    let mut opened = Connection::open(servers.first().map_or("", String::as_str), security).await;
+    let mut opened = Connection::open(servers.first().map_or("", String::as_str), CLIENT_ID, security).await;
     for server in servers.iter().skip(1) {
         if opened.is_err() {
-            opened = Connection::open(server, security).await;
+            opened = Connection::open(server, CLIENT_ID, security).await;
         }
     }
-    opened
+    Ok(opened?)
 }
 
 /// The brokers, of which there is at least one, and the partitions of `topic`.
@@ -186,7 +199,7 @@ impl<'a> Topic<'a> {
         if self.state.get() == State::Created {
             return Ok(());
         }
-        connection.check(ApiKey::CreateTopics, result.error_code, result.error_message.as_deref())
+        Ok(connection.check(ApiKey::CreateTopics, result.error_code, result.error_message.as_deref())?)
     }
 
     /// The leaders, in the order of their partitions.
@@ -201,7 +214,8 @@ impl<'a> Topic<'a> {
             leaders.push(leader(&first, partition)?);
         }
         for (address, partitions) in by_broker(&leaders) {
-            let own = metadata(&mut Connection::open(&address, security).await?, Some(&self.name)).await?;
+            let own = metadata(&mut Connection::open(&address, CLIENT_ID, security).await?, Some(&self.name))
+                .await?;
             for named in leaders.iter_mut().filter(|named| partitions.contains(&named.partition)) {
                 *named = leader(&own, named.partition)?;
             }
@@ -221,13 +235,13 @@ impl<'a> Topic<'a> {
             let asked = partitions.iter().map(latest).collect();
             let topics = vec![ListOffsetsTopic { name: self.name.clone(), partitions: asked }];
             let request = ListOffsetsRequest { topics, timeout_ms: TIMEOUT_MS, ..Default::default() };
-            let mut connection = Connection::open(&address, &self.cluster.security).await?;
+            let mut connection = Connection::open(&address, CLIENT_ID, &self.cluster.security).await?;
             let response = ask!(connection, ListOffsets, request);
             let results =
                 response.topics.first().map(|topic| topic.partitions.as_slice()).unwrap_or_default();
             for partition in partitions {
                 let Some(result) = results.iter().find(|result| result.partition_index == partition) else {
-                    return Err(connection.malformed(format!("no offset for partition {partition}")));
+                    return Err(connection.malformed(format!("no offset for partition {partition}")).into());
                 };
                 connection.check(ApiKey::ListOffsets, result.error_code, None)?;
                 ends.push((partition, result.offset));
@@ -259,7 +273,7 @@ impl<'a> Topic<'a> {
         if result.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION && self.state.get() == State::Created {
             return Ok(());
         }
-        connection.check(ApiKey::DeleteTopics, result.error_code, result.error_message.as_deref())
+        Ok(connection.check(ApiKey::DeleteTopics, result.error_code, result.error_message.as_deref())?)
     }
 
     pub(super) fn remains(&self, cause: String) -> CliError {

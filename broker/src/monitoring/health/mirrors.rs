@@ -1,0 +1,56 @@
+//! The state of all mirrors, for the verdict and the metrics.
+//!
+//! The mirrors judge their own copies, so `tidelog mirror status` and the verdict agree. This module makes sure that a
+//! missing answer is no good news: earlier concerns stay, and a long silence is a finding.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_wire::protocol::{Answer, MirrorAnswer, MirrorRequest, MirrorStatus, Request};
+
+use crate::monitoring::Monitoring;
+
+/// Longest wait for the state. It includes the wait for a node that hangs.
+const STATUS_WITHIN: Duration = Duration::from_millis(1_200);
+
+/// What this node has last learned about the mirrors.
+#[derive(Clone, Debug, Default)]
+pub(super) struct KnownMirrors {
+    /// The last answer.
+    pub(super) all: Arc<Vec<MirrorStatus>>,
+    /// The first and the last request since then, by the monotonic clock. They have all failed.
+    pub(super) failures: Option<(Duration, Duration)>,
+}
+
+impl Monitoring<'_> {
+    /// Asks for the state of all mirrors, and remembers it.
+    pub(super) async fn survey_mirrors(self) -> KnownMirrors {
+        let (answer, now) = (self.ask_mirrors().await, self.context.effects().now());
+        let mut known = self.shared.health.mirrors.lock();
+        match answer {
+            Some(all) => *known = KnownMirrors { all: Arc::new(all), failures: None },
+            None => known.failures = Some((known.failures.map_or(now, |(first, _)| first), now)),
+        }
+        known.clone()
+    }
+
+    /// The mirrors as the newest verdict has seen them. `None` if it has not.
+    pub(in crate::monitoring) fn surveyed_mirrors(self) -> Option<Arc<Vec<MirrorStatus>>> {
+        let known = self.shared.health.mirrors.lock();
+        known.failures.is_none().then(|| Arc::clone(&known.all))
+    }
+
+    async fn ask_mirrors(self) -> Option<Vec<MirrorStatus>> {
+        if self.context.attached().ok()?.catalogue().mirrors().next().is_none() {
+            return Some(Vec::new());
+        }
+        let request = MirrorRequest::Status { name: None, topics: Vec::new(), partitions: false };
+        let asked =
+            self.forwarder().send(self.context.node(), Request::Mirror(Box::new(request)), Bytes::new());
+        let answer = self.context.effects().timeout(STATUS_WITHIN, asked).await.ok()?.ok()?;
+        let Answer::Mirror(answer) = answer else { return None };
+        let MirrorAnswer::Status(all) = *answer else { return None };
+        Some(all)
+    }
+}

@@ -1,0 +1,59 @@
+//! The state of mirrors, and their pauses. Everything that reaches a source is left to the command line.
+
+use tidelog_broker::Broker;
+use tidelog_wire::protocol::{
+    Answer, MirrorAnswer, MirrorRequest, MirrorStatus, Request, UsageAnswer, UsageRequest,
+};
+
+use super::call;
+use crate::admin::caller::HttpCaller;
+use crate::admin::problem::Problem;
+
+/// All mirrors, by name.
+pub(crate) async fn mirrors(caller: &HttpCaller) -> Result<Vec<MirrorStatus>, Problem> {
+    status(caller, None, false).await
+}
+
+/// One mirror, if wanted with its `partitions`.
+pub(crate) async fn mirror(
+    caller: &HttpCaller,
+    name: &str,
+    partitions: bool,
+) -> Result<MirrorStatus, Problem> {
+    status(caller, Some(name.to_owned()), partitions).await?.pop().ok_or_else(Problem::unexpected)
+}
+
+async fn status(
+    caller: &HttpCaller,
+    name: Option<String>,
+    partitions: bool,
+) -> Result<Vec<MirrorStatus>, Problem> {
+    let answer =
+        ask(&*caller.viewing()?, MirrorRequest::Status { name, topics: Vec::new(), partitions }).await?;
+    let MirrorAnswer::Status(all) = answer else { return Err(Problem::unexpected()) };
+    Ok(all)
+}
+
+/// Pauses or resumes a mirror.
+pub(crate) async fn pause_mirror(caller: &HttpCaller, name: String, paused: bool) -> Result<(), Problem> {
+    ask(&*caller.acting()?, MirrorRequest::Pause { name, paused }).await.map(drop)
+}
+
+async fn ask(broker: &Broker, request: MirrorRequest) -> Result<MirrorAnswer, Problem> {
+    match call(broker, Request::Mirror(Box::new(request))).await {
+        Ok(Answer::Mirror(answer)) => Ok(*answer),
+        Ok(_) => Err(Problem::unexpected()),
+        // The protocol has no variant for an unknown mirror, but the code in a message never changes.
+        Err(problem) if problem.code() == "E1820" => Err(Problem::missing("such mirror")),
+        Err(problem) => Err(problem),
+    }
+}
+
+/// The channels that take no records of clients, each with its mirror if it has one.
+pub(crate) async fn unwritable_channels(
+    caller: &HttpCaller,
+) -> Result<Vec<(String, Option<String>)>, Problem> {
+    let answer = call(&*caller.viewing()?, Request::Usage(UsageRequest::Unwritable)).await?;
+    let Answer::Usage(UsageAnswer::Unwritable(all)) = answer else { return Err(Problem::unexpected()) };
+    Ok(all)
+}

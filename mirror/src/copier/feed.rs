@@ -1,0 +1,524 @@
+//! One connection to a broker of the source, which fetches for all its subscriptions.
+//!
+//! - The feed advances each offset itself, so it fetches while the last answer is being committed.
+//! - A subscription with [`UNFINISHED_MAX`] answers leaves the fetches. So a slow log holds no other one back.
+//! - A fetch that waits at the source blocks the connection. So the wait is short after a subscription has come or
+//!   left, because it or its successor will soon want a turn. It doubles from there.
+//! - Any error ends a subscription, and a lost connection ends all. Their followers check the source anew.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_engine::seeded;
+use tidelog_wire::ids::{Offset, TimestampMs};
+use tidelog_wire::kafka::{
+    ApiKey, ErrorCode, FetchPartition, FetchRequest, FetchResponse, ListOffsetsPartition, ListOffsetsRequest,
+    ListOffsetsTopic, PartitionData,
+};
+use tidelog_wire::limits::KIB;
+use tokio::sync::Notify;
+
+use super::answer::{Answer, offset};
+use super::progress::Seen;
+use super::session::{Change, Session, Target, Ticket};
+use super::upstream::Shared;
+use super::{Fault, locked};
+use crate::source::{Connection, Metadata, SourceError};
+
+/// Most answers of a subscription that wait or are being committed.
+const UNFINISHED_MAX: usize = 2;
+/// Shortest and longest time for which a fetch waits for records, in ms.
+const WAIT_MS: (i32, i32) = (2, 500);
+/// So many full responses fit into the memory of a feed. One subscription holds at most half of them.
+const RESPONSES_HELD: usize = 2 * UNFINISHED_MAX;
+/// The feed copies an answer that is smaller than one of so many equal parts of its response.
+const SHARED_PARTS_MAX: usize = 16;
+/// The last version of a fetch that names its topics.
+const BY_NAME_VERSION: i16 = 12;
+/// The times by which `ListOffsets` means the log start and the high watermark.
+const EARLIEST: i64 = -2;
+const LATEST: i64 = -1;
+
+/// What a subscription fetches next.
+#[derive(Clone, Debug)]
+pub(super) struct Wanted {
+    pub(super) target: Target,
+    /// That of the source's leader, or -1.
+    pub(super) leader_epoch: i32,
+    pub(super) from: Offset,
+    /// That of the batch before `from`, or -1.
+    pub(super) last_epoch: i32,
+    pub(super) bytes_max: usize,
+    /// The source must have a record at `from`, and the first answer with a batch is the last one.
+    pub(super) is_probe: bool,
+    /// The first fetch has no other partition.
+    pub(super) begins_alone: bool,
+}
+
+/// An answer with records or with new bounds.
+#[derive(Debug)]
+pub(super) struct Delivery {
+    pub(super) answer: Answer,
+    /// The source's end before this answer, and in it.
+    pub(super) before: Option<Seen>,
+    pub(super) seen: Seen,
+    _memory: Arc<Held>,
+}
+
+/// Why a subscription has ended.
+#[derive(Clone, Debug)]
+pub(super) enum Ended {
+    /// The source has refused the offset, or ends before it. These are its bounds.
+    Outside {
+        start: Offset,
+        end: Offset,
+    },
+    /// This answer has another leader, or another id.
+    Moved(Arc<Metadata>),
+    /// The source has answered this API with an error for the partition.
+    Refused(ApiKey, ErrorCode),
+    Failed(Fault),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Feed {
+    state: Mutex<State>,
+    signals: Arc<Signals>,
+}
+
+#[derive(Debug, Default)]
+struct Signals {
+    /// The bytes of the responses that deliveries still refer to.
+    held_bytes: AtomicUsize,
+    /// There may be something to fetch, or memory for it.
+    work: Notify,
+}
+
+/// Bytes that count for the memory of a feed until this is dropped.
+#[derive(Debug)]
+struct Held(Arc<Signals>, usize);
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.0.held_bytes.fetch_sub(self.1, Ordering::Relaxed);
+        self.0.work.notify_one();
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    slots: BTreeMap<Ticket, Slot>,
+    last_ticket: Ticket,
+    /// The subscriptions whose wishes the session does not know.
+    changed: BTreeMap<Ticket, Target>,
+    /// Those that wait for a fetch of their own.
+    alone: BTreeSet<Ticket>,
+    wait_ms: i32,
+    /// When the feed sent the last fetch whose response had all changes.
+    heard_at: TimestampMs,
+    closed: Option<Ended>,
+}
+
+#[derive(Debug)]
+struct Slot {
+    wanted: Wanted,
+    phase: Phase,
+    deliveries: VecDeque<Delivery>,
+    /// Whether the follower works on a delivery.
+    is_busy: bool,
+    start: Offset,
+    seen: Option<Seen>,
+    filled: Arc<Notify>,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// The session does not have the partition, or has not answered for it yet.
+    Unheard,
+    /// A response without the partition means that its bounds are the same.
+    Heard,
+    Ended(Ended),
+}
+
+impl Slot {
+    fn is_ready(&self) -> bool {
+        !matches!(self.phase, Phase::Ended(_))
+            && self.deliveries.len() + usize::from(self.is_busy) < UNFINISHED_MAX
+    }
+
+    fn asked(&self) -> FetchPartition {
+        FetchPartition {
+            partition: self.wanted.target.partition,
+            current_leader_epoch: self.wanted.leader_epoch,
+            fetch_offset: i64::try_from(self.wanted.from.get()).unwrap_or(i64::MAX),
+            last_fetched_epoch: if seeded!(MirrorTrustsSource) { -1 } else { self.wanted.last_epoch },
+            partition_max_bytes: i32::try_from(self.wanted.bytes_max).unwrap_or(i32::MAX),
+            ..FetchPartition::default()
+        }
+    }
+
+    fn seen(&self, heard_at: TimestampMs) -> Option<Seen> {
+        let is_heard = matches!(self.phase, Phase::Heard);
+        self.seen.map(|seen| if is_heard { Seen { at: seen.at.max(heard_at), ..seen } } else { seen })
+    }
+
+    /// An ended subscription stays so.
+    fn enter(&mut self, phase: Phase, heard_at: TimestampMs) {
+        if !matches!(self.phase, Phase::Ended(_)) {
+            self.seen = self.seen(heard_at);
+            self.phase = phase;
+        }
+    }
+}
+
+impl State {
+    fn end(&mut self, ticket: Ticket, ended: Ended) {
+        let Some(slot) = self.slots.get_mut(&ticket) else { return };
+        slot.enter(Phase::Ended(ended), self.heard_at);
+        slot.filled.notify_one();
+        self.changed.insert(ticket, slot.wanted.target.clone());
+        self.wait_ms = WAIT_MS.0;
+    }
+
+    fn next_alone(&mut self) -> Option<Change> {
+        let ticket = self.alone.pop_first()?;
+        self.slots.get(&ticket).map(|slot| (ticket, slot.wanted.target.clone(), Some(slot.asked())))
+    }
+
+    /// `None` if no subscription is ready.
+    fn request(&mut self, session: &mut Session) -> Option<FetchRequest> {
+        if !self.alone.is_empty() || !self.slots.values().any(Slot::is_ready) {
+            return None;
+        }
+        let mut changed = std::mem::take(&mut self.changed);
+        if session.is_new() {
+            changed.extend(self.slots.iter().map(|(ticket, slot)| (*ticket, slot.wanted.target.clone())));
+        }
+        let change = |(ticket, target)| {
+            let asked = self.slots.get_mut(&ticket).and_then(|slot| {
+                if session.is_new() || !slot.is_ready() {
+                    slot.enter(Phase::Unheard, self.heard_at);
+                }
+                slot.is_ready().then(|| slot.asked())
+            });
+            (ticket, target, asked)
+        };
+        let changes = changed.into_iter().map(change).collect();
+        let (request, postponed) = session.request(changes);
+        self.changed.extend(postponed);
+        let max_wait_ms = self.wait_ms;
+        self.wait_ms = (max_wait_ms * 2).clamp(WAIT_MS.0, WAIT_MS.1);
+        Some(FetchRequest { max_wait_ms, ..request })
+    }
+
+    fn deliver(&mut self, ticket: Ticket, answer: Answer, at: TimestampMs, memory: Arc<Held>) {
+        let Some(slot) = self.slots.get_mut(&ticket) else { return };
+        if matches!(slot.phase, Phase::Ended(_)) {
+            return;
+        }
+        slot.enter(Phase::Heard, self.heard_at);
+        let (seen, has_batches) = (Seen { end: answer.source_end, at }, !answer.batches.is_empty());
+        let before = slot.seen.replace(seen);
+        if !has_batches && slot.start == answer.start && before.is_some_and(|before| before.end == seen.end) {
+            return;
+        }
+        (slot.start, slot.wanted.from) = (answer.start, answer.next);
+        slot.wanted.last_epoch = answer.last_epoch.unwrap_or(slot.wanted.last_epoch);
+        slot.deliveries.push_back(Delivery { answer, before, seen, _memory: memory });
+        slot.filled.notify_one();
+        self.changed.insert(ticket, slot.wanted.target.clone());
+        if slot.wanted.is_probe && has_batches {
+            self.end(ticket, Ended::Refused(ApiKey::Fetch, ErrorCode::NONE));
+        } else if !slot.is_ready() {
+            self.wait_ms = WAIT_MS.0;
+        }
+    }
+}
+
+/// The answers for one partition. The feed forgets the partition when this is dropped.
+#[derive(Debug)]
+pub(super) struct Subscription {
+    feed: Arc<Feed>,
+    ticket: Ticket,
+    filled: Arc<Notify>,
+}
+
+impl Subscription {
+    /// Finishes the last delivery, and waits for the next one.
+    pub(super) async fn next(&self) -> Result<Delivery, Ended> {
+        loop {
+            if let Some(next) = self.take() {
+                return next;
+            }
+            self.filled.notified().await;
+        }
+    }
+
+    fn take(&self) -> Option<Result<Delivery, Ended>> {
+        let state = &mut *locked(&self.feed.state);
+        let slot = state.slots.get_mut(&self.ticket)?;
+        let (was_ready, delivery) = (slot.is_ready(), slot.deliveries.pop_front());
+        slot.is_busy = delivery.is_some();
+        if !was_ready && slot.is_ready() {
+            state.changed.insert(self.ticket, slot.wanted.target.clone());
+            self.feed.signals.work.notify_one();
+        }
+        match (delivery, &slot.phase) {
+            (None, Phase::Ended(ended)) => Some(Err(ended.clone())),
+            (delivery, _) => delivery.map(Ok),
+        }
+    }
+
+    /// The latest knowledge of the source's end.
+    pub(super) fn seen(&self) -> Option<Seen> {
+        let state = locked(&self.feed.state);
+        state.slots.get(&self.ticket)?.seen(state.heard_at)
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let mut state = locked(&self.feed.state);
+        state.alone.remove(&self.ticket);
+        if let Some(slot) = state.slots.remove(&self.ticket) {
+            state.changed.insert(self.ticket, slot.wanted.target);
+        }
+    }
+}
+
+impl Feed {
+    pub(super) fn subscribe(self: &Arc<Self>, wanted: Wanted) -> Subscription {
+        let (mut state, filled) = (locked(&self.state), Arc::new(Notify::new()));
+        state.last_ticket += 1;
+        let (ticket, phase) = (state.last_ticket, state.closed.clone().map_or(Phase::Unheard, Phase::Ended));
+        state.changed.insert(ticket, wanted.target.clone());
+        state.alone.extend(wanted.begins_alone.then_some(ticket));
+        state.wait_ms = WAIT_MS.0;
+        let (deliveries, start) = (VecDeque::new(), Offset::ZERO);
+        let slot = Slot {
+            wanted,
+            phase,
+            deliveries,
+            is_busy: false,
+            start,
+            seen: None,
+            filled: Arc::clone(&filled),
+        };
+        state.slots.insert(ticket, slot);
+        self.signals.work.notify_one();
+        Subscription { feed: Arc::clone(self), ticket, filled }
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        locked(&self.state).closed.is_some()
+    }
+
+    /// Ends the subscriptions for which `has_moved` holds.
+    pub(super) fn dismiss(&self, news: &Arc<Metadata>, has_moved: impl Fn(&Wanted) -> bool) {
+        let mut state = locked(&self.state);
+        let moved = state.slots.iter().filter(|(_, slot)| has_moved(&slot.wanted));
+        for ticket in moved.map(|(ticket, _)| *ticket).collect::<Vec<_>>() {
+            state.end(ticket, Ended::Moved(Arc::clone(news)));
+        }
+    }
+
+    /// Ends all subscriptions, also later ones.
+    fn close(&self, ended: Ended) {
+        let mut state = locked(&self.state);
+        for ticket in state.slots.keys().copied().collect::<Vec<_>>() {
+            state.end(ticket, ended.clone());
+        }
+        state.closed = Some(ended);
+    }
+
+    /// Fetches from the broker at `address` until the connection fails.
+    pub(super) async fn run(self: Arc<Self>, shared: Arc<Shared>, address: String, has_ids: bool) {
+        let Err(error) = self.fetch_all(&shared, &address, has_ids).await;
+        tracing::debug!("{error}");
+        self.close(Ended::Failed(error.into()));
+    }
+
+    async fn fetch_all(
+        &self,
+        shared: &Shared,
+        address: &str,
+        has_ids: bool,
+    ) -> Result<Infallible, SourceError> {
+        let (client, memory) = (shared.client(), shared.memory());
+        let mut connection = shared.wait_for_broker(Box::pin(client.connect(Some(address)))).await?;
+        if !has_ids {
+            connection.limit_version(ApiKey::Fetch, BY_NAME_VERSION);
+        }
+        let mut session = Session::default();
+        loop {
+            let part = memory.bytes() / RESPONSES_HELD;
+            if self.signals.held_bytes.load(Ordering::Relaxed) > part * (RESPONSES_HELD - 1) {
+                self.signals.work.notified().await;
+                continue;
+            }
+            let max_bytes = i32::try_from(part.max(16 * KIB).min(shared.burst_bytes())).unwrap_or(i32::MAX);
+            let limited = |request| FetchRequest { min_bytes: 1, max_bytes, ..request };
+            let alone = locked(&self.state).next_alone();
+            if let Some(change) = alone {
+                let (ticket, mut none) = (change.0, Session::none());
+                let request = limited(none.request(vec![change]).0);
+                let fetched = self.fetch(shared, &mut connection, &mut none, request).await;
+                self.end_alone(ticket, fetched.as_ref().err());
+                fetched?;
+                continue;
+            }
+            let request = locked(&self.state).request(&mut session);
+            match request {
+                Some(request) => self.fetch(shared, &mut connection, &mut session, limited(request)).await?,
+                None => self.signals.work.notified().await,
+            }
+        }
+    }
+
+    /// A response for only one partition shows which one the connection cannot carry.
+    fn end_alone(&self, ticket: Ticket, error: Option<&SourceError>) {
+        let state = &mut *locked(&self.state);
+        let Some(slot) = state.slots.get_mut(&ticket) else { return };
+        slot.enter(Phase::Unheard, state.heard_at);
+        if let Some(SourceError::Malformed { found, .. }) = error {
+            let fault =
+                Fault::BadBatch { offset: slot.wanted.from, problem: format!("the broker sent {found}") };
+            state.end(ticket, Ended::Failed(fault));
+        }
+    }
+
+    /// Sends one fetch, hands out its answers, and pauses for the rate and the source's quota.
+    async fn fetch(
+        &self,
+        shared: &Shared,
+        connection: &mut Connection,
+        session: &mut Session,
+        request: FetchRequest,
+    ) -> Result<(), SourceError> {
+        let (at, is_incremental) = (shared.mirrors.handle.append_time(), !session.is_new());
+        let response = shared.wait_for_broker(Box::pin(connection.ask(request))).await?;
+        let FetchResponse { error_code, throttle_time_ms, .. } = response;
+        if error_code != ErrorCode::NONE && is_incremental {
+            session.reset();
+            return Ok(());
+        }
+        shared.client().check(ApiKey::Fetch, "all partitions", error_code)?;
+        let answers = session.answers(response);
+        let bytes = answers.iter().flat_map(|(_, data)| &data.records.0).map(Bytes::len).sum();
+        let outside = self.hand_out(answers, at, bytes);
+        // A throttled response is empty, whatever has changed.
+        if is_incremental && !session.is_new() && throttle_time_ms <= 0 {
+            locked(&self.state).heard_at = at;
+        }
+        if !outside.is_empty() {
+            Box::pin(self.tell_bounds(connection, &outside)).await?;
+        }
+        shared.pause(bytes, Duration::from_millis(u64::try_from(throttle_time_ms).unwrap_or(0))).await;
+        Ok(())
+    }
+
+    /// Returns the subscriptions whose offset is outside of the source's log.
+    fn hand_out(
+        &self,
+        answers: Vec<(Ticket, PartitionData)>,
+        at: TimestampMs,
+        bytes: usize,
+    ) -> Vec<(Ticket, Wanted)> {
+        let memory = self.hold(bytes);
+        let mut outside = Vec::new();
+        for (ticket, data) in answers {
+            let size: usize = data.records.0.iter().map(Bytes::len).sum();
+            let state = &mut *locked(&self.state);
+            let Some(slot) = state.slots.get_mut(&ticket) else { continue };
+            let Wanted { from, last_epoch, is_probe, .. } = slot.wanted;
+            if ![ErrorCode::NONE, ErrorCode::OFFSET_OUT_OF_RANGE].contains(&data.error_code) {
+                state.end(ticket, Ended::Refused(ApiKey::Fetch, data.error_code));
+            } else if data.diverging_epoch.end_offset >= 0 {
+                let (epoch, end) = (data.diverging_epoch.epoch, data.diverging_epoch.end_offset);
+                let evidence = format!(
+                    "its leader epoch {epoch} ends at offset {end}, and the copy ends in epoch {last_epoch}"
+                );
+                state.end(ticket, Ended::Failed(Fault::Diverged { end: from, evidence }));
+            } else if data.error_code != ErrorCode::NONE
+                || data.high_watermark < 0
+                || offset(data.high_watermark) < from.plus(is_probe.into())
+            {
+                slot.enter(Phase::Unheard, state.heard_at);
+                outside.push((ticket, slot.wanted.clone()));
+            } else {
+                let (mut answer, fault) = Answer::read(data, from, size == bytes);
+                // The small part of a slow log must not keep a large response in memory.
+                let memory = if answer.batches.len() < bytes / SHARED_PARTS_MAX {
+                    answer.batches = Bytes::copy_from_slice(&answer.batches);
+                    self.hold(answer.batches.len())
+                } else {
+                    Arc::clone(&memory)
+                };
+                state.deliver(ticket, answer, at, memory);
+                if let Some(fault) = fault {
+                    state.end(ticket, Ended::Failed(fault));
+                }
+            }
+        }
+        outside
+    }
+
+    fn hold(&self, bytes: usize) -> Arc<Held> {
+        self.signals.held_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Arc::new(Held(Arc::clone(&self.signals), bytes))
+    }
+
+    /// Kafka's refusal of an offset does not say on which side of the log it is.
+    async fn tell_bounds(
+        &self,
+        connection: &mut Connection,
+        outside: &[(Ticket, Wanted)],
+    ) -> Result<(), SourceError> {
+        let starts = list_offsets(connection, outside, EARLIEST).await?;
+        let ends = list_offsets(connection, outside, LATEST).await?;
+        let mut state = locked(&self.state);
+        for ((ticket, _), bounds) in outside.iter().zip(starts.into_iter().zip(ends)) {
+            let ended = match bounds {
+                (Ok(start), Ok(end)) => Ended::Outside { start, end },
+                (Err(code), _) | (_, Err(code)) => Ended::Refused(ApiKey::ListOffsets, code),
+            };
+            state.end(*ticket, ended);
+        }
+        Ok(())
+    }
+}
+
+/// One result for each of the `partitions`, in their order.
+async fn list_offsets(
+    connection: &mut Connection,
+    partitions: &[(Ticket, Wanted)],
+    timestamp: i64,
+) -> Result<Vec<Result<Offset, ErrorCode>>, SourceError> {
+    let mut topics: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    for (_, Wanted { target, leader_epoch, .. }) in partitions {
+        let (partition_index, current_leader_epoch) = (target.partition, *leader_epoch);
+        let asked = ListOffsetsPartition { partition_index, current_leader_epoch, timestamp };
+        topics.entry(&target.topic).or_default().push(asked);
+    }
+    let mut request = ListOffsetsRequest { timeout_ms: 10_000, ..ListOffsetsRequest::default() };
+    for (name, partitions) in topics {
+        request.topics.push(ListOffsetsTopic { name: name.to_owned(), partitions });
+    }
+    let response = connection.ask(request).await?;
+    let mut found = BTreeMap::new();
+    for topic in &response.topics {
+        found.extend(topic.partitions.iter().map(|one| ((topic.name.as_str(), one.partition_index), one)));
+    }
+    let results = partitions.iter().map(|(_, Wanted { target, .. })| {
+        match found.get(&(&*target.topic, target.partition)) {
+            Some(one) if one.error_code != ErrorCode::NONE => Err(one.error_code),
+            Some(one) if one.offset >= 0 => Ok(offset(one.offset)),
+            Some(_) | None => Err(ErrorCode::OFFSET_NOT_AVAILABLE),
+        }
+    });
+    Ok(results.collect())
+}

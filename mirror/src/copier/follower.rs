@@ -1,0 +1,387 @@
+//! Copies one partition. Each attempt begins with nothing but the log:
+//!
+//! 1. Find the leader at the source, and check the id of the topic.
+//! 2. Fetch the last batch of the copy again, and compare it.
+//! 3. Subscribe at the log end on the same connection, with the epoch of that batch, and propose each answer.
+//!
+//! Any fault ends the attempt. The next one follows after a pause, unless the fault halts the log.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_engine::log::LogReader;
+use tidelog_engine::seeded;
+use tidelog_state::channels::settings::Setting;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::mirrors::{CopyNote, Fetched, Halt, LogMode, MirrorMarks, ModeRefusal, epoch_base_above};
+use tidelog_state::outcome::{Outcome, Refusal};
+use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::ids::{ChannelUuid, LogId, Offset, TimestampMs};
+use tidelog_wire::kafka::{ApiKey, ErrorCode};
+use tidelog_wire::limits::KIB;
+use tidelog_wire::protocol::EventKind;
+
+use super::Fault;
+use super::answer::{Answer, ENTRY_BYTES, Position, is_filler};
+use super::feed::{Delivery, Ended, Feed, Wanted};
+use super::progress::Tracker;
+use super::session::Target;
+use super::upstream::{Upstream, notes_of};
+use crate::Mirrors;
+use crate::source::Metadata;
+
+/// First and longest pause after a fault. It doubles in between.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(3));
+/// What a fetch of the last batch takes beyond its size. Compaction may have put a larger batch in its place.
+const PROBE_SPARE_BYTES: usize = 16 * KIB;
+
+pub(super) struct Follower {
+    upstream: Arc<Upstream>,
+    log: LogId,
+    /// With the id that the topic had when the channel was created.
+    target: Target,
+    tracker: Arc<Tracker>,
+    /// The fault of the last attempts, and the time of the first of them.
+    failing: Option<(Fault, Duration)>,
+    backoff: Duration,
+    /// The answer that has ended the last attempt with a new leader. The next one may come from the old leader.
+    news: Option<Arc<Metadata>>,
+}
+
+impl Follower {
+    /// `None` if the log belongs to no mirror.
+    pub(super) fn new(
+        upstream: &Arc<Upstream>,
+        catalogue: &Catalogue,
+        log: LogId,
+        tracker: &Arc<Tracker>,
+    ) -> Option<Self> {
+        let target = Target {
+            topic: catalogue.channel_of(log.generation)?.name.as_str().into(),
+            id: catalogue.link(log.generation)?.topic,
+            partition: i32::try_from(log.partition.get()).ok()?,
+        };
+        let (upstream, tracker) = (Arc::clone(upstream), Arc::clone(tracker));
+        Some(Self { upstream, log, target, tracker, failing: None, backoff: BACKOFF.0, news: None })
+    }
+
+    pub(super) async fn run(mut self) {
+        let mut stale = self.upstream.last_lookup();
+        loop {
+            if self.local().is_ok_and(|(_, marks)| marks.mode == LogMode::Mirrored && marks.halt.is_none()) {
+                let Err(fault) = self.attempt(stale).await;
+                stale = self.upstream.last_lookup();
+                Box::pin(self.note_fault(fault)).await;
+            } else {
+                (self.failing, stale) = (None, self.upstream.last_lookup());
+                self.tracker.set_fault(None);
+            }
+            self.mirrors().effects().sleep(self.backoff).await;
+            self.backoff = (self.backoff * 2).min(BACKOFF.1);
+        }
+    }
+
+    fn mirrors(&self) -> &Mirrors {
+        &self.upstream.shared.mirrors
+    }
+
+    fn local(&self) -> Result<(LogReader, MirrorMarks), Fault> {
+        let readers = self.mirrors().handle.readers();
+        let open = readers.reader(self.log).zip(readers.mirror_marks(self.log));
+        open.ok_or_else(|| Fault::not_stored("the log is not open on its leader"))
+    }
+
+    /// Halts the log if the fault has lasted long enough.
+    async fn note_fault(&mut self, fault: Fault) {
+        let (now, log) = (self.mirrors().effects().now(), self.log);
+        let earlier = self.failing.take().filter(|(earlier, _)| earlier.code() == fault.code());
+        let since = earlier.map_or(now, |(_, since)| since);
+        self.tracker.set_fault(Some(&fault));
+        let handle = &self.mirrors().handle;
+        if fault.patience().is_some_and(|patience| now.saturating_sub(since) >= patience)
+            && let Ok(group) = tidelog_broker::current_group(handle, &handle.catalogue(), log)
+        {
+            let mut notes = Vec::from(notes_of(log, &self.tracker.progress()));
+            notes.push((log, CopyNote::Halt(Halt::new(fault.code(), &fault.to_string()))));
+            if self.upstream.note(group, notes).await {
+                tracing::error!(
+                    "mirror `{}` has halted {}: {fault}",
+                    self.upstream.shared.name,
+                    handle.describe_log(log)
+                );
+            }
+        }
+        self.failing = Some((fault, since));
+    }
+
+    async fn attempt(&mut self, stale: u64) -> Result<Infallible, Fault> {
+        let (feed, mut wanted) = Box::pin(self.find_leader(stale)).await?;
+        let mut end = wanted.from;
+        if !seeded!(MirrorTrustsSource) {
+            wanted.last_epoch = Box::pin(self.check_last_batch(&feed, &wanted)).await?;
+        }
+        loop {
+            let subscription = Arc::new(feed.subscribe(wanted.clone()));
+            self.tracker.note(end, None);
+            self.tracker.watch(&subscription);
+            // An old source tells its log start only through `ListOffsets`.
+            let start = if wanted.from > end { wanted.from } else { Offset::ZERO };
+            let ended = loop {
+                let mut delivery = match subscription.next().await {
+                    Ok(delivery) => delivery,
+                    Err(ended) => break ended,
+                };
+                delivery.answer.start = delivery.answer.start.max(start);
+                let before = end;
+                end = Box::pin(self.store(end, &delivery)).await?;
+                if end > before || end == delivery.seen.end {
+                    (self.failing, self.backoff) = (None, BACKOFF.0);
+                    self.tracker.set_fault(None);
+                }
+            };
+            self.tracker.note(end, subscription.seen());
+            match ended {
+                Ended::Outside { start, .. } if start > end.max(wanted.from) => {
+                    (wanted.from, wanted.last_epoch) = (start, -1);
+                }
+                Ended::Outside { .. } | Ended::Moved(_) | Ended::Refused(..) | Ended::Failed(_) => {
+                    return Err(self.fault_of(ended, end, wanted.leader_epoch));
+                }
+            }
+        }
+    }
+
+    /// The feed of the partition's leader, and a fetch at the log end.
+    async fn find_leader(&mut self, stale: u64) -> Result<(Arc<Feed>, Wanted), Fault> {
+        let metadata = match self.news.take() {
+            Some(news) => news,
+            None => self.upstream.metadata_after(stale).await?,
+        };
+        let Target { ref topic, id: expected, partition } = self.target;
+        let Some(listed) = metadata.topics.get(&**topic) else {
+            return Err(self.upstream.shared.client().unanswered(ApiKey::Metadata, &self.subject()).into());
+        };
+        let found = if listed.topic_id == ChannelUuid(0) { expected } else { listed.topic_id };
+        if ![found, ChannelUuid(0)].contains(&expected) && !seeded!(MirrorTrustsSource) {
+            return Err(Fault::Recreated { expected, found });
+        }
+        let address = metadata.leader(topic, partition).map_err(|code| match code {
+            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => Fault::Deleted,
+            code => self.refused(ApiKey::Metadata, code),
+        })?;
+        let wanted = Wanted {
+            target: Target { id: found, ..self.target.clone() },
+            leader_epoch: metadata.partition(topic, partition).map_or(-1, |found| found.leader_epoch),
+            from: self.local()?.0.end(),
+            last_epoch: -1,
+            bytes_max: ENTRY_BYTES,
+            is_probe: false,
+            begins_alone: self.failing.as_ref().is_some_and(|(fault, _)| fault.may_spoil_responses()),
+        };
+        Ok((self.upstream.feed(address, found != ChannelUuid(0)), wanted))
+    }
+
+    /// Compares the batch before `next`, if both sides still have it. Returns its epoch at the source, or -1.
+    async fn check_last_batch(&mut self, feed: &Arc<Feed>, next: &Wanted) -> Result<i32, Fault> {
+        let (reader, marks) = self.local()?;
+        if self.mirrors().handle.log_start(self.log) >= Some(next.from) {
+            return Ok(-1);
+        }
+        let from = Offset(next.from.get().saturating_sub(1));
+        // A restore has replaced the epochs by 0.
+        let own =
+            reader.epoch_at(from).map(|epoch| epoch.0).filter(|epoch| *epoch > 0 || marks.began_at.is_some());
+        // Thousands of logs may wait for the source, so none keeps its batch meanwhile.
+        let Some(size) = self.batch_at(from).await?.map(|batch| batch.bytes().len()) else {
+            return Ok(own.unwrap_or(-1));
+        };
+        let probe = feed.subscribe(Wanted {
+            from,
+            bytes_max: size + PROBE_SPARE_BYTES,
+            is_probe: true,
+            ..next.clone()
+        });
+        let theirs = loop {
+            match probe.next().await {
+                Ok(delivery) if delivery.answer.start > from => break None,
+                Ok(delivery) if delivery.answer.batches.is_empty() => {}
+                Ok(delivery) => {
+                    let Some(last) = self.batch_at(from).await? else { break None };
+                    break delivery.answer.compare(&last, self.compaction().0)?;
+                }
+                Err(Ended::Outside { start, .. }) if start > from => break None,
+                Err(ended) => return Err(self.fault_of(ended, next.from, next.leader_epoch)),
+            }
+        };
+        drop(probe);
+        if theirs.is_none() && self.compaction().0 {
+            Box::pin(self.check_earlier_batch(feed, next, reader.start())).await?;
+        }
+        // The source's epoch is lower if it has none, or was restored itself.
+        Ok([own, theirs].into_iter().flatten().min().unwrap_or(-1))
+    }
+
+    /// Compares the nearest batch that compaction has left at the source. Each fetch looks twice as far back, down to `start`.
+    async fn check_earlier_batch(
+        &mut self,
+        feed: &Arc<Feed>,
+        next: &Wanted,
+        mut start: Offset,
+    ) -> Result<(), Fault> {
+        let mut from = Offset(next.from.get().saturating_sub(1));
+        while from > start {
+            from = Offset(from.get().saturating_sub(next.from.get() - from.get())).max(start);
+            let probe = feed.subscribe(Wanted { from, is_probe: true, ..next.clone() });
+            let delivery = loop {
+                match probe.next().await {
+                    Ok(delivery) if delivery.answer.start <= from && delivery.answer.batches.is_empty() => {}
+                    Ok(delivery) => break delivery,
+                    Err(Ended::Outside { start, .. }) if start > from => return Ok(()),
+                    Err(ended) => return Err(self.fault_of(ended, next.from, next.leader_epoch)),
+                }
+            };
+            start = start.max(delivery.answer.start);
+            if let Some((theirs, last)) = delivery.answer.last_below(next.from) {
+                let own = self.batch_at(last).await?.filter(|own| !own.is_control());
+                return own.map_or(Ok(()), |own| theirs.compare(&own, true).map(drop));
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` if only the archive has the offset, or if the source had no record for it.
+    async fn batch_at(&self, offset: Offset) -> Result<Option<AnyBatch>, Fault> {
+        let _turn = self.mirrors().copier.reading.lock().await;
+        let (reader, _) = self.local()?;
+        if offset < reader.start() {
+            return Ok(None);
+        }
+        let read = self.mirrors().effects().blocking(async move { reader.read(offset, 1) }).await;
+        let first = read.map_err(Fault::not_stored)?.map_err(Fault::not_stored)?.batches.into_iter().next();
+        let batch = first
+            .map(|bytes| AnyBatch::parse(bytes, BatchLimits::CAP))
+            .transpose()
+            .map_err(Fault::not_stored)?;
+        Ok(batch.filter(|batch| batch.last_offset() == Some(offset) && !is_filler(batch.header())))
+    }
+
+    /// Whether the topic is or was compacted, and for how many ms it keeps tombstones and markers.
+    fn compaction(&self) -> (bool, u64) {
+        let catalogue = self.mirrors().catalogue();
+        let settings = catalogue.channel_of(self.log.generation).map(|channel| catalogue.settings(channel));
+        let settings = settings.unwrap_or_default();
+        let was_compacted =
+            self.mirrors().handle.compaction_goal(self.log).is_some_and(|goal| goal.keys > Offset::ZERO);
+        (settings.compacts() || was_compacted, settings.number(Setting::DeleteRetentionMs).unsigned_abs())
+    }
+
+    /// The entry for a copy that ends at `end`, and that has begun or was complete at these `times`.
+    async fn entry(
+        &self,
+        end: Offset,
+        times: [Option<TimestampMs>; 3],
+        answer: &Answer,
+    ) -> Result<Option<Fetched>, Fault> {
+        let (handle, (reader, _)) = (&self.mirrors().handle, self.local()?);
+        let (found, chain) = reader.end_and_chain();
+        if found != end {
+            return Err(Fault::not_stored("an earlier entry has moved the log end"));
+        }
+        let open =
+            reader.transactions(|known| known.open().iter().map(|(id, open)| (*id, open.first)).collect());
+        let copy = Position {
+            start: handle.log_start(self.log).unwrap_or_default(),
+            end,
+            chain,
+            open,
+            is_late: true,
+        };
+        // Most answers lack no record, so the deadline does not matter.
+        if let Ok(entry @ (None | Some(Fetched { is_unproven: false, .. }))) = answer.entry(&copy) {
+            return Ok(entry);
+        }
+        // A time far in the future is from a wrong clock, and proves nothing either.
+        let now = handle.append_time();
+        let age = times.into_iter().flatten().map(|time| now.get().abs_diff(time.get())).min();
+        let copied = self.compaction().1;
+        let current = Box::pin(self.upstream.delete_retention_ms(&self.target.topic)).await?;
+        let is_late = age.is_none_or(|age| age > copied.min(current.unwrap_or(copied)) / 2);
+        answer.entry(&Position { is_late, ..copy })
+    }
+
+    /// Continues the copy, which ends at `end`. Returns its new end.
+    async fn store(
+        &self,
+        end: Offset,
+        Delivery { answer, before, seen, .. }: &Delivery,
+    ) -> Result<Offset, Fault> {
+        let (_, marks) = self.local()?;
+        let times = [self.tracker.note(end, *before), marks.complete_at, marks.began_at];
+        self.tracker.note(end, Some(*seen));
+        let Some(entry) = self.entry(end, times, answer).await? else {
+            if marks.complete_at.is_none() {
+                self.upstream.request_notes();
+            }
+            return Ok(end);
+        };
+        let next = self.propose(Fetched { complete_at: Some(seen.at), ..entry }, answer).await?;
+        if entry.start > end && (end > Offset::ZERO || marks.complete_at.is_some()) {
+            let (handle, name, start) = (&self.mirrors().handle, &self.upstream.shared.name, entry.start);
+            let log = handle.describe_log(self.log);
+            let text = format!(
+                "the source deleted the offsets {end}..{start} of {log} before mirror `{name}` had copied them"
+            );
+            handle.note_event(EventKind::Trim, None, text);
+        }
+        self.tracker.note(next, Some(*seen));
+        Ok(next)
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other outcome belongs to the command")]
+    async fn propose(&self, entry: Fetched, answer: &Answer) -> Result<Offset, Fault> {
+        let (records, name) = (self.mirrors().broker.records(), &self.upstream.shared.name);
+        let outcome =
+            records.copy_fetched(name, self.log, entry, answer.batches.clone(), answer.records).await;
+        match outcome.map_err(Fault::not_stored)? {
+            Outcome::Mirrored { end, .. } => Ok(end),
+            Outcome::Refused(Refusal::Mode { reason: ModeRefusal::BadCopy { offset, problem }, .. }) => {
+                Err(Fault::BadBatch { offset, problem })
+            }
+            Outcome::Refused(Refusal::Mode { reason: ModeRefusal::EpochTooHigh { epoch }, .. }) => {
+                let problem = format!("its leader epoch {epoch} leaves too few epochs for this cluster");
+                let base = epoch_base_above(epoch).ok_or(Fault::BadBatch { offset: entry.end, problem })?;
+                self.upstream.raise_epochs(self.log.generation, epoch.get(), base).await?;
+                Err(Fault::not_stored(format!("the log first raises its leader epoch above {epoch}")))
+            }
+            Outcome::Refused(refusal) => Err(Fault::not_stored(refusal)),
+            other => Err(Fault::not_stored(format!("the entry has the outcome {other:?}"))),
+        }
+    }
+
+    /// The fault of a subscription at a leader with this epoch, for a copy that ends at `end`.
+    fn fault_of(&mut self, ended: Ended, end: Offset, leader_epoch: i32) -> Fault {
+        match ended {
+            Ended::Outside { end: found, .. } if found < end && !seeded!(MirrorTrustsSource) => {
+                let last = self.local().ok().and_then(|(reader, _)| reader.epoch_at(Offset(end.get() - 1)));
+                let may_be_deposed = last.is_some_and(|last| (0..last.get()).contains(&leader_epoch));
+                Fault::Truncated { end, found, may_be_deposed }
+            }
+            Ended::Outside { .. } => self.refused(ApiKey::Fetch, ErrorCode::OFFSET_OUT_OF_RANGE),
+            Ended::Moved(news) => {
+                self.news = Some(news);
+                self.refused(ApiKey::Metadata, ErrorCode::NOT_LEADER_OR_FOLLOWER)
+            }
+            Ended::Refused(api, code) => self.refused(api, code),
+            Ended::Failed(fault) => fault,
+        }
+    }
+
+    fn refused(&self, api: ApiKey, code: ErrorCode) -> Fault {
+        self.upstream.shared.client().refused(api, &self.subject(), code).into()
+    }
+
+    fn subject(&self) -> String {
+        format!("topic `{}`", self.target.topic)
+    }
+}

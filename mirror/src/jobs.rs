@@ -1,0 +1,239 @@
+//! Runs the parts of `verify` and `copy-tail` on this node.
+//!
+//! 1. The first request for a job starts a task, unless too many run, or another one has the same log.
+//! 2. Each request waits a moment for the result.
+//! 3. The task ends when nobody has asked for a while, or when the node stops. So an interrupted command leaves nothing
+//!    that runs.
+//!
+//! Not here: the loop that asks (`tidelog_operations::mirror`).
+
+mod error;
+pub(crate) mod positions;
+pub(crate) mod reader;
+pub(crate) mod sides;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use tidelog_state::channels::Channel;
+use tidelog_state::mirrors::Mirror;
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::protocol::{
+    ErrorReply, JobOutcome, JobProgress, LogResult, MirrorJob, MirrorWork, OffsetSpec,
+};
+use tokio::sync::{OnceCell, watch};
+
+use crate::{Mirrors, tail, verify};
+pub(crate) use error::JobError;
+use sides::Remote;
+
+/// Longest wait of a request for the result.
+const WAIT: Duration = Duration::from_secs(1);
+/// A job and its result are dropped after this time without a request.
+const IDLE_MAX: Duration = Duration::from_secs(15);
+/// Most jobs that run on one node. This bounds their memory.
+const RUNNING_MAX: usize = 4;
+
+pub(crate) type Result<T, E = JobError> = std::result::Result<T, E>;
+type Key = (String, MirrorJob);
+type Finished = watch::Receiver<Option<Result<JobProgress, ErrorReply>>>;
+
+/// The jobs of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Jobs(Mutex<BTreeMap<Key, Entry>>);
+
+#[derive(Debug)]
+struct Entry {
+    run: Arc<Run>,
+    asked_at: Duration,
+    finished: Finished,
+}
+
+/// What the jobs of one command share on this node.
+#[derive(Debug)]
+pub(crate) struct Run {
+    pub(crate) name: String,
+    pub(crate) source: Remote,
+    /// Where `copy-tail` writes.
+    pub(crate) destination: Remote,
+    /// Whether a job has waited for the copy in vain, so that the others need not wait as long.
+    pub(crate) has_waited: AtomicBool,
+    /// The commits of this cluster's groups.
+    pub(crate) commits: OnceCell<tail::Commits>,
+}
+
+/// What a job works with.
+#[derive(Clone, Copy)]
+pub(crate) struct Job<'a> {
+    pub(crate) mirrors: &'a Mirrors,
+    pub(crate) run: &'a Run,
+}
+
+/// Removes its job from the table, also after a panic.
+struct Listed(Arc<Mirrors>, Key);
+
+impl Drop for Listed {
+    fn drop(&mut self) {
+        self.0.jobs.table().remove(&self.1);
+    }
+}
+
+impl Jobs {
+    fn table(&self) -> MutexGuard<'_, BTreeMap<Key, Entry>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn ask(&self, key: &Key, now: Duration) -> Option<Finished> {
+        let mut table = self.table();
+        let entry = table.get_mut(key)?;
+        entry.asked_at = now;
+        Some(entry.finished.clone())
+    }
+}
+
+/// Starts a job if that is needed and possible, and waits a moment for its result.
+pub(crate) async fn answer(
+    mirrors: &Arc<Mirrors>,
+    name: String,
+    job: MirrorJob,
+) -> Result<JobProgress, ErrorReply> {
+    let (effects, key) = (mirrors.effects(), (name, job));
+    if mirrors.jobs.ask(&key, effects.now()).is_none() {
+        mirrors.current_catalogue().await?;
+        if let Some(log) = log_of(&key.1.work) {
+            // Only the leader answers this, and it has applied everything then.
+            let end = mirrors.broker.records().offset_at(log, OffsetSpec::Latest, false).await;
+            end.map_err(|error| error.reply())?;
+        }
+        start(mirrors, &key).map_err(JobError::reply)?;
+    }
+    let running = Ok(JobProgress::Running(mirrors.broker.node()));
+    let Some(mut finished) = mirrors.jobs.ask(&key, effects.now()) else {
+        effects.sleep(WAIT / 10).await;
+        return running;
+    };
+    let result = async { finished.wait_for(Option::is_some).await.ok().and_then(|result| result.clone()) };
+    match effects.timeout(WAIT, result).await {
+        Ok(result) => result.unwrap_or_else(|| Err(sides::not_ready("the result of a job").reply())),
+        Err(_) => running,
+    }
+}
+
+const fn log_of(work: &MirrorWork) -> Option<LogId> {
+    match work {
+        MirrorWork::VerifyLog(log) | MirrorWork::CopyTail(log, _) => Some(*log),
+        MirrorWork::Channels | MirrorWork::VerifyRest | MirrorWork::PrepareTail(_) => None,
+    }
+}
+
+/// Does nothing if the job has to wait for others.
+fn start(mirrors: &Arc<Mirrors>, key: &Key) -> Result<()> {
+    let ((name, job), catalogue) = (key, mirrors.catalogue());
+    let mirror = catalogue.mirror(name).ok_or_else(|| JobError::Gone { what: format!("mirror `{name}`") })?;
+    let to = match &job.work {
+        MirrorWork::PrepareTail(destination) | MirrorWork::CopyTail(_, destination) => &destination.to,
+        MirrorWork::Channels | MirrorWork::VerifyLog(_) | MirrorWork::VerifyRest => name,
+    };
+    let mut table = mirrors.jobs.table();
+    let running = table.iter().filter(|(_, entry)| entry.finished.borrow().is_none());
+    let (logs, log) = (Vec::from_iter(running.map(|((_, other), _)| log_of(&other.work))), log_of(&job.work));
+    if table.contains_key(key) || logs.len() >= RUNNING_MAX || log.is_some() && logs.contains(&log) {
+        return Ok(());
+    }
+    let shared = table.iter().find(|((of, other), entry)| {
+        of == name && other.run == job.run && entry.run.destination.client.name() == to
+    });
+    let run = shared.map(|(_, entry)| Arc::clone(&entry.run)).unwrap_or_else(|| {
+        let remote = |source: &str| {
+            Remote::new(mirrors, source, (source == name).then_some(mirror.cluster_id.as_str()))
+        };
+        Arc::new(Run {
+            name: name.clone(),
+            source: remote(name),
+            destination: remote(to),
+            has_waited: AtomicBool::new(false),
+            commits: OnceCell::new(),
+        })
+    });
+    let (result, finished) = watch::channel(None);
+    table.insert(key.clone(), Entry { run: Arc::clone(&run), asked_at: mirrors.effects().now(), finished });
+    drop(table);
+    let listed = Listed(Arc::clone(mirrors), key.clone());
+    mirrors.spawn(Box::pin(async move {
+        let whole = listed;
+        let Listed(mirrors, key) = &whole;
+        let working = async {
+            result.send_replace(Some(
+                Job { mirrors, run: &run }.work(&key.1.work).await.map_err(JobError::reply),
+            ));
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
+            () = abandoned(mirrors, key) => {}
+            () = working => {}
+        }
+    }));
+    Ok(())
+}
+
+async fn abandoned(mirrors: &Mirrors, key: &Key) {
+    let is_wanted = |entry: &Entry| mirrors.effects().now().saturating_sub(entry.asked_at) < IDLE_MAX;
+    while mirrors.jobs.table().get(key).is_some_and(is_wanted) {
+        mirrors.effects().sleep(WAIT).await;
+    }
+}
+
+impl Job<'_> {
+    async fn work(self, work: &MirrorWork) -> Result<JobProgress> {
+        let mut result = LogResult {
+            outcome: JobOutcome::Ok,
+            start: Offset::ZERO,
+            end: Offset::ZERO,
+            records: 0,
+            groups: 0,
+            messages: Vec::new(),
+        };
+        let done = match work {
+            MirrorWork::Channels => {
+                // One error about the source is enough, instead of one for each partition.
+                self.run.source.all_topics().boxed().await?;
+                let catalogue = self.mirrors.catalogue();
+                return Ok(listed(catalogue.linked(&self.run.name).map(|(channel, _)| channel)));
+            }
+            MirrorWork::VerifyRest => return Ok(JobProgress::Checks(verify::rest(self).boxed().await)),
+            MirrorWork::PrepareTail(to) => {
+                return Ok(listed(tail::prepare(self, &to.prefix).boxed().await?.iter()));
+            }
+            MirrorWork::VerifyLog(log) => verify::log(self, *log, &mut result).boxed().await,
+            MirrorWork::CopyTail(log, to) => tail::copy(self, *log, &to.prefix, &mut result).boxed().await,
+        };
+        match done {
+            Ok(()) => {}
+            Err(error) if error.needs_another_node() => return Err(error),
+            Err(error) => error.add_to(&mut result.outcome, &mut result.messages),
+        }
+        Ok(JobProgress::Log(result))
+    }
+
+    /// The mirror as it is now.
+    pub(crate) fn mirror(self) -> Result<Mirror> {
+        let name = &self.run.name;
+        self.mirrors
+            .catalogue()
+            .mirror(name)
+            .cloned()
+            .ok_or_else(|| JobError::Gone { what: format!("mirror `{name}`") })
+    }
+}
+
+fn listed<'a>(channels: impl Iterator<Item = &'a Channel>) -> JobProgress {
+    JobProgress::Channels(
+        channels
+            .map(|channel| (channel.name.clone(), channel.logs().map(|(log, _)| log).collect()))
+            .collect(),
+    )
+}

@@ -1,0 +1,295 @@
+//! Creates, pauses and deletes mirrors, and has channels copied anew.
+//!
+//! Each request looks at a current catalogue, and perhaps at the source. Then one entry of the catalogue makes the whole
+//! change in the caller's name. The tasks of the nodes carry it out.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use tidelog_broker::{Context, epoch_base_at};
+use tidelog_state::channels::Channel;
+use tidelog_state::machine::Catalogue;
+use tidelog_state::mirrors::{AdoptedChannel, LogMode, MirrorChange, MirrorRefusal, epoch_base_above};
+use tidelog_wire::ids::{ChannelUuid, Generation, LeaderEpoch};
+use tidelog_wire::kafka::{ErrorCode, MetadataResponseTopic};
+use tidelog_wire::protocol::{
+    CopyState, ErrorReply, EventKind, MIRROR_PATTERNS_MAX, MirrorAnswer, MirrorCreation, MirrorPlan,
+    MirrorRequest, MirrorSpec, MirrorState, Request, matches_pattern,
+};
+
+use crate::error::{MirrorError, place};
+use crate::service::named;
+use crate::source::{check_name, printable};
+use crate::tail::receipts::{self, Receipt};
+use crate::{Mirrors, adoption, copies, refused};
+
+pub(crate) type Answered = Result<MirrorAnswer, ErrorReply>;
+
+pub(crate) async fn plan(mirrors: &Mirrors, name: &str, spec: &MirrorSpec, adopt: bool) -> Answered {
+    let mut plan = checked_plan(mirrors, name, spec, adopt).await?;
+    if adopt && !plan.is_blocked() {
+        let found = adoption::find(mirrors, &mirrors.client(name, Some(&plan.cluster_id)), spec).await?;
+        plan.warnings.extend(found.refused);
+    }
+    Ok(MirrorAnswer::Plan(Box::new(plan)))
+}
+
+async fn checked_plan(
+    mirrors: &Mirrors,
+    name: &str,
+    spec: &MirrorSpec,
+    adopt: bool,
+) -> Result<MirrorPlan, ErrorReply> {
+    check_name(name)?;
+    let catalogue = mirrors.current_catalogue().await?;
+    catalogue.check_new_mirror(name, spec).map_err(refused)?;
+    let plan = Box::pin(crate::plan::plan(mirrors, name, spec, adopt)).await?;
+    check_other_cluster(mirrors, name, &plan.cluster_id)?;
+    if !plan.is_blocked() && catalogue.mirror(name).is_some_and(|known| known.cluster_id != plan.cluster_id) {
+        return Err(refused(MirrorRefusal::Exists { name: name.to_owned() }));
+    }
+    Ok(plan)
+}
+
+fn check_other_cluster(mirrors: &Mirrors, name: &str, cluster_id: &str) -> Result<(), MirrorError> {
+    let is_own = mirrors.handle.identity().cluster.to_string() == cluster_id;
+    if is_own { Err(MirrorError::OwnCluster { name: name.to_owned() }) } else { Ok(()) }
+}
+
+pub(crate) async fn create(
+    mirrors: &Mirrors,
+    caller: &Context,
+    name: &str,
+    spec: MirrorSpec,
+    adopt: bool,
+) -> Answered {
+    let plan = checked_plan(mirrors, name, &spec, adopt).await?;
+    let (created, mut found) = (!plan.is_blocked(), adoption::Found::default());
+    if created && adopt {
+        let client = mirrors.client(name, Some(&plan.cluster_id));
+        found = adoption::find(mirrors, &client, &spec).await?;
+        Box::pin(crate::sync::yield_commits(mirrors, &client, &spec, &found.names)).await.map_err(refused)?;
+    }
+    if created {
+        let (spec, cluster_id) = (Box::new(spec), plan.cluster_id.clone());
+        change(
+            mirrors,
+            caller,
+            name,
+            0,
+            MirrorChange::Create { spec, cluster_id, paused: false, adopted: found.channels },
+        )
+        .await?;
+    }
+    let (adopted, not_adopted) = (found.names.into_iter().collect(), found.refused);
+    Ok(MirrorAnswer::Created(Box::new(MirrorCreation { created, plan, adopted, not_adopted })))
+}
+
+/// Asks no source, because that may be lost too. The copier compares the last batches once the mirror is resumed.
+pub(crate) async fn restore(
+    mirrors: &Mirrors,
+    caller: &Context,
+    name: &str,
+    spec: MirrorSpec,
+    cluster_id: String,
+    channels: &[(Generation, ChannelUuid)],
+    memory: MirrorChange,
+) -> Answered {
+    check_name(name)?;
+    let (catalogue, mut adopted) = (mirrors.current_catalogue().await?, Vec::new());
+    for &(generation, topic) in channels {
+        if catalogue.mode_of(generation) == LogMode::Writable {
+            let channel = catalogue.name_of(generation).unwrap_or_default().to_owned();
+            return Err(MirrorError::StillWritten { channel }.into());
+        }
+        adopted.push(AdoptedChannel {
+            generation,
+            revision: catalogue.mode_revision(generation),
+            topic,
+            epoch_base: 0,
+        });
+    }
+    let create = MirrorChange::Create { spec: Box::new(spec), cluster_id, paused: true, adopted };
+    let id = named(&*change(mirrors, caller, name, 0, create).await?, name)?.id;
+    Ok(following(&*change(mirrors, caller, name, id, memory).await?, name))
+}
+
+pub(crate) async fn pause(mirrors: &Mirrors, caller: &Context, name: &str, paused: bool) -> Answered {
+    let catalogue = mirrors.current_catalogue().await?;
+    let id = named(&catalogue, name)?.id;
+    // The halts end first, or their leaders would report them to the catalogue again.
+    let retried = if paused { Ok(()) } else { retry_everywhere(mirrors, name).await };
+    change(mirrors, caller, name, id, MirrorChange::Pause { paused }).await?;
+    retried?;
+    if !paused && catalogue.mirrored(name).any(|(_, link)| link.halted) {
+        caller.note_event(EventKind::Channel, format!("asked mirror `{name}` to retry its halted copies"));
+    }
+    Ok(following(&catalogue, name))
+}
+
+async fn retry_everywhere(mirrors: &Mirrors, name: &str) -> Result<(), MirrorError> {
+    let mut calls = Vec::new();
+    for node in mirrors.broker.connected() {
+        let request = Request::Mirror(Box::new(MirrorRequest::Retry { name: name.to_owned() }));
+        calls.push(async move {
+            let answer = mirrors.broker.call_node(node, request).await;
+            answer.map(drop).map_err(|error| MirrorError::NotRetried {
+                name: name.to_owned(),
+                node,
+                cause: error.message,
+            })
+        });
+    }
+    join_all(calls).await.into_iter().collect()
+}
+
+/// Deletes a channel only if the source shows its topic now. Otherwise the channel may be the last copy.
+pub(crate) async fn recopy(
+    mirrors: &Mirrors,
+    caller: &Context,
+    name: &str,
+    topics: &[String],
+    accept_loss: bool,
+) -> Answered {
+    let catalogue = mirrors.current_catalogue().await?;
+    let mirror = named(&catalogue, name)?;
+    match mirror.state {
+        MirrorState::Following => {}
+        MirrorState::Paused => return Err(MirrorError::Paused { name: name.to_owned() }.into()),
+        MirrorState::Promoted => return Err(refused(MirrorRefusal::Promoted { name: name.to_owned() })),
+    }
+    let channels = if topics.is_empty() {
+        broken(mirrors, &catalogue, name).await?
+    } else {
+        let replaceable = catalogue
+            .channels()
+            .filter(|one| !catalogue.is_writable(one.generation) && mirror.follows(&one.name));
+        replaceable.filter(|channel| is_selected(topics, &channel.name)).collect()
+    };
+    let mut names: Vec<String> = channels.iter().map(|channel| channel.name.clone()).collect();
+    names.sort_unstable();
+    check_patterns(name, topics, &names.iter().map(String::as_str).collect::<Vec<_>>())?;
+    if !names.is_empty() {
+        let source = mirrors.client(name, None).metadata(Some(&names)).await?;
+        check_other_cluster(mirrors, name, &source.cluster_id)?;
+        let is_missing =
+            |name: &&String| source.topics.get(*name).is_none_or(|topic| topic.error_code != ErrorCode::NONE);
+        if let Some(channel) = names.iter().find(is_missing).cloned() {
+            return Err(MirrorError::NotAtSource { channel }.into());
+        }
+        if !accept_loss {
+            check_saved(mirrors, name, &channels, &source.cluster_id).await?;
+        }
+        let generations = channels.iter().map(|channel| channel.generation).collect();
+        change(
+            mirrors,
+            caller,
+            name,
+            mirror.id,
+            MirrorChange::Recopy { generations, cluster_id: source.cluster_id },
+        )
+        .await?;
+    }
+    Ok(MirrorAnswer::Changed { channels: names })
+}
+
+/// Refuses channels with records that clients may have written here, unless `copy-tail` has saved those that `source` lacks.
+async fn check_saved(
+    mirrors: &Mirrors,
+    name: &str,
+    channels: &[&Channel],
+    source: &str,
+) -> Result<(), MirrorError> {
+    let logs: Vec<_> = channels.iter().flat_map(|channel| channel.logs()).map(|(log, _)| log).collect();
+    let tails = receipts::of_cluster(mirrors, &logs).await;
+    for channel in channels {
+        for (log, _) in channel.logs() {
+            let place = place(&channel.name, log.partition);
+            let Some(tail) = tails.get(&log) else { return Err(MirrorError::NotReported { place }) };
+            if tail.has_own_records && !Receipt::Saved.holds(tail, channel, source) {
+                return Err(MirrorError::NotSaved { name: name.to_owned(), place });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The channels with a halted or unproven log.
+async fn broken<'a>(
+    mirrors: &Mirrors,
+    catalogue: &'a Catalogue,
+    name: &'a str,
+) -> Result<Vec<&'a Channel>, MirrorError> {
+    let (copies, mut found) = (copies::of_cluster(mirrors, Some(name), true).await, Vec::new());
+    for (channel, _) in catalogue.mirrored(name) {
+        if channel
+            .logs()
+            .any(|(log, _)| copies.logs.get(&log).is_some_and(|copy| copy.state >= CopyState::Unproven))
+        {
+            found.push(channel);
+        } else if let Some((log, _)) = channel.logs().find(|(log, _)| !copies.logs.contains_key(log)) {
+            return Err(MirrorError::NotReported { place: place(&channel.name, log.partition) });
+        }
+    }
+    Ok(found)
+}
+
+/// A missing mirror is no error, so that the request can be repeated.
+pub(crate) async fn delete(mirrors: &Mirrors, caller: &Context, name: &str) -> Answered {
+    let catalogue = mirrors.current_catalogue().await?;
+    if let Some(mirror) = catalogue.mirror(name) {
+        change(mirrors, caller, name, mirror.id, MirrorChange::Delete).await?;
+    }
+    Ok(following(&catalogue, name))
+}
+
+/// Makes a change in the caller's name. The returned catalogue has it, unless this node has just lost the meta group.
+pub(crate) async fn change(
+    mirrors: &Mirrors,
+    caller: &Context,
+    name: &str,
+    id: u64,
+    change: MirrorChange,
+) -> Result<Arc<Catalogue>, ErrorReply> {
+    Box::pin(caller.change_mirror(name, id, change)).await?;
+    mirrors.broker.catch_up_catalogue().await;
+    Ok(mirrors.catalogue())
+}
+
+fn following(catalogue: &Catalogue, name: &str) -> MirrorAnswer {
+    let mut channels: Vec<String> =
+        catalogue.mirrored(name).map(|(channel, _)| channel.name.clone()).collect();
+    channels.sort_unstable();
+    MirrorAnswer::Changed { channels }
+}
+
+/// Whether a request with the patterns `topics` is about this channel.
+pub(crate) fn is_selected(topics: &[String], channel: &str) -> bool {
+    topics.is_empty()
+        || topics.iter().take(MIRROR_PATTERNS_MAX).any(|pattern| matches_pattern(pattern, channel))
+}
+
+/// Refuses a pattern that matches none of `channels`, so that a misspelled name is no success.
+pub(crate) fn check_patterns(name: &str, topics: &[String], channels: &[&str]) -> Result<(), ErrorReply> {
+    if topics.len() > MIRROR_PATTERNS_MAX {
+        return Err(refused(MirrorRefusal::Invalid));
+    }
+    match topics.iter().find(|pattern| !channels.iter().any(|channel| matches_pattern(pattern, channel))) {
+        Some(pattern) => {
+            Err(MirrorError::NoMatch { name: name.to_owned(), pattern: printable(pattern) }.into())
+        }
+        None => Ok(()),
+    }
+}
+
+/// An epoch base above all epochs that clients can know of `channel` and its `topic` at the source.
+pub(crate) fn next_epoch_base(
+    mirrors: &Mirrors,
+    channel: &Channel,
+    topic: Option<&MetadataResponseTopic>,
+) -> i32 {
+    let epochs =
+        topic.into_iter().flat_map(|topic| &topic.partitions).map(|partition| partition.leader_epoch);
+    let above = epoch_base_above(LeaderEpoch(epochs.fold(channel.epoch_base, i32::max)));
+    above.unwrap_or(channel.epoch_base).max(epoch_base_at(mirrors.broker.time()))
+}

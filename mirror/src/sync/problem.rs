@@ -1,0 +1,136 @@
+//! What a plan or a round of the comparison cannot copy, and why.
+
+use std::fmt::Display;
+
+use tidelog_state::cluster::events::quoted;
+use tidelog_wire::protocol::{MIRROR_PROBLEMS_MAX, MirrorProblem, as_cause};
+
+/// Most problems of each kind that are kept.
+const KEPT_MAX: usize = 1000;
+
+/// Names come from the source, so each message quotes them.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Problem {
+    #[error(
+        "E2540 topic {} is not copied, because a channel of this cluster has its name: choose other patterns, or make \
+         that channel read-only and use `tidelog mirror create --adopt`, which keeps its records",
+        quoted(topic)
+    )]
+    Taken { topic: String },
+    #[error(
+        "E2541 the source hides topic {} from the mirror's user, or its records: allow that user Read and DescribeConfigs \
+         on it",
+        quoted(topic)
+    )]
+    Hidden { topic: String },
+    #[error(
+        "E2542 the mirror's user may not describe the cluster, so the source may hide topics and groups without an error: \
+         allow that user Describe on the cluster"
+    )]
+    NoDescribe,
+    #[error(
+        "E2543 the source {found} topic {}; its channel keeps its records and offsets: if the topic is only hidden, allow \
+         the mirror's user to read it; otherwise use `tidelog mirror recopy` or `tidelog mirror failover`",
+        quoted(topic)
+    )]
+    Gone { topic: String, found: &'static str },
+    #[error(
+        "E2544 {subject}: the setting {} {result}: check whether your clients rely on it",
+        quoted(setting)
+    )]
+    Setting { subject: String, setting: String, result: String },
+    #[error(
+        "E2545 the ACL {acl} is not copied, because {reason}: if a client needs it, use `tidelog acl add`"
+    )]
+    Rule { acl: String, reason: String },
+    #[error("E2546 this cluster has not stored {what}: {cause}")]
+    NotStored { what: String, cause: String },
+    #[error("E2547 group offsets wait for partition {partition} of {}: {cause}", quoted(topic))]
+    Waiting { topic: String, partition: i32, cause: String },
+    #[error("E2548 group {} has members at the source: stop them, or cut their network path", quoted(group))]
+    Members { group: String },
+    #[error(
+        "E2549 group {} has offsets for {} in an open transaction at the source: wait until that has ended",
+        quoted(group),
+        quoted(topic)
+    )]
+    Unstable { group: String, topic: String },
+    #[error("E2550 the source does not tell {what}: {consequence}")]
+    Unknown { what: &'static str, consequence: &'static str },
+    #[error(
+        "E2551 the mirror needs {needed} {what}, and {available} are available: choose fewer topics or groups, or free some"
+    )]
+    Limit { what: String, needed: u64, available: u64 },
+    #[error(
+        "E2552 this cluster lacks the users {users}, and no mirror copies passwords: add those who log in with one, with \
+         `tidelog user add`"
+    )]
+    Users { users: String },
+    #[error("E2553 node {node} cannot copy from the source: {cause}")]
+    Node { node: u64, cause: String },
+    #[error(
+        "E2554 the pattern {} matches no topic that the mirror's user may see: check its spelling",
+        quoted(pattern)
+    )]
+    NoMatch { pattern: String },
+    #[error("E2555 group {}: {result}", quoted(group))]
+    Group { group: String, result: &'static str },
+    #[error(
+        "E2556 {} could not write to {} after the promotion, because the source has a denial: if that is only a fence, use \
+         `tidelog acl add` here; otherwise repeat `tidelog mirror create` without `--acls`, which keeps the copied rules",
+        quoted(principal),
+        quoted(resource)
+    )]
+    LockedOut { principal: String, resource: String },
+}
+
+impl Problem {
+    /// The codes for topics, settings and ACLs that this cluster lacks.
+    pub(crate) const LEFT_OUT: [&str; 4] = ["E2540", "E2541", "E2544", "E2545"];
+
+    pub(crate) fn not_stored(what: impl Display, cause: impl Display) -> Self {
+        Self::NotStored { what: what.to_string(), cause: as_cause(&cause.to_string()) }
+    }
+}
+
+/// The problems of one round, or of a plan. Each is listed once.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Problems {
+    /// Something is missing that the mirror must copy.
+    pub(crate) failures: Vec<MirrorProblem>,
+    /// The mirror leaves something out on purpose, or cannot know it.
+    pub(crate) warnings: Vec<MirrorProblem>,
+}
+
+impl Problems {
+    pub(crate) fn fail(&mut self, problem: impl Display) {
+        add(&mut self.failures, problem);
+    }
+
+    pub(crate) fn warn(&mut self, problem: impl Display) {
+        add(&mut self.warnings, problem);
+    }
+
+    /// The value, or else notes the failure.
+    pub(crate) fn check<T>(&mut self, result: Result<T, impl Display>) -> Option<T> {
+        result.map_err(|error| self.fail(error)).ok()
+    }
+
+    pub(super) fn include(&mut self, other: &Self) {
+        other.failures.iter().for_each(|problem| self.fail(problem));
+        other.warnings.iter().for_each(|problem| self.warn(problem));
+    }
+
+    pub(super) fn into_list(self) -> Vec<MirrorProblem> {
+        self.failures.into_iter().chain(self.warnings).take(MIRROR_PROBLEMS_MAX).collect()
+    }
+}
+
+fn add(list: &mut Vec<MirrorProblem>, problem: impl Display) {
+    if list.len() < KEPT_MAX {
+        let problem = MirrorProblem::of(problem);
+        if !list.contains(&problem) {
+            list.push(problem);
+        }
+    }
+}

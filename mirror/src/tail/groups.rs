@@ -1,0 +1,133 @@
+//! Sets the offsets of this cluster's consumer groups and share groups at the destination of a tail.
+//!
+//! Markers, aborted records and gaps take no offsets there. So the new offset is the beginning of the tail there, plus the
+//! number of its records that the group has read. Compaction here and other producers there can only make that too low:
+//! the group then reads records again, and skips none.
+
+use std::collections::BTreeMap;
+
+use tidelog_wire::ids::LogId;
+use tidelog_wire::kafka::{
+    AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic, ApiKey,
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use tidelog_wire::protocol::LogResult;
+
+use super::records::Tail;
+use super::writer::{Progress, Writer};
+use crate::jobs::positions::{own_consumer_groups, own_positions, positions};
+use crate::jobs::sides::{RemotePartition, Side, retried};
+use crate::jobs::{Job, JobError, Result};
+use crate::source::{Bound, SourceError};
+
+/// The commits of each log, by offset.
+pub(crate) type Commits = BTreeMap<LogId, Vec<GroupCommit>>;
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct GroupCommit {
+    offset: i64,
+    group: String,
+    is_share: bool,
+    metadata: String,
+}
+
+/// The tail begins at `first`. If the destination is the old source, it has the same offsets below `common_end`.
+pub(super) async fn translate(
+    job: Job<'_>,
+    writer: &Writer<'_>,
+    common_end: Option<u64>,
+    first: u64,
+    result: &mut LogResult,
+) -> Result<()> {
+    let Progress { next, records, first_there, .. } = writer.progress;
+    if let Some(end) = common_end.filter(|end| *end < first_there && records > 0) {
+        result.messages.push(format!(
+            "the destination has other records from offset {end} up to {first_there}: groups that have read \
+             a part of the tail skip them"
+        ));
+    }
+    let commits = job.run.commits.get_or_try_init(|| all_commits(job)).await?;
+    let tail =
+        Tail { kind: super::Kind::Promoted, local: Side::Local(job.mirrors, writer.log), unless_in: None };
+    let (mut reader, mut read) = (tail.read(first..next).await?, 0);
+    for commit in commits.get(&writer.log).map(Vec::as_slice).unwrap_or_default() {
+        let mut offset = commit.offset;
+        // A negative number is no position, and means the same everywhere.
+        if let Ok(position) = u64::try_from(offset) {
+            read = if position >= next { records } else { read + reader.skip_to(position).await? };
+            let before_tail = common_end.filter(|_| read == 0).map(|end| position.min(end).min(first_there));
+            offset = before_tail.unwrap_or(first_there.saturating_add(read)).cast_signed();
+        }
+        let tail_there = if records > 0 { first_there } else { common_end.unwrap_or(0) };
+        match retried!(writer.destination.remote, set(writer.destination, commit, offset, tail_there)) {
+            Ok(()) => result.groups += 1,
+            Err(SourceError::Unsupported { .. }) if commit.is_share => result
+                .messages
+                .push(format!("the destination cannot set share group `{}` to {offset}", commit.group)),
+            Err(error) => {
+                let why = error
+                    .refusal()
+                    .map_or_else(|| error.to_string(), |code| format!("the destination answers {code}"));
+                JobError::GroupNotMoved { group: commit.group.clone(), offset, why }
+                    .add_to(&mut result.outcome, &mut result.messages);
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn all_commits(job: Job<'_>) -> Result<Commits> {
+    let (catalogue, mut commits) = (job.mirrors.catalogue(), Commits::new());
+    let mut groups = Vec::from_iter(catalogue.share_groups().iter().map(|(name, _)| (name.to_owned(), true)));
+    groups.extend(own_consumer_groups(job).await?.into_iter().map(|name| (name, false)));
+    for (group, is_share) in groups {
+        for (log, ((offset, metadata), _)) in own_positions(job, &group, is_share).await? {
+            if catalogue.link(log.generation).is_some() {
+                let commit = GroupCommit { offset, group: group.clone(), is_share, metadata };
+                commits.entry(log).or_default().push(commit);
+            }
+        }
+    }
+    commits.values_mut().for_each(|of_log| of_log.sort());
+    Ok(commits)
+}
+
+/// Leaves a group alone that has moved over already, and has read on behind the offset `tail_there`.
+async fn set(
+    destination: &RemotePartition<'_>,
+    commit: &GroupCommit,
+    offset: i64,
+    tail_there: u64,
+) -> Result<(), SourceError> {
+    let (client, key, group_id) = (&destination.remote.client, &destination.key, commit.group.clone());
+    let (coordinator, subject) = (client.coordinator(&group_id).await?, format!("group `{group_id}`"));
+    let there = positions(client, &coordinator, &group_id, commit.is_share).await?;
+    let there = there.into_iter().find(|(of, _)| of == key);
+    if let Some((_, (at, _))) = there {
+        let is_further = at > offset.max(tail_there.cast_signed());
+        if at == offset || is_further && at <= destination.bound(Bound::End).await?.cast_signed() {
+            return Ok(());
+        }
+    }
+    let (api, code) = if commit.is_share {
+        let partitions = vec![AlterShareOffsetsPartition { partition_index: key.1, start_offset: offset }];
+        let topics = vec![AlterShareOffsetsTopic { topic_name: key.0.clone(), partitions }];
+        let request = AlterShareGroupOffsetsRequest { group_id, topics };
+        let (api, response) =
+            (ApiKey::AlterShareGroupOffsets, client.ask(Some(&coordinator), request).await?);
+        client.check(api, &subject, response.error_code)?;
+        (api, response.responses.first().and_then(|topic| Some(topic.partitions.first()?.error_code)))
+    } else {
+        let partitions = vec![OffsetCommitRequestPartition {
+            partition_index: key.1,
+            committed_offset: offset,
+            committed_leader_epoch: -1,
+            committed_metadata: Some(commit.metadata.clone()),
+        }];
+        let topics = vec![OffsetCommitRequestTopic { name: key.0.clone(), partitions }];
+        let request = OffsetCommitRequest { group_id, topics, ..Default::default() };
+        let topics = client.ask(Some(&coordinator), request).await?.topics;
+        (ApiKey::OffsetCommit, topics.first().and_then(|topic| Some(topic.partitions.first()?.error_code)))
+    };
+    client.check(api, &subject, code.ok_or_else(|| client.unanswered(api, &subject))?)
+}

@@ -1,0 +1,127 @@
+//! Promotes mirrored channels or fails over, and waits until they are writable.
+//!
+//! The nodes check and decide. This module only repeats their steps, so it may die at any time: before the decision
+//! nothing has changed, and after it the nodes finish. A repetition returns the stored result.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tidelog_wire::protocol::{
+    CopyState, MirrorAnswer, MirrorProblem, MirrorRequest, MirrorStatus, RequestError, RequestErrorKind,
+    unexpected_answer,
+};
+
+use crate::AdminClient;
+use crate::error::{OperationError, Result};
+
+/// The source must not change for so long.
+const QUIET: Duration = Duration::from_secs(10);
+/// Pause before obstacles are checked again.
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
+/// Longest wait for the logs after the decision, and the pause between two looks at them.
+const FINISH_MAX: Duration = Duration::from_secs(60);
+const FINISH_PAUSE: Duration = Duration::from_millis(100);
+
+/// The result of [`promote`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Promoted {
+    /// The listed channels are writable.
+    Done(Box<MirrorStatus>),
+    /// No channel has become writable.
+    Refused {
+        /// What would be left behind.
+        problems: Vec<MirrorProblem>,
+        /// The number of further problems.
+        more: u64,
+    },
+}
+
+/// Makes the channels that match `topics` writable, or all of the mirror, if nothing is left behind at two checks that are
+/// 10 s apart. Begins again after an obstacle, until `wait` has passed.
+///
+/// # Errors
+/// The promotion is decided after [`OperationError::PromotionUnfinished`], and may be if a request may have committed.
+pub async fn promote(
+    client: &AdminClient,
+    name: &str,
+    topics: &[String],
+    wait: Duration,
+) -> Result<Promoted> {
+    let (deadline, mut seen) = (client.now().saturating_add(wait), None);
+    loop {
+        let request = MirrorRequest::Promote { name: name.to_owned(), topics: topics.to_vec(), seen };
+        let answer = client.mirrors(request).await?;
+        if let MirrorAnswer::Quiet { seen: hash } = answer {
+            seen = Some(hash);
+            client.sleep(QUIET).await;
+        } else if let MirrorAnswer::Obstacles { problems, more } = answer {
+            if client.now() >= deadline {
+                return Ok(Promoted::Refused { problems, more });
+            }
+            seen = None;
+            client.sleep(CHECK_PAUSE).await;
+        } else {
+            return Ok(Promoted::Done(Box::new(finish(client, status_in(answer)?, topics).await?)));
+        }
+    }
+}
+
+/// Returns what a failover loses. With `accept_loss`, makes the channels writable, `gap` offsets above the source's last
+/// known ends.
+///
+/// # Errors
+/// As [`promote`].
+pub async fn failover(
+    client: &AdminClient,
+    name: &str,
+    topics: &[String],
+    gap: u64,
+    accept_loss: bool,
+) -> Result<MirrorStatus> {
+    let request =
+        MirrorRequest::Failover { name: name.to_owned(), topics: topics.to_vec(), gap, accept_loss };
+    let status = status_in(client.mirrors(request).await?)?;
+    if accept_loss { finish(client, status, topics).await } else { Ok(status) }
+}
+
+fn status_in(answer: MirrorAnswer) -> Result<MirrorStatus> {
+    if let MirrorAnswer::Promoted(status) = answer {
+        return Ok(*status);
+    }
+    Err(RequestError {
+        kind: RequestErrorKind::MayHaveCommitted,
+        message: unexpected_answer(None, "Mirror"),
+        reply: None,
+    }
+    .into())
+}
+
+/// Waits until each channel of `status` has reported that it is writable.
+async fn finish(client: &AdminClient, mut status: MirrorStatus, topics: &[String]) -> Result<MirrorStatus> {
+    let decided: BTreeSet<_> = status.channels.iter().map(|channel| channel.generation).collect();
+    let deadline = client.now().saturating_add(FINISH_MAX);
+    loop {
+        let mut left = status.channels.iter().filter(|channel| channel.lag.state != CopyState::Promoted);
+        let Some((channel, others)) = left.next().map(|first| (first.name.clone(), left.count())) else {
+            return Ok(status);
+        };
+        if client.now() >= deadline {
+            return Err(OperationError::PromotionUnfinished { channel, others });
+        }
+        client.sleep(FINISH_PAUSE).await;
+        let request = MirrorRequest::Status {
+            name: Some(status.name.clone()),
+            topics: topics.to_vec(),
+            partitions: true,
+        };
+        // An error would say that nothing was done. A node that lags may not know all the channels.
+        if let Ok(MirrorAnswer::Status(mut all)) = client.mirrors(request).await
+            && let Some(mut newer) = all.pop()
+        {
+            newer.channels.retain(|channel| decided.contains(&channel.generation));
+            if newer.channels.len() == decided.len() {
+                status = MirrorStatus { synced_at: status.synced_at, problems: status.problems, ..newer };
+            }
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Applies the answer to one fetch of a mirror.
+//!
+//! 1. Check the mode, and that the log ends where the fetch began. So a late or repeated entry changes nothing.
+//! 2. Compute all frames (`super::frames`). If one batch cannot be copied, nothing has changed.
+//! 3. Raise the log start. If the source starts above the log end, move there through a gap, and remove that too.
+//! 4. Append the frames, and learn their producers. No reader sees the part of the first batch that the source has deleted.
+//!
+//! A full disk may stop the entry after any write. It is then applied again, also from a checkpoint that was taken in between. The
+//! marks name the accepted entry, so it passes step 1 and continues at the log end.
+
+use bytes::Bytes;
+use tidelog_engine::log::AppendStamp;
+use tidelog_engine::replica::{EntryId, PRODUCERS_MAX, StoredAt};
+use tidelog_engine::seeded;
+use tidelog_engine::transactions::LogTransactions;
+use tidelog_wire::batch::{AnyBatch, BatchError, BatchLimits};
+use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, TimestampMs};
+
+use super::frames::{Frame, Frames, bad, furthest, is_gap, offsets};
+use super::log_command::{CopyNote, Fetched, ModeRefusal};
+use super::log_state::LogMode;
+use crate::logs::{Append, Candidate, is_damage};
+use crate::machine::data::{DataMachine, OpenedLog};
+use crate::machine::error::ApplyError;
+use crate::outcome::{Outcome, Refusal};
+
+/// Most frames in one write.
+const TOGETHER_MAX: usize = 256;
+/// The logs of a group keep equal parts of so many copied producers, so that its checkpoint can always be written.
+const GROUP_PRODUCERS_KEPT: usize = 1 << 19;
+
+impl DataMachine {
+    /// Applies a [`Command::Mirror`](crate::command::Command::Mirror).
+    pub(crate) fn mirror(
+        &mut self,
+        log: LogId,
+        fetched: &Fetched,
+        append: Append,
+    ) -> Result<Outcome, ApplyError> {
+        let (group, Append { at, append_time, batch, .. }) = (self.group, append);
+        let Some(opened) = self.logs.get(&log) else { return Ok(self.not_open(log)) };
+        let (marks, reader) = (opened.marks.clone(), opened.writer.reader());
+        let continues = marks.view().mirror.accepted.0 == at.index;
+        if !continues && let Some(refusal) = opened.refuse_copy(log, fetched) {
+            return Ok(refusal);
+        }
+        let planned = match parse(batch) {
+            Ok(batches) => opened.plan_copy(fetched, batches),
+            Err(source) if is_damage(&source) => {
+                return Err(ApplyError::DamagedBatch { group, log, index: at.index, source });
+            }
+            Err(error) => Err(bad(fetched.end, &error.to_string())),
+        };
+        let (skipped, frames) = match planned {
+            Ok(planned) => planned,
+            Err(refusal) => return Ok(refusal.of(log)),
+        };
+        if !continues {
+            let start = marks.log_start(&reader);
+            let began_at = (start.max(fetched.start) >= reader.end()).then_some(append_time);
+            let mirror = &mut marks.write().mirror;
+            mirror.accepted = (at.index, fetched.start > start);
+            mirror.began_at = mirror.began_at.or(began_at);
+        }
+        for frames in [skipped, frames] {
+            self.follow_start(log, fetched.start)?;
+            self.write_frames(log, at, append_time, &frames, fetched.start)?;
+        }
+        self.watch_producers(log);
+        let ((end, chain), Fetched { source_end, complete_at, .. }) = (reader.end_and_chain(), *fetched);
+        if let Some(opened) = self.logs.get(&log) {
+            opened.producers.write().copied_to = end;
+        }
+        let mirror = &mut marks.write().mirror;
+        mirror.copied_to = end;
+        mirror.note(CopyNote::Progress { source_end, complete_at }, end);
+        if fetched.is_unproven {
+            mirror.note(CopyNote::Unproven, end);
+        }
+        Ok(Outcome::Mirrored { end, chain, trimmed: mirror.accepted.1 })
+    }
+
+    /// Raises the log start to that of the source, at most to the log end.
+    fn follow_start(&mut self, log: LogId, start: Offset) -> Result<(), ApplyError> {
+        let Some(opened) = self.logs.get_mut(&log) else { return Ok(()) };
+        let (group, start) = (self.group, start.min(opened.writer.reader().end()));
+        let raised = opened.set_log_start(start).map(drop);
+        raised.map_err(|source| ApplyError::CannotChange {
+            group,
+            log,
+            action: "set the log's start",
+            source,
+        })
+    }
+
+    /// Appends `frames`. If the first one has records below `start`, the log then starts there.
+    pub(super) fn write_frames(
+        &mut self,
+        log: LogId,
+        at: EntryId,
+        append_time: TimestampMs,
+        frames: &[Frame],
+        start: Offset,
+    ) -> Result<(), ApplyError> {
+        let kept = (GROUP_PRODUCERS_KEPT / self.logs.len().max(1)).min(PRODUCERS_MAX);
+        let Some(opened) = self.logs.get_mut(&log) else { return Ok(()) };
+        let candidate = |frame: &Frame| {
+            let leader_epoch = if seeded!(MirrorLowEpoch) { LeaderEpoch::ZERO } else { frame.epoch };
+            let stamp = AppendStamp { raft_index: at.index, append_time, leader_epoch, chain: None };
+            Candidate { batch: frame.batch.clone(), stamp, owner: None, producer: None, resumes: false }
+        };
+        opened.writer.start_in_next_batch(start);
+        for frames in frames.chunks(TOGETHER_MAX) {
+            let (mut together, mut outcomes) = (frames.iter().map(candidate).collect(), Vec::new());
+            let written = opened.write(
+                self.group,
+                log,
+                &mut together,
+                &mut self.to_sync,
+                &mut self.producers,
+                &mut outcomes,
+            );
+            self.producers.subtract(opened.producers.view().counts());
+            opened.learn(frames, &outcomes, kept);
+            self.producers.add(opened.producers.view().counts());
+            written?;
+        }
+        opened.writer.start_in_next_batch(Offset::ZERO);
+        Ok(())
+    }
+}
+
+fn parse(mut batches: Bytes) -> Result<Vec<AnyBatch>, BatchError> {
+    std::iter::from_fn(|| AnyBatch::take_first(&mut batches, BatchLimits::CAP).transpose()).collect()
+}
+
+impl OpenedLog {
+    fn refuse_copy(&self, log: LogId, fetched: &Fetched) -> Option<Outcome> {
+        let (end, chain) = self.writer.reader().end_and_chain();
+        if seeded!(MirrorLateCopy) {
+            None
+        } else if self.mode() != LogMode::Mirrored {
+            Some(ModeRefusal::NotMirrored.of(log))
+        } else if self.marks.read(|marks| marks.mirror.halt.is_some()) {
+            Some(ModeRefusal::Halted.of(log))
+        } else {
+            let other = Refusal::OtherHistory { log, asked: fetched.end, end, chain };
+            ((end, chain) != (fetched.end, fetched.chain)).then_some(Outcome::Refused(other))
+        }
+    }
+
+    /// The frames over the offsets that the source has deleted, and those behind them.
+    fn plan_copy(
+        &self,
+        fetched: &Fetched,
+        mut batches: Vec<AnyBatch>,
+    ) -> Result<(Vec<Frame>, Vec<Frame>), ModeRefusal> {
+        let (reader, Fetched { start, gap_to, source_end, .. }) = (self.writer.reader(), *fetched);
+        let end = reader.end();
+        let known = batches.iter().take_while(|batch| offsets(batch).end <= end.max(start)).count();
+        batches.drain(..known);
+        let entry_end = batches.iter().map(|batch| offsets(batch).end).fold(gap_to, Offset::max);
+        if entry_end.max(start) > furthest(end) {
+            return Err(bad(entry_end.max(start), "it is too far above the end of the copy"));
+        }
+        let highest = batches.iter().map(|batch| batch.header().leader_epoch).max().unwrap_or(0);
+        if highest > self.writer.config().epoch_base {
+            return Err(ModeRefusal::EpochTooHigh { epoch: LeaderEpoch(highest) });
+        }
+        let epoch = reader.epoch_at(Offset(end.get().saturating_sub(1))).unwrap_or_default();
+        let mut frames = Frames::behind(end, epoch, reader.transactions(LogTransactions::clone));
+        frames.skip(match batches.first() {
+            Some(first) if !is_gap(first) => offsets(first).start.min(start),
+            None if source_end != start && gap_to < start => return Ok((Vec::new(), Vec::new())),
+            Some(_) | None => start,
+        });
+        let skipped = frames.take();
+        for batch in batches {
+            frames.copy(batch, entry_end)?;
+        }
+        frames.last_gap(entry_end);
+        Ok((skipped, frames.take()))
+    }
+
+    /// Notes the gaps and the producers of those frames that have an outcome.
+    fn learn(&self, frames: &[Frame], outcomes: &[Outcome], producers_kept: usize) {
+        for (frame, outcome) in frames.iter().zip(outcomes) {
+            let Outcome::Appended { base_offset, last_offset, chain, append_time, .. } = *outcome else {
+                continue;
+            };
+            if frame.batch.count() == 0 {
+                self.note_gap(base_offset..last_offset.plus(1));
+            } else if !seeded!(MirrorForgetsProducers) {
+                let stored = StoredAt { base_offset, chain, append_time };
+                self.producers.write().record_copy(&frame.batch, stored, producers_kept);
+            }
+        }
+    }
+}

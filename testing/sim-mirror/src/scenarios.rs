@@ -1,0 +1,48 @@
+//! Scenarios with two clusters, step by step: for cases that a random run reaches too rarely, and for the bugs that it has found.
+
+mod cutover;
+mod found;
+mod jobs;
+mod storage;
+mod way_back;
+
+use tidelog_wire::protocol::CopyState;
+
+use crate::Place;
+use crate::journal::Seen;
+use crate::run::play;
+use crate::source::Product;
+use crate::world::World;
+
+const ORDERS: Place = ("orders", 0);
+
+#[test]
+fn the_same_seed_gives_the_same_run() {
+    let report = play(1, None);
+    assert_eq!(report.violation, None);
+    assert!(report.events.counts[&Seen::ReadFromCopy] > 0);
+    assert_eq!(play(1, None), report);
+}
+
+#[test]
+fn a_copy_halts_and_keeps_the_records_that_an_unclean_election_has_lost() {
+    for product in [Product::Kafka, Product::OldKafka] {
+        World::small(product).play(async |World { old, new, .. }| {
+            old.create("orders", 1, &[]).await;
+            old.append(ORDERS, 3).await;
+            let log = old.read(ORDERS).await.log;
+            old.behaviour().log(log).add_doomed_tail(2);
+            new.follow("orders").await;
+            new.catch_up(ORDERS).await;
+
+            for records in [1, 1, 4] {
+                old.append(ORDERS, records).await;
+            }
+            old.behaviour().log(log).elect();
+            old.behaviour().restarts += 1;
+
+            new.reach(ORDERS, CopyState::Halted).await;
+            assert_eq!(new.read(ORDERS).await.end, 5);
+        });
+    }
+}

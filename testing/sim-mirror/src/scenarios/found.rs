@@ -1,0 +1,44 @@
+//! The bugs that random runs have found.
+
+use bytes::Bytes;
+use tidelog_wire::batch::{Codec, ProducerStamp};
+use tidelog_wire::ids::{Offset, TimestampMs};
+use tidelog_wire::protocol::{Answer, Request};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+
+use super::ORDERS;
+use crate::commands::Connections;
+use crate::source::Product;
+use crate::world::World;
+
+fn batch(keys: &[&str], producer: Option<ProducerStamp>) -> Bytes {
+    let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+    for key in keys {
+        assert_eq!(builder.push(TimestampMs(1), Some(key.as_bytes()), Some(b"paid"), &[]), Ok(Pushed::Taken));
+    }
+    builder.build(producer).unwrap().into_bytes()
+}
+
+/// Regression: a copy learned producers only from batches with all of their records. If the source had compacted a batch
+/// first, its retry was stored again, and its old values replaced newer ones.
+#[test]
+fn the_retry_of_a_batch_that_the_source_has_compacted_is_a_duplicate() {
+    World::small(Product::Kafka).play(async |World { old, new, journal, .. }| {
+        old.create("orders", 1, &[]).await;
+        let Answer::Producer { id, epoch } = old.done(Request::InitProducer).await else { panic!() };
+        let retried = batch(&["a", "b"], Some(ProducerStamp { id, epoch, first_sequence: 0 }));
+        for batch in [retried.clone(), batch(&["a"], None), batch(&["c"], None)] {
+            Connections::default().send(old, ORDERS, None, batch).await.unwrap();
+        }
+        let log = old.read(ORDERS).await.log;
+        old.behaviour().log(log).clean(0, 0, journal);
+        new.follow("orders").await;
+        new.catch_up(ORDERS).await;
+        assert_eq!(new.read(ORDERS).await.records.len(), 3);
+        new.fail_over(0).await;
+
+        let stored = Connections::default().send(new, ORDERS, None, retried).await.unwrap();
+
+        assert_eq!((stored.duplicate, stored.base_offset, stored.last_offset), (true, Offset(0), Offset(1)));
+    });
+}

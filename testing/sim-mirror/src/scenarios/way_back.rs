@@ -1,0 +1,190 @@
+//! Where adoption, `copy-tail`, `recopy` and the watch meet.
+
+use std::time::Duration;
+
+use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_state::command::Command;
+use tidelog_state::mirrors::{CopyNote, Halt, LogsCommand};
+use tidelog_wire::ids::Offset;
+use tidelog_wire::protocol::{JobOutcome, MirrorAnswer, MirrorConcernKind, MirrorRequest, Request};
+
+use super::ORDERS;
+use super::cutover::{concern, mirror_orders, says};
+use super::jobs::{assert_ends, copy_tail};
+use crate::cluster::{Cluster, Server, Shape};
+use crate::commands::MIRROR;
+use crate::source::Product;
+use crate::world::World;
+
+async fn recopy(cluster: &Cluster, topics: &[&str], accept_loss: bool) -> Result<MirrorAnswer, String> {
+    let topics = topics.iter().copied().map(str::to_owned).collect();
+    cluster.mirror(MirrorRequest::Recopy { name: MIRROR.to_owned(), topics, accept_loss }).await
+}
+
+async fn add_partition(cluster: &Cluster) {
+    let (channel, set, reset) = ("orders".to_owned(), Vec::new(), Vec::new());
+    cluster.done(Request::ConfigureChannel { channel, partitions: Some(2), set, reset }).await;
+}
+
+async fn fence(cluster: &Cluster, topic: &str) {
+    cluster.configure(topic, &[("read.only", "true")]).await;
+}
+
+/// Regression: `recopy` deleted acknowledged records that nobody had saved.
+#[test]
+fn a_recopy_waits_until_the_whole_tail_is_saved() {
+    World::new(1, Shape { nodes: 3, ..Shape::SINGLE }, Shape::SINGLE).play(
+        async |World { old, new, .. }| {
+            mirror_orders(old, new).await;
+            new.fail_over(10).await;
+            for _ in 0..2 {
+                old.configure("orders", &[("read.only", "false")]).await;
+                old.append(ORDERS, 2).await;
+                fence(old, "orders").await;
+                old.create_mirror("orders", true).await;
+                says(&recopy(old, &["orders"], false).await, "E2518");
+                assert_ends(copy_tail(old, "lost.").await, JobOutcome::Ok, &[]);
+            }
+            recopy(old, &["orders"], false).await.unwrap();
+            assert_eq!(new.read(("lost.orders", 0)).await.end, 4);
+        },
+    );
+}
+
+/// Regression: `recopy` without topics took a channel whose promotion a recovery had lost for a broken copy.
+#[test]
+fn a_recopy_deletes_a_halted_channel_with_own_records_only_if_the_loss_is_accepted() {
+    World::small(Product::Kafka).play(async |World { old, new, .. }| {
+        mirror_orders(old, new).await;
+        let (log, Server { handle, .. }) = new.leader(ORDERS).unwrap();
+        let notes = vec![(log, CopyNote::Halt(Halt::new(1802, "E1802 it has own records")))];
+        let group = handle.catalogue().channel("orders").unwrap().groups[0];
+        handle
+            .submit(group, Command::Mirrors(LogsCommand::Note { notes }), Duration::from_secs(2))
+            .await
+            .unwrap();
+        says(&recopy(new, &[], false).await, "E2518");
+        assert_eq!(new.read(ORDERS).await.log, log);
+        says(&recopy(new, &[], true).await.unwrap(), "orders");
+    });
+}
+
+/// Regression: `copy-tail` failed for ever, because it looked for these partitions at the standby.
+#[test]
+fn the_old_side_saves_topics_and_partitions_that_the_standby_never_got() {
+    World::small(Product::Tidelog).play(async |World { old, new, .. }| {
+        mirror_orders(old, new).await;
+        new.fail_over(10).await;
+        add_partition(old).await;
+        old.create("organs", 1, &[]).await;
+        for place in [("orders", 1), ("organs", 0)] {
+            old.append(place, 2).await;
+            fence(old, place.0).await;
+        }
+        old.create_mirror("or*", true).await;
+        assert_ends(copy_tail(old, "lost.").await, JobOutcome::Ok, &[]);
+        for (place, end) in [(("lost.orders", 0), 0), (("lost.orders", 1), 2), (("lost.organs", 0), 2)] {
+            assert_eq!(new.read(place).await.end, end);
+        }
+        recopy(old, &["orders"], false).await.unwrap();
+    });
+}
+
+/// Regression: the watch reported the records of `copy-tail` as left behind.
+#[test]
+fn the_way_back_to_kafka_raises_no_alarm_unless_both_sides_take_records() {
+    World::small(Product::Kafka).play(async |World { old, new, time, .. }| {
+        let concerns = async || {
+            let now = new.status().await.time;
+            let looked = async || Some(new.status().await).filter(|one| one.watched_at > Some(now)).ok_or(());
+            time.until("the source is watched", looked).await.concerns
+        };
+        mirror_orders(old, new).await;
+        new.fail_over(10).await;
+        add_partition(new).await;
+        new.append(ORDERS, 2).await;
+        new.append(("orders", 1), 2).await;
+        assert_ends(copy_tail(new, "").await, JobOutcome::Behind, &[]);
+        assert_eq!(concerns().await, []);
+
+        fence(new, "orders").await;
+        assert_ends(copy_tail(new, "").await, JobOutcome::Ok, &[]);
+        old.append(ORDERS, 1).await;
+        assert_eq!(concerns().await, []);
+
+        new.configure("orders", &[("read.only", "false")]).await;
+        concern(new, MirrorConcernKind::SourceWritten, "partition 0 of `orders`").await;
+    });
+}
+
+/// Regression: it sent a fetch for each partition, so thousands of them took longer than a request may.
+#[test]
+fn an_adoption_compares_many_partitions_with_few_fetches() {
+    World::small(Product::Tidelog).play(async |World { old, new, .. }| {
+        for (topic, partitions) in [("orders", 24), ("others", 1)] {
+            old.create(topic, partitions, &[]).await;
+        }
+        for partition in 2..24 {
+            old.append(("orders", partition), partition).await;
+        }
+        new.follow("o*").await;
+        new.promote().await;
+        // This batch does not fit in the first fetch.
+        new.append(("others", 0), 100).await;
+        old.append(("others", 0), 1).await;
+        fence(old, "orders").await;
+        fence(old, "others").await;
+        let creation = old.create_mirror("o*", true).await;
+        assert_eq!((creation.adopted, creation.not_adopted.len()), (vec!["orders".to_owned()], 1));
+        let fetches = new.behaviour().fetches;
+        assert!(fetches < 8, "{fetches}");
+    });
+}
+
+/// Regression: it was adopted, and a promotion then left the first records behind.
+#[test]
+fn a_channel_that_starts_above_its_source_is_not_adopted() {
+    World::small(Product::Tidelog).play(async |World { old, new, .. }| {
+        mirror_orders(old, new).await;
+        fence(old, "orders").await;
+        new.promote().await;
+        old.done(Request::Trim { log: old.read(ORDERS).await.log, to: Offset(2) }).await;
+        says(&old.create_mirror("orders", true).await.not_adopted, "starts at offset 2");
+        new.done(Request::Trim { log: new.read(ORDERS).await.log, to: Offset(2) }).await;
+        assert_eq!(old.create_mirror("orders", true).await.adopted, ["orders"]);
+    });
+}
+
+/// Regression: `copy-tail` succeeded without it.
+#[test]
+fn a_channel_that_is_newer_than_the_promotion_returns_too() {
+    World::small(Product::Kafka).play(async |World { old, new, .. }| {
+        mirror_orders(old, new).await;
+        new.fail_over(10).await;
+        new.create("organs", 1, &[]).await;
+        new.append(("organs", 0), 2).await;
+        fence(new, "orders").await;
+        fence(new, "organs").await;
+        assert_ends(copy_tail(new, "").await, JobOutcome::Ok, &["organs"]);
+        assert_eq!(old.read(("organs", 0)).await.end, 2);
+    });
+}
+
+/// Regression: it compared only the end, and took other records for the tail.
+#[test]
+fn a_repeated_copy_notices_that_its_destination_has_lost_the_tail_and_grown_again() {
+    World::small(Product::Tidelog).play(async |World { old, new, .. }| {
+        mirror_orders(old, new).await;
+        new.fail_over(10).await;
+        new.append(ORDERS, 2).await;
+        fence(new, "orders").await;
+        let before = old.machine(0, |node| node.disk.fork()).unwrap();
+        before.crash(Crash::ProcessOnly);
+        assert_ends(copy_tail(new, "").await, JobOutcome::Ok, &[]);
+        old.kill(0, Crash::ProcessOnly);
+        old.machine(0, |node| node.disk = before);
+        old.start(0);
+        old.append(ORDERS, 2).await;
+        assert_ends(copy_tail(new, "").await, JobOutcome::Failed, &["another record at offset 4"]);
+    });
+}

@@ -1,0 +1,253 @@
+//! The faults of a run, and the operator's changes. Each step ends its own fault.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_operations::backup;
+use tidelog_sim::node::FREE_BYTES;
+use tidelog_state::command::{Command, MetaCommand};
+use tidelog_state::outcome::Outcome;
+use tidelog_state::splits::SplitPlan;
+use tidelog_wire::access::ResourceKind;
+use tidelog_wire::ids::{GroupId, NodeId, Offset};
+use tidelog_wire::protocol::{AccessRequest, Request};
+
+use super::{EXTRA, KEYS, PLAIN, SHORT_DEADLINE_MS, Story};
+use crate::Place;
+use crate::cluster::{Cluster, rule_of_mirrors};
+use crate::journal::Seen;
+use crate::source::Product;
+
+impl Story<'_> {
+    /// A fault of one cluster, more often of the one that copies.
+    pub(super) async fn strike(&self) -> Option<()> {
+        let cluster = if self.one_in(3) { self.home() } else { self.standby() };
+        let (nodes, ms) = (0..cluster.shape.nodes, self.between(100, 3_500));
+        let node = self.between(0, nodes.end - 1);
+        let lasts = async |seen| {
+            self.journal.note(seen, &format_args!("{cluster:?} node {node} for {ms} ms"));
+            self.time.pass(ms).await;
+        };
+        match self.between(0, 11) {
+            0..=2 => {
+                let seed = self.between(0, 1 << 32);
+                cluster.kill(
+                    node,
+                    self.pick(&[Crash::ProcessOnly, Crash::LoseUnsynced, Crash::PowerCut { seed }])?,
+                );
+                lasts(Seen::Crash).await;
+                cluster.start(node);
+            }
+            3 => {
+                nodes.clone().for_each(|node| cluster.kill(node, Crash::LoseUnsynced));
+                lasts(Seen::PowerCut).await;
+                nodes.for_each(|node| cluster.start(node));
+            }
+            4 if nodes.end > 1 => {
+                for other in nodes {
+                    cluster.links.cut(NodeId(node), NodeId(other));
+                    cluster.links.cut(NodeId(other), NodeId(node));
+                }
+                lasts(Seen::Isolation).await;
+                cluster.links.join();
+            }
+            5 => {
+                cluster.processes.pause(cluster.server(node)?.process.number, ms * 1_000);
+                lasts(Seen::Freeze).await;
+            }
+            6 => {
+                cluster.server(node)?;
+                cluster.machine(node, |node| node.disk.set_free_bytes(0));
+                lasts(Seen::FullDisk).await;
+                cluster.machine(node, |node| node.disk.set_free_bytes(FREE_BYTES));
+            }
+            // No mirror can know that its source removes tombstones too early.
+            7 if cluster.name != self.home().name || !self.settings.has_short_deadline => {
+                let ahead_ms = self.pick(&[-600_000, -8_000, 8_000, 600_000])?;
+                self.had_wrong_clock.set(true);
+                cluster.machine(node, |node| node.ahead_ms.store(ahead_ms, Ordering::Relaxed));
+                lasts(Seen::WrongClock).await;
+                cluster.machine(node, |node| node.ahead_ms.store(0, Ordering::Relaxed));
+            }
+            8 => self.split(cluster).await?,
+            _ if cluster.shape.has_archive => self.back_up(cluster).await?,
+            _ => self.change_leader(cluster, NodeId(node)).await?,
+        }
+        Some(())
+    }
+
+    async fn change_leader(&self, cluster: &Cluster, to: NodeId) -> Option<()> {
+        if cluster.shape.product != Product::Tidelog {
+            let (log, _) = cluster.leader(self.any_place(&[PLAIN, KEYS])?)?;
+            cluster.behaviour().log(log).elect();
+        }
+        let group = self.pick(&cluster.any_server()?.handle.groups()).filter(|_| cluster.shape.nodes > 1)?;
+        cluster.call(Request::TransferLeader { group, to }).await.ok()?;
+        self.journal.note(Seen::LeaderChange, &(cluster, group, to));
+        Some(())
+    }
+
+    async fn split(&self, cluster: &Cluster) -> Option<()> {
+        let (log, any) = cluster.leader(self.any_place(&[PLAIN, KEYS, EXTRA])?)?;
+        let handle = cluster.server(any.handle.leader(GroupId::META)?.get())?.handle;
+        let catalogue = handle.catalogue();
+        let group = catalogue.channel_of(log.generation)?.group(log.partition)?;
+        let (child, replication) = (catalogue.next_group(), catalogue.group(group)?.replication);
+        let plan = SplitPlan { child, replication, logs: [log].into() };
+        let command = Command::Meta(MetaCommand::PlanSplit { group, plan });
+        let outcome = handle.submit(GroupId::META, command, Duration::from_secs(2)).await.ok()?;
+        (!matches!(outcome, Outcome::Refused(_))).then(|| self.journal.note(Seen::Split, &(cluster, log)))
+    }
+
+    /// Takes a backup, and may leave the older records of a topic to the archive.
+    async fn back_up(&self, cluster: &Cluster) -> Option<()> {
+        if self.one_in(2) {
+            let (channel, set) =
+                (PLAIN.to_owned(), vec![("local.retention.ms".to_owned(), "1000".to_owned())]);
+            cluster
+                .call(Request::ConfigureChannel { channel, partitions: None, set, reset: Vec::new() })
+                .await
+                .ok()?;
+        }
+        let (seed, timeout) = (self.time.now_ms(), Duration::from_secs(10));
+        let options = backup::Options {
+            name: format!("at-{seed}"),
+            channels: Vec::new(),
+            keep: None,
+            reads_back: true,
+            timeout,
+            seed,
+        };
+        match Box::pin(backup::take(&cluster.tool.client(), options, &())).await {
+            Ok(_) => self.journal.note(Seen::Backup, &cluster),
+            Err(error) => self.journal.say(&error),
+        }
+        Some(())
+    }
+
+    /// Keeps the mirror from its source for a while, in some runs beyond the deadline of compaction.
+    pub(super) async fn disturb_mirror(&self) -> Option<()> {
+        let (source, copy) = (self.home(), self.standby());
+        let ms = match self.settings.has_short_deadline {
+            true => self.between(2 * SHORT_DEADLINE_MS, 3 * SHORT_DEADLINE_MS),
+            false => self.between(500, 7_000),
+        };
+        let lasts = async |seen| {
+            self.journal.note(seen, &format_args!("for {ms} ms"));
+            self.time.pass(ms).await;
+        };
+        match self.between(0, 6) {
+            0 if !self.had_damage.replace(true) => source.behaviour().damages_once = true,
+            1 | 2 => {
+                source.behaviour().holds_fetches = true;
+                lasts(Seen::SlowFetches).await;
+                source.behaviour().holds_fetches = false;
+            }
+            3 => {
+                copy.pause(true).await;
+                lasts(Seen::Pause).await;
+                copy.pause(false).await;
+            }
+            4 => {
+                let rule = rule_of_mirrors(ResourceKind::Channel);
+                source.done(Request::Access(AccessRequest::Withdraw(rule.clone()))).await;
+                lasts(Seen::HiddenTopics).await;
+                source.done(Request::Access(AccessRequest::Allow(rule))).await;
+            }
+            _ => {
+                source.behaviour().is_cut = true;
+                lasts(Seen::Outage).await;
+                source.behaviour().is_cut = false;
+            }
+        }
+        Some(())
+    }
+
+    pub(super) async fn change_topics(&self) -> Option<()> {
+        let (source, has_extra) = (self.home(), self.topics.borrow().contains_key(EXTRA));
+        let partitions = self.topics.borrow().get(PLAIN)? + 1;
+        match self.between(0, 7) {
+            0 if partitions <= 3 => {
+                let (channel, set, reset) = (PLAIN.to_owned(), Vec::new(), Vec::new());
+                let request = Request::ConfigureChannel { channel, partitions: Some(partitions), set, reset };
+                let grow = async || {
+                    drop(source.call(request.clone()).await);
+                    source.try_read((PLAIN, partitions - 1)).await
+                };
+                self.time.until("a channel grows", grow).await;
+                self.topics.borrow_mut().insert(PLAIN, partitions);
+                self.journal.note(Seen::MorePartitions, &partitions);
+            }
+            1 if !has_extra => {
+                self.create_extra().await;
+                self.journal.note(Seen::NewTopic, &EXTRA);
+            }
+            1 => self.recreate().await?,
+            2 | 3 if has_extra && source.shape.product != Product::Tidelog => self.truncate().await,
+            4 | 5 => return self.trim().await.map(drop),
+            _ => self.verify_under_load().await?,
+        }
+        Some(())
+    }
+
+    pub(super) async fn create_extra(&self) {
+        self.home().create(EXTRA, 1, &[]).await;
+        self.topics.borrow_mut().insert(EXTRA, 1);
+    }
+
+    /// Removes the records below a random offset, which may be inside a batch or a transaction.
+    pub(super) async fn trim(&self) -> Option<(Place, u64)> {
+        let place = self.any_place(&[PLAIN])?;
+        let contents = self.home().try_read(place).await.ok()?;
+        let to = if self.one_in(4) { contents.stable } else { self.between(contents.start, contents.stable) };
+        self.home().call(Request::Trim { log: contents.log, to: Offset(to) }).await.ok()?;
+        self.journal.note(Seen::Trim, &(place, to));
+        Some((place, self.home().read(place).await.start))
+    }
+
+    async fn recreate(&self) -> Option<()> {
+        let source = self.home();
+        let generation = source.try_read((EXTRA, 0)).await.ok()?.log.generation;
+        self.is_rewritten.set(true);
+        self.journal.note(Seen::Recreation, &generation);
+        let delete = async || {
+            let answer = source
+                .call(Request::DeleteChannel { name: EXTRA.to_owned(), generation: Some(generation) })
+                .await;
+            let is_gone = |node| {
+                source.server(node).is_some_and(|server| server.handle.catalogue().channel(EXTRA).is_none())
+            };
+            (0..source.shape.nodes).all(is_gone).then_some(()).ok_or(answer)
+        };
+        self.time.until("a channel is deleted", delete).await;
+        if source.shape.product == Product::OldKafka {
+            // Without topic ids, only the comparison on a new connection can notice it.
+            source.behaviour().restarts += 1;
+        }
+        self.create_extra().await;
+        Some(())
+    }
+
+    /// An unclean election of Kafka.
+    async fn truncate(&self) {
+        let (source, records) = (self.home(), self.pick(&[1, 2, 4]).unwrap_or(1));
+        let log = source.read((EXTRA, 0)).await.log;
+        self.is_rewritten.set(true);
+        source.behaviour().log(log).add_doomed_tail(records);
+        self.time.pass(self.between(500, 3_000)).await;
+        source.behaviour().log(log).elect();
+        source.behaviour().restarts += 1;
+        self.journal.note(Seen::Truncation, &log);
+    }
+
+    /// One pass of Kafka's cleaner.
+    pub(super) async fn clean(&self) -> Option<()> {
+        let old = &self.world.old;
+        let retention_ms =
+            old.behaviour().compacted.get(KEYS).copied().filter(|_| old.name == self.home().name)?;
+        let log = old.try_read((KEYS, 0)).await.ok()?.log;
+        old.behaviour().log(log).clean(self.time.now_ms(), retention_ms, self.journal);
+        Some(())
+    }
+}

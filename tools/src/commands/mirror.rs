@@ -1,0 +1,223 @@
+//! `tidelog mirror`: copies the topics of another cluster with their offsets, and takes them over.
+//!
+//! Each result lists its topics, because a source hides those that the mirror's user may not see.
+//!
+//! Not here: the steps of `verify`, `promote` and `copy-tail` (`tidelog_operations::mirror`), and everything that
+//! reaches a source. Only the nodes do that.
+
+pub(crate) mod arguments;
+mod text;
+
+use std::cell::OnceCell;
+use std::time::Duration;
+
+use serde_json::json;
+use tidelog_client::Client;
+use tidelog_operations::mirror::{self, Promoted};
+use tidelog_wire::ids::TimestampMs;
+use tidelog_wire::protocol::{
+    CopyState, JobOutcome, MirrorRequest, MirrorState, MirrorStatus, TailDestination,
+};
+
+use crate::commands::cluster::settle::{self, Look};
+use crate::confirm::{self, Consent};
+use crate::error::{CliError, Result};
+use crate::online;
+use crate::output::{Output, with};
+use crate::progress::{self, Bar};
+use arguments::{Definition, Failover, Mirror, Named, Selection, Status};
+
+pub(crate) async fn run(command: Mirror, client: &Client, output: &Output) -> Result<()> {
+    match command {
+        Mirror::Plan(definition) => plan(definition, client, output).await,
+        Mirror::Create(definition) => create(definition, client, output).await,
+        Mirror::Status(asked) => Box::pin(status(asked, client, output)).await,
+        Mirror::Pause(Named { name }) => pause(name, true, client, output).await,
+        Mirror::Resume(Named { name }) => pause(name, false, client, output).await,
+        Mirror::Recopy { name, topics, accept_loss, consent } => {
+            Box::pin(recopy(name, topics, accept_loss, consent, client, output)).await
+        }
+        Mirror::Verify(Named { name }) => Box::pin(verify(name, client, output)).await,
+        Mirror::Promote { selection, wait } => promote(selection, wait, client, output).await,
+        Mirror::Failover(asked) => failover(asked, client, output).await,
+        Mirror::CopyTail { name, to, prefix } => {
+            let destination = TailDestination { to, prefix: prefix.unwrap_or_default() };
+            Box::pin(copy_tail(name, destination, client, output)).await
+        }
+        Mirror::Delete { name, consent } => Box::pin(delete(name, consent, client, output)).await,
+    }
+}
+
+async fn plan(definition: Definition, client: &Client, output: &Output) -> Result<()> {
+    let (spec, name) = (definition.spec(), definition.name);
+    let plan =
+        progress::during("asking the source", client.plan_mirror(name.clone(), spec, definition.adopt))
+            .await?;
+    let verdict = if plan.is_blocked() { "" } else { "\nnothing forbids this mirror; nothing was changed" };
+    output.show(&format!("{}{verdict}", text::plan(&plan)), &json!(plan));
+    if plan.is_blocked() { Err(CliError::MirrorBlocked { name }) } else { Ok(()) }
+}
+
+async fn create(definition: Definition, client: &Client, output: &Output) -> Result<()> {
+    let (spec, name) = (definition.spec(), definition.name);
+    let done =
+        progress::during("asking the source", client.create_mirror(name.clone(), spec, definition.adopt))
+            .await?;
+    output.show(&text::creation(&name, &done), &json!(done));
+    if done.created { Ok(()) } else { Err(CliError::MirrorBlocked { name }) }
+}
+
+async fn status(asked: Status, client: &Client, output: &Output) -> Result<()> {
+    let ask =
+        |partitions| Box::pin(client.mirror_status(asked.name.clone(), asked.topics.clone(), partitions));
+    let begun = OnceCell::new();
+    if let Some(seconds) = asked.wait {
+        let look = async || {
+            let Some(found) = ask(false).await?.pop() else { return Ok(Look::Complete(())) };
+            let is_over =
+                has_all_of(&found, *begun.get_or_init(|| found.time)) || found.lag.state == CopyState::Halted;
+            Ok(if is_over { Look::Complete(()) } else { Look::Missing(text::lag(found.lag)) })
+        };
+        match settle::poll("copying", seconds.into(), look).await {
+            Ok(()) | Err(CliError::NotSettled { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let all = ask(asked.partitions).await?;
+    let json = if asked.name.is_some() { json!(all.first()) } else { json!({ "mirrors": all }) };
+    let texts: Vec<String> = all.iter().map(text::status).collect();
+    output.show(&if all.is_empty() { "no mirrors".to_owned() } else { texts.join("\n\n") }, &json);
+    let is_late =
+        |one: &MirrorStatus| asked.wait.is_some() && begun.get().is_none_or(|time| !has_all_of(one, *time));
+    let troubled = all.into_iter().find(|one| !one.concerns.is_empty() || is_late(one));
+    troubled.map_or(Ok(()), |one| Err(CliError::MirrorIncomplete { name: one.name }))
+}
+
+/// Whether the mirror has the topics, records and group offsets that its source had at `time`.
+fn has_all_of(status: &MirrorStatus, time: TimestampMs) -> bool {
+    let mut lags = status.channels.iter().map(|channel| channel.lag);
+    let has_records = lags.all(|lag| lag.state == CopyState::Promoted || lag.complete_at >= Some(time));
+    has_records && (status.state == MirrorState::Promoted || status.synced_at >= Some(time))
+}
+
+async fn pause(name: String, paused: bool, client: &Client, output: &Output) -> Result<()> {
+    let channels =
+        Box::pin(client.change_mirror(MirrorRequest::Pause { name: name.clone(), paused })).await?;
+    show_change(output, &name, if paused { "is paused" } else { "continues" }, &channels);
+    Ok(())
+}
+
+fn show_change(output: &Output, name: &str, what: &str, channels: &[String]) {
+    let list = if channels.is_empty() { String::new() } else { format!(": {}", text::list(channels)) };
+    let text = format!("mirror {name} {what}{list}");
+    output.show(&text, &json!({ "name": name, "channels": channels }));
+}
+
+async fn recopy(
+    name: String,
+    mut topics: Vec<String>,
+    accept_loss: bool,
+    consent: Consent,
+    client: &Client,
+    output: &Output,
+) -> Result<()> {
+    if consent.is_needed() {
+        // The answer must not cover a channel that halts while the question is open.
+        if topics.is_empty() {
+            let all = client.mirror_status(Some(name.clone()), Vec::new(), false).await?;
+            let channels = all.into_iter().flat_map(|one| one.channels);
+            topics.extend(channels.filter(|one| one.lag.state >= CopyState::Unproven).map(|one| one.name));
+        }
+        if topics.is_empty() {
+            show_change(output, &name, "has no halted or unproven channel", &[]);
+            return Ok(());
+        }
+        let loss = "all records that the source does not have".to_owned();
+        let facts = vec![("deletes", Some(text::list(&topics))), ("loses", Some(loss))];
+        confirm::ask(client, format!("Delete these channels of mirror {name}, and copy them again"), facts)
+            .await?;
+    }
+    let channels =
+        client.change_mirror(MirrorRequest::Recopy { name: name.clone(), topics, accept_loss }).await?;
+    let what = if channels.is_empty() { "has nothing to copy again" } else { "copies these channels again" };
+    show_change(output, &name, what, &channels);
+    Ok(())
+}
+
+async fn delete(name: String, consent: Consent, client: &Client, output: &Output) -> Result<()> {
+    let found = client.mirror_status(None, Vec::new(), false).await?.into_iter().find(|one| one.name == name);
+    if consent.is_needed() {
+        let state = found.as_ref().map(|one| text::lag(one.lag));
+        let ends = "copying, the watch of the source, and the way back with copy-tail".to_owned();
+        confirm::ask(client, format!("Delete mirror {name}"), vec![("state", state), ("ends", Some(ends))])
+            .await?;
+    }
+    let channels = client.change_mirror(MirrorRequest::Delete { name: name.clone() }).await?;
+    let what = match (found, channels.is_empty()) {
+        (_, false) => "is deleted; these channels stay read-only",
+        (Some(_), true) => "is deleted",
+        (None, true) => "does not exist",
+    };
+    show_change(output, &name, what, &channels);
+    Ok(())
+}
+
+async fn verify(name: String, client: &Client, output: &Output) -> Result<()> {
+    let bar = Bar(progress::steps(0, "comparing partitions"));
+    let report = mirror::verify(&online::admin(client), &name, fastrand::u64(..), &bar).await?;
+    let text = text::job(&report, "equal", &format!("mirror {name} is equal to its source"));
+    output.show(&text, &with(json!(report), "outcome", json!(report.outcome())));
+    result_of_job(name, report.outcome())
+}
+
+async fn copy_tail(
+    name: String,
+    destination: TailDestination,
+    client: &Client,
+    output: &Output,
+) -> Result<()> {
+    let bar = Bar(progress::steps(0, "copying partitions"));
+    let report =
+        mirror::copy_tail(&online::admin(client), &name, &destination, fastrand::u64(..), &bar).await?;
+    let text = text::job(&report, "copied", &format!("{} has the tails of these channels", destination.to));
+    output.show(&text, &with(json!(report), "outcome", json!(report.outcome())));
+    result_of_job(name, report.outcome())
+}
+
+fn result_of_job(name: String, outcome: JobOutcome) -> Result<()> {
+    match outcome {
+        JobOutcome::Ok => Ok(()),
+        JobOutcome::Behind => Err(CliError::MirrorJobBehind { name }),
+        JobOutcome::Failed => Err(CliError::MirrorJobFailed { name }),
+        JobOutcome::Different => Err(CliError::MirrorDiffers { name }),
+    }
+}
+
+async fn promote(selection: Selection, seconds: u64, client: &Client, output: &Output) -> Result<()> {
+    let (Selection { name, topics }, admin) = (selection, online::admin(client));
+    let promoted = mirror::promote(&admin, &name, &topics, Duration::from_secs(seconds));
+    let promoted = progress::during("checking that nothing is left behind", promoted).await?;
+    match promoted {
+        Promoted::Done(status) => {
+            output.show(&text::promotion(&status), &json!(status));
+            Ok(())
+        }
+        Promoted::Refused { problems, more } => {
+            let mut lines = text::problems("obstacle", &problems);
+            lines.extend((more > 0).then(|| format!("and {more} more")));
+            output.show(&lines.join("\n"), &json!({ "obstacles": problems, "more": more }));
+            Err(CliError::NotPromoted { name })
+        }
+    }
+}
+
+async fn failover(asked: Failover, client: &Client, output: &Output) -> Result<()> {
+    let (Selection { name, topics }, admin) = (asked.selection, online::admin(client));
+    let done = mirror::failover(&admin, &name, &topics, asked.gap, asked.accept_loss);
+    let status = progress::during("asking the leaders", done).await?;
+    output.show(
+        &text::failover(&status, asked.accept_loss),
+        &with(json!(status), "applied", asked.accept_loss),
+    );
+    Ok(())
+}
