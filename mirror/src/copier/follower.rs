@@ -310,6 +310,18 @@ impl Follower {
         answer.entry(&Position { is_late, ..copy })
     }
 
+    /// The deadline of compaction counts from the first `entry` that keeps no earlier record. If its answer was asked for long
+    /// ago, an entry without batches takes its place. The next attempt then fetches only after that time.
+    async fn check_first_answer(&self, entry: Fetched, asked_at: TimestampMs) -> Result<(), Fault> {
+        let (handle, Fetched { end, chain, start, .. }) = (&self.mirrors().handle, entry);
+        let age = handle.append_time().get().abs_diff(asked_at.get());
+        if age <= self.compaction().1 / 4 || handle.log_start(self.log).max(Some(start)) < Some(end) {
+            return Ok(());
+        }
+        self.propose(Fetched { end, chain, start, ..Fetched::default() }, &Answer::default()).await?;
+        Err(Fault::not_stored(format!("the first answer is {age} ms old")))
+    }
+
     /// Continues the copy, which ends at `end`. Returns its new end.
     async fn store(
         &self,
@@ -325,6 +337,9 @@ impl Follower {
             }
             return Ok(end);
         };
+        if marks.began_at.is_none() && !answer.batches.is_empty() {
+            Box::pin(self.check_first_answer(entry, seen.at)).await?;
+        }
         let next = self.propose(Fetched { complete_at: Some(seen.at), ..entry }, answer).await?;
         if entry.start > end && (end > Offset::ZERO || marks.complete_at.is_some()) {
             let (handle, name, start) = (&self.mirrors().handle, &self.upstream.shared.name, entry.start);

@@ -201,8 +201,9 @@ impl Producers {
     pub(super) fn has_salvaged_other(&self, id: ProducerId, base: Offset, batch: &Batch) -> bool {
         let hash = self.owned.salvaged.get(&id).and_then(|hashes| hashes.get(&base));
         hash.is_some_and(|hash| {
-            ![xxh3_64(&batch.body()), hash_after_compaction(id, batch)].contains(hash)
-                && !(is_of_kafka(id) && is_retry(*hash, fingerprint(batch)))
+            let is_same = [xxh3_64(&batch.body()), hash_after_compaction(id, batch)].contains(hash)
+                || is_of_kafka(id) && is_retry(*hash, fingerprint(batch));
+            !is_same
         })
     }
 

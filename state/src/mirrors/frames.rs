@@ -56,13 +56,6 @@ pub(super) struct Frame {
     pub(super) epoch: LeaderEpoch,
 }
 
-impl Frame {
-    /// Whether each of its offsets has a record.
-    pub(super) fn is_whole(&self) -> bool {
-        u64::from(self.batch.count()) == length(&offsets(self.batch.as_ref()))
-    }
-}
-
 /// The next frames of a log, and its state behind them.
 pub(super) struct Frames {
     all: Vec<Frame>,

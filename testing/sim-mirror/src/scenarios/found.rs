@@ -42,3 +42,31 @@ fn the_retry_of_a_batch_that_the_source_has_compacted_is_a_duplicate() {
         assert_eq!((stored.duplicate, stored.base_offset, stored.last_offset), (true, Offset(0), Offset(1)));
     });
 }
+
+/// Regression: the deadline of compaction counted from the entry with the first answer, however long that answer had been on its
+/// way. The copy then missed tombstones and aborts without a doubt, and served an aborted record as committed.
+#[test]
+fn a_first_answer_that_is_older_than_the_deadline_is_fetched_again() {
+    World::small(Product::Kafka).play(async |World { old, new, journal, time, .. }| {
+        let send = async |batch| Connections::default().send(old, ORDERS, None, batch).await.unwrap();
+        old.behaviour().compacted.insert("orders", 5_000);
+        old.create("orders", 1, &[]).await;
+        send(batch(&["a"], None)).await;
+        old.behaviour().holds_fetches = true;
+        new.follow("orders").await;
+        time.pass(2_000).await;
+
+        let mut tombstone = BatchBuilder::new(Codec::None, BuilderLimits::default());
+        assert_eq!(tombstone.push(TimestampMs(1), Some(b"a"), None, &[]), Ok(Pushed::Taken));
+        send(tombstone.build(None).unwrap().into_bytes()).await;
+        send(batch(&["b"], None)).await;
+        let log = old.read(ORDERS).await.log;
+        old.behaviour().log(log).clean(time.now_ms(), 5_000, journal);
+        time.pass(6_000).await;
+        old.behaviour().log(log).clean(time.now_ms(), 5_000, journal);
+        old.behaviour().holds_fetches = false;
+
+        new.catch_up(ORDERS).await;
+        assert_eq!(new.read(ORDERS).await.committed, [2].into());
+    });
+}

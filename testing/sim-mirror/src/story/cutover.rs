@@ -120,7 +120,10 @@ impl Story<'_> {
         source.behaviour().is_cut = self.one_in(2);
         source.behaviour().holds_fetches = self.one_in(2);
         self.time.pass(self.between(0, 2_500)).await;
-        let gap = self.pick(&[FAILOVER_GAP, FAILOVER_GAP, 3, 0]).unwrap_or(0);
+        // After a small gap, a retry can get the same offset on both sides. `copy-tail` then refuses the topic.
+        let needs_gap = self.settings.returns && source.shape.product != Product::Tidelog;
+        let gap =
+            self.pick(&[FAILOVER_GAP, FAILOVER_GAP, 3, 0]).filter(|_| !needs_gap).unwrap_or(FAILOVER_GAP);
         let promotions = self.promotions(&copy.fail_over(gap).await);
         self.journal.note(Seen::FailedOver, &(gap, &promotions));
         source.behaviour().holds_fetches = false;

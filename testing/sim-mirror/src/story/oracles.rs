@@ -151,7 +151,9 @@ impl Story<'_> {
                 self.time.until("queues can be read", async || queue_starts(of).await.ok_or(of.name)).await
             };
             let (theirs, own) = (starts(source).await, starts(copy).await);
-            if own != theirs {
+            // The same holds for a queue that was never copied.
+            let is_lost = theirs.is_empty() && self.settings.fails_over && copy.name == self.world.old.name;
+            if own != theirs && !is_lost {
                 return Err(format!("the queues start at {own:?}, at the source at {theirs:?}"));
             }
             self.journal.note(Seen::QueueCopied, &own);
