@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidelog_state::access::AccessChange;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
-use tidelog_state::mirrors::MirrorChange;
+use tidelog_state::mirrors::{Fetched, MirrorChange};
 use tidelog_state::outcome::Outcome;
 use tidelog_tls::scram::{self, ScramHash};
 use tidelog_wire::access::{Operation, ResourceKind};
@@ -286,6 +286,11 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
             "delete_channels",
             DELETE,
             &channels.delete_channels(&[("orders", None)]).await.unwrap().remove(0),
+        ),
+        denied(
+            "copy_fetched",
+            CHANGE_CLUSTER,
+            &broker.records().copy_fetched("east", log, Fetched::default(), Bytes::new(), 0).await,
         ),
         denied("change_mirror", CHANGE_CLUSTER, &broker.change_mirror("east", 1, MirrorChange::Delete).await),
         denied("delete_channel", DELETE, &channels.delete_channel("orders", None).await),

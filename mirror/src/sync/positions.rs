@@ -305,12 +305,10 @@ fn limits(
             (Some(_), Err(_)) => continue,
             (Some(copy), Ok(end)) if is_awaited(copy) && copy.end.get() < *end => {
                 let problem = waiting(format!("its copy ends at {}, and must reach {end}", copy.end));
-                // The source may have lost the records up to that end.
-                return Err(if copy.source_end == Some(copy.end) {
-                    Delay::Stuck(problem)
-                } else {
-                    Delay::Behind(problem)
-                });
+                // The source has lost the records up to that end if the copy is complete without them.
+                let is_complete =
+                    copy.source_end == Some(copy.end) || copy.complete_at >= Some(snapshot.markers_due);
+                return Err(if is_complete { Delay::Stuck(problem) } else { Delay::Behind(problem) });
             }
             (Some(copy), Ok(end)) if is_awaited(copy) && may_lack_marker(copy, *end, snapshot) => {
                 return Err(Delay::Behind(waiting(format!(

@@ -22,14 +22,19 @@ pub(super) struct Seen {
     settled: BTreeSet<(String, LogId)>,
 }
 
-pub(super) async fn compare(job: Job<'_>, seen: &mut Seen, found: &mut Found) -> Result<()> {
-    let (client, spec) = (&job.run.source.client, job.mirror()?.spec);
-    let mut logs: BTreeMap<TopicPartition, LogId> = BTreeMap::new();
+fn mirrored_logs(job: Job<'_>) -> BTreeMap<TopicPartition, LogId> {
+    let mut logs = BTreeMap::new();
     for (channel, _) in job.mirrors.catalogue().mirrored(&job.run.name) {
         logs.extend(
             channel.logs().map(|(log, _)| ((channel.name.clone(), log.partition.get().cast_signed()), log)),
         );
     }
+    logs
+}
+
+pub(super) async fn compare(job: Job<'_>, seen: &mut Seen, found: &mut Found) -> Result<()> {
+    let (client, spec) = (&job.run.source.client, job.mirror()?.spec);
+    let logs = mirrored_logs(job);
     let (metadata, partitions) = (client.metadata(None).await?, Vec::from_iter(logs.keys().cloned()));
     let mut groups = client.groups(&metadata).await?;
     groups.retain(|group, _| spec.has_group(group));

@@ -115,13 +115,14 @@ fn appends_with_idempotency_keys_are_replayed_unless_that_contradicts_the_frames
         let batch = builder.build(None).unwrap().into_bytes();
         Command::AppendOnce { log: LOG, append_time: NOW, owner: BOB, key, batch }
     };
-    for (repeated, is_skipped) in [(2, false), (1, true)] {
+    let is_skipped = |repeated| {
         let (_dir, data, storage) = formatted(&[GROUP]);
         let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
         let mut machines = with_channel(&engine);
         let mut entries = apply(&mut machines, vec![once(1)]);
         machines.checkpoint_job(GROUP, machines.applied(GROUP).unwrap()).unwrap().run().unwrap();
         entries.extend(apply(&mut machines, vec![once(2), once(repeated), once(3)]));
+        assert_eq!(machines.readers().reader(LOG).unwrap().end(), Offset(3));
         // This entry has no frame.
         let (last, (context, bytes)) = (entries.last().unwrap().clone(), command::encode(once(4)));
         entries.push(Entry { index: last.index + 1, context: context.into(), data: bytes, ..last });
@@ -129,6 +130,9 @@ fn appends_with_idempotency_keys_are_replayed_unless_that_contradicts_the_frames
         drop((machines, engine));
         damage_checkpoints(&storage, &data);
 
-        assert_eq!(open(&storage, &data, NOW).unwrap().1.skipped.contains_key(&GROUP), is_skipped);
-    }
+        open(&storage, &data, NOW).unwrap().1.skipped.contains_key(&GROUP)
+    };
+    assert!(!is_skipped(2));
+    // On the same thread, raft-engine 0.4.2 would return the entries of the first raft log from its cache.
+    assert!(std::thread::scope(|scope| scope.spawn(|| is_skipped(1)).join().unwrap()));
 }

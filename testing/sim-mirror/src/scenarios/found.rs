@@ -1,6 +1,7 @@
 //! The bugs that random runs have found.
 
 use bytes::Bytes;
+use tidelog_sim::node::FREE_BYTES;
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{Offset, TimestampMs};
 use tidelog_wire::protocol::{Answer, Request};
@@ -68,5 +69,30 @@ fn a_first_answer_that_is_older_than_the_deadline_is_fetched_again() {
 
         new.catch_up(ORDERS).await;
         assert_eq!(new.read(ORDERS).await.committed, [2].into());
+    });
+}
+
+/// Regression: the offsets of all groups waited for an end that the source had lost before the mirror got its records.
+#[test]
+fn offsets_do_not_wait_for_records_that_the_source_has_lost() {
+    World::small(Product::Kafka).play(async |World { old, new, time, .. }| {
+        old.create("orders", 1, &[]).await;
+        old.append(ORDERS, 3).await;
+        new.follow("orders").await;
+        new.catch_up(ORDERS).await;
+        new.machine(0, |node| node.disk.set_free_bytes(0));
+        time.pass(3_000).await;
+        let log = old.read(ORDERS).await.log;
+        old.behaviour().log(log).add_doomed_tail(1);
+        time.until("a commit", async || old.commit("job", ORDERS, 2, String::new()).await.ok_or(())).await;
+        time.pass(12_000).await;
+
+        old.behaviour().log(log).elect();
+        old.behaviour().restarts += 1;
+        time.pass(3_000).await;
+        new.machine(0, |node| node.disk.set_free_bytes(FREE_BYTES));
+
+        let copied = async || new.commits("job").await.filter(|commits| !commits.is_empty()).ok_or(());
+        assert!(time.until("the commit is copied", copied).await.values().map(|commit| commit.0).eq([2]));
     });
 }
