@@ -7,6 +7,7 @@ import threading
 
 from kafka import ConsumerRebalanceListener, KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
+from kafka.errors import KafkaConnectionError
 from kafka.structs import OffsetAndMetadata
 from serve import CHECK_SECONDS, POLL_MS, RECONNECT_MS, SECONDS_MAX, ZERO_KEY, Member, decode, encode, login, serve
 
@@ -119,7 +120,11 @@ class Client:
         consumer.subscribe([topic], listener=self.listener)
 
         def poll():
-            found = consumer.poll(timeout_ms=POLL_MS)
+            try:
+                found = consumer.poll(timeout_ms=POLL_MS)
+            except KafkaConnectionError:
+                # The client passes this on if a node dies while it asks for metadata. An application polls again.
+                return []
             return [decode(record.value) for records in found.values() for record in records]
 
         def assigned():
