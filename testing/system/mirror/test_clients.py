@@ -1,5 +1,7 @@
 """Running clients move to another cluster: the table of clients in docs/testing/mirror.md."""
 
+import time
+
 import pytest
 
 from system.clients.features import CLIENTS
@@ -71,6 +73,40 @@ def test_java_and_librdkafka_move_over_and_back_while_nodes_are_killed(new_site)
         in_parallel(Application.advances, applications)
 
     in_parallel(lambda application: application.check(old), applications)
+
+
+def test_producers_keep_their_records_through_almost_a_minute_without_writes(new_site):
+    old, new, front = two_sites(new_site)
+    servers = dict.fromkeys(["java", "kip-848"], front.bootstrap)
+    servers |= dict.fromkeys(["java-kip-848", "confluent-kafka"], front.everything)
+    others = ["kafka-python", "aiokafka", "platformatic"]
+    drivers = {name: Driver(old, name, [*LINES[name](), front.everything]) for name in others}
+    before, held = numbered("before", 5), numbered("held", 5)
+
+    def append(name, values):
+        drivers[name].send(topic=name, partition=0, codec="none", records=[[None, one, []] for one in values])
+
+    for name in others:
+        old.create(name)
+        append(name, before)
+    applications = in_parallel(lambda name: Application(old, name, servers[name]), servers)
+    in_parallel(Application.advances, applications)
+    new.follow("old", old)
+    until("copied offsets", lambda: all(new.committed(topic, topic) > 0 for topic in servers))
+
+    for topic in [*servers, *others]:
+        old.run("channel", "configure", topic, "--read-only")
+    front.lead_to(new)
+    sending = [background(append, name, held) for name in others]
+    # The promotion waits for another 10 s. The drivers give up after 60 s.
+    time.sleep(40)
+    new.insists("mirror", "promote", "old")
+
+    in_parallel(Application.advances, applications)
+    in_parallel(lambda application: application.check(new), applications)
+    for name, sent in zip(others, sending):
+        sent.result()
+        assert new.stored(name) == dict(enumerate(before + held)), name
 
 
 def test_other_clients_continue_or_restart_as_the_table_says(new_site):

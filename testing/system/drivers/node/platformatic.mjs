@@ -30,6 +30,7 @@ class Client {
       ...connection,
       autocreateTopics: true,
       idempotent: true,
+      retries: 120,
       compression: codec
     })
     const messages = records.map(([key, value, headers]) => ({
